@@ -175,7 +175,7 @@ impl Context {
 
     /// Queries the dispatcher for its backlog, which also shows whether this node leads.
     pub(crate) async fn poll_backlog(&self) -> Result<(), ApiError> {
-        let polled = ask(self.options.sources.archive_backlog()).await;
+        let polled = call_dispatcher(self.options.sources.archive_backlog()).await;
         let backlog = match &polled {
             Ok(backlog) => Some(backlog.clone()),
             // The feature level is too low to archive tasks, but output and audit entries need cluster.json.
@@ -218,7 +218,9 @@ impl Context {
 }
 
 /// Applies the deadline to a call to the dispatcher.
-pub(crate) async fn ask<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+pub(crate) async fn call_dispatcher<T>(
+    call: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
     let late = |_| Err(ApiError::new(ApiErrorKind::Unknown, "the dispatcher did not respond in time"));
     timeout(SOURCE_TIMEOUT, call).await.unwrap_or_else(late)
 }

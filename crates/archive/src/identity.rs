@@ -14,7 +14,7 @@ use proto::api::ApiErrorKind;
 use proto::archive::{Backlog, Identity};
 use tokio::time::timeout;
 
-use crate::context::{Context, SOURCE_TIMEOUT, Trust, ask};
+use crate::context::{Context, SOURCE_TIMEOUT, Trust, call_dispatcher};
 use crate::layout::{self, Stream};
 use crate::location::Place;
 use crate::store::Error;
@@ -134,7 +134,7 @@ pub(crate) async fn record(
     let location = context.options.location.with_endpoint();
     let identity = Identity { location, cluster, id: is_separate.then(|| id.to_owned()) };
     if backlog.is_some_and(|backlog| context.recorded(backlog) != Some(&identity)) {
-        match ask(context.options.sources.identify_archive(identity)).await {
+        match call_dispatcher(context.options.sources.identify_archive(identity)).await {
             // Below feature level 3, the task log has no entries.
             Err(error) if error.kind != ApiErrorKind::Conflict => {
                 return Err(Error::other(format!("cannot record the archive's ID: {error}")));

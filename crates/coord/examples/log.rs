@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clock::BootClock;
-use coord::log::{AppendRefused, Change, LogHandle, LogOptions, TaskLog};
+use coord::log::{AppendError, Change, LogHandle, LogOptions, TaskLog};
 use coord::{ClientRuntime, Fence, Layout, Link, Op, Options, ReadBack, Session, Undo, Write};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -80,7 +80,7 @@ async fn many(handle: &LogHandle) -> Result<()> {
     for n in 0..APPENDS {
         let commit = loop {
             match handle.append(change(n % KEYS, n)) {
-                Err(AppendRefused::QueueFull { .. }) => {
+                Err(AppendError::QueueFull { .. }) => {
                     if let Some(oldest) = commits.pop_front() {
                         let oldest: coord::log::Commit = oldest;
                         oldest.await?;

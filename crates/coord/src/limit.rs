@@ -53,10 +53,10 @@ impl Limit {
     /// Returns the ZooKeeper setting that caused a rejected write, if one did. The setting is recognized by the text in
     /// [`Rejection::Other`], because a dedicated variant would break code that matches [`Rejection`] exhaustively.
     pub fn behind(reason: &Rejection) -> Option<Self> {
-        let Rejection::Other(said) = reason else { return None };
-        let bytes = said.split(' ').find_map(|word| word.parse().ok()).unwrap_or_default();
+        let Rejection::Other(message) = reason else { return None };
+        let bytes = message.split(' ').find_map(|word| word.parse().ok()).unwrap_or_default();
         let known = [Self::Quota, Self::LocalSession, Self::RequestBytes { bytes }];
-        known.into_iter().find(|limit| limit.to_string() == *said)
+        known.into_iter().find(|limit| limit.to_string() == *message)
     }
 
     /// Returns a message for `error` that names the responsible ZooKeeper setting, if any.

@@ -64,7 +64,7 @@ impl Access {
     /// session may not read, counts as protected.
     pub(crate) fn of_cluster(found: Result<(Vec<zk::Acl>, zk::Stat), zk::Error>) -> Result<Self, zk::Error> {
         match found {
-            Ok((acls, _)) if everybody_may_change(&acls) => Ok(Self::Everybody),
+            Ok((acls, _)) if is_world_writable(&acls) => Ok(Self::Everybody),
             // A server that does not implement the call is treated as protected, as in releases that did not read the ACL.
             Ok(_) | Err(zk::Error::NoNode | zk::Error::NoAuth | zk::Error::Unimplemented) => {
                 Ok(Self::Credentials)
@@ -80,8 +80,8 @@ impl Access {
                 let open = zk::Acls::anyone_all();
                 (!now.iter().any(|acl| open.contains(acl))).then(|| open.to_vec())
             }
-            Self::Credentials if now.iter().any(is_for_everybody) => {
-                let others = now.iter().filter(|acl| !is_for_everybody(acl)).cloned();
+            Self::Credentials if now.iter().any(is_world_entry) => {
+                let others = now.iter().filter(|acl| !is_world_entry(acl)).cloned();
                 Some(others.chain(zk::Acls::creator_all().iter().cloned()).collect())
             }
             Self::Credentials => None,
@@ -89,16 +89,16 @@ impl Access {
     }
 }
 
-fn is_for_everybody(acl: &zk::Acl) -> bool {
+fn is_world_entry(acl: &zk::Acl) -> bool {
     acl.scheme() == "world"
 }
 
 /// Returns whether `acls` permit every client to modify the node, its children or its ACL.
-pub(crate) fn everybody_may_change(acls: &[zk::Acl]) -> bool {
+pub(crate) fn is_world_writable(acls: &[zk::Acl]) -> bool {
     const CHANGING: [zk::Permission; 4] =
         [zk::Permission::WRITE, zk::Permission::CREATE, zk::Permission::DELETE, zk::Permission::ADMIN];
     let changing = |acl: &zk::Acl| CHANGING.iter().any(|changing| acl.permission().has(*changing));
-    acls.iter().any(|acl| is_for_everybody(acl) && changing(acl))
+    acls.iter().any(|acl| is_world_entry(acl) && changing(acl))
 }
 
 /// The ACL that a session gives to the nodes that it creates now.
@@ -160,7 +160,7 @@ pub enum AccessError {
 /// through the tree finds nothing to change, because members create nodes meanwhile. `<root>/cluster` must have the access
 /// already, so that they create new ones with it.
 ///
-/// Limits its concurrency, because the servers have other clients. Calls `told` after each node.
+/// Limits its concurrency, because the servers have other clients. Calls `on_progress` after each node.
 ///
 /// # Errors
 /// See [`AccessError`].
@@ -171,7 +171,7 @@ pub async fn change_access(
     link: &Link,
     layout: &Layout,
     access: Access,
-    mut told: impl FnMut(Changed) + Send,
+    mut on_progress: impl FnMut(Changed) + Send,
 ) -> Result<Changed, AccessError> {
     let mut done = Changed::default();
     // Segment names are never reused, so each segment needs to be checked only once.
@@ -197,7 +197,7 @@ pub async fn change_access(
             let Some((changed, parent)) = result? else { continue };
             done.seen += 1;
             done.changed += u64::from(changed);
-            told(done);
+            on_progress(done);
             if parent {
                 paths.extend(children(link, &path).await?);
             } else if path.starts_with(&segments) && path != layout.bodies_dir() {
@@ -232,7 +232,7 @@ pub async fn open_node(link: &Link, layout: &Layout) -> Result<Option<String>, A
         let read = |client: zk::Client, path: String| async move {
             match client.get_acl(&path).await {
                 Err(zk::Error::NoNode) => Ok(false),
-                found => Ok(found?.0.iter().any(is_for_everybody)),
+                found => Ok(found?.0.iter().any(is_world_entry)),
             }
         };
         match link.call("read the ACL of", &path, read).await {

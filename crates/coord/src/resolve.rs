@@ -25,7 +25,7 @@ use crate::{Hosts, Server};
 const PROMPT_WITHIN: Duration = Duration::from_millis(300);
 
 /// Timeout for connecting to each address of a server that has several. Unresponsive addresses are omitted.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Age at which a running lookup is considered hung, so that another one is started.
 const LOST_AFTER: Duration = Duration::from_secs(60);
@@ -51,11 +51,11 @@ struct Name {
     /// True if the ZooKeeper client can resolve the name itself, because the last lookup was fast and found a single address.
     client_can_resolve: bool,
     /// True if a server responded at every address that the last lookup found.
-    all_answer: bool,
+    all_responsive: bool,
     /// Number of finished lookups.
-    answers: u64,
+    responses: u64,
     /// Start of the newest pending lookup.
-    asked: Option<Instant>,
+    requested: Option<Instant>,
     /// Number of pending lookups.
     pending: u32,
 }
@@ -73,11 +73,12 @@ impl Resolver {
         within: Duration,
     ) -> Result<String, Option<String>> {
         let named = || hosts.servers.iter().filter(|server| !server.is_address());
-        let awaited: Vec<(&Server, u64)> = named().map(|server| (server, self.ask(host, server))).collect();
-        let answers = |names: &Names, (server, answer): &(&Server, u64)| {
-            names.get(*server).is_some_and(|name| name.answers >= *answer)
+        let awaited: Vec<(&Server, u64)> =
+            named().map(|server| (server, self.start_lookup(host, server))).collect();
+        let responds = |names: &Names, (server, lookup): &(&Server, u64)| {
+            names.get(*server).is_some_and(|name| name.responses >= *lookup)
         };
-        let all = |names: &Names| awaited.iter().all(|awaited| answers(names, awaited));
+        let all = |names: &Names| awaited.iter().all(|awaited| responds(names, awaited));
         let mut known = self.names.subscribe();
         // A timeout is not an error: cached results are used instead.
         let _ = tokio::time::timeout(PROMPT_WITHIN.min(within), known.wait_for(all)).await;
@@ -92,7 +93,7 @@ impl Resolver {
         let mut endpoints = Vec::with_capacity(hosts.servers.len());
         for server in &hosts.servers {
             let in_time = || {
-                awaited.iter().filter(|awaited| awaited.0 == server).all(|awaited| answers(&known, awaited))
+                awaited.iter().filter(|awaited| awaited.0 == server).all(|awaited| responds(&known, awaited))
             };
             match known.get(server).filter(|name| !name.addresses.is_empty()) {
                 // The client looks the name up again at each reconnect, so it finds a server that has moved.
@@ -104,7 +105,7 @@ impl Resolver {
                     found = true;
                     endpoints.extend(name.addresses.iter().map(endpoint));
                     // The name comes last: all servers may have moved before the session needs another endpoint.
-                    endpoints.extend((name.all_answer && in_time()).then(|| server.to_string()));
+                    endpoints.extend((name.all_responsive && in_time()).then(|| server.to_string()));
                 }
                 // Either an IP address, or a name that may be resolvable by the time the client tries it.
                 None => endpoints.push(server.not_literal()),
@@ -116,38 +117,38 @@ impl Resolver {
         Ok(endpoints.join(",") + hosts.path.as_deref().unwrap_or_default())
     }
 
-    /// Starts a lookup of `server`, unless one is running. The lookup is done once [`Name::answers`] has reached the
+    /// Starts a lookup of `server`, unless one is running. The lookup is done once [`Name::responses`] has reached the
     /// returned value.
-    fn ask(&self, host: &Arc<dyn Host>, server: &Server) -> u64 {
-        let mut answer = 0;
+    fn start_lookup(&self, host: &Arc<dyn Host>, server: &Server) -> u64 {
+        let mut lookup = 0;
         let begins = self.names.send_if_modified(|names| {
             let name = names.entry(server.clone()).or_default();
-            answer = name.answers + 1;
+            lookup = name.responses + 1;
             let lost = |at: Instant| at.elapsed() > LOST_AFTER && name.pending < PENDING_MAX;
-            let begins = name.asked.is_none_or(lost);
+            let begins = name.requested.is_none_or(lost);
             if begins {
-                (name.asked, name.pending) = (Some(Instant::now()), name.pending + 1);
+                (name.requested, name.pending) = (Some(Instant::now()), name.pending + 1);
             }
             begins
         });
         if begins {
-            let (names, host, asked) = (Arc::clone(&self.names), Arc::clone(host), server.clone());
+            let (names, host, requested) = (Arc::clone(&self.names), Arc::clone(host), server.clone());
             let look_up = move || {
                 let began = Instant::now();
-                let found = host.look_up(&asked);
+                let found = host.look_up(&requested);
                 let client_can_resolve =
                     began.elapsed() <= PROMPT_WITHIN && found.as_ref().is_ok_and(|found| found.len() == 1);
                 let count = found.as_ref().map_or(0, Vec::len);
-                let found = found.map(|found| host.answering(found));
-                let all_answer = found.as_ref().is_ok_and(|found| found.len() == count);
-                learn(&names, &asked, found, client_can_resolve, all_answer);
+                let found = found.map(|found| host.responsive(found));
+                let all_responsive = found.as_ref().is_ok_and(|found| found.len() == count);
+                learn(&names, &requested, found, client_can_resolve, all_responsive);
             };
             // Not joined: a lookup cannot be canceled and may last as long as the resolver's own timeouts.
             if let Err(error) = std::thread::Builder::new().name("resolver".into()).spawn(look_up) {
                 learn(&self.names, server, Err(error), false, false);
             }
         }
-        answer
+        lookup
     }
 }
 
@@ -155,16 +156,16 @@ impl Resolver {
 fn learn(
     names: &watch::Sender<Names>,
     server: &Server,
-    answer: io::Result<Vec<SocketAddr>>,
+    lookup: io::Result<Vec<SocketAddr>>,
     client_can_resolve: bool,
-    all_answer: bool,
+    all_responsive: bool,
 ) {
     names.send_modify(|names| {
         let name = names.entry(server.clone()).or_default();
-        (name.answers, name.asked) = (name.answers + 1, None);
-        (name.client_can_resolve, name.all_answer) = (client_can_resolve, all_answer);
+        (name.responses, name.requested) = (name.responses + 1, None);
+        (name.client_can_resolve, name.all_responsive) = (client_can_resolve, all_responsive);
         name.pending = name.pending.saturating_sub(1);
-        match answer {
+        match lookup {
             Ok(addresses) if !addresses.is_empty() => (name.addresses, name.failure) = (addresses, None),
             Ok(_) => name.failure = Some(format!("{} has no address", server.host)),
             Err(error) => {
@@ -177,31 +178,36 @@ fn learn(
 
 /// Returns the addresses at which a server responds, or all of them if none does. A refused connection counts as a response,
 /// because the server may be about to restart.
-pub(crate) fn answering(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+pub(crate) fn responsive(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     if addresses.len() < 2 {
         return addresses;
     }
-    let answers = |address| match TcpStream::connect_timeout(address, ANSWER_TIMEOUT) {
+    let responds = |address| match TcpStream::connect_timeout(address, RESPONSE_TIMEOUT) {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
     };
-    let answering: Vec<bool> = std::thread::scope(|scope| {
+    let responsive: Vec<bool> = std::thread::scope(|scope| {
         let attempt = |address| {
-            std::thread::Builder::new().name("resolver".into()).spawn_scoped(scope, move || answers(address))
+            std::thread::Builder::new().name("resolver".into()).spawn_scoped(scope, move || responds(address))
         };
         let tries: Vec<_> = addresses.iter().map(attempt).collect();
         // If no thread can be started, the address counts as responsive.
         tries.into_iter().map(|tried| tried.map_or(true, |tried| tried.join().unwrap_or(false))).collect()
     });
-    if !answering.contains(&true) {
+    if !responsive.contains(&true) {
         return addresses;
     }
-    addresses.into_iter().zip(answering).filter(|(_, answers)| *answers).map(|(address, _)| address).collect()
+    addresses
+        .into_iter()
+        .zip(responsive)
+        .filter(|(_, responds)| *responds)
+        .map(|(address, _)| address)
+        .collect()
 }
 
 /// Returns whether the server at `address` closes a connection without responding to `srvr`, ZooKeeper's status command.
 pub(crate) fn closes(address: &SocketAddr) -> bool {
-    srvr(address, ANSWER_TIMEOUT, 1).is_some_and(|response| match response {
+    srvr(address, RESPONSE_TIMEOUT, 1).is_some_and(|response| match response {
         Ok(bytes) => bytes.is_empty(),
         Err(error) => matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe),
     })
@@ -246,7 +252,7 @@ mod tests {
             self.0.lock().unwrap().recv().unwrap_or_else(|_| Err(io::Error::other("no answer")))
         }
 
-        fn answering(&self, addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        fn responsive(&self, addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
             addresses
         }
     }
@@ -280,10 +286,10 @@ mod tests {
         // The late result is used by the next attempt. The lookup of the final attempt completes immediately.
         answers.send(addresses(&["10.0.0.2:2182"])).unwrap();
         let mut known = resolver.names.subscribe();
-        known.wait_for(|known| known.values().next().unwrap().answers == 3).await.unwrap();
+        known.wait_for(|known| known.values().next().unwrap().responses == 3).await.unwrap();
         assert_eq!(given(WITHIN).await.as_deref(), Ok("167772162:2182/r"));
         answers.send(addresses(&["10.0.0.2:2182"])).unwrap();
-        known.wait_for(|known| known.values().next().unwrap().answers == 4).await.unwrap();
+        known.wait_for(|known| known.values().next().unwrap().responses == 4).await.unwrap();
         answers.send(addresses(&["10.0.0.2:2182"])).unwrap();
         assert_eq!(given(WITHIN).await.as_deref(), Ok("zk:2182/r"), "the client may follow it");
     }

@@ -38,8 +38,8 @@ pub trait Host: Debug + Send + Sync {
 
     /// Returns the addresses at which a server responds, or all of them if none does. Called on the same thread as
     /// [`look_up`](Self::look_up).
-    fn answering(&self, addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        resolve::answering(addresses)
+    fn responsive(&self, addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        resolve::responsive(addresses)
     }
 
     /// Returns whether `server` accepts connections and closes them without a response. Called on a dedicated thread.
@@ -48,8 +48,8 @@ pub trait Host: Debug + Send + Sync {
     }
 
     /// Returns whether the server at `address` reports standalone mode. Called on a dedicated thread.
-    fn stands_alone(&self, address: &SocketAddr) -> bool {
-        standalone::stands_alone(address)
+    fn reports_standalone(&self, address: &SocketAddr) -> bool {
+        standalone::reports_standalone(address)
     }
 }
 

@@ -13,10 +13,10 @@ use crate::runtime::Host;
 use crate::{ClientRuntime, Server};
 
 /// Timeout for connecting to a server, and again for its response.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Upper bound on a response to `srvr`, in bytes.
-const ANSWER_BYTES_MAX: u64 = 4 * 1024;
+const RESPONSE_BYTES_MAX: u64 = 4 * 1024;
 
 /// Upper bound on the number of servers that are queried.
 const SERVERS_MAX: usize = 16;
@@ -27,50 +27,52 @@ impl ClientRuntime {
     ///
     /// # Cancel safety
     /// Safe.
-    pub async fn lone_servers(&self, servers: &[Server], within: Duration) -> Vec<Server> {
-        let asked = servers.iter().take(SERVERS_MAX).map(|server| async move {
-            Some((server.clone(), self.probe(server, within, Answer::of).await?))
+    pub async fn standalone_servers(&self, servers: &[Server], within: Duration) -> Vec<Server> {
+        let probes = servers.iter().take(SERVERS_MAX).map(|server| async move {
+            Some((server.clone(), self.probe(server, within, ProbeResult::of).await?))
         });
-        lone(join_all(asked).await.into_iter().flatten().collect())
+        lone(join_all(probes).await.into_iter().flatten().collect())
     }
 }
 
 /// The result of probing one server of a connect string.
 #[derive(Clone, Debug, Default)]
-struct Answer {
+struct ProbeResult {
     /// IP addresses of the server; empty if its name cannot be resolved.
     addresses: Vec<IpAddr>,
     /// True if the server reports standalone mode.
     alone: bool,
 }
 
-impl Answer {
+impl ProbeResult {
     fn of(host: &dyn Host, server: &Server) -> Self {
         let addresses = host.look_up(server).unwrap_or_default();
-        let alone = addresses.first().is_some_and(|address| host.stands_alone(address));
+        let alone = addresses.first().is_some_and(|address| host.reports_standalone(address));
         Self { addresses: addresses.iter().map(SocketAddr::ip).collect(), alone }
     }
 }
 
 /// Returns the standalone servers, if the connect string names several machines. Servers that share an address, or that are all
 /// on this machine, may be intentionally standalone.
-fn lone(answers: Vec<(Server, Answer)>) -> Vec<Server> {
-    let remote = |answer: &Answer| {
-        !answer.addresses.is_empty() && !answer.addresses.iter().any(|address| address.is_loopback())
+fn lone(responses: Vec<(Server, ProbeResult)>) -> Vec<Server> {
+    let remote = |response: &ProbeResult| {
+        !response.addresses.is_empty() && !response.addresses.iter().any(|address| address.is_loopback())
     };
-    let apart =
-        |one: &Answer, other: &Answer| one.addresses.iter().all(|address| !other.addresses.contains(address));
-    let machines: Vec<&Answer> = answers.iter().map(|(_, answer)| answer).filter(|one| remote(one)).collect();
+    let apart = |one: &ProbeResult, other: &ProbeResult| {
+        one.addresses.iter().all(|address| !other.addresses.contains(address))
+    };
+    let machines: Vec<&ProbeResult> =
+        responses.iter().map(|(_, response)| response).filter(|one| remote(one)).collect();
     let several = machines.iter().any(|one| machines.iter().any(|other| apart(one, other)));
     if !several {
         return Vec::new();
     }
-    answers.into_iter().filter(|(_, answer)| answer.alone).map(|(server, _)| server).collect()
+    responses.into_iter().filter(|(_, response)| response.alone).map(|(server, _)| server).collect()
 }
 
 /// Returns whether the server at `address` reports standalone mode in response to `srvr`, ZooKeeper's status command.
-pub(crate) fn stands_alone(address: &SocketAddr) -> bool {
-    let Some(Ok(response)) = srvr(address, ANSWER_TIMEOUT, ANSWER_BYTES_MAX) else { return false };
+pub(crate) fn reports_standalone(address: &SocketAddr) -> bool {
+    let Some(Ok(response)) = srvr(address, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX) else { return false };
     String::from_utf8_lossy(&response).lines().any(|line| line.trim_end() == "Mode: standalone")
 }
 
@@ -87,7 +89,7 @@ mod tests {
             let alone = name.ends_with('!');
             let server = Server { host: name.trim_end_matches('!').to_owned(), port: 2181 };
             let addresses = addresses.iter().map(|address| address.parse().unwrap()).collect();
-            (server, Answer { addresses, alone })
+            (server, ProbeResult { addresses, alone })
         });
         lone(answers.collect()).into_iter().map(|server| server.host).collect()
     }
@@ -124,9 +126,9 @@ mod tests {
             }
         });
         for (answer, alone) in answers {
-            assert_eq!(stands_alone(&address), alone, "{answer}");
+            assert_eq!(reports_standalone(&address), alone, "{answer}");
         }
         server.join().unwrap();
-        assert!(!stands_alone(&address), "nothing listens there");
+        assert!(!reports_standalone(&address), "nothing listens there");
     }
 }

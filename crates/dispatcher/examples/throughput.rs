@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use clock::BootClock;
 use dispatcher::storage::{
-    Authority, BodyFailure, BodyRef, Change, CloseError, Commit, Failure, Log, OpenError, Opened, Refused,
+    Authority, BodyFailure, BodyRef, Change, CloseError, Commit, Failure, Log, OpenError, Opened, Rejected,
     Storage,
 };
 use dispatcher::{Config, ConnectError, Dispatcher, Handle, MemberInfo, OnFailure, Retention, Runners};
@@ -22,7 +22,7 @@ use futures::{FutureExt, StreamExt};
 use proto::api::{Submission, Submitted};
 use proto::leader::{Heartbeat, OutcomeReport};
 use proto::runner::{
-    Capacity, Inventory, Outcome, OutputChunk, Presence, Refusal, RunnerRpc, RunnerRpcClient, StartBatch,
+    Capacity, Inventory, Outcome, OutputChunk, Presence, RunnerError, RunnerRpc, RunnerRpcClient, StartBatch,
     StartReply,
 };
 use proto::status::LogStatus;
@@ -201,7 +201,7 @@ struct Memory {
 }
 
 impl Log for Memory {
-    fn append(&self, changes: Vec<Change>) -> Result<Commit, Refused> {
+    fn append(&self, changes: Vec<Change>) -> Result<Commit, Rejected> {
         let bytes: usize = changes.iter().map(|change| change.body.as_ref().map_or(0, Bytes::len)).sum();
         self.appends.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -342,7 +342,7 @@ impl Runner {
 }
 
 impl RunnerRpc for Runner {
-    async fn start(self, _: Context, request: StartBatch) -> Result<Vec<StartReply>, Refusal> {
+    async fn start(self, _: Context, request: StartBatch) -> Result<Vec<StartReply>, RunnerError> {
         let replies = request.starts.iter().map(|start| match self.begun.send(start.attempt) {
             Ok(()) => StartReply::Accepted,
             Err(_) => StartReply::Busy,
@@ -355,11 +355,11 @@ impl RunnerRpc for Runner {
         _: Context,
         _: FencingToken,
         attempts: Vec<AttemptId>,
-    ) -> Result<Vec<Presence>, Refusal> {
+    ) -> Result<Vec<Presence>, RunnerError> {
         Ok(attempts.iter().map(|_| Presence::Running).collect())
     }
 
-    async fn inventory(self, _: Context, _: FencingToken) -> Result<Inventory, Refusal> {
+    async fn inventory(self, _: Context, _: FencingToken) -> Result<Inventory, RunnerError> {
         Ok(Inventory {
             node: self.node.clone(),
             incarnation: self.life,
@@ -375,13 +375,13 @@ impl RunnerRpc for Runner {
         _: Context,
         _: FencingToken,
         attempts: Vec<AttemptId>,
-    ) -> Result<Vec<Presence>, Refusal> {
+    ) -> Result<Vec<Presence>, RunnerError> {
         // The outcome has been reported or is about to be.
         Ok(attempts.iter().map(|_| Presence::Running).collect())
     }
 
-    async fn output(self, _: Context, _: AttemptId, _: u64, _: u32) -> Result<OutputChunk, Refusal> {
-        Err(Refusal::NoSuchAttempt)
+    async fn output(self, _: Context, _: AttemptId, _: u64, _: u32) -> Result<OutputChunk, RunnerError> {
+        Err(RunnerError::NoSuchAttempt)
     }
 }
 

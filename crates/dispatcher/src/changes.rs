@@ -1,7 +1,7 @@
 //! The change feed: a ring buffer of compact events, which are formatted only when a client reads them.
 //!
 //! Events wait in [`Journal::pending`] until all earlier decisions have committed. They are then numbered and published, which
-//! wakes the followers. Under load, this happens at most every [`PACE`], so that similar events can be merged.
+//! wakes the followers. Under load, this happens at most every [`PUBLISH_INTERVAL`], so that similar events can be merged.
 
 mod entry;
 
@@ -16,13 +16,13 @@ use proto::change::CHANGES_MAX;
 pub(crate) use self::entry::{Entry, FeedEvent};
 
 /// Minimum interval between two publications of events.
-const PACE: Duration = Duration::from_millis(100);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Minimum interval between publications while many tasks change, so that more events are merged.
-const PACE_OF_MANY: Duration = Duration::from_secs(1);
+const BUSY_PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of the newest changes that are searched for one into which a new event can be merged.
-const ALIKE_WITHIN: u64 = 16;
+const MERGE_WINDOW: u64 = 16;
 
 /// Number of events that may wait for their commit. Beyond it, similar events are merged early.
 const PENDING_MAX: usize = 2 * CHANGES_MAX;
@@ -80,14 +80,14 @@ impl<R> Journal<R> {
     }
 
     /// Adds the events of one turn of the owner loop.
-    pub(crate) fn add(&mut self, news: impl IntoIterator<Item = Entry>) {
+    pub(crate) fn add(&mut self, entries: impl IntoIterator<Item = Entry>) {
         let before = self.pending.len();
         let turn = self.turn + 1;
         let mut repeats = 0;
-        for entry in news {
+        for entry in entries {
             // A long series of similar state changes will be merged anyway, so its remainder is merged now to save memory.
-            match (self.pending[before..].last_mut(), &entry.news) {
-                (Some((_, Entry { news: FeedEvent::Moved(last), .. })), FeedEvent::Moved(moved))
+            match (self.pending[before..].last_mut(), &entry.event) {
+                (Some((_, Entry { event: FeedEvent::Moved(last), .. })), FeedEvent::Moved(moved))
                     if last.merge_key() == moved.merge_key() =>
                 {
                     repeats += 1;
@@ -129,7 +129,11 @@ impl<R> Journal<R> {
     /// Publishes the events whose changes have committed, unless the last publication was too recent. Returns the position of the
     /// new events, and the calls that were waiting for them.
     pub(crate) fn show(&mut self, now: Instant) -> Option<(Place, Vec<R>)> {
-        let pace = if self.pending.len() > entry::ALONE_MAX as usize { PACE_OF_MANY } else { PACE };
+        let pace = if self.pending.len() > entry::ALONE_MAX as usize {
+            BUSY_PUBLISH_INTERVAL
+        } else {
+            PUBLISH_INTERVAL
+        };
         if self.pending.is_empty() || self.shown_at.is_some_and(|at| now.since(at) < pace) {
             return None;
         }
@@ -140,7 +144,7 @@ impl<R> Journal<R> {
         self.shown_at = Some(now);
         let place = Place { from: self.next, reset: false };
         for (_, entry) in entry::merge(self.pending.drain(..ready).collect()) {
-            let unread = (self.next - 1).saturating_sub(self.read).min(ALIKE_WITHIN) as usize;
+            let unread = (self.next - 1).saturating_sub(self.read).min(MERGE_WINDOW) as usize;
             if self.ring.iter_mut().rev().take(unread).any(|known| known.take_up(&entry)) {
                 continue;
             }
@@ -249,7 +253,7 @@ mod tests {
             TaskState::Running => task.transition(task_store::Transition::Start),
             _ => task.finish(to, 1),
         }
-        Entry { at_ms: 1, news: FeedEvent::Moved(Moved::of(&task, None)) }
+        Entry { at_ms: 1, event: FeedEvent::Moved(Moved::of(&task, None)) }
     }
 
     fn at(ms: u64) -> Instant {
@@ -262,7 +266,7 @@ mod tests {
 
     #[test]
     fn nothing_is_shown_before_its_commit_and_ids_of_elsewhere_begin_anew() {
-        let mut journal = Journal::new(Epoch(7), [Entry { at_ms: 0, news: FeedEvent::Leads }]);
+        let mut journal = Journal::new(Epoch(7), [Entry { at_ms: 0, event: FeedEvent::Leads }]);
         let start = journal.place(None).unwrap();
         assert_eq!((start, numbers(&journal, start)), (Place { from: 1, reset: false }, vec![1]));
         let end = journal.place(Some("7.1")).unwrap();
@@ -282,7 +286,7 @@ mod tests {
         let (place, _) = journal.show(at(1_000)).expect("later");
         let shown: Vec<_> = journal.from(place).map(|(_, entry)| entry.clone()).collect();
         assert!(
-            matches!(&shown[..], [Entry { news: FeedEvent::Moved(moved), .. }] if moved.count == 2_880 && moved.last == TaskId::from_u128(2_879)),
+            matches!(&shown[..], [Entry { event: FeedEvent::Moved(moved), .. }] if moved.count == 2_880 && moved.last == TaskId::from_u128(2_879)),
             "{shown:?}"
         );
         // An unread change absorbs further similar events.
@@ -292,7 +296,7 @@ mod tests {
             journal.show(at(ms)).expect("later");
             let last = journal.from(start).last().expect("there is one");
             assert!(
-                matches!(&last.1.news, FeedEvent::Moved(moved) if (last.0, moved.count) == (number, count)),
+                matches!(&last.1.event, FeedEvent::Moved(moved) if (last.0, moved.count) == (number, count)),
                 "{last:?}"
             );
             journal.was_read(number);

@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use lifecycle::Mutex;
 use placement::{Batch, Query, QueryError, QueryResponse, StartResult};
-use proto::runner::{Presence, Refusal, RunnerRpcClient, Start, StartBatch, StartReply};
+use proto::runner::{Presence, RunnerError, RunnerRpcClient, Start, StartBatch, StartReply};
 use proto::task::TaskSpec;
 use proto::{AttemptId, FencingToken, Grant, Incarnation, NodeId, TaskId};
 use tarpc::context::{self, Context};
@@ -156,7 +156,7 @@ impl Clients {
                     unsent.into_iter().map_while(|reply| reply.or_else(|| replies.next())).collect(),
                 )
             }
-            Ok(Ok(Err(refusal))) => StartResult::Refused(refusal),
+            Ok(Ok(Err(rejection))) => StartResult::Rejected(rejection),
             Ok(Err(error)) => {
                 self.drop_client(&node);
                 StartResult::Uncertain(error.to_string())
@@ -179,12 +179,12 @@ impl Clients {
         let probes = stream::iter(attempts).map(|attempt| {
             let client = client.clone();
             async move {
-                let answer = client.output(deadline(QUERY_DEADLINE), attempt, 0, 0).await;
-                answer.map(|answer| (answer != Err(Refusal::NoSuchAttempt)).then_some(attempt))
+                let response = client.output(deadline(QUERY_DEADLINE), attempt, 0, 0).await;
+                response.map(|response| (response != Err(RunnerError::NoSuchAttempt)).then_some(attempt))
             }
         });
-        let answers = probes.buffer_unordered(PROBES_MAX).try_collect::<Vec<_>>();
-        match tokio::time::timeout(QUERY_DEADLINE, answers).await {
+        let responses = probes.buffer_unordered(PROBES_MAX).try_collect::<Vec<_>>();
+        match tokio::time::timeout(QUERY_DEADLINE, responses).await {
             Ok(Ok(known)) => Ok(known.into_iter().flatten().collect()),
             Ok(Err(error)) => {
                 self.drop_client(node);
@@ -198,34 +198,38 @@ impl Clients {
     }
 
     /// Requests that a runner terminate or report on some attempts, and then fetches its inventory.
-    pub(crate) async fn ask(&self, token: FencingToken, ask: &Query) -> Result<QueryResponse, QueryFailure> {
+    pub(crate) async fn query(
+        &self,
+        token: FencingToken,
+        query: &Query,
+    ) -> Result<QueryResponse, QueryFailure> {
         let client = self
-            .get(&ask.node, &ask.address)
+            .get(&query.node, &query.address)
             .await
             .map_err(|error| QueryFailure::Other(QueryError::Transport(error.to_string())))?;
-        if ask.probe {
-            let answer = client.start(deadline(START_DEADLINE), padding(token));
-            let answer = tokio::time::timeout(START_DEADLINE, answer).await;
+        if query.probe {
+            let response = client.start(deadline(START_DEADLINE), padding(token));
+            let response = tokio::time::timeout(START_DEADLINE, response).await;
             // The runner's rejection shows that the whole request has arrived.
-            let answer = answer.unwrap_or(Err(tarpc::client::RpcError::DeadlineExceeded)).map(|_| Ok(()));
-            self.checked(&ask.node, answer)?;
+            let response = response.unwrap_or(Err(tarpc::client::RpcError::DeadlineExceeded)).map(|_| Ok(()));
+            self.checked(&query.node, response)?;
         }
         let whole = async {
-            let mut presences = Vec::with_capacity(ask.cancel.len() + ask.confirm.len());
-            if !ask.cancel.is_empty() {
-                let answer = client.cancel(deadline(QUERY_DEADLINE), token, ask.cancel.clone()).await;
-                pair(&mut presences, &ask.cancel, self.checked(&ask.node, answer)?)?;
+            let mut presences = Vec::with_capacity(query.cancel.len() + query.confirm.len());
+            if !query.cancel.is_empty() {
+                let response = client.cancel(deadline(QUERY_DEADLINE), token, query.cancel.clone()).await;
+                pair(&mut presences, &query.cancel, self.checked(&query.node, response)?)?;
             }
-            if !ask.confirm.is_empty() {
-                let answer = client.confirm(deadline(QUERY_DEADLINE), token, ask.confirm.clone()).await;
-                pair(&mut presences, &ask.confirm, self.checked(&ask.node, answer)?)?;
+            if !query.confirm.is_empty() {
+                let response = client.confirm(deadline(QUERY_DEADLINE), token, query.confirm.clone()).await;
+                pair(&mut presences, &query.confirm, self.checked(&query.node, response)?)?;
             }
-            let answer = client.inventory(deadline(QUERY_DEADLINE), token).await;
-            let inventory = self.checked(&ask.node, answer)?;
+            let response = client.inventory(deadline(QUERY_DEADLINE), token).await;
+            let inventory = self.checked(&query.node, response)?;
             Ok(QueryResponse { presences, inventory })
         };
         tokio::time::timeout(QUERY_DEADLINE, whole).await.unwrap_or_else(|_| {
-            self.drop_client(&ask.node);
+            self.drop_client(&query.node);
             Err(QueryFailure::Other(QueryError::Timeout(QUERY_DEADLINE)))
         })
     }
@@ -233,12 +237,12 @@ impl Clients {
     fn checked<T>(
         &self,
         node: &NodeId,
-        answer: Result<Result<T, Refusal>, tarpc::client::RpcError>,
+        response: Result<Result<T, RunnerError>, tarpc::client::RpcError>,
     ) -> Result<T, QueryFailure> {
-        match answer {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(Refusal::StaleToken { seen })) => Err(QueryFailure::Stale(seen)),
-            Ok(Err(refusal)) => Err(QueryFailure::Other(QueryError::Rejected(refusal))),
+        match response {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(RunnerError::StaleToken { seen })) => Err(QueryFailure::Stale(seen)),
+            Ok(Err(rejection)) => Err(QueryFailure::Other(QueryError::Rejected(rejection))),
             Err(error) => {
                 self.drop_client(node);
                 Err(QueryFailure::Other(QueryError::Transport(error.to_string())))
@@ -254,11 +258,11 @@ impl Clients {
         attempt: AttemptId,
         offset: u64,
         bytes_max: u32,
-    ) -> Result<Result<proto::runner::OutputChunk, Refusal>, String> {
+    ) -> Result<Result<proto::runner::OutputChunk, RunnerError>, String> {
         let client = self.get(node, address).await.map_err(|error| error.to_string())?;
         let call = client.output(deadline(START_DEADLINE), attempt, offset, bytes_max);
         match tokio::time::timeout(START_DEADLINE, call).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => {
                 self.drop_client(node);
                 Err(error.to_string())

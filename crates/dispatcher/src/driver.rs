@@ -149,7 +149,7 @@ pub(crate) struct Driver {
     failures: FailureLog,
     /// The limit because of which ZooKeeper currently rejects writes, if any. Meanwhile, changes are rejected and reads return
     /// immediately.
-    refusing: Option<LogLimit>,
+    write_limit: Option<LogLimit>,
     /// Wall-clock time of the newest changes that were handed to the log, in milliseconds since 1970. `committed_ms` is the same
     /// for the newest committed changes.
     decided_ms: u64,
@@ -195,7 +195,7 @@ impl Driver {
             bulks: Bulks::default(),
             journal,
             failures: FailureLog::default(),
-            refusing: None,
+            write_limit: None,
             decided_ms: 0,
             committed_ms: 0,
             purged_ms: 0,
@@ -207,21 +207,21 @@ impl Driver {
         }
     }
 
-    /// Queries all members of the cluster for their running attempts, and waits at most `patience` for the responses. The loop
+    /// Queries all members of the cluster for their running attempts, and waits at most `timeout` for the responses. The loop
     /// handles later responses.
     ///
     /// # Cancel safety
     /// A cancelled call loses the responses.
-    pub(crate) async fn survey(&mut self, patience: Duration) {
-        let until = tokio::time::Instant::now() + patience;
+    pub(crate) async fn survey(&mut self, timeout: Duration) {
+        let until = tokio::time::Instant::now() + timeout;
         let now = self.now();
         let members = self.parts.members.borrow_and_update().clone();
         self.core.engine.members(now, &members);
-        self.ask(now);
+        self.send_queries(now);
         while let Ok(Some(done)) = tokio::time::timeout_at(until, self.io.join_next()).await {
             let now = self.now();
             self.done(now, done);
-            self.ask(now);
+            self.send_queries(now);
         }
     }
 
@@ -302,7 +302,7 @@ impl Driver {
 
     /// Handles all commits, call results, reports and requests that are ready, so that a busy channel cannot starve the others.
     fn catch_up(&mut self, reported: &mut Vec<Event>, taken: &mut Vec<Event>) {
-        self.refusing = self.parts.log.status().limit.filter(|limit| limit.refuses());
+        self.write_limit = self.parts.log.status().limit.filter(|limit| limit.refuses());
         while !self.groups.is_empty()
             && let Some(result) = first(&mut self.groups).now_or_never()
         {
@@ -335,7 +335,7 @@ impl Driver {
         if self.progress.ignores_requests() {
             return false;
         }
-        self.refusing.is_some() || (self.unwritten.is_empty() && self.groups.len() < COMMITS_MAX)
+        self.write_limit.is_some() || (self.unwritten.is_empty() && self.groups.len() < COMMITS_MAX)
     }
 
     /// Assigns waiting tasks, calls runners, and hands changes to the log.
@@ -348,9 +348,9 @@ impl Driver {
         let effective = self.parts.lease.holds();
         let decides = effective && !self.parts.drain.is_cancelled();
         if self.parts.drain.is_cancelled() {
-            self.break_off_bulks("the leader is shutting down");
-        } else if self.refusing.is_some() {
-            self.break_off_bulks("ZooKeeper is rejecting writes");
+            self.abort_bulks("the leader is shutting down");
+        } else if self.write_limit.is_some() {
+            self.abort_bulks("ZooKeeper is rejecting writes");
         }
         if decides && self.unwritten.is_empty() {
             if self.core.controllers_are_due(now) {
@@ -364,7 +364,7 @@ impl Driver {
         }
         if effective {
             self.send(now);
-            self.ask(now);
+            self.send_queries(now);
         }
         self.respond_to_workers(now);
         self.write();
@@ -398,7 +398,7 @@ impl Driver {
             self.core.tick_with(now, purges);
         }
         let slow = self.groups.front().is_some_and(|group| now.at.since(group.since) >= COMMIT_SLOW);
-        if !self.parts.lease.holds() || self.refusing.is_some() || slow {
+        if !self.parts.lease.holds() || self.write_limit.is_some() || slow {
             self.core.engine.suspend_fences(now);
         } else if self.unwritten.is_empty() {
             self.core.engine.maintain_fences(now);
@@ -424,14 +424,16 @@ impl Driver {
                     return self.accept(now, tasks, reply);
                 }
                 let full = matches!(result, Err(BodyFailure::Full));
-                self.parts.metrics.refused(if full { Rejection::Log } else { Rejection::Busy }, tasks.len());
+                self.parts
+                    .metrics
+                    .count_rejected(if full { Rejection::Log } else { Rejection::Busy }, tasks.len());
                 let bodies = tasks.into_iter().filter_map(|(_, body)| body);
                 let orphans: Vec<Release> =
                     bodies.map(|body| Release::Effect(Effect::DeleteBody(body))).collect();
                 self.held.extend(orphans);
                 let error = match result {
                     Err(BodyFailure::Full) => self.core.engine.log_is_full(),
-                    Err(BodyFailure::Refused(why)) => ApiError::new(
+                    Err(BodyFailure::Rejected(why)) => ApiError::new(
                         proto::api::ApiErrorKind::Full,
                         format!("cannot store the payload: {why}; nothing was queued"),
                     ),
@@ -453,14 +455,14 @@ impl Driver {
                     self.fail(format!("node {node} reported a newer leader (epoch {seen})"));
                 }
             }
-            Done::Queried(asked) => match *asked {
-                (ask, Err(QueryFailure::Stale(seen))) => {
-                    self.fail(format!("node {} reported a newer leader (epoch {seen})", ask.node));
+            Done::Queried(queried) => match *queried {
+                (query, Err(QueryFailure::Stale(seen))) => {
+                    self.fail(format!("node {} reported a newer leader (epoch {seen})", query.node));
                 }
-                (ask, Err(QueryFailure::Other(reason))) => {
-                    self.core.engine.query_finished(now, ask, Err(reason))
+                (query, Err(QueryFailure::Other(reason))) => {
+                    self.core.engine.query_finished(now, query, Err(reason))
                 }
-                (ask, Ok(answer)) => self.core.engine.query_finished(now, ask, Ok(answer)),
+                (query, Ok(response)) => self.core.engine.query_finished(now, query, Ok(response)),
             },
             Done::BodyDeleted(Err(error)) | Done::BodiesCollected(Err(error)) => {
                 tracing::warn!(%error, "cannot remove unreferenced payloads from the task log; the next leader will retry");
@@ -488,12 +490,12 @@ impl Driver {
     }
 
     /// Sends the queries that are due to the runners.
-    fn ask(&mut self, now: Now) {
-        for ask in self.core.engine.next_queries(now) {
+    fn send_queries(&mut self, now: Now) {
+        for query in self.core.engine.next_queries(now) {
             let (clients, token) = (Arc::clone(&self.parts.clients), self.parts.token);
             self.spawn("a runner query", async move {
-                let answer = clients.ask(token, &ask).await;
-                Done::Queried(Box::new((ask, answer)))
+                let response = clients.query(token, &query).await;
+                Done::Queried(Box::new((query, response)))
             });
         }
     }
@@ -503,7 +505,7 @@ impl Driver {
     async fn finish(mut self) {
         self.dismiss_followers();
         self.dismiss_workers();
-        self.break_off_bulks("the leader is shutting down");
+        self.abort_bulks("the leader is shutting down");
         for line in [&mut self.parts.reports, &mut self.parts.events] {
             line.close();
             while let Ok(event) = line.try_recv() {

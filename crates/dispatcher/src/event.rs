@@ -33,7 +33,7 @@ pub(crate) fn not_leading(node: &NodeId) -> ApiError {
 }
 
 /// Returns the error for a requested change while ZooKeeper is rejecting writes.
-pub(crate) fn refused(limit: LogLimit) -> ApiError {
+pub(crate) fn rejected(limit: LogLimit) -> ApiError {
     ApiError::new(
         ApiErrorKind::Full,
         format!("{limit}; nothing was changed. Follow the hint in taskd cluster status, then try again"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clock::SharedClock;
 use coord::log::{
-    AppendRefused, BodyError, CommitError, LogFailure, LogFollower, LogHandle, LogOptions, Replayed, TaskLog,
+    AppendError, BodyError, CommitError, LogFailure, LogFollower, LogHandle, LogOptions, Replayed, TaskLog,
 };
 use coord::{ClientRuntime, Layout, LeaseFlag, Link, LinkState, Session, Term};
 use failpoints::Failpoints;
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Options;
 use crate::standby::{Standby, StandbyDatabase};
 use crate::storage::{
-    Authority, BodyFailure, BodyRef, Change, CloseError, Commit, Failure, Log, OpenError, Opened, Refused,
+    Authority, BodyFailure, BodyRef, Change, CloseError, Commit, Failure, Log, OpenError, Opened, Rejected,
     Storage,
 };
 
@@ -119,15 +119,15 @@ impl FencedLog {
         let handle = log.handle();
         self.log = Some(log);
         let mut failures = handle.failure();
-        let (tell, failure) = watch::channel(None);
+        let (sender, failure) = watch::channel(None);
         let relay = async move {
             if let Ok(failed) = failures.wait_for(Option::is_some).await
                 && let Some(failed) = failed.clone()
             {
-                tell.send_replace(Some(translate(failed)));
+                sender.send_replace(Some(translate(failed)));
             }
             // The channel stays open until the last receiver is gone.
-            tell.closed().await;
+            sender.closed().await;
         };
         self.relay.spawn(self.coord.stalls.watch("the task log monitor", relay));
         let log = Fenced::new(handle, failure, self.coord.failpoints.clone());
@@ -192,17 +192,17 @@ impl Fenced {
 }
 
 impl Log for Fenced {
-    fn append(&self, changes: Vec<Change>) -> Result<Commit, Refused> {
+    fn append(&self, changes: Vec<Change>) -> Result<Commit, Rejected> {
         let is_held = self.failpoints.hold("dispatcher.append").now_or_never().is_none();
         if self.rejects_appends.fetch_or(is_held, Ordering::Relaxed) || is_held {
-            return Err(Refused::Busy);
+            return Err(Rejected::Busy);
         }
         let failpoints = self.failpoints.clone();
         let commit = self.handle.append(changes).map_err(|error| match error {
             // The dispatcher's changes are urgent, so `Full` does not occur.
-            AppendRefused::Full { .. } | AppendRefused::QueueFull { .. } => Refused::Busy,
-            AppendRefused::TooLarge { .. } => Refused::TooLarge,
-            AppendRefused::Stopped => Refused::Stopped,
+            AppendError::Full { .. } | AppendError::QueueFull { .. } => Rejected::Busy,
+            AppendError::TooLarge { .. } => Rejected::TooLarge,
+            AppendError::Stopped => Rejected::Stopped,
         })?;
         Ok(async move {
             failpoints.hold("dispatcher.commit").await;
@@ -271,7 +271,7 @@ fn body_failure(error: BodyError) -> BodyFailure {
     match error {
         BodyError::Full { .. } => BodyFailure::Full,
         BodyError::Missing(_) | BodyError::Corrupt(_) => BodyFailure::Missing,
-        BodyError::Limit(limit) => BodyFailure::Refused(limit.to_string()),
+        BodyError::Limit(limit) => BodyFailure::Rejected(limit.to_string()),
         error => BodyFailure::Broken(error.to_string()),
     }
 }

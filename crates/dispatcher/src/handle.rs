@@ -81,16 +81,16 @@ impl Handle {
         let deadline = Instant::now() + within;
         let permit = timeout_at(deadline, line.reserve()).await;
         let Ok(Ok(permit)) = permit else { return Err(CallFailure::NotTaken) };
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         permit.send(event(reply));
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(answer)) => Ok(answer),
+        match timeout_at(deadline, receiver).await {
+            Ok(Ok(receiver)) => Ok(receiver),
             _ => Err(CallFailure::Unanswered),
         }
     }
 
     /// Runs a handler that sends its own response.
-    async fn ask<T: Send + 'static>(
+    async fn request<T: Send + 'static>(
         &self,
         class: Class,
         within: Duration,
@@ -116,19 +116,19 @@ impl Handle {
         respond: Respond<Result<T, ApiError>>,
         run: impl FnOnce(&mut Driver, Now) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        self.ask(class, CALL_DEADLINE, move |driver, now, reply| {
+        self.request(class, CALL_DEADLINE, move |driver, now, reply| {
             let result = run(driver, now);
             respond(driver, reply, result);
         })
         .await
     }
 
-    /// Reads the state, and returns when everything that was read has committed; see [`Driver::tell`].
+    /// Reads the state, and returns when everything that was read has committed; see [`Driver::reply_to_read`].
     async fn query<T: Send + 'static>(
         &self,
         run: impl FnOnce(&mut Driver, Now) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        self.execute(Class::Any, Driver::tell, run).await
+        self.execute(Class::Any, Driver::reply_to_read, run).await
     }
 
     /// Changes the state, and returns when the change has committed; see [`Driver::acknowledge`].

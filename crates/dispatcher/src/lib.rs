@@ -63,7 +63,7 @@ mod core;
 pub use crate::core::{Configuration, Examined, Gauges, NodeGauge, RunnerSeen};
 
 pub use attempts::worker_name;
-pub use placement::{MemberInfo, asks_for_abilities};
+pub use placement::{MemberInfo, requires_capabilities};
 pub use schedules::StallCause;
 pub use task_engine::{OnFailure, RestoreOptions, dependencies_first};
 pub use task_store::Retention;

@@ -93,7 +93,7 @@ pub(crate) async fn recover(
 }
 
 /// Injects a bug for tests: the last tasks that schedules have created are created again under other IDs.
-fn forget_last_ticks(db: &mut Database, epoch: Epoch) {
+fn repeat_last_ticks(db: &mut Database, epoch: Epoch) {
     for key in db.schedule_keys() {
         db.change_schedule(key, |schedule| {
             schedule.id = ScheduleId::from_u128(schedule.id.as_u128() ^ u128::from(epoch.0));
@@ -130,7 +130,7 @@ async fn begin(
         if error.is_newer() { RecoverFailure::Newer(why) } else { RecoverFailure::Unreadable(why) }
     })?;
     if config.failpoints.injects(Bug::TickTwice) {
-        forget_last_ticks(&mut db, token.epoch);
+        repeat_last_ticks(&mut db, token.epoch);
     }
     if config.failpoints.injects(Bug::RestartFence) {
         prune_revocations(&mut db);

@@ -65,7 +65,7 @@ impl Value for TickOutcome {
 #[derive(Clone, Debug)]
 pub struct Metrics {
     accepted: Counter,
-    refused: ByValue<Rejection>,
+    rejected: ByValue<Rejection>,
     ended: ByName<ByValue<Final>>,
     attempts_failed: ByName<Counter>,
     start_delay: Durations,
@@ -85,7 +85,7 @@ impl Metrics {
         let kinds: Vec<_> = kinds.into_iter().collect();
         Self {
             accepted: Counter::default(),
-            refused: ByValue::default(),
+            rejected: ByValue::default(),
             attempts_failed: ByName::new("kind", kinds.clone(), KINDS_MAX, Counter::default),
             ended: ByName::new("kind", kinds, KINDS_MAX, ByValue::default),
             start_delay: Durations::new(START),
@@ -97,7 +97,7 @@ impl Metrics {
     /// Exports the counters.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("tasks_accepted", "Number of tasks accepted", self.accepted.clone());
-        registry.register("tasks_refused", "Number of submitted tasks rejected", self.refused.clone());
+        registry.register("tasks_refused", "Number of submitted tasks rejected", self.rejected.clone());
         registry.register("tasks_ended", "Number of tasks finished", self.ended.clone());
         let help = "Number of attempts that failed or were lost, including those that are retried";
         registry.register("attempts_failed", help, self.attempts_failed.clone());
@@ -113,8 +113,8 @@ impl Metrics {
         registry.register("schedule_ticks", help, self.ticks.clone());
     }
 
-    pub(crate) fn refused(&self, reason: Rejection, tasks: usize) {
-        self.refused.of(reason).inc_by(tasks as u64);
+    pub(crate) fn count_rejected(&self, reason: Rejection, tasks: usize) {
+        self.rejected.of(reason).inc_by(tasks as u64);
     }
 
     /// Adds the counts of committed changes.

@@ -16,7 +16,7 @@ pub use crate::standby::StandbyDatabase;
 
 /// Reason why the log rejected changes. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum Rejected {
     /// Too many changes wait to be written; try again later.
     #[error("too many pending writes to the task log")]
     Busy,
@@ -50,7 +50,7 @@ pub enum BodyFailure {
     Missing,
     /// ZooKeeper does not accept the payload, for this reason.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// Any other failure, with its message.
     #[error("{0}")]
     Broken(String),
@@ -66,7 +66,7 @@ pub trait Log: Debug + Send + Sync {
     ///
     /// # Errors
     /// The changes were not queued.
-    fn append(&self, changes: Vec<Change>) -> Result<Commit, Refused>;
+    fn append(&self, changes: Vec<Change>) -> Result<Commit, Rejected>;
 
     /// Returns the number of bytes that new tasks may still occupy.
     fn room(&self) -> u64;

@@ -386,7 +386,7 @@ impl Driver {
             if now.since(*since) >= ABSENCE_MAX
                 && (sponsors >= SPONSORS_MIN || roster.nodes.len() > ROSTER_MAX)
             {
-                roster.forget(&options.settings.node, node);
+                roster.remove(&options.settings.node, node);
             }
         }
         Ok(())

@@ -31,7 +31,7 @@ struct Round {
 }
 
 impl Promisers for Handle {
-    fn ask(&self, subjects: Vec<Subject>, attempts: Vec<AttemptId>) -> BoxFuture<'_, Promises> {
+    fn request_promises(&self, subjects: Vec<Subject>, attempts: Vec<AttemptId>) -> BoxFuture<'_, Promises> {
         Box::pin(async move {
             let (count, now) = (subjects.len(), self.options().clock.now());
             let is_urgent = subjects.iter().any(|subject| matches!(subject, Subject::Service { .. }));
@@ -126,9 +126,14 @@ impl Handle {
         is_binding: bool,
     ) -> Round {
         let options = self.options();
-        let asked = peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
-        let request =
-            PromiseRequest { cluster, asked, is_binding, subjects, attempts: Some(attempts.to_vec()) };
+        let recipients = peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
+        let request = PromiseRequest {
+            cluster,
+            asked: recipients,
+            is_binding,
+            subjects,
+            attempts: Some(attempts.to_vec()),
+        };
         let has_bug = options.failpoints.injects(Bug::MajorityPromise);
         let (within, required) =
             if has_bug { (MAJORITY_TIMEOUT, peers.len() / 2 + 1) } else { (TIMEOUT, peers.len()) };

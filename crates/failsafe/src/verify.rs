@@ -35,10 +35,10 @@ impl Membership {
     /// Returns a request without subjects that omits this node. A node that takes part, and has the same roster, names exactly this
     /// node as missing. The request has no effect on the promises of any release.
     fn request(&self) -> PromiseRequest {
-        let asked = self.others.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
+        let recipients = self.others.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
         PromiseRequest {
             cluster: self.cluster,
-            asked,
+            asked: recipients,
             is_binding: false,
             subjects: Vec::new(),
             attempts: None,

@@ -232,7 +232,7 @@ impl Driver {
                 .await
             {
                 Ok(receipt) => {
-                    (Some(transport::RECIPIENTS_REFUSED), receipt.warning.map_or(Ok(receipt.response), Err))
+                    (Some(transport::RECIPIENTS_REJECTED), receipt.warning.map_or(Ok(receipt.response), Err))
                 }
                 Err(failure) => (Some(failure.summary), Err(failure.error)),
             };

@@ -114,7 +114,8 @@ impl Sender {
         self.outbox.delivered(&batch, options.clock.now());
         if receipt.warning.is_some() || !self.outbox.has_rejected() {
             // Any error that remains after a delivery concerns recipients.
-            self.status.send_modify(|status| status.summary = Some(transport::RECIPIENTS_REFUSED.to_owned()));
+            self.status
+                .send_modify(|status| status.summary = Some(transport::RECIPIENTS_REJECTED.to_owned()));
         }
         self.status.send_modify(|status| status.delivered_ms = Some(options.clock.wall().0));
         if batch.deferred().is_empty() || receipt.rejection.is_some() {

@@ -27,7 +27,7 @@ use crate::gate::{Signal, SignalReceipt};
 use crate::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use crate::level::{FinishUpgrade, UpgradeFinished};
 use crate::notify::TargetStatus;
-use crate::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
+use crate::operate::{Annotation, NodeReleased, OperateDone, OperateOrder, Operations};
 use crate::permit::{Action, Permit};
 use crate::rollback::{AcceptRollback, RollbackAccepted};
 use crate::runner::OutputChunk;
@@ -254,7 +254,7 @@ declare_api! {
     /// Pauses a task kind, or resumes it with its previous quota if `pause` is `None`. Repeating the call is safe. Releases before
     /// 0.4.0 do not support this call and close the connection.
     #[rpc(PauseKind, need = Operate, audit = describe::pause_kind(kind, pause.as_ref()))]
-    async fn pause_kind(via: Via, kind: String, pause: Option<Said>) -> Result<OperateDone, ApiError>;
+    async fn pause_kind(via: Via, kind: String, pause: Option<Annotation>) -> Result<OperateDone, ApiError>;
 
     /// Lists the largest failure groups of all kinds, or of one kind. Releases before 0.4.0 do not support this call and close the
     /// connection.
@@ -297,7 +297,7 @@ declare_api! {
 
     /// Records that a task's failure needs no further attention. Repeating the call is safe. Requires feature level 3.
     #[rpc(Acknowledge, need = OwnTask, audit = on([id]).detail(said.reason.clone()))]
-    async fn acknowledge(via: Via, id: String, said: Said) -> Result<TaskView, ApiError>;
+    async fn acknowledge(via: Via, id: String, said: Annotation) -> Result<TaskView, ApiError>;
 
     /// Lists the notification targets with their delivery states. Releases before 0.3.0 do not support this call and close the
     /// connection.

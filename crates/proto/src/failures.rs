@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::TaskId;
 use crate::api::ListFilter;
 use crate::bulk::{BulkAction, BulkOrder};
-use crate::operate::{Said, check_kind};
+use crate::operate::{Annotation, check_kind};
 use crate::task::TaskState;
 
 /// The largest failure groups.
@@ -79,7 +79,7 @@ pub struct GroupScope {
     /// The group.
     pub id: GroupId,
     /// If set, the tasks are acknowledged instead of being cancelled or retried.
-    pub acknowledge: Option<Said>,
+    pub acknowledge: Option<Annotation>,
 }
 
 /// An action on a failure group.
@@ -129,7 +129,7 @@ impl GroupAction {
         let filter = ListFilter { kind: Some(id.kind.clone()), states, ..ListFilter::default() };
         // An acknowledgment causes no execution, so it is authorized like a cancellation.
         let action = if self == Self::Retry { BulkAction::Retry } else { BulkAction::Cancel };
-        let acknowledge = (self == Self::Acknowledge).then(|| Said { reason, ..Said::default() });
+        let acknowledge = (self == Self::Acknowledge).then(|| Annotation { reason, ..Annotation::default() });
         let order = BulkOrder { action, filter, expect: None, owner: None, as_of_ms: None };
         (order, GroupScope { id, acknowledge })
     }

@@ -25,18 +25,18 @@ pub struct Finding {
 }
 
 /// Creates a [`Finding`]. This is not a method, so that it stays out of the public API.
-pub const fn finding(problem: String, remedy: Option<String>, command: Option<RemedyCommand>) -> Finding {
-    Finding { problem, remedy, command }
+pub const fn finding(problem: String, hint: Option<String>, command: Option<RemedyCommand>) -> Finding {
+    Finding { problem, remedy: hint, command }
 }
 
 /// Returns the distinct hints of the findings, excluding [`ClusterStatus::remedy`].
-pub fn further_remedies(status: &ClusterStatus) -> impl Iterator<Item = &str> {
+pub fn further_hints(status: &ClusterStatus) -> impl Iterator<Item = &str> {
     let mut seen: BTreeSet<&str> = status.remedy.as_deref().into_iter().collect();
     status
         .findings
         .iter()
         .filter_map(|finding| finding.remedy.as_deref())
-        .filter(move |remedy| seen.insert(remedy))
+        .filter(move |hint| seen.insert(hint))
 }
 
 /// A message that consists of a problem and a hint. The parts can be shown separately, whatever punctuation they contain.

@@ -2,12 +2,12 @@
 
 use crate::task::TaskSpec;
 
-/// Number of hook slots on each node. Part of the protocol: a leader relies on it for every runner that offers [`ABILITY`].
+/// Number of hook slots on each node. Part of the protocol: a leader relies on it for every runner that offers [`CAPABILITY`].
 pub const SLOTS: u32 = 4;
 
 /// Entry in [`Capacity::abilities`](crate::runner::Capacity::abilities) of a runner that has hook slots. Runners before 0.3.0
 /// have none.
-pub const ABILITY: &str = "hook-slots";
+pub const CAPABILITY: &str = "hook-slots";
 
 /// Prefix of the idempotency key of every hook.
 pub const KEY_PREFIX: &str = "on-failure/";

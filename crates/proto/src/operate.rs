@@ -21,8 +21,9 @@ pub const DEADLINE_MS_MAX: u64 = 366 * 24 * 3_600_000;
 
 /// The author, reason and time of an administrative command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct Said {
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Said))]
+#[serde(expecting = "struct Said")]
+pub struct Annotation {
     /// The name of the author, as reported by the client. The name is informational and is not verified.
     #[serde(default)]
     pub by: Option<String>,
@@ -39,7 +40,7 @@ pub struct Said {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Drain {
     /// The author, reason and time of the drain.
-    pub said: Said,
+    pub said: Annotation,
     /// The time at which attempts still running on the node are terminated and requeued, in Unix milliseconds. If not set, they
     /// run to completion.
     #[serde(default)]
@@ -61,7 +62,7 @@ pub enum OperateOrder {
         /// Allows draining a node that is absent. Otherwise, draining an unknown node is an error.
         absent: bool,
         /// The author and reason. The leader sets the time.
-        said: Said,
+        said: Annotation,
     },
     /// Undrains a node so that it receives new attempts again.
     Undrain {
@@ -71,7 +72,7 @@ pub enum OperateOrder {
     /// Pauses the cluster: no new attempts start on any node.
     Pause {
         /// The author and reason. The leader sets the time.
-        said: Said,
+        said: Annotation,
     },
     /// Resumes a paused cluster.
     Resume,
@@ -222,10 +223,10 @@ impl NodeState {
 pub struct Operations {
     /// The author, reason and time of the pause. Not set if the cluster is not paused.
     #[serde(default)]
-    pub paused: Option<Said>,
+    pub paused: Option<Annotation>,
     /// The paused task kinds, each with the author, reason and time of its pause.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub paused_kinds: BTreeMap<String, Said>,
+    pub paused_kinds: BTreeMap<String, Annotation>,
     /// All nodes known to the leader, sorted by name.
     pub nodes: Vec<NodeView>,
     /// The quotas and their usage, sorted by kind.

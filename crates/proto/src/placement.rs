@@ -36,7 +36,7 @@ pub struct Placing {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The capabilities that a node needs to run the task's command, each given as the flag of an
-    /// [`Ability`](crate::task::Ability). The leader derives them from the `exec` payload.
+    /// [`Ability`](crate::task::Capability). The leader derives them from the `exec` payload.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub abilities: Vec<String>,
 }

@@ -16,22 +16,22 @@ pub trait RunnerRpc {
     ///
     /// An attempt that the runner already has is not started again: the reply is [`StartReply::Accepted`] while it runs, and
     /// [`StartReply::Busy`] once it has finished, because the request is then for a new task that reuses the ID of a purged one.
-    async fn start(request: StartBatch) -> Result<Vec<StartReply>, Refusal>;
+    async fn start(request: StartBatch) -> Result<Vec<StartReply>, RunnerError>;
 
     /// Terminates attempts with SIGTERM, a grace period and SIGKILL. Returns immediately; the outcomes are reported later.
     ///
     /// The result for an unknown attempt is [`Presence::Unknown`], and the runner rejects any later request to start it.
-    async fn cancel(token: FencingToken, attempts: Vec<AttemptId>) -> Result<Vec<Presence>, Refusal>;
+    async fn cancel(token: FencingToken, attempts: Vec<AttemptId>) -> Result<Vec<Presence>, RunnerError>;
 
     /// Returns all attempts that are running or whose outcomes no leader has acknowledged. A new leader calls this first.
-    async fn inventory(token: FencingToken) -> Result<Inventory, Refusal>;
+    async fn inventory(token: FencingToken) -> Result<Inventory, RunnerError>;
 
     /// Returns the states of these attempts. [`Presence::Unknown`] guarantees that the runner will never start the attempt, even
     /// after a restart.
-    async fn confirm(token: FencingToken, attempts: Vec<AttemptId>) -> Result<Vec<Presence>, Refusal>;
+    async fn confirm(token: FencingToken, attempts: Vec<AttemptId>) -> Result<Vec<Presence>, RunnerError>;
 
     /// Returns part of an attempt's captured output, stdout and stderr interleaved. Needs no token.
-    async fn output(attempt: AttemptId, offset: u64, bytes_max: u32) -> Result<OutputChunk, Refusal>;
+    async fn output(attempt: AttemptId, offset: u64, bytes_max: u32) -> Result<OutputChunk, RunnerError>;
 }
 
 /// Reason with which runners of all releases reject the start of an attempt that they have reported as unknown.
@@ -108,7 +108,7 @@ pub enum StartReply {
 /// The reason why a runner rejected an entire call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub enum Refusal {
+pub enum RunnerError {
     /// The runner has seen a newer leader.
     #[error("stale fencing token: the runner has already observed epoch {seen}")]
     StaleToken {
@@ -229,7 +229,7 @@ pub struct Capacity {
     /// The users that `exec` tasks may run as on this node. Not set by runners of older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Vec<String>>,
-    /// The capabilities that the runner recognizes, keyed by the flag of each [`Ability`](crate::task::Ability). The value is
+    /// The capabilities that the runner recognizes, keyed by the flag of each [`Capability`](crate::task::Capability). The value is
     /// empty if the node has the capability, and otherwise the reason why it does not. Runners of older releases leave the map
     /// empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::ArchiveStatus;
 use crate::failsafe::FailsafeStatus;
 use crate::finding::{Finding, StalledWork};
-use crate::operate::{Drain, Said};
+use crate::operate::{Annotation, Drain};
 use crate::runner::NodeFault;
 use crate::schedule::SchedulesAhead;
 use crate::task::TaskState;
@@ -66,10 +66,10 @@ pub struct ClusterStatus {
     pub fences: Vec<FenceStatus>,
     /// The author, reason and time of the pause. Not set if the cluster is not paused or the leader did not respond.
     #[serde(default)]
-    pub paused: Option<Said>,
+    pub paused: Option<Annotation>,
     /// The paused task kinds, each with the author, reason and time of its pause.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub paused_kinds: BTreeMap<String, Said>,
+    pub paused_kinds: BTreeMap<String, Annotation>,
     /// The problems of notification targets. Those that degrade the cluster are also in `findings`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notification_problems: Vec<Finding>,

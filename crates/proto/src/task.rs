@@ -18,7 +18,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::check::InvalidSpec;
-pub use self::command::{Ability, ExecPayload, PidNamespace, ResourceLimits, TaskLimits};
+pub use self::command::{Capability, ExecPayload, PidNamespace, ResourceLimits, TaskLimits};
 pub use self::encoding::without_defaults;
 pub use self::keys::{InvalidKeys, QueueKeys, Rate, check_keys};
 pub use self::leftovers::{Leftovers, leftovers};
@@ -27,7 +27,7 @@ pub use self::runs::{InvalidRunOptions, check_run_options};
 pub use self::usage::Usage;
 use crate::history::Steps;
 use crate::message::{EXIT, SIGNAL, SNOOZED, is_snoozed};
-use crate::operate::Said;
+use crate::operate::Annotation;
 use crate::progress::{Checkpoint, Progress};
 use crate::schedule::Origin;
 use crate::worker::TaskError;
@@ -447,7 +447,7 @@ pub struct TaskView {
     pub params: BTreeMap<String, String>,
     /// The author, reason and time of the acknowledgment of the task's failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acknowledged: Option<Box<Said>>,
+    pub acknowledged: Option<Box<Annotation>>,
     /// Whether the task exists only in the archive, so that it can only be retried in bulk. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub archived: bool,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::job::StepOf;
 use crate::message::is_join_name;
-use crate::operate::Said;
+use crate::operate::Annotation;
 use crate::schedule::Origin;
 use crate::task::{TaskSpec, TaskState};
 use crate::workflow::{DECISION_BYTES_MAX, Decision, RawDecision, Replay};
@@ -464,7 +464,7 @@ pub struct KindView {
     pub failed_per_minute: Option<u64>,
     /// The author, reason and time of the pause, if the kind is paused.
     #[serde(default)]
-    pub paused: Option<Said>,
+    pub paused: Option<Annotation>,
 }
 
 impl SyncRequest {

@@ -72,7 +72,7 @@ impl Base {
             obstacle: None,
             rollback: None,
             unrecorded: None,
-            trouble: None,
+            last_error: None,
             barrier: None,
             is_restored: false,
             is_replaced: false,
@@ -198,8 +198,8 @@ impl Base {
     }
 
     fn fail(&self, failure: &(dyn std::error::Error + 'static)) {
-        let said = text::with_causes(failure);
-        self.publisher.update(|view| view.trouble = Some(said));
+        let message = text::with_causes(failure);
+        self.publisher.update(|view| view.last_error = Some(message));
         self.enter(PhaseId::Stopped);
     }
 }

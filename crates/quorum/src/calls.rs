@@ -187,7 +187,7 @@ impl Calls {
         let max = self.options.eligible_max;
         let others = self.candidates().await?.into_iter().filter(|candidate| !candidate.mine).count();
         if others >= max {
-            return Ok(Seen::RegisterRefused);
+            return Ok(Seen::RegisterRejected);
         }
         let path = self.candidate_path();
         let record = CandidateRecord {
@@ -219,7 +219,7 @@ impl Calls {
         all.sort_by_key(|candidate| candidate.sequence);
         if all.iter().position(|candidate| candidate.mine).is_some_and(|rank| rank >= max) {
             return Ok(match self.withdraw().await {
-                Seen::Withdrawn => Seen::RegisterRefused,
+                Seen::Withdrawn => Seen::RegisterRejected,
                 _ => Seen::Registered,
             });
         }

@@ -132,7 +132,7 @@ impl Options {
             hysteresis: self.claim_grace * 2,
             suspend_max: coord.session_timeout + coord.tick,
             give_up: coord.session_timeout * 3,
-            answer: self.effect_deadline() + Duration::from_millis(250),
+            response_timeout: self.effect_deadline() + Duration::from_millis(250),
             join: self.rejoin_deadline() + Duration::from_secs(1),
             retry: Duration::from_millis(500),
             refresh: Duration::from_secs(10),

@@ -32,7 +32,7 @@ use crate::config::Options;
 use crate::exclusion::store::{PublishError, Updates};
 use crate::handle::{Inbox, ReportedState};
 use crate::join::{Membership, Uuids};
-use crate::leave::{self, Remains, Report};
+use crate::leave::{self, Report, ShutdownResources};
 use crate::offset::Offset;
 use crate::upgrade::OutdatedNodes;
 use crate::view::{Member, Publisher, Readiness};
@@ -79,7 +79,7 @@ pub(crate) struct Driver {
     audit_due: Option<Timer>,
     restore: upkeep::Restore,
     seen_epoch: Option<Epoch>,
-    trouble: Option<String>,
+    last_error: Option<String>,
     barrier: Option<Advice>,
     /// See [`View::is_replaced`](crate::View::is_replaced).
     is_replaced: bool,
@@ -179,7 +179,7 @@ impl Driver {
             audit_due: None,
             restore: upkeep::Restore::default(),
             seen_epoch: None,
-            trouble: None,
+            last_error: None,
             barrier: None,
             is_replaced: false,
             cancel: CancellationToken::new(),
@@ -201,7 +201,7 @@ impl Driver {
         self.take_reported();
         loop {
             self.options.coord.failpoints.hold("quorum.run").await;
-            self.look_at_members();
+            self.list_members_if_due();
             self.audit_if_due();
             self.publish();
             if self.left || self.stop.is_some_and(|stop| stop.soft <= Timer::now()) {
@@ -277,7 +277,7 @@ impl Driver {
         let effects = self.election.effects_may_live();
         let effects =
             effects.then(|| "the leader components from its last term did not stop in time".to_owned());
-        let remains = Remains {
+        let remains = ShutdownResources {
             options: self.options.clone(),
             keep: effects.or_else(|| self.inbox.reported.borrow().keep.clone()),
             held: self.held.take().map(|held| (held.session, held.calls)),

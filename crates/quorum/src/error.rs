@@ -72,7 +72,7 @@ pub enum JoinError {
     Call(CallError),
     /// The ACLs of the cluster's data deny access to this node.
     #[error("{}", self.advice())]
-    Refused {
+    AccessDenied {
         /// Path of the znode that this node may not access.
         path: String,
     },
@@ -161,7 +161,7 @@ impl JoinError {
     pub(crate) fn advice(&self) -> Advice {
         const VERSION: &str = env!("CARGO_PKG_VERSION");
         match self {
-            Self::Refused { path } => Advice::new(
+            Self::AccessDenied { path } => Advice::new(
                 &format!("ZooKeeper rejected this node's credentials for {path}"),
                 "set coordination.auth_file to match the other nodes, and restart taskd",
             ),
@@ -222,7 +222,7 @@ impl JoinError {
         match self {
             Self::Connect(error) => error.is_transient(),
             Self::Call(_)
-            | Self::Refused { .. }
+            | Self::AccessDenied { .. }
             | Self::Alone { .. }
             | Self::Write { .. }
             | Self::Deadline(_)
@@ -243,7 +243,7 @@ impl JoinError {
     /// Returns the problem that an operator must resolve before this node can join, with a hint.
     pub fn barrier(&self) -> Option<Advice> {
         match self {
-            Self::Refused { .. }
+            Self::AccessDenied { .. }
             | Self::Alone { .. }
             | Self::Foreign { .. }
             | Self::Wiped { .. }
@@ -264,7 +264,7 @@ impl JoinError {
 impl From<CallError> for JoinError {
     fn from(error: CallError) -> Self {
         match error.failure {
-            CallFailure::NoAuth => Self::Refused { path: error.path },
+            CallFailure::NoAuth => Self::AccessDenied { path: error.path },
             _ => Self::Call(error),
         }
     }
@@ -320,7 +320,7 @@ pub enum PriorityError {
 
 /// Reason why a node could not be removed from the list of known nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ForgetError {
+pub enum RemoveNodeError {
     /// The node is still a member of the cluster.
     #[error("{0} is a member of the cluster: stop it first")]
     Present(NodeId),

@@ -193,9 +193,9 @@ pub(crate) fn log_changes(before: &View, after: &View) {
             None => tracing::info!("leader election is no longer blocked"),
         }
     }
-    if before.trouble != after.trouble
-        && let Some(trouble) = &after.trouble
+    if before.last_error != after.last_error
+        && let Some(error) = &after.last_error
     {
-        tracing::warn!("quorum: {trouble}");
+        tracing::warn!("quorum: {error}");
     }
 }

@@ -9,7 +9,7 @@ use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::{Epoch, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::error::{ForgetError, PriorityError, UpgradeError};
+use crate::error::{PriorityError, RemoveNodeError, UpgradeError};
 use crate::rollback::VerifyError;
 use crate::view::{Publisher, Readiness, View};
 
@@ -74,7 +74,7 @@ pub(crate) enum Request {
     Handover { to: Option<NodeId>, reply: oneshot::Sender<Result<NodeId, HandoverError>> },
     SetPriority { node: NodeId, priority: i32, reply: oneshot::Sender<Result<(), PriorityError>> },
     FinishUpgrade { without: Vec<NodeId>, reply: oneshot::Sender<Result<UpgradeFinished, UpgradeError>> },
-    ForgetNode { node: NodeId, reply: oneshot::Sender<Result<(), ForgetError>> },
+    RemoveNode { node: NodeId, reply: oneshot::Sender<Result<(), RemoveNodeError>> },
     AcceptRollback { request: AcceptRollback, reply: oneshot::Sender<Result<RollbackAccepted, VerifyError>> },
     Refresh,
 }
@@ -109,17 +109,17 @@ impl Handle {
 
     /// Reports whether this node can lead. If it cannot, it is no longer a candidate, and it resigns if it leads.
     pub fn set_ready(&self, readiness: Readiness) {
-        self.tell(|reported| reported.readiness = readiness);
+        self.update_reported(|reported| reported.readiness = readiness);
     }
 
     /// Publishes this node's report about its connections for the election, or withdraws the report.
     pub fn report(&self, reach: Option<Reach>) {
-        self.tell(|reported| reported.reach = reach);
+        self.update_reported(|reported| reported.reach = reach);
     }
 
     /// Sets whether this node's link to ZooKeeper is too slow for a leader. While it is, the node delays its claims.
     pub fn set_slow_link(&self, is_slow: bool) {
-        self.tell(|reported| reported.slow_link = is_slow);
+        self.update_reported(|reported| reported.slow_link = is_slow);
     }
 
     /// Abandons leadership immediately. This node does not lead again until [`take_back`](Self::take_back) is called. Intended
@@ -128,18 +128,18 @@ impl Handle {
     /// Another node may become the leader while that work is still running, so *the caller must first drop the lease flag*.
     pub fn give_up(&self, why: impl Into<String>) {
         let why = why.into();
-        self.tell(|reported| reported.given_up = Some(why));
+        self.update_reported(|reported| reported.given_up = Some(why));
     }
 
     /// Permits this node to lead again after [`give_up`](Self::give_up).
     pub fn take_back(&self) {
-        self.tell(|reported| reported.given_up = None);
+        self.update_reported(|reported| reported.given_up = None);
     }
 
     /// Reports that this node is still preparing to serve in the term `epoch`, and has made progress since the last report. This
     /// extends the deadline by which it must [serve](Self::serving), up to a limit.
     pub fn progress(&self, epoch: Epoch) {
-        self.tell(|reported| {
+        self.update_reported(|reported| {
             let count = reported.progress.map_or(0, |(_, count)| count);
             reported.progress = Some((epoch, count + 1));
         });
@@ -147,20 +147,20 @@ impl Handle {
 
     /// Reports that this node has started serving as the leader of the term `epoch`. It must do so in time, or else it resigns.
     pub fn serving(&self, epoch: Epoch) {
-        self.tell(|reported| reported.serving = reported.serving.max(Some(epoch)));
+        self.update_reported(|reported| reported.serving = reported.serving.max(Some(epoch)));
     }
 
     /// Reports that all of this node's work as the leader of the term `epoch` has stopped. The next term can begin only after
     /// this report, or after a deadline.
     pub fn effects_ended(&self, epoch: Epoch) {
-        self.tell(|reported| reported.ended = reported.ended.max(Some(epoch)));
+        self.update_reported(|reported| reported.ended = reported.ended.max(Some(epoch)));
     }
 
     /// Makes this node resign as the leader because it cannot do its work. The term counts as failed, so the node may
     /// not lead again for a while.
     pub fn request_resign(&self, reason: impl Into<String>) {
         let reason = reason.into();
-        self.tell(|reported| {
+        self.update_reported(|reported| {
             let count = reported.resign.as_ref().map_or(0, |(count, _)| *count);
             reported.resign = Some((count + 1, reason));
         });
@@ -170,7 +170,7 @@ impl Handle {
     /// concurrently could not be terminated. Leadership is still released.
     pub fn keep_session(&self, why: impl Into<String>) {
         let why = why.into();
-        self.tell(|reported| reported.keep = Some(why));
+        self.update_reported(|reported| reported.keep = Some(why));
     }
 
     /// Hands leadership over to the node `to`, or to the next candidate. Returns the new leader.
@@ -242,14 +242,14 @@ impl Handle {
     ///
     /// # Errors
     ///
-    /// See [`ForgetError`].
+    /// See [`RemoveNodeError`].
     ///
     /// # Cancel safety
     ///
     /// Dropping the future does not withdraw the request.
-    pub async fn forget_node(&self, node: NodeId) -> Result<(), ForgetError> {
-        let timeout = ForgetError::Unknown("the request timed out".into());
-        self.call(|reply| Request::ForgetNode { node, reply }, ForgetError::Stopped, timeout).await
+    pub async fn remove_node(&self, node: NodeId) -> Result<(), RemoveNodeError> {
+        let timeout = RemoveNodeError::Unknown("the request timed out".into());
+        self.call(|reply| Request::RemoveNode { node, reply }, RemoveNodeError::Stopped, timeout).await
     }
 
     /// Requests that members, candidates and priorities are read again soon. The new state appears in the
@@ -274,7 +274,7 @@ impl Handle {
         tokio::time::timeout(self.request_timeout, exchange).await.map_err(|_| timeout)?.ok_or(stopped)?
     }
 
-    fn tell(&self, change: impl FnOnce(&mut ReportedState)) {
+    fn update_reported(&self, change: impl FnOnce(&mut ReportedState)) {
         self.reported.send_if_modified(|reported| {
             let before = reported.clone();
             change(reported);

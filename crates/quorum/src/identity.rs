@@ -92,7 +92,7 @@ impl FileIdentity {
         Self(path.into())
     }
 
-    fn said(&self, error: io::Error) -> io::Error {
+    fn with_path(&self, error: io::Error) -> io::Error {
         io::Error::new(error.kind(), format!("{}: {error}", self.0.display()))
     }
 }
@@ -102,16 +102,16 @@ impl IdentityStore for FileIdentity {
         match fs::read(&self.0) {
             Ok(data) => serde_json::from_slice(&data)
                 .map(Some)
-                .map_err(|error| self.said(io::Error::new(io::ErrorKind::InvalidData, error))),
+                .map_err(|error| self.with_path(io::Error::new(io::ErrorKind::InvalidData, error))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(self.said(error)),
+            Err(error) => Err(self.with_path(error)),
         }
     }
 
     fn store(&self, identity: &Identity) -> io::Result<()> {
         let new = self.0.with_extension("new");
         let write = || atomic_file::replace_with_spare(&self.0, &new, &serde_json::to_vec(identity)?);
-        write().map_err(|error| self.said(error))
+        write().map_err(|error| self.with_path(error))
     }
 }
 

@@ -249,7 +249,7 @@ async fn cluster(
     let node = match expected {
         None => {
             if link.get(&path).await?.is_none() {
-                refuse_lone_servers(options, link).await?;
+                reject_standalone_servers(options, link).await?;
             }
             link.ensure(layout.root()).await?;
             Some(link.create_or_get(&path, &encode(&ClusterRecord::new(new))).await?)
@@ -261,12 +261,12 @@ async fn cluster(
 
 /// Fails if this session's server may be standalone although the connect string names several. The next attempt may reach another
 /// server. Servers that do not report their mode pass the check.
-async fn refuse_lone_servers(options: &Options, link: &Link) -> Result<(), JoinError> {
+async fn reject_standalone_servers(options: &Options, link: &Link) -> Result<(), JoinError> {
     let Ok(Hosts { servers: named, .. }) = options.coord.hosts.parse() else { return Ok(()) };
     if named.len() < 2 || !link.may_be_standalone().await? {
         return Ok(());
     }
-    let lone = options.runtime.lone_servers(&named, options.coord.call_deadline).await;
+    let lone = options.runtime.standalone_servers(&named, options.coord.call_deadline).await;
     if lone.is_empty() { Ok(()) } else { Err(JoinError::Alone { lone, named }) }
 }
 

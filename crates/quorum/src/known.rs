@@ -12,12 +12,12 @@ use proto::{Epoch, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::calls::{CONTENDED_MAX, Calls};
-use crate::error::ForgetError;
+use crate::error::RemoveNodeError;
 use crate::record::{decode_or_default, encode};
 use crate::view::Member;
 
 /// Time after which a node that has left the cluster is purged from the record, in milliseconds (one week).
-const REMEMBERED_MS: u64 = 7 * 24 * 3_600_000;
+const RETAINED_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Upper bound on the number of recorded absent nodes; the oldest are purged first. Needed where machines are frequently replaced
 /// under new names.
@@ -69,14 +69,14 @@ impl KnownNodes {
                 self.nodes.insert(node.clone(), known);
             }
         }
-        self.forget_old(now_ms);
+        self.purge_old(now_ms);
     }
 
-    fn forget_old(&mut self, now_ms: u64) {
+    fn purge_old(&mut self, now_ms: u64) {
         let mut gone: Vec<_> = self.nodes.values().filter_map(|known| Some(known.gone?.since_ms)).collect();
         gone.sort_unstable_by(|a, b| b.cmp(a));
         let oldest = gone.get(GONE_MAX).map_or(0, |since| since + 1);
-        let oldest = oldest.max(now_ms.saturating_sub(REMEMBERED_MS));
+        let oldest = oldest.max(now_ms.saturating_sub(RETAINED_MS));
         self.nodes.retain(|_, known| known.gone.is_none_or(|gone| gone.since_ms >= oldest));
     }
 
@@ -122,7 +122,7 @@ impl Calls {
     }
 
     /// Records this node's graceful shutdown, so that it is not reported as crashed.
-    pub(crate) async fn record_departure(&self) -> Result<(), ForgetError> {
+    pub(crate) async fn record_departure(&self) -> Result<(), RemoveNodeError> {
         let (me, now_ms) = (self.me(), self.options.clock.wall().0);
         let left = self.change_nodes(Vec::new(), |known| {
             let gone = Some(Gone { since_ms: now_ms, stopped: true });
@@ -134,9 +134,9 @@ impl Calls {
     }
 
     /// Removes a node that has left the cluster from the record.
-    pub(crate) async fn forget_node(&self, node: &NodeId) -> Result<(), ForgetError> {
-        let forgotten = self.change_nodes(Vec::new(), |known| match known.nodes.get(node) {
-            Some(Known { gone: None, .. }) => Err(ForgetError::Present(node.clone())),
+    pub(crate) async fn remove_node(&self, node: &NodeId) -> Result<(), RemoveNodeError> {
+        let removed = self.change_nodes(Vec::new(), |known| match known.nodes.get(node) {
+            Some(Known { gone: None, .. }) => Err(RemoveNodeError::Present(node.clone())),
             Some(_) => {
                 known.nodes.remove(node);
                 Ok(())
@@ -144,10 +144,10 @@ impl Calls {
             None => {
                 let absent = known.absent();
                 let absent = proto::level::names(absent.iter().map(|absent| &absent.node));
-                Err(ForgetError::NotKnown { node: node.clone(), absent })
+                Err(RemoveNodeError::NotKnown { node: node.clone(), absent })
             }
         });
-        forgotten.await.map(drop)
+        removed.await.map(drop)
     }
 
     /// Changes the record of known nodes, and retries after a concurrent modification. The write fails if one of the checks in
@@ -155,9 +155,9 @@ impl Calls {
     async fn change_nodes(
         &self,
         fence: Vec<Op>,
-        change: impl Fn(&mut KnownNodes) -> Result<(), ForgetError>,
-    ) -> Result<KnownNodes, ForgetError> {
-        let failed = |error: CallError| ForgetError::Failed(error.to_string());
+        change: impl Fn(&mut KnownNodes) -> Result<(), RemoveNodeError>,
+    ) -> Result<KnownNodes, RemoveNodeError> {
+        let failed = |error: CallError| RemoveNodeError::Failed(error.to_string());
         let path = self.layout.nodes();
         for _ in 0..CONTENDED_MAX {
             let node = self.link.get(&path).await.map_err(failed)?;
@@ -176,12 +176,12 @@ impl Calls {
                 Ok(_) => return Ok(known),
                 Err(WriteError::Rejected { op, reason: Rejection::BadVersion }) if op == fence.len() => {}
                 Err(WriteError::Rejected { reason, .. }) => {
-                    return Err(ForgetError::Failed(reason.to_string()));
+                    return Err(RemoveNodeError::Failed(reason.to_string()));
                 }
-                Err(unknown) => return Err(ForgetError::Unknown(unknown.to_string())),
+                Err(unknown) => return Err(RemoveNodeError::Unknown(unknown.to_string())),
             }
         }
-        Err(ForgetError::Contended)
+        Err(RemoveNodeError::Contended)
     }
 }
 
@@ -224,9 +224,9 @@ mod tests {
         let mut back = known.clone();
         back.see([&n1, &member("n2", 4, 2)].into_iter(), 4 * HOUR);
         assert_eq!(absent(&back), []);
-        known.see([&n1].into_iter(), 2 * HOUR + REMEMBERED_MS);
+        known.see([&n1].into_iter(), 2 * HOUR + RETAINED_MS);
         assert_eq!(absent(&known), missing);
-        known.see([&n1].into_iter(), 2 * HOUR + REMEMBERED_MS + 1);
+        known.see([&n1].into_iter(), 2 * HOUR + RETAINED_MS + 1);
         assert_eq!(absent(&known), []);
     }
 

@@ -41,7 +41,7 @@ impl Report {
 }
 
 /// The resources to clean up after the background loop has exited.
-pub(crate) struct Remains {
+pub(crate) struct ShutdownResources {
     pub(crate) options: Arc<Options>,
     /// Reason why the session must stay open until the process exits; `None` if it may be closed. The usual reason is running
     /// work that must not run on two nodes concurrently.
@@ -54,8 +54,8 @@ pub(crate) struct Remains {
 }
 
 /// Leaves the cluster and stops all background tasks by the deadline `hard`.
-pub(crate) async fn leave(remains: Remains) -> Report {
-    let Remains { options, keep, held, lease, mut tasks, mut watchers, hard } = remains;
+pub(crate) async fn leave(remains: ShutdownResources) -> Report {
+    let ShutdownResources { options, keep, held, lease, mut tasks, mut watchers, hard } = remains;
     let keep = keep.filter(|_| !options.coord.failpoints.injects(Bug::CloseOnAbandon));
     watchers.abort_all();
     // Dropping a lease also drops its flag.

@@ -66,7 +66,7 @@ mod rollback;
 pub use rollback::{Marks, Rollback, VerifyError};
 
 mod error;
-pub use error::{ConnectFailure, ForgetError, JoinError, JoinFailure, PriorityError, UpgradeError};
+pub use error::{ConnectFailure, JoinError, JoinFailure, PriorityError, RemoveNodeError, UpgradeError};
 
 pub use election::{
     FailedTerm, Generation, HandoverError, HoldDown, InvalidUuid, MemberUuid, Reach, Standing, TermRecord,

@@ -143,7 +143,7 @@ impl From<CallError> for ProtectError {
 }
 
 /// Restricts the cluster's data to clients with the credentials in `options`. Rejected if any node has different credentials or
-/// none. Calls `told` with the progress.
+/// none. Calls `on_progress` with the progress.
 ///
 /// # Errors
 /// See [`ProtectError`]. A repeated call resumes where this one stopped.
@@ -153,7 +153,7 @@ impl From<CallError> for ProtectError {
 pub async fn protect(
     link: &Link,
     options: &coord::Options,
-    told: impl FnMut(Changed) + Send,
+    on_progress: impl FnMut(Changed) + Send,
 ) -> Result<Changed, ProtectError> {
     let layout = Layout::of(options);
     let members = list_members(link, &layout, Arc::default()).await?;
@@ -169,11 +169,11 @@ pub async fn protect(
         let obstacle = "these credentials differ from those of the nodes: pass a node's configuration file with --config";
         return Err(ProtectError::Obstacle(obstacle.to_owned()));
     }
-    set_access(link, &layout, Access::Credentials, told).await
+    set_access(link, &layout, Access::Credentials, on_progress).await
 }
 
 /// Lets every client of the ensemble use the cluster's data, until [`protect`] is called. Required before nodes revert to a
-/// release or a configuration without credentials. Calls `told` with the progress.
+/// release or a configuration without credentials. Calls `on_progress` with the progress.
 ///
 /// # Errors
 /// See [`ProtectError`]. A repeated call resumes where this one stopped.
@@ -183,9 +183,9 @@ pub async fn protect(
 pub async fn unprotect(
     link: &Link,
     options: &coord::Options,
-    told: impl FnMut(Changed) + Send,
+    on_progress: impl FnMut(Changed) + Send,
 ) -> Result<Changed, ProtectError> {
-    set_access(link, &Layout::of(options), Access::Everybody, told).await
+    set_access(link, &Layout::of(options), Access::Everybody, on_progress).await
 }
 
 /// Applies `access` to the cluster's record, then notifies all members to use it for new znodes, and then applies it to the
@@ -194,7 +194,7 @@ pub(crate) async fn set_access(
     link: &Link,
     layout: &Layout,
     access: Access,
-    told: impl FnMut(Changed) + Send,
+    on_progress: impl FnMut(Changed) + Send,
 ) -> Result<Changed, ProtectError> {
     let path = layout.cluster();
     link.set_access(&path, access).await?;
@@ -208,7 +208,7 @@ pub(crate) async fn set_access(
         let ops = vec![Op::Set { path: path.clone(), data: data.clone(), version: Some(node.stat.version) }];
         let write = Write { ops, read_back: ReadBack::Data { path: path.clone(), data }, undo: Undo::Keep };
         match link.write(write, link.call_deadline()).await {
-            Ok(_) => return Ok(change_access(link, layout, access, told).await?),
+            Ok(_) => return Ok(change_access(link, layout, access, on_progress).await?),
             Err(WriteError::Rejected { reason: Rejection::BadVersion, .. }) => {}
             Err(error) => return Err(ProtectError::Record(error)),
         }

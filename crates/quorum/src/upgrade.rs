@@ -59,7 +59,7 @@ enum Step {
     /// The cluster uses all features that any member supports.
     Done,
     /// Some node does not support the features that the others do, so the cluster cannot use them yet.
-    Refuse,
+    Reject,
     /// Change the data format first, so that nodes of releases before 0.2.0 can no longer join.
     Close,
     /// Raise the cluster's level to this one, which permits the new features.
@@ -71,7 +71,7 @@ fn next(format: u32, levels: &Levels, away: bool) -> Step {
     if levels.cluster >= highest {
         Step::Done
     } else if away || !levels.below(highest).is_empty() {
-        Step::Refuse
+        Step::Reject
     } else if format == FORMAT_WITHOUT_LEVELS {
         Step::Close
     } else {
@@ -107,7 +107,7 @@ impl Calls {
             let data = node.map(|node| node.data).unwrap_or_default();
             let written = match next(seen.format, &levels, !away.is_empty()) {
                 Step::Done => return Ok(UpgradeFinished { level: seen.level, was, notes: Vec::new() }),
-                Step::Refuse => {
+                Step::Reject => {
                     if seen.format == FORMAT && seen.level == proto::level::FIRST {
                         // An earlier request changed the format and was then rejected or interrupted. Revert it, so that older
                         // nodes can take part again. If that fails, the next request reverts it.
@@ -195,13 +195,13 @@ mod tests {
             (1, 1, &[2, 2][..], false, Step::Close),
             (2, 1, &[2, 2], false, Step::Raise(2)),
             (2, 2, &[2, 2], false, Step::Done),
-            (1, 1, &[2, 1], false, Step::Refuse),
-            (2, 1, &[2, 1], false, Step::Refuse),
-            (1, 1, &[2, 2], true, Step::Refuse),
+            (1, 1, &[2, 1], false, Step::Reject),
+            (2, 1, &[2, 1], false, Step::Reject),
+            (1, 1, &[2, 2], true, Step::Reject),
             // An older node joined while the level was being raised: it cannot lead, and the level never decreases.
             (2, 2, &[2, 1], false, Step::Done),
             // A later release is being rolled out.
-            (2, 2, &[3, 2], false, Step::Refuse),
+            (2, 2, &[3, 2], false, Step::Reject),
         ];
         for (format, level, members, away, expected) in rows {
             let seen = next(format, &levels(level, members), away);

@@ -246,7 +246,7 @@ pub struct View {
     /// Reason why this node cannot write the current epoch to its disk. It neither leads nor runs tasks meanwhile.
     pub unrecorded: Option<String>,
     /// A human-readable description of a problem that affects only this node.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
     /// Problem that an operator must resolve before this node can rejoin the cluster, with a hint.
     pub barrier: Option<Advice>,
     /// Reason why the cluster's data is unprotected although nodes have credentials, or why a member conflicts with the existing

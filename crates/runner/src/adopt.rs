@@ -65,7 +65,7 @@ pub(crate) struct KnownExit {
     /// Exit status of the shim; unknown if it was adopted.
     pub(crate) status: Option<ExitStatus>,
     /// The reason why the shim could not be started.
-    pub(crate) refused: Option<Fault>,
+    pub(crate) start_fault: Option<Fault>,
 }
 
 impl Shim {
@@ -80,7 +80,7 @@ impl Shim {
         loop {
             match self {
                 Self::Child(child) => {
-                    return KnownExit { status: child.wait().await.ok(), refused: None };
+                    return KnownExit { status: child.wait().await.ok(), start_fault: None };
                 }
                 Self::Forked(forked) => match forked.ended().await {
                     Ok(exit) => return exit,

@@ -28,7 +28,7 @@ use crate::machine;
 use crate::options::Options;
 use crate::outbox::markers::{self, Resumed};
 use crate::outbox::{Outbox, Queue};
-use crate::rejections::Refusals;
+use crate::rejections::Rejections;
 use crate::shim::tail;
 use crate::shim::wire::Order;
 use crate::store::{self, OpenError, Store};
@@ -37,7 +37,7 @@ use crate::workspaces::Workspaces;
 /// Time that the shims get to terminate their process trees, before the daemon kills the processes.
 const SHIM_GRACE: Duration = Duration::from_millis(500);
 /// Timeout for querying a shim for the deadline of its processes. Ample even on a busy machine.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Upper bound on waiting for another process to release the directory's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which a boot retries the directory lock and checks whether killed processes have exited.
@@ -59,7 +59,7 @@ pub(crate) struct BootState {
     pub(crate) outbox: Option<Arc<Outbox>>,
     /// Attempts whose tasks were purged, and whose output the earlier daemon kept for the archive.
     pub(crate) purged: Vec<AttemptId>,
-    pub(crate) refusals: Refusals,
+    pub(crate) rejections: Rejections,
     pub(crate) workspaces: Workspaces,
     /// Control group below which every attempt gets a group, or the reason why there is none.
     pub(crate) groups: Result<Parent, String>,
@@ -74,13 +74,13 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     let check_cancelled = || if cancel.is_cancelled() { Err(BootFailure::Cancelled) } else { Ok(()) };
     let disk = |what| move |source| BootFailure::Disk { what, dir: options.data_dir.clone(), source };
     check_cancelled()?;
-    let asked = time::Instant::now();
+    let started = time::Instant::now();
     let store = loop {
         let dir = options.data_dir.clone();
         match blocking(move || Ok(Store::open(&dir))).await.map_err(disk("open the runner directory"))? {
             Ok(store) => break store,
             // A daemon that was killed while it started a shim leaves the lock to that child until the child calls exec.
-            Err(OpenError::InUse) if asked.elapsed() < LOCK_TIMEOUT => {}
+            Err(OpenError::InUse) if started.elapsed() < LOCK_TIMEOUT => {}
             Err(OpenError::InUse) => return Err(BootFailure::InUse { dir: options.data_dir.clone() }),
             Err(OpenError::Io(source)) => return Err(disk("open the runner directory")(source)),
         }
@@ -136,11 +136,11 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     incarnations.end_predecessors();
     incarnations.node = Some(options.node.clone());
     let ended = incarnations.ended.clone();
-    let refusals = {
+    let rejections = {
         let store = store.clone();
         blocking(move || {
             store::write_durably(&store.incarnations(), &incarnations)?;
-            Refusals::load(&store.refused())
+            Rejections::load(&store.rejections_dir())
         })
         .await
         .map_err(disk("record that the previous daemon has stopped"))?
@@ -188,7 +188,7 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
         ledger,
         outbox,
         purged,
-        refusals,
+        rejections,
         workspaces,
         groups,
         limits,
@@ -221,7 +221,7 @@ fn begin(store: &Store, machine_id: &str, incarnation: Incarnation) -> io::Resul
         );
         for attempt in store.list()? {
             // The scan must not find it, so a removal in place cannot be left to the background.
-            store.forget(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
+            store.purge(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
         }
         Workspaces::discard_all(store)?;
     }
@@ -265,15 +265,15 @@ fn scan(store: &Store) -> io::Result<Scanned> {
 /// Adopts every attempt in `leftovers` whose shim responds, and removes it from the list. Queries all shims concurrently, so that
 /// an unresponsive shim does not delay the boot for long.
 async fn adopt(store: &Store, leftovers: &mut Vec<Leftover>) -> Vec<Adopted> {
-    let asked = std::mem::take(leftovers).into_iter().map(|leftover| {
+    let queried = std::mem::take(leftovers).into_iter().map(|leftover| {
         let store = store.clone();
         async move {
-            let (asked, attempt) = (leftover.clone(), leftover.attempt);
-            let answer = blocking(move || {
+            let (queried, attempt) = (leftover.clone(), leftover.attempt);
+            let response = blocking(move || {
                 let _held = store;
-                asked.ask_shim(ANSWER_TIMEOUT)
+                queried.query_shim(RESPONSE_TIMEOUT)
             });
-            let adopted = answer.await.unwrap_or_else(|error| {
+            let adopted = response.await.unwrap_or_else(|error| {
                 tracing::debug!(%attempt, %error, "cannot query the shim's status");
                 None
             });
@@ -281,9 +281,9 @@ async fn adopt(store: &Store, leftovers: &mut Vec<Leftover>) -> Vec<Adopted> {
         }
     });
     let mut adopted = Vec::new();
-    for answer in join_all(asked).await {
-        match answer {
-            Ok(living) => adopted.push(living),
+    for response in join_all(queried).await {
+        match response {
+            Ok(survivor) => adopted.push(survivor),
             Err(leftover) => leftovers.push(leftover),
         }
     }
@@ -299,16 +299,16 @@ async fn end(
 ) -> Result<(), BootFailure> {
     let lost = AttemptEnd::Lost { reason: "the node's daemon was restarted".to_owned() };
     let started = time::Instant::now();
-    let mut asked = false;
+    let mut is_kill_sent = false;
     let mut searched_at = started;
     let mut waited = Duration::ZERO;
     loop {
         let (batch, kill, lost) = (leftovers.to_vec(), started.elapsed() >= SHIM_GRACE, lost.clone());
-        let (store, ask) = (store.clone(), !std::mem::replace(&mut asked, true));
+        let (store, should_send_kill) = (store.clone(), !std::mem::replace(&mut is_kill_sent, true));
         let left = blocking(move || {
             let _held = store;
-            if ask {
-                batch.iter().for_each(|leftover| leftover.tell(&Order::Kill { end: lost.clone() }));
+            if should_send_kill {
+                batch.iter().for_each(|leftover| leftover.send_command(&Order::Kill { end: lost.clone() }));
             }
             if kill {
                 leftovers::kill(&batch)?;
@@ -352,7 +352,7 @@ fn conclude(store: &Store, leftover: &Leftover, now_ms: u64) -> io::Result<Outco
     let outcome = lost(attempt, now_ms);
     if !leftover.is_intact {
         // The removal itself reports any files that remain.
-        let _ = store.forget(attempt);
+        let _ = store.purge(attempt);
         return Ok(outcome);
     }
     store.trash().discard_scratch(attempt);

@@ -31,7 +31,7 @@ const SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns true if a start would certainly fail: the disk is full, or the directory or the shim binary is missing. Writes
 /// nothing, so that it can run often on an idle node. Blocks for as long as the file system accepts no changes.
-pub(crate) fn looks_unfit(shims: &Shims, slots: u32, processes: bool) -> bool {
+pub(crate) fn seems_unhealthy(shims: &Shims, slots: u32, processes: bool) -> bool {
     // The file does not exist, but the kernel waits for write access to the file system before it looks up the name.
     let _ = fs::remove_file(shims.store.root().join("absent"));
     let lacks_room =
@@ -49,7 +49,7 @@ fn is_short(disk: &StatVfs, free_blocks: u64, slots: u32) -> bool {
 /// Checks that this node can run commands as the default user. Blocking.
 fn general_user(shims: &Shims) -> Result<(), Fault> {
     let Some(user) = &shims.user else { return Ok(()) };
-    users::to_become(user).map(drop).map_err(|error| users::no_general(user, &error))
+    users::resolve_identity(user).map(drop).map_err(|error| users::no_general(user, &error))
 }
 
 fn room_bytes(slots: u32) -> usize {
@@ -63,14 +63,14 @@ fn room_bytes(slots: u32) -> usize {
 /// Dropping the check kills its shim. The files that it leaves are removed by the next check or the next boot.
 pub(crate) async fn check(shims: Arc<Shims>, slots: u32, processes: bool) -> Result<(), Fault> {
     let store = shims.store.clone();
-    let unfit = |error| Fault::own(format!("write to {}", shims.store.root().display()), &error);
-    let (dir, listener) = try_blocking(move || prepare(&store, slots)).await.map_err(unfit)?;
+    let to_fault = |error| Fault::own(format!("write to {}", shims.store.root().display()), &error);
+    let (dir, listener) = try_blocking(move || prepare(&store, slots)).await.map_err(to_fault)?;
     let started = if processes { start(&shims, &dir, listener).await } else { Ok(()) };
-    let asked = Arc::clone(&shims);
-    let user = try_blocking(move || Ok(if processes { general_user(&asked) } else { Ok(()) })).await;
+    let shared_shims = Arc::clone(&shims);
+    let user = try_blocking(move || Ok(if processes { general_user(&shared_shims) } else { Ok(()) })).await;
     let started = started.and(user.unwrap_or_else(|error| Err(Fault::own("start a thread", &error))));
     let removed = try_blocking(move || removal::remove(dir)).await;
-    started.and(removed.map_err(unfit))
+    started.and(removed.map_err(to_fault))
 }
 
 fn prepare(store: &Store, slots: u32) -> io::Result<(PathBuf, UnixListener)> {
@@ -94,26 +94,26 @@ fn prepare(store: &Store, slots: u32) -> io::Result<(PathBuf, UnixListener)> {
 /// Starts a shim without a task. Shims of every release then write their state and exit successfully.
 async fn start(shims: &Arc<Shims>, dir: &Path, listener: UnixListener) -> Result<(), Fault> {
     let program = shims.launcher.program().program.display();
-    let unfit = |error| Fault::own(format!("start {program}"), &error).about(Subject::Binary);
+    let to_fault = |error| Fault::own(format!("start {program}"), &error).about(Subject::Binary);
     let (starting, own) = (Arc::clone(shims), dir.to_owned());
     let started = try_blocking(move || starting.launcher.start(&own, Vec::new(), listener, None)).await;
-    let mut shim = started.map_err(unfit)?;
+    let mut shim = started.map_err(to_fault)?;
     let ended = time::timeout(SHIM_TIMEOUT, shim.ended()).await;
-    let Ok(KnownExit { status, refused }) = ended else {
+    let Ok(KnownExit { status, start_fault }) = ended else {
         let starting = Arc::clone(shims);
         let _ = try_blocking(move || {
             starting.launcher.replace_server();
             Ok(())
         })
         .await;
-        return Err(unfit(io::ErrorKind::TimedOut.into()));
+        return Err(to_fault(io::ErrorKind::TimedOut.into()));
     };
-    match (status, refused) {
+    match (status, start_fault) {
         (_, Some(fault)) => Err(fault),
         (Some(status), None) if status.success() && dir.join(store::SHIM_STATE).exists() => Ok(()),
         (Some(status), None) => {
-            Err(unfit(io::Error::other(format!("not a valid taskd binary: terminated with {status}"))))
+            Err(to_fault(io::Error::other(format!("not a valid taskd binary: terminated with {status}"))))
         }
-        (None, None) => Err(unfit(io::Error::other("unknown exit status"))),
+        (None, None) => Err(to_fault(io::Error::other("unknown exit status"))),
     }
 }

@@ -48,13 +48,13 @@ use crate::isolation::{self, Isolation};
 use crate::launcher::Launcher;
 use crate::ledger::Ledger;
 use crate::link::LinkError;
-use crate::node_health::Fitness;
+use crate::node_health::NodeHealth;
 use crate::options::Options;
 use crate::outbox::Outbox;
 use crate::phase::{PhaseId, Report};
 use crate::pids::Positions;
 use crate::process::Shims;
-use crate::rejections::Refusals;
+use crate::rejections::Rejections;
 use crate::secrets::{Listed, Secrets};
 use crate::service::Reports;
 use crate::users::Users;
@@ -114,7 +114,7 @@ enum Job {
     },
     LeaderChanged,
     /// Rejected attempts that were recorded on disk; empty if the disk write failed.
-    Refused {
+    Rejected {
         attempts: Vec<AttemptId>,
     },
     OutputRead {
@@ -173,7 +173,7 @@ pub(crate) struct Driver {
     ledger: Ledger,
     /// The output that is queued for the archive, if an archive is configured.
     outbox: Option<Arc<Outbox>>,
-    refusals: Refusals,
+    rejections: Rejections,
     live: HashMap<AttemptId, LiveAttempt>,
     ids: HashMap<Id, AttemptId>,
     attempts: JoinSet<Ended>,
@@ -193,13 +193,13 @@ pub(crate) struct Driver {
     /// Number of running jobs that read stored output.
     reading: usize,
     /// Number of running disk writes that record rejected attempts.
-    refusing: usize,
+    rejection_writes: usize,
     requests: mpsc::Receiver<Request>,
     observed: watch::Receiver<Option<FencingToken>>,
     mode_seen: watch::Receiver<Mode>,
     closing_seen: watch::Receiver<Closing>,
     status: watch::Sender<Status>,
-    fitness: Fitness,
+    node_health: NodeHealth,
     /// Time of the next quick inspection of the disk and the shim binary; none while an inspection is running.
     inspect_at: Option<Instant>,
     /// True once a task has needed a process, or if commands have a default user. Until then, checks skip the shim binary,
@@ -282,7 +282,7 @@ impl Driver {
             earlier_deadlines: HashMap::new(),
             ledger: booted.ledger,
             outbox: booted.outbox,
-            refusals: booted.refusals,
+            rejections: booted.rejections,
             live: HashMap::new(),
             ids: HashMap::new(),
             attempts: JoinSet::new(),
@@ -297,13 +297,13 @@ impl Driver {
             cleanup: Cleanup::default(),
             unsynced: Unsynced::default(),
             reading: 0,
-            refusing: 0,
+            rejection_writes: 0,
             requests,
             observed,
             mode_seen,
             closing_seen,
             status,
-            fitness: Fitness::default(),
+            node_health: NodeHealth::default(),
             inspect_at: Some(now),
             processes,
             users,
@@ -314,7 +314,7 @@ impl Driver {
         // The previous daemon may have exited before it synced these outcomes.
         driver.ledger.unacknowledged_attempts().for_each(|attempt| driver.unsynced.push(attempt));
         driver.adopt(booted.adopted);
-        driver.forget(booted.purged);
+        driver.purge(booted.purged);
         let deadline = driver.may_run_until.subscribe();
         let handle = Handle {
             requests: request_sender,
@@ -406,20 +406,20 @@ impl Driver {
         match job {
             Job::Begun(begun) => self.begun(begun),
             Job::Heartbeat { sent, leaving, parting, result } => {
-                self.parting_answered(parting, &result);
-                self.heartbeat_answered(sent, leaving, result);
+                self.on_shutdown_report_reply(parting, &result);
+                self.on_heartbeat_reply(sent, leaving, result);
             }
-            Job::Promises { attempts, result } => self.promises_answered(&attempts, result),
+            Job::Promises { attempts, result } => self.on_promises_reply(&attempts, result),
             Job::OutcomesReported { attempts, result } => self.outcomes_reported(&attempts, result),
             Job::LeaderChanged => self.leader_changed(),
-            Job::Refused { attempts } => {
-                self.refusing -= 1;
-                self.refusals.written(&attempts);
+            Job::Rejected { attempts } => {
+                self.rejection_writes -= 1;
+                self.rejections.written(&attempts);
             }
             Job::OutputRead { attempt, complete } => self.output_read(attempt, complete),
             Job::CleanedUp => self.cleaned_up(),
             Job::OutcomesSynced => self.unsynced.synced(),
-            Job::Inspected(unfit) => self.inspected(unfit),
+            Job::Inspected(is_unhealthy) => self.inspected(is_unhealthy),
             Job::Checked(result) => self.checked(result),
             Job::UsersLookedUp(unknown) => self.users_looked_up(unknown),
             Job::WorkspacesSwept(swept) => self.workspaces_swept(swept),
@@ -466,7 +466,7 @@ impl Driver {
             }
         }
         tracing::debug!(attempt = %ended.outcome.attempt, end = %ended.outcome.end, "attempt finished");
-        self.learn_from(&ended);
+        self.update_health(&ended);
         // Do not wait for the acknowledgment: a leader may need the disk space to commit the outcome.
         if ended.on_disk.is_some() {
             self.shims.store.trash().discard_scratch(ended.outcome.attempt);
@@ -500,8 +500,9 @@ impl Driver {
         let (now, clock_now) = (time::Instant::now(), self.options.clock.now());
         let fence = [self.fence.lapse_at(), self.deadlines_due_at, self.promises_due_at()];
         let looks = [self.users.look_up_at(), self.secrets.look_at()];
-        let health =
-            [self.inspect_at, self.fitness.check_at(), self.fitness.overdue_at()].into_iter().chain(looks);
+        let health = [self.inspect_at, self.node_health.check_at(), self.node_health.overdue_at()]
+            .into_iter()
+            .chain(looks);
         let timers = fence.into_iter().chain(health).flatten().map(|at| now + at.since(clock_now));
         let next = timers.min().unwrap_or(now + self.options.heartbeat);
         let heartbeat = self.heartbeats.due_at().filter(|_| self.fence.floor().is_some());

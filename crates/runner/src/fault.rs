@@ -107,8 +107,8 @@ impl Fault {
     /// which can have caused the failure.
     pub(crate) fn new(step: Step, what: impl fmt::Display, error: &io::Error, set: &ResourceLimits) -> Self {
         let errno = errno(error);
-        let words = shortened(format!("cannot {what}: {error}"));
-        Self { owner: step.owner(errno, set), words, errno: errno as i32, subject: None }
+        let message = shortened(format!("cannot {what}: {error}"));
+        Self { owner: step.owner(errno, set), words: message, errno: errno as i32, subject: None }
     }
 
     /// Creates a fault for which the node is responsible. `what` names the failed action.
@@ -118,12 +118,12 @@ impl Fault {
 
     /// Creates the fault of a node whose work below the runner's directory `dir` has not finished within `timeout`.
     pub(crate) fn stalled(dir: &Path, timeout: Duration) -> Self {
-        let words = format!(
+        let message = format!(
             "cannot prepare a task in {} within {timeout:?}: the disk is unresponsive or the node is \
              overloaded",
             dir.display()
         );
-        Self { owner: Owner::Node, words: shortened(words), errno: Errno::ETIMEDOUT as i32, subject: None }
+        Self { owner: Owner::Node, words: shortened(message), errno: Errno::ETIMEDOUT as i32, subject: None }
     }
 
     /// Names the part of the node's setup that has failed.
@@ -151,7 +151,7 @@ impl Fault {
     }
 
     /// Returns the hint for a fault of the node. `dir` is the runner's directory, and `program` the shim binary.
-    pub(crate) fn remedy(&self, dir: &Path, program: &Path) -> String {
+    pub(crate) fn hint(&self, dir: &Path, program: &Path) -> String {
         let (dir, program) = (dir.display(), program.display());
         if self.subject == Some(Subject::DefaultUser) {
             return format!(
@@ -267,7 +267,7 @@ mod tests {
         for (what, errno, says) in rows {
             let subject = what.starts_with("start").then_some(Subject::Binary);
             let fault = Fault { subject, ..Fault::own(what, &errno.into()) };
-            let remedy = fault.remedy(dir, program);
+            let remedy = fault.hint(dir, program);
             assert!(remedy.starts_with(says) || remedy.contains(says), "{remedy:?} should say {says:?}");
             assert!(
                 matches!(fault.end(), AttemptEnd::Lost { reason } if reason.starts_with("its node cannot "))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clock::Instant;
 use failpoints::{Bug, Failpoints};
 use proto::leader::HeartbeatReply;
-use proto::runner::{Refusal, StartBatch};
+use proto::runner::{RunnerError, StartBatch};
 use proto::{FencingToken, Grant, Incarnation};
 
 use crate::shim::KILL_ALLOWANCE;
@@ -46,7 +46,7 @@ impl Fence {
     }
 
     /// Checks the token of a leader's call. Once a token is accepted, all calls with a lower epoch are rejected.
-    pub(crate) fn admit(&mut self, token: FencingToken, now: Instant) -> Result<(), Refusal> {
+    pub(crate) fn admit(&mut self, token: FencingToken, now: Instant) -> Result<(), RunnerError> {
         self.check_token(token)?;
         self.accepted(token, now);
         Ok(())
@@ -57,16 +57,16 @@ impl Fence {
         self.failpoints.record(now, || format!("accept epoch={}", token.epoch.0));
     }
 
-    fn check_token(&mut self, token: FencingToken) -> Result<(), Refusal> {
+    fn check_token(&mut self, token: FencingToken) -> Result<(), RunnerError> {
         let Some(floor) = &mut self.floor else {
-            return Err(Refusal::Failed(
+            return Err(RunnerError::Failed(
                 "this node has not read the cluster epoch yet: try again".to_owned(),
             ));
         };
         if floor.cluster != token.cluster {
-            Err(Refusal::ForeignCluster)
+            Err(RunnerError::ForeignCluster)
         } else if token.epoch < floor.epoch && !self.failpoints.injects(Bug::NoTokenCheck) {
-            Err(Refusal::StaleToken { seen: floor.epoch })
+            Err(RunnerError::StaleToken { seen: floor.epoch })
         } else {
             floor.epoch = floor.epoch.max(token.epoch);
             Ok(())
@@ -74,21 +74,21 @@ impl Fence {
     }
 
     /// Checks the token, incarnation and grant of a request to start attempts.
-    pub(crate) fn admit_starts(&mut self, batch: &StartBatch, now: Instant) -> Result<(), Refusal> {
+    pub(crate) fn admit_starts(&mut self, batch: &StartBatch, now: Instant) -> Result<(), RunnerError> {
         self.check_token(batch.token)?;
         if batch.incarnation != self.incarnation {
-            return Err(Refusal::WrongIncarnation { current: self.incarnation });
+            return Err(RunnerError::WrongIncarnation { current: self.incarnation });
         }
         let current = self.grant(now);
         if current != Some(batch.grant) {
-            return Err(Refusal::WrongGrant { current });
+            return Err(RunnerError::WrongGrant { current });
         }
         self.accepted(batch.token, now);
         Ok(())
     }
 
     /// Processes the reply to the heartbeat that was sent at `sent`. Returns true if attempts may now run longer.
-    pub(crate) fn answered(&mut self, sent: Instant, reply: &HeartbeatReply, now: Instant) -> bool {
+    pub(crate) fn on_reply(&mut self, sent: Instant, reply: &HeartbeatReply, now: Instant) -> bool {
         // An unhandled lapse takes precedence: a reply must not renew the expired grant.
         if self.held.is_some() && self.grant(now).is_none() {
             return false;
@@ -197,17 +197,17 @@ mod tests {
     fn tokens() {
         let mut fresh = Fence::new(LIFE, Duration::ZERO, Failpoints::none());
         assert!(
-            matches!(fresh.admit(token(1, 9), at(0)), Err(Refusal::Failed(_))),
+            matches!(fresh.admit(token(1, 9), at(0)), Err(RunnerError::Failed(_))),
             "nothing before the first observation"
         );
         let mut fence = fence();
         assert!(!fence.observe(token(2, 9)), "another cluster is not ours");
         for (shown, answer) in [
-            (token(1, 4), Err(Refusal::StaleToken { seen: Epoch(5) })),
-            (token(2, 6), Err(Refusal::ForeignCluster)),
+            (token(1, 4), Err(RunnerError::StaleToken { seen: Epoch(5) })),
+            (token(2, 6), Err(RunnerError::ForeignCluster)),
             (token(1, 5), Ok(())),
             (token(1, 7), Ok(())),
-            (token(1, 6), Err(Refusal::StaleToken { seen: Epoch(7) })),
+            (token(1, 6), Err(RunnerError::StaleToken { seen: Epoch(7) })),
         ] {
             assert_eq!(fence.admit(shown, at(0)), answer, "{shown}");
         }
@@ -219,19 +219,19 @@ mod tests {
         let batch =
             |incarnation, grant| StartBatch { token: token(1, 5), incarnation, grant, starts: vec![] };
         let good = batch(LIFE, grant(5, 1));
-        assert_eq!(fence.admit_starts(&good, at(0)), Err(Refusal::WrongGrant { current: None }));
-        assert!(fence.answered(at(0), &reply(5, 1), at(10)));
+        assert_eq!(fence.admit_starts(&good, at(0)), Err(RunnerError::WrongGrant { current: None }));
+        assert!(fence.on_reply(at(0), &reply(5, 1), at(10)));
         assert_eq!(fence.admit_starts(&good, at(27_499)), Ok(()));
         let other = batch(Incarnation::from_u128(2), grant(5, 1));
-        assert_eq!(fence.admit_starts(&other, at(20)), Err(Refusal::WrongIncarnation { current: LIFE }));
+        assert_eq!(fence.admit_starts(&other, at(20)), Err(RunnerError::WrongIncarnation { current: LIFE }));
         let other = batch(LIFE, grant(5, 2));
         assert_eq!(
             fence.admit_starts(&other, at(20)),
-            Err(Refusal::WrongGrant { current: Some(grant(5, 1)) })
+            Err(RunnerError::WrongGrant { current: Some(grant(5, 1)) })
         );
         assert_eq!(
             fence.admit_starts(&good, at(27_500)),
-            Err(Refusal::WrongGrant { current: None }),
+            Err(RunnerError::WrongGrant { current: None }),
             "lapsed, though nobody has called it so yet"
         );
     }
@@ -239,9 +239,9 @@ mod tests {
     #[test]
     fn the_right_to_run_counts_from_the_sending() {
         let mut fence = fence();
-        assert!(fence.answered(at(1_000), &reply(5, 1), at(4_000)));
+        assert!(fence.on_reply(at(1_000), &reply(5, 1), at(4_000)));
         assert_eq!((fence.deadline(), fence.lapse_at()), (Some(at(31_000)), Some(at(28_500))));
-        assert!(fence.answered(at(500), &reply(5, 1), at(5_000)), "an older beat shortens nothing");
+        assert!(fence.on_reply(at(500), &reply(5, 1), at(5_000)), "an older beat shortens nothing");
         assert_eq!(fence.deadline(), Some(at(31_000)));
         assert_eq!(fence.lapse(at(28_499)), None);
         assert_eq!(fence.lapse(at(28_500)), Some(at(31_000)));
@@ -251,25 +251,25 @@ mod tests {
     #[test]
     fn a_lapsed_grant_never_comes_back() {
         let mut fence = fence();
-        assert!(fence.answered(at(0), &reply(5, 1), at(0)));
+        assert!(fence.on_reply(at(0), &reply(5, 1), at(0)));
         assert!(
-            !fence.answered(at(27_000), &reply(5, 1), at(28_000)),
+            !fence.on_reply(at(27_000), &reply(5, 1), at(28_000)),
             "the lapse was not noticed, and still is one"
         );
         assert!(fence.lapse(at(28_000)).is_some());
-        assert!(!fence.answered(at(27_000), &reply(5, 1), at(28_100)), "answered late, for the old grant");
+        assert!(!fence.on_reply(at(27_000), &reply(5, 1), at(28_100)), "answered late, for the old grant");
         assert_eq!(fence.grant(at(28_200)), None);
-        assert!(fence.answered(at(28_000), &reply(5, 2), at(28_300)));
+        assert!(fence.on_reply(at(28_000), &reply(5, 2), at(28_300)));
         assert_eq!(fence.grant(at(28_400)), Some(grant(5, 2)));
     }
 
     #[test]
     fn grants_only_grow() {
         let mut fence = fence();
-        assert!(fence.answered(at(0), &reply(6, 1), at(0)));
-        assert!(!fence.answered(at(1), &reply(5, 9), at(1)), "a deposed leader");
-        assert!(fence.answered(at(2), &reply(7, 0), at(2)), "a new leader");
+        assert!(fence.on_reply(at(0), &reply(6, 1), at(0)));
+        assert!(!fence.on_reply(at(1), &reply(5, 9), at(1)), "a deposed leader");
+        assert!(fence.on_reply(at(2), &reply(7, 0), at(2)), "a new leader");
         assert_eq!((fence.grant(at(3)), fence.floor()), (Some(grant(7, 0)), Some(token(1, 7))));
-        assert!(!fence.answered(at(2), &reply(7, 1), at(28_000)), "an answer that is too old to be of use");
+        assert!(!fence.on_reply(at(2), &reply(7, 1), at(28_000)), "an answer that is too old to be of use");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::archive::{Gap, OutputBacklog, OutputPiece};
-use proto::runner::{Inventory, NodeFault, OutputChunk, Presence, Refusal, StartBatch, StartReply};
+use proto::runner::{Inventory, NodeFault, OutputChunk, Presence, RunnerError, StartBatch, StartReply};
 use proto::{AttemptId, FencingToken, Grant, Incarnation};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -17,7 +17,7 @@ use crate::server::Server;
 /// Upper bound on the requests that are queued for the runner's owner loop. Further senders wait until there is room.
 pub(crate) const QUEUE_MAX: usize = 256;
 
-pub(crate) type Reply<T> = oneshot::Sender<Result<T, Refusal>>;
+pub(crate) type Reply<T> = oneshot::Sender<Result<T, RunnerError>>;
 
 /// A leader's request, with the channel for the reply.
 #[derive(Debug)]
@@ -108,11 +108,11 @@ impl Handle {
     /// Makes the runner accept no more work; running attempts continue.
     pub fn close(&self) {
         self.closing.send_if_modified(|closing| {
-            let news = *closing == Closing::No;
-            if news {
+            let is_changed = *closing == Closing::No;
+            if is_changed {
                 *closing = Closing::Drain;
             }
-            news
+            is_changed
         });
     }
 
@@ -120,11 +120,11 @@ impl Handle {
     /// stops accepting work, and notifies the leader. [`Status::parted`] shows whether a leader has recorded that.
     pub fn prepare_to_stop(&self) {
         self.closing.send_if_modified(|closing| {
-            let news = matches!(closing, Closing::No | Closing::Drain);
-            if news {
+            let is_changed = matches!(closing, Closing::No | Closing::Drain);
+            if is_changed {
                 *closing = Closing::Stop;
             }
-            news
+            is_changed
         });
     }
 

@@ -170,11 +170,11 @@ impl InProcessAttempt {
     /// is alone, suspended time does not count.
     async fn progress_timed_out(&self, permit: &watch::Receiver<Option<Permit>>) -> u64 {
         let Some(timeout) = self.progress_timeout else { return std::future::pending().await };
-        let mut said = self.reports.subscribe();
+        let mut receiver = self.reports.subscribe();
         let mut left = timeout;
         while !left.is_zero() {
             let before = time::Instant::now();
-            if time::timeout(left.min(WAKE_INTERVAL), said.changed()).await.is_ok() {
+            if time::timeout(left.min(WAKE_INTERVAL), receiver.changed()).await.is_ok() {
                 left = timeout;
                 continue;
             }

@@ -70,7 +70,7 @@ pub fn disown_attempts(data_dir: &Path) -> io::Result<()> {
     })?;
     for attempt in store.list()? {
         if !store::is_intact(store.root(), attempt) || store.outcome(attempt)?.is_none() {
-            store.forget(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
+            store.purge(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
         }
     }
     let Some(copied) = store::read_whole::<Incarnations>(&store.incarnations())? else { return Ok(()) };

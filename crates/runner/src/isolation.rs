@@ -25,19 +25,21 @@ pub(crate) fn choose(
     groups: Result<Parent, String>,
 ) -> Isolation {
     let pid_namespace = wanted == PidNamespace::Auto && namespaces.is_ok();
-    let mut said = Vec::new();
+    let mut messages = Vec::new();
     if let (PidNamespace::Auto, Err(why)) = (wanted, namespaces) {
-        said.push(format!("PID namespaces are unavailable for tasks because {why}"));
+        messages.push(format!("PID namespaces are unavailable for tasks because {why}"));
     }
     match &groups {
         _ if pid_namespace => {}
-        Ok(_) => said.extend((!said.is_empty()).then(|| "using one cgroup per task instead".to_owned())),
-        Err(why) => said.push(format!(
+        Ok(_) => {
+            messages.extend((!messages.is_empty()).then(|| "using one cgroup per task instead".to_owned()))
+        }
+        Err(why) => messages.push(format!(
             "cgroups are unavailable for tasks ({why}): do not kill a task's shim, because nothing \
              else tracks the task's processes"
         )),
     }
-    let fallback = (!said.is_empty()).then(|| said.join("; "));
+    let fallback = (!messages.is_empty()).then(|| messages.join("; "));
     // Control groups are kept as a fallback, since the kernel may still deny a namespace.
     Isolation { pid_namespace, groups: groups.ok(), fallback }
 }

@@ -38,7 +38,7 @@ const READ_INTERVAL: Duration = Duration::from_millis(200);
 /// Upper bound on the time until a shim starts. Ample on a machine whose disk is busy.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Size of the buffer for the server's short responses, in bytes.
-const ANSWER_BYTES_MAX: usize = 256;
+const RESPONSE_BYTES_MAX: usize = 256;
 
 /// Starts shims.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ struct Forks {
 enum ShimExit {
     Ended(ExitStatus),
     /// The fork failed with this error number.
-    Refused(i32),
+    ForkFailed(i32),
     /// The server has exited, and the shim may still be running.
     Unknown(Option<ExitStatus>),
 }
@@ -89,22 +89,24 @@ pub(crate) struct Forked {
 impl Forked {
     /// Waits until the shim has exited. Returns its identity instead if it outlives the server. Cancel safe.
     pub(crate) async fn ended(&mut self) -> Result<KnownExit, ProcessId> {
-        let refused = |error| {
-            let refused = Some(Fault::own("start a shim", &error));
-            Ok(KnownExit { status: None, refused })
+        let start_fault = |error| {
+            let start_fault = Some(Fault::own("start a shim", &error));
+            Ok(KnownExit { status: None, start_fault })
         };
         loop {
             match (self.exit, self.begins_by) {
                 (Some(ShimExit::Ended(status)), _) => {
-                    return Ok(KnownExit { status: Some(status), refused: None });
+                    return Ok(KnownExit { status: Some(status), start_fault: None });
                 }
-                (Some(ShimExit::Refused(error)), _) => return refused(io::Error::from_raw_os_error(error)),
+                (Some(ShimExit::ForkFailed(error)), _) => {
+                    return start_fault(io::Error::from_raw_os_error(error));
+                }
                 (Some(ShimExit::Unknown(status)), _) => {
                     let ended = status.map_or_else(
                         || "the process exited".to_owned(),
                         |status| format!("the process terminated with {status}"),
                     );
-                    return self.begun().await.map_or_else(|| refused(io::Error::other(ended)), Err);
+                    return self.begun().await.map_or_else(|| start_fault(io::Error::other(ended)), Err);
                 }
                 (None, None) => {
                     self.exit = Some((&mut self.reported).await.unwrap_or(ShimExit::Unknown(None)));
@@ -114,7 +116,7 @@ impl Forked {
                     Err(_) if self.begun().await.is_some() => self.begins_by = None,
                     Err(_) => {
                         self.server_hangs.store(true, Ordering::Relaxed);
-                        return refused(io::ErrorKind::TimedOut.into());
+                        return start_fault(io::ErrorKind::TimedOut.into());
                     }
                 },
             }
@@ -244,22 +246,22 @@ impl Server {
         set_socket_timeout(&ours, Timeout::Send, Some(ORDER_TIMEOUT))?;
         set_socket_timeout(&ours, Timeout::Recv, Some(ORDER_TIMEOUT))?;
         let (socket, waiting) = (Arc::new(ours), Waiting::default());
-        let (from, told) = (Arc::clone(&socket), Arc::clone(&waiting));
+        let (from, pending) = (Arc::clone(&socket), Arc::clone(&waiting));
         // Spawn the thread first: once the process exists, a thread must reap it.
         let (started, start) = mpsc::channel();
         let listening = thread::Builder::new().name("taskd-shims".to_owned());
         let listening = listening.spawn(move || {
             if let Ok(child) = start.recv() {
-                listen(&from, &told, child);
+                listen(&from, &pending, child);
             }
         })?;
         let mut child = command(program, withheld, theirs).arg(SERVER).arg(dir).spawn()?;
-        let ready = receive::<Ready>(socket.as_fd(), &mut [0; ANSWER_BYTES_MAX]);
+        let ready = receive::<Ready>(socket.as_fd(), &mut [0; RESPONSE_BYTES_MAX]);
         if !matches!(ready, Ok(Some(_))) {
             // A process that has closed the socket is about to exit. Exit code 1 means that it does not support the fork server.
-            let patience =
+            let exit_deadline =
                 std::time::Instant::now() + if ready.is_ok() { END_TIMEOUT } else { Duration::ZERO };
-            while child.try_wait()?.is_none() && std::time::Instant::now() < patience {
+            while child.try_wait()?.is_none() && std::time::Instant::now() < exit_deadline {
                 thread::sleep(Duration::from_millis(1));
             }
             let _ = child.kill();
@@ -305,12 +307,12 @@ impl Drop for Server {
 
 /// Forwards the server's reports until it exits or the socket is closed. Then kills and reaps the server.
 fn listen(from: &OwnedFd, waiting: &Waiting, mut server: Child) {
-    let mut bytes = [0; ANSWER_BYTES_MAX];
+    let mut bytes = [0; RESPONSE_BYTES_MAX];
     while let Ok(Some((Ended { id, how }, _))) = receive(from.as_fd(), &mut bytes) {
         let exit = match how {
             How::Exited(code) => ShimExit::Ended(ExitStatus::from_raw(code << 8)),
             How::Signaled(signal) => ShimExit::Ended(ExitStatus::from_raw(signal)),
-            How::Refused(error) => ShimExit::Refused(error),
+            How::Refused(error) => ShimExit::ForkFailed(error),
         };
         if let Some(ended) = waiting.lock().remove(&id) {
             // The receiver may have been dropped.

@@ -21,7 +21,7 @@ const RETURNED_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(crate) const REPORT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Upper bound on the acknowledged attempts without a directory that stay in memory. They are retained so that a repeated start
 /// does not run them again.
-const REMEMBERED_MAX: usize = 16_384;
+const RETAINED_IDS_MAX: usize = 16_384;
 /// Upper bound on the attempts that are stored only because their output is not archived yet. Every boot reads all of them.
 const HELD_MAX: usize = 50_000;
 
@@ -84,7 +84,7 @@ pub(crate) struct Ledger {
     entries: HashMap<AttemptId, Entry, RandomState>,
     unacknowledged: BTreeMap<u64, AttemptId>,
     next_report: u64,
-    remembered: VecDeque<AttemptId>,
+    retained_ids: VecDeque<AttemptId>,
     /// Attempts whose output is stored, with its size. Failed attempts sort last.
     retained: BTreeMap<RetentionKey, (AttemptId, u64)>,
     /// Number and total size of the stored attempts: first of those that did not fail, then of the failed ones.
@@ -226,7 +226,7 @@ impl Ledger {
                     self.keep(*attempt, bytes);
                     tidy.push(*attempt);
                 }
-                None => self.remember(*attempt),
+                None => self.retain_id(*attempt),
             }
         }
         if reported == acknowledged {
@@ -292,7 +292,7 @@ impl Ledger {
     }
 
     /// Drops attempts whose tasks the leader has deleted. Returns those whose directories are to be removed.
-    pub(crate) fn forgotten(&mut self, mut attempts: Vec<AttemptId>) -> Vec<AttemptId> {
+    pub(crate) fn purge(&mut self, mut attempts: Vec<AttemptId>) -> Vec<AttemptId> {
         attempts.retain(|attempt| {
             let is_removable = self.give_up(*attempt);
             if let Some(Entry { archiving: Archiving::Held { is_purged, .. }, .. }) =
@@ -340,7 +340,7 @@ impl Ledger {
             }
         }
         entry.on_disk = None;
-        self.remember(attempt);
+        self.retain_id(attempt);
         true
     }
 
@@ -352,14 +352,14 @@ impl Ledger {
         };
         entry.on_disk = None;
         self.held_bytes -= self.held.remove(&key).map_or(0, |(_, bytes)| bytes);
-        self.remember(attempt);
+        self.retain_id(attempt);
         true
     }
 
-    fn remember(&mut self, attempt: AttemptId) {
-        self.remembered.push_back(attempt);
-        while self.remembered.len() > REMEMBERED_MAX {
-            if let Some(oldest) = self.remembered.pop_front() {
+    fn retain_id(&mut self, attempt: AttemptId) {
+        self.retained_ids.push_back(attempt);
+        while self.retained_ids.len() > RETAINED_IDS_MAX {
+            if let Some(oldest) = self.retained_ids.pop_front() {
                 self.entries.remove(&oldest);
             }
         }
@@ -462,7 +462,7 @@ mod tests {
         ledger.retain(failed(13), 990);
         assert_eq!(ledger.surplus(0), [9, 10, 11].map(id), "in bytes too");
         ledger.ended(outcome(14), Some(10));
-        let forgotten = ledger.forgotten([12, 12, 14, 99].map(id).to_vec());
+        let forgotten = ledger.purge([12, 12, 14, 99].map(id).to_vec());
         assert_eq!(forgotten, [id(12)], "once, and not what has yet to be reported");
         assert_eq!(ledger.retained.len(), 1);
     }
@@ -491,7 +491,7 @@ mod tests {
             Ledger::new(Retention { attempts_max: 2, bytes_max: 100, age_max: Duration::from_millis(7) });
         (1..=5).for_each(|n| ledger.retain(outcome(n), 10));
         [1, 2, 4, 5].into_iter().for_each(|n| ledger.await_archive(id(n)));
-        assert_eq!(ledger.forgotten(vec![id(1)]), []);
+        assert_eq!(ledger.purge(vec![id(1)]), []);
         assert_eq!(ledger.surplus(0), [id(3)]);
         assert_eq!([1, 2].map(|n| ledger.is_purged(id(n))), [true, false]);
         assert_eq!(ledger.archived(vec![id(2), id(5)]), [id(2)], "5 is within the limits");
@@ -518,10 +518,10 @@ mod tests {
     #[test]
     fn memory_of_what_left_no_trace_on_disk_is_bounded() {
         let mut ledger = Ledger::new(Retention::default());
-        for n in 0..3 * REMEMBERED_MAX as u128 {
+        for n in 0..3 * RETAINED_IDS_MAX as u128 {
             ledger.ended(outcome(n), None);
             ledger.acknowledged(&[id(n)], &[id(n)]);
         }
-        assert_eq!(ledger.entries.len(), REMEMBERED_MAX);
+        assert_eq!(ledger.entries.len(), RETAINED_IDS_MAX);
     }
 }

@@ -100,7 +100,7 @@ impl Leftover {
 
     /// Queries the shim for the deadline of its process tree. Returns none if the shim does not respond within `within`, for
     /// example because it is stopped or belongs to an old release. Blocking.
-    pub(crate) fn ask_shim(&self, within: Duration) -> io::Result<Option<Adopted>> {
+    pub(crate) fn query_shim(&self, within: Duration) -> io::Result<Option<Adopted>> {
         let Some(shim) = self.shim.filter(|shim| proc::is_alive(*shim).unwrap_or(false)) else {
             return Ok(None);
         };
@@ -108,20 +108,20 @@ impl Leftover {
         let mut link = connect(&self.dir)?;
         link.set_write_timeout(Some(within))?;
         link.write_all(&line(&Order::Describe)?)?;
-        let (mut heard, mut chunk) = (Vec::new(), [0; 4096]);
+        let (mut received, mut chunk) = (Vec::new(), [0; 4096]);
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() || heard.len() > LINE_BYTES_MAX {
+            if left.is_zero() || received.len() > LINE_BYTES_MAX {
                 return Ok(None);
             }
             link.set_read_timeout(Some(left))?;
             match link.read(&mut chunk)? {
                 0 => return Ok(None),
-                count => heard.extend_from_slice(&chunk[..count]),
+                count => received.extend_from_slice(&chunk[..count]),
             }
             // Other reports can arrive before the response.
-            let whole = heard.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-            let mut lines = heard[..whole].split(|byte| *byte == b'\n');
+            let whole = received.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+            let mut lines = received[..whole].split(|byte| *byte == b'\n');
             let status = lines.find_map(|line| serde_json::from_slice::<ShimStatus>(line).ok());
             if let Some(status) = status {
                 link.set_nonblocking(true)?;
@@ -141,15 +141,15 @@ impl Leftover {
     }
 
     /// Sends the shim a command, if it is listening. Blocks only briefly.
-    pub(crate) fn tell(&self, order: &Order) {
+    pub(crate) fn send_command(&self, order: &Order) {
         if !self.is_intact {
             return;
         }
-        let told = connect(&self.dir).and_then(|mut stream| {
+        let sent = connect(&self.dir).and_then(|mut stream| {
             stream.set_nonblocking(true)?;
             stream.write_all(&line(order)?)
         });
-        if let Err(error) = told {
+        if let Err(error) = sent {
             tracing::debug!(attempt = %self.attempt, %error, "cannot notify the shim");
         }
     }

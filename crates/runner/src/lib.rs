@@ -98,8 +98,8 @@ pub use options::{ExitPolicy, InvalidOptions, Options, PidNamespace, ShimProgram
 pub use phase::{Booting, Draining, EDGES, Edge, MERMAID, Phase, PhaseId, Report, Runner, Running, Stopped};
 pub use server::Server;
 pub use service::{
-    Exec, ExecPolicy, Hold, Holds, LatestReports, Noop, Process, Reports, Right, Services, Sleep, Task,
-    TaskService, Unfit, Work, WorkError,
+    Exec, ExecPolicy, Hold, Holds, InvalidPayload, LatestReports, Noop, Process, Reports, Right, Services,
+    Sleep, Task, TaskService, Work, WorkError,
 };
 pub use space::make_room;
 

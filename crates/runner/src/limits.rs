@@ -16,7 +16,7 @@ use std::io;
 use std::path::Path;
 
 use proto::AttemptId;
-use proto::task::Ability;
+use proto::task::Capability;
 
 use crate::cgroup::{self, Group, Parent};
 
@@ -31,17 +31,17 @@ const MOVES_MAX: usize = 10;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Limits {
     parent: Option<Parent>,
-    lacking: BTreeMap<Ability, String>,
+    lacking: BTreeMap<Capability, String>,
 }
 
 /// The capability for each limit, with the cgroup controller that it requires.
-const CONTROLLERS: [(Ability, &str); 3] =
-    [(Ability::Memory, "memory"), (Ability::Cpu, "cpu"), (Ability::Processes, "pids")];
+const CONTROLLERS: [(Capability, &str); 3] =
+    [(Capability::Memory, "memory"), (Capability::Cpu, "cpu"), (Capability::Processes, "pids")];
 
 impl Limits {
     /// Returns a value for a node that cannot enforce any limit, for the reason `why`.
     pub(crate) fn none(why: &str) -> Self {
-        let lacking = CONTROLLERS.map(|(ability, _)| (ability, why.to_owned()));
+        let lacking = CONTROLLERS.map(|(capability, _)| (capability, why.to_owned()));
         Self { parent: None, lacking: lacking.into() }
     }
 
@@ -53,9 +53,9 @@ impl Limits {
         }
     }
 
-    /// Returns the reason why the node cannot enforce the limit behind `ability`; none if it can.
-    pub(crate) fn lacks(&self, ability: Ability) -> Option<&str> {
-        self.lacking.get(&ability).map(String::as_str)
+    /// Returns the reason why the node cannot enforce the limit behind `capability`; none if it can.
+    pub(crate) fn lacks(&self, capability: Capability) -> Option<&str> {
+        self.lacking.get(&capability).map(String::as_str)
     }
 
     /// Returns the control group for an attempt with limits. Turns on the kernel's controllers that enforce limits. Blocking.
@@ -81,7 +81,7 @@ impl Limits {
     }
 
     fn switch(&self, parent: &Parent, sign: char) -> io::Result<()> {
-        let there = CONTROLLERS.iter().filter(|(ability, _)| self.lacks(*ability).is_none());
+        let there = CONTROLLERS.iter().filter(|(capability, _)| self.lacks(*capability).is_none());
         let list: Vec<_> = there.map(|(_, controller)| format!("{sign}{controller}")).collect();
         cgroup::write(&parent.path().join("cgroup.subtree_control"), &list.join(" "))
     }
@@ -89,7 +89,7 @@ impl Limits {
 
 /// Returns the control group above `own`, if it is delegated to taskd, and the limits that cannot be enforced in it, with the
 /// reasons.
-fn above(own: &Path, dir: &Path) -> Result<(Parent, BTreeMap<Ability, String>), String> {
+fn above(own: &Path, dir: &Path) -> Result<(Parent, BTreeMap<Capability, String>), String> {
     let unit = own.parent().filter(|unit| is_delegated(unit)).ok_or(
         "taskd is not in a subgroup of a delegated cgroup: set Delegate=yes and \
          DelegateSubgroup=supervisor in its unit (requires systemd 254)",
@@ -99,7 +99,7 @@ fn above(own: &Path, dir: &Path) -> Result<(Parent, BTreeMap<Ability, String>), 
     let lacks = |controller: &str| controllers.split_whitespace().all(|there| there != controller);
     let lacking = CONTROLLERS.iter().filter(|(_, controller)| lacks(controller));
     let why = |controller| format!("the {controller} controller is not available in {}", unit.display());
-    let lacking = lacking.map(|(ability, controller)| (*ability, why(controller))).collect();
+    let lacking = lacking.map(|(capability, controller)| (*capability, why(controller))).collect();
     Ok((Parent::at(unit.to_owned(), dir)?, lacking))
 }
 
@@ -139,7 +139,7 @@ mod tests {
         assert!(why.contains("DelegateSubgroup="), "{why}");
         assert_eq!(fs::read_dir(&unit).unwrap().count(), 1, "nothing was made there");
         let limits = Limits::none(&why);
-        assert_eq!(limits.lacks(Ability::Memory), Some(why.as_str()));
-        assert_eq!(limits.lacks(Ability::MachineProcesses), None, "that is no limit");
+        assert_eq!(limits.lacks(Capability::Memory), Some(why.as_str()));
+        assert_eq!(limits.lacks(Capability::MachineProcesses), None, "that is no limit");
     }
 }

@@ -20,7 +20,7 @@ pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fault that prevents the node from running tasks, if there is one, and the schedule of its checks.
 #[derive(Debug)]
-pub(crate) struct Fitness {
+pub(crate) struct NodeHealth {
     /// The latest fault, and the start of the unhealthy period in Unix milliseconds.
     fault: Option<(Fault, u64)>,
     /// Pause before the next check. Doubles until an attempt has started, so that a node that passes the checks but fails every
@@ -31,13 +31,13 @@ pub(crate) struct Fitness {
     checking: Option<Instant>,
 }
 
-impl Default for Fitness {
+impl Default for NodeHealth {
     fn default() -> Self {
         Self { fault: None, backoff: BACKOFF, check_at: None, checking: None }
     }
 }
 
-impl Fitness {
+impl NodeHealth {
     /// Records a fault that prevented an attempt from running. Returns true if the node had no fault before.
     pub(crate) fn failed(&mut self, now: Instant, wall_ms: u64, fault: Fault) -> bool {
         let since_ms = self.fault.as_ref().map(|(_, since_ms)| *since_ms);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     /// Runs checks until `end_ms`, and returns the times at which they were due.
-    fn checks(fitness: &mut Fitness, end_ms: u64, result: impl Fn(u64) -> Result<(), Fault>) -> Vec<u64> {
+    fn checks(fitness: &mut NodeHealth, end_ms: u64, result: impl Fn(u64) -> Result<(), Fault>) -> Vec<u64> {
         let mut due = Vec::new();
         for ms in (0..end_ms).step_by(100) {
             if fitness.check_is_due(at(ms)) {
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_fault_stops_work_until_a_check_succeeds_with_growing_pauses() {
-        let mut fitness = Fitness::default();
+        let mut fitness = NodeHealth::default();
         assert!(fitness.failed(at(0), 7, full()));
         assert!(!fitness.failed(at(10), 17, full()), "the others that were on their way");
         let due = checks(&mut fitness, 60_000, |ms| if ms < 40_000 { Err(full()) } else { Ok(()) });
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn the_pause_goes_on_growing_until_something_has_begun() {
-        let mut fitness = Fitness::default();
+        let mut fitness = NodeHealth::default();
         let pauses: Vec<_> = (0..4)
             .map(|_| {
                 fitness.failed(at(0), 1, full());
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn what_cost_no_attempt_makes_a_node_unfit_only_if_the_check_says_so() {
         for result in [Ok(()), Err(full())] {
-            let mut fitness = Fitness::default();
+            let mut fitness = NodeHealth::default();
             fitness.suspect(at(0));
             assert!(fitness.fault().is_none() && fitness.check_is_due(at(500)));
             assert_eq!(fitness.checked(at(500), 5, result.clone()), result.is_err());

@@ -153,15 +153,15 @@ impl Options {
     /// # Errors
     /// Returns the first limit that is exceeded; the message states the valid range.
     pub fn check(&self) -> Result<(), InvalidOptions> {
-        let refuse = |message: &str| Err(InvalidOptions(message.to_owned()));
+        let invalid = |message: &str| Err(InvalidOptions(message.to_owned()));
         if self.slots == 0 || self.slots > 100_000 {
-            refuse("the number of slots must be between 1 and 100000")
+            invalid("the number of slots must be between 1 and 100000")
         } else if self.kill_grace > STOP_GRACE_MAX {
-            refuse("the kill grace must be at most 1 h")
+            invalid("the kill grace must be at most 1 h")
         } else if self.heartbeat < Duration::from_millis(10) || self.heartbeat > Duration::from_secs(10) {
-            refuse("the heartbeat interval must be between 10 ms and 10 s")
+            invalid("the heartbeat interval must be between 10 ms and 10 s")
         } else if self.output_bytes_max < 1024 {
-            refuse("the output limit must be at least 1024 bytes")
+            invalid("the output limit must be at least 1024 bytes")
         } else {
             Ok(())
         }

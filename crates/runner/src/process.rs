@@ -203,7 +203,7 @@ pub(crate) async fn run(
                 trusts_cwd: enters_workspace,
                 umask: process.umask,
                 resources: process.resources,
-                unfit: dir.join(store::UNFIT),
+                unfit: dir.join(store::FAULT_FILE),
                 secrets,
                 ..Stage::default()
             },
@@ -269,7 +269,7 @@ pub(crate) async fn run(
                 kill_all(&shims.store, attempt).await;
             }
             let store = shims.store.clone();
-            let _ = try_blocking(move || store.forget(attempt)).await;
+            let _ = try_blocking(move || store.purge(attempt)).await;
             let problem = problem.unwrap_or_else(|| NodeProblem::Fault(fault.clone()));
             return Ended { problem: Some(problem), ..Ended::never_started(attempt, fault.end(), &clock) };
         }
@@ -311,7 +311,7 @@ fn launch(
     let prepared = prepare(shims, dir, order, input);
     if !claim.take() {
         // The attempt's outcome was reported meanwhile, possibly before the directory existed.
-        let _ = shims.store.forget(attempt);
+        let _ = shims.store.purge(attempt);
         return Err(Fault::stalled(shims.store.root(), START_TIMEOUT));
     }
     let (listener, link) =
@@ -344,7 +344,7 @@ fn prepare(
     if hidden {
         let work = dir.join(store::WORK);
         DirBuilder::new().mode(0o700).create(&work)?;
-        store::let_through(&work);
+        store::allow_traversal(&work);
     }
     if order.task.uses_attempt_dir() {
         DirBuilder::new().mode(0o700).create(&order.task.cwd)?;
@@ -363,7 +363,7 @@ fn prepare(
     if hidden && (order.task.uses_attempt_dir() || order.task.context.is_some()) {
         // The task accesses its files by absolute path. Everything else in this directory stays inaccessible to it.
         fs::set_permissions(dir.join(store::SOCKET), Permissions::from_mode(0o600))?;
-        store::let_through(dir);
+        store::allow_traversal(dir);
     }
     // Connect before the shim starts: if a later step fails, no shim is left running behind a reported failure.
     let link = leftovers::connect(dir)?;
@@ -399,7 +399,7 @@ impl Task {
 
     /// Sets the user that the task runs as, and its environment variables. Blocking: reads the system's user database.
     fn become_user(&mut self, user: &str, supplementary_groups: bool) -> io::Result<()> {
-        let Some(found) = users::to_become(user)? else { return Ok(()) };
+        let Some(found) = users::resolve_identity(user)? else { return Ok(()) };
         if supplementary_groups {
             self.stage.supplementary_groups = users::groups(&found)?;
         }

@@ -19,7 +19,7 @@ const ENTRIES_MAX: usize = 32_768;
 
 /// Attempts that this node must never start, because it has reported them as unknown.
 #[derive(Debug)]
-pub(crate) struct Refusals {
+pub(crate) struct Rejections {
     known: HashSet<AttemptId>,
     /// The rejected attempts that are on disk.
     durable: HashSet<AttemptId>,
@@ -27,7 +27,7 @@ pub(crate) struct Refusals {
     log: Arc<Log>,
 }
 
-impl Refusals {
+impl Rejections {
     /// Reads the rejected attempts from their files in `dir`.
     pub(crate) fn load(dir: &Path) -> io::Result<Self> {
         let log = Log { dir: dir.to_owned(), count: Mutex::new(0) };
@@ -126,14 +126,14 @@ mod tests {
     #[test]
     fn refusals_survive_and_are_bounded() {
         let dir = tempfile::tempdir().unwrap();
-        let mut refusals = Refusals::load(dir.path()).unwrap();
+        let mut refusals = Rejections::load(dir.path()).unwrap();
         for batch in (0..3 * ENTRIES_MAX).collect::<Vec<_>>().chunks(ENTRIES_MAX / 2) {
             let batch: Vec<_> = batch.iter().map(|n| attempt(*n)).collect();
             refusals.add(&batch).unwrap()().unwrap();
             refusals.written(&batch);
             assert!(refusals.add(&batch).is_none(), "known already");
         }
-        let loaded = Refusals::load(dir.path()).unwrap();
+        let loaded = Rejections::load(dir.path()).unwrap();
         for refusals in [&refusals, &loaded] {
             assert!(
                 refusals.contains(attempt(3 * ENTRIES_MAX - 1)) && refusals.contains(attempt(ENTRIES_MAX))
@@ -148,9 +148,9 @@ mod tests {
         let text = attempt(1).to_string();
         for torn in [&text.as_bytes()[..text.len() - 3], b"\xff\xff"] {
             fs::write(dir.path().join("current"), torn).unwrap();
-            let mut refusals = Refusals::load(dir.path()).unwrap();
+            let mut refusals = Rejections::load(dir.path()).unwrap();
             refusals.add(&[attempt(2)]).unwrap()().unwrap();
-            let loaded = Refusals::load(dir.path()).unwrap();
+            let loaded = Rejections::load(dir.path()).unwrap();
             assert!(loaded.contains(attempt(2)) && !loaded.contains(attempt(1)));
         }
     }
@@ -158,11 +158,11 @@ mod tests {
     #[test]
     fn a_refusal_that_was_not_written_is_written_when_it_is_asked_for_again() {
         let dir = tempfile::tempdir().unwrap();
-        let mut refusals = Refusals::load(dir.path()).unwrap();
+        let mut refusals = Rejections::load(dir.path()).unwrap();
         drop(refusals.add(&[attempt(1)]));
         assert!(refusals.contains(attempt(1)));
-        assert!(!Refusals::load(dir.path()).unwrap().contains(attempt(1)));
+        assert!(!Rejections::load(dir.path()).unwrap().contains(attempt(1)));
         refusals.add(&[attempt(1)]).unwrap()().unwrap();
-        assert!(Refusals::load(dir.path()).unwrap().contains(attempt(1)));
+        assert!(Rejections::load(dir.path()).unwrap().contains(attempt(1)));
     }
 }

@@ -28,7 +28,7 @@ const LISTED_MAX: usize = 128;
 const ENTRIES_MAX: usize = 4096;
 /// Interval between two scans of the directory. Shorter than the time after which a leader fails a task that no node can run, so
 /// that a new secret can be used immediately.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The secrets that this node offers.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl Secrets {
 
     /// Stores the result of a scan. Returns true if it has changed. Logs one warning for each world-readable file.
     pub(crate) fn looked_up(&mut self, now: Instant, listed: Listed) -> bool {
-        self.look_at = Some(now + LOOK_INTERVAL);
+        self.look_at = Some(now + SCAN_INTERVAL);
         let new: Vec<_> = listed.exposed.difference(&self.warned).cloned().collect();
         if let Some(dir) = self.dir.as_ref().filter(|_| !new.is_empty()) {
             let (names, dir) = (new.join(", "), dir.display());
@@ -87,7 +87,7 @@ impl Secrets {
 
     /// Returns the secrets as the node reports them to leaders, in the form of
     /// [capabilities](proto::runner::Capacity::abilities).
-    pub(crate) fn abilities(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn capabilities(&self) -> impl Iterator<Item = (String, String)> {
         let names = self.listed.names.iter().map(|name| (secret::ability(name), String::new()));
         names.chain([(secret::FLAG.to_owned(), self.listed.why_not.clone())])
     }
@@ -255,7 +255,7 @@ mod tests {
         assert!(secrets.looked_up(at(0), list(dir.path())));
         assert_eq!((secrets.take_due(at(0)), secrets.look_at()), (None, Some(at(1))));
         assert!(!secrets.looked_up(at(1), list(dir.path())));
-        let offered: BTreeMap<_, _> = secrets.abilities().collect();
+        let offered: BTreeMap<_, _> = secrets.capabilities().collect();
         assert_eq!(offered["--secret mine"], "");
         assert!(offered["--secret"].ends_with("(exec.secrets): add it to that directory"), "{offered:?}");
         for n in 0..LISTED_MAX {

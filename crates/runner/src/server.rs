@@ -4,7 +4,7 @@
 //! tarpc drops a handler when its caller cancels the call. The response is then lost, but no request is partly executed: it is
 //! either in the queue or not.
 
-use proto::runner::{Inventory, OutputChunk, Presence, Refusal, RunnerRpc, StartBatch, StartReply};
+use proto::runner::{Inventory, OutputChunk, Presence, RunnerError, RunnerRpc, StartBatch, StartReply};
 use proto::{AttemptId, FencingToken};
 use tarpc::context::Context;
 use tokio::sync::{mpsc, oneshot};
@@ -23,17 +23,17 @@ impl Server {
     }
 
     /// Sends a request and waits for the reply. Needs no timeout: tarpc drops the handler at the call's own deadline.
-    async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, Refusal> {
-        let stopped = || Refusal::Failed("the runner has stopped".to_owned());
-        let (reply, answer) = oneshot::channel();
+    async fn dispatch<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, RunnerError> {
+        let stopped = || RunnerError::Failed("the runner has stopped".to_owned());
+        let (reply, receiver) = oneshot::channel();
         self.requests.send(request(reply)).await.map_err(|_| stopped())?;
-        answer.await.map_err(|_| stopped())?
+        receiver.await.map_err(|_| stopped())?
     }
 }
 
 impl RunnerRpc for Server {
-    async fn start(self, _: Context, request: StartBatch) -> Result<Vec<StartReply>, Refusal> {
-        self.ask(|reply| Request::Start { batch: request, reply }).await
+    async fn start(self, _: Context, request: StartBatch) -> Result<Vec<StartReply>, RunnerError> {
+        self.dispatch(|reply| Request::Start { batch: request, reply }).await
     }
 
     async fn cancel(
@@ -41,12 +41,12 @@ impl RunnerRpc for Server {
         _: Context,
         token: FencingToken,
         attempts: Vec<AttemptId>,
-    ) -> Result<Vec<Presence>, Refusal> {
-        self.ask(|reply| Request::Cancel { token, attempts, reply }).await
+    ) -> Result<Vec<Presence>, RunnerError> {
+        self.dispatch(|reply| Request::Cancel { token, attempts, reply }).await
     }
 
-    async fn inventory(self, _: Context, token: FencingToken) -> Result<Inventory, Refusal> {
-        self.ask(|reply| Request::Inventory { token, reply }).await
+    async fn inventory(self, _: Context, token: FencingToken) -> Result<Inventory, RunnerError> {
+        self.dispatch(|reply| Request::Inventory { token, reply }).await
     }
 
     async fn confirm(
@@ -54,8 +54,8 @@ impl RunnerRpc for Server {
         _: Context,
         token: FencingToken,
         attempts: Vec<AttemptId>,
-    ) -> Result<Vec<Presence>, Refusal> {
-        self.ask(|reply| Request::Confirm { token, attempts, reply }).await
+    ) -> Result<Vec<Presence>, RunnerError> {
+        self.dispatch(|reply| Request::Confirm { token, attempts, reply }).await
     }
 
     async fn output(
@@ -64,7 +64,7 @@ impl RunnerRpc for Server {
         attempt: AttemptId,
         offset: u64,
         bytes_max: u32,
-    ) -> Result<OutputChunk, Refusal> {
-        self.ask(|reply| Request::Output { attempt, offset, bytes_max, reply }).await
+    ) -> Result<OutputChunk, RunnerError> {
+        self.dispatch(|reply| Request::Output { attempt, offset, bytes_max, reply }).await
     }
 }

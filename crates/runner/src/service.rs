@@ -30,7 +30,7 @@ pub trait TaskService: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// Fails if this node can never run the payload.
-    fn prepare(&self, task: Task) -> Result<Work, Unfit>;
+    fn prepare(&self, task: Task) -> Result<Work, InvalidPayload>;
 
     /// Returns the users that tasks may run as, for a service whose payloads name a user. None = the service does not restrict
     /// them, so every task is sent to this node.
@@ -111,7 +111,7 @@ pub struct Process {
 /// Reason why this node can never run a payload, for users.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Unfit(pub String);
+pub struct InvalidPayload(pub String);
 
 /// Task services of a node, by kind.
 #[derive(Clone, Debug, Default)]
@@ -146,10 +146,10 @@ impl Services {
         self.0.get("exec").and_then(|exec| exec.users())
     }
 
-    pub(crate) fn get(&self, kind: &str) -> Result<&Arc<dyn TaskService>, Unfit> {
+    pub(crate) fn get(&self, kind: &str) -> Result<&Arc<dyn TaskService>, InvalidPayload> {
         self.0.get(kind).ok_or_else(|| {
-            let remedy = if kind == "exec" { "; exec is disabled in its configuration" } else { "" };
-            Unfit(format!("this node has no service for kind {kind:?}{remedy}"))
+            let hint = if kind == "exec" { "; exec is disabled in its configuration" } else { "" };
+            InvalidPayload(format!("this node has no service for kind {kind:?}{hint}"))
         })
     }
 }

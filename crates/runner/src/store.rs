@@ -69,7 +69,7 @@ pub(crate) const DONE: &str = "done.json";
 /// File with the task's standard input.
 pub(crate) const STDIN: &str = "stdin";
 /// File with the reason why the task's program could not be executed.
-pub(crate) const UNFIT: &str = "unfit";
+pub(crate) const FAULT_FILE: &str = "unfit";
 /// Working directory of a task that specifies none. If the task runs as another user, it contains that directory and the file
 /// with the task's standard input.
 pub(crate) const WORK: &str = "work";
@@ -94,7 +94,7 @@ const RECORDS: [&str; 12] = [
     "exit.tmp",
     DONE,
     "done.tmp",
-    UNFIT,
+    FAULT_FILE,
     ARCHIVED,
     BULK,
     PURGED,
@@ -119,7 +119,7 @@ fn aside(path: &Path) -> PathBuf {
     path.with_extension("tmp")
 }
 
-fn write_aside(path: &Path, value: &impl Serialize) -> io::Result<File> {
+fn write_temporary(path: &Path, value: &impl Serialize) -> io::Result<File> {
     let bytes = serde_json::to_vec(value)?;
     // Not truncated before the write, which would release the reserved space.
     let open = || open_regular(&aside(path), File::options().write(true).create(true).truncate(false));
@@ -134,12 +134,12 @@ fn write_aside(path: &Path, value: &impl Serialize) -> io::Result<File> {
 
 /// Writes a file atomically, and returns when it is on disk.
 pub(crate) fn write_durably(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    atomic_file::commit(&write_aside(path, value)?, &aside(path), path)
+    atomic_file::commit(&write_temporary(path, value)?, &aside(path), path)
 }
 
 /// Writes a file atomically. Until it is synced, a power failure can leave it missing or empty.
 pub(crate) fn write_atomically(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    write_aside(path, value)?;
+    write_temporary(path, value)?;
     fs::rename(aside(path), path)
 }
 
@@ -210,7 +210,7 @@ pub(crate) fn list(attempts: &Path) -> io::Result<Vec<AttemptId>> {
 }
 
 /// Lets every user traverse a directory, but not list it.
-pub(crate) fn let_through(dir: &Path) {
+pub(crate) fn allow_traversal(dir: &Path) {
     // Not every file system supports permissions. Tasks can then use only relative paths.
     if let Err(error) = fs::set_permissions(dir, Permissions::from_mode(0o711)) {
         tracing::debug!(dir = %dir.display(), %error, "cannot make the directory accessible to tasks that run as other users");
@@ -273,7 +273,7 @@ impl Store {
         let close = |file| ignore_absent(fs::set_permissions(file, Permissions::from_mode(0o600))).is_ok();
         let closed = [store.root.join("lock"), store.incarnations()].into_iter().all(close);
         if closed && users::can_change() {
-            let_through(&store.root);
+            allow_traversal(&store.root);
         }
         Ok(store)
     }
@@ -293,7 +293,7 @@ impl Store {
     pub(crate) fn restore(&self) -> io::Result<()> {
         for dir in [
             self.attempts(),
-            self.refused(),
+            self.rejections_dir(),
             self.removed(),
             self.root.join(TRASH),
             self.root.join(WORKSPACES),
@@ -305,8 +305,8 @@ impl Store {
         }
         // Traversal is needed only if tasks can run as other users.
         if users::can_change() {
-            let_through(&self.attempts());
-            let_through(&self.root.join(WORKSPACES));
+            allow_traversal(&self.attempts());
+            allow_traversal(&self.root.join(WORKSPACES));
         }
         Ok(())
     }
@@ -324,7 +324,7 @@ impl Store {
         self.root.join(ATTEMPTS)
     }
 
-    pub(crate) fn refused(&self) -> PathBuf {
+    pub(crate) fn rejections_dir(&self) -> PathBuf {
         self.root.join("refused")
     }
 
@@ -369,11 +369,11 @@ impl Store {
         let dir = match marked {
             // The outcome is not on disk. Without it, the next incarnation would report the attempt as lost.
             Err(error) if error.kind() == io::ErrorKind::NotFound || is_tampering(&error) => {
-                return self.forget(attempt);
+                return self.purge(attempt);
             }
             marked => marked?,
         };
-        for name in [SOCKET, START, START_CANCELLED, SHIM_STATE, UNFIT] {
+        for name in [SOCKET, START, START_CANCELLED, SHIM_STATE, FAULT_FILE] {
             let _ = unlinkat(&dir, name, AtFlags::empty());
         }
         let done = self.attempt(attempt).join(DONE);
@@ -402,7 +402,7 @@ impl Store {
 
     /// Schedules the removal of an attempt's directory. Renames it first: a crash could otherwise leave a partial directory without
     /// an outcome, which would be reported as lost. If the rename fails, returns its error and removes the directory in place.
-    pub(crate) fn forget(&self, attempt: AttemptId) -> io::Result<()> {
+    pub(crate) fn purge(&self, attempt: AttemptId) -> io::Result<()> {
         ignore_absent(self.trash.discard_attempt(attempt))
     }
 }

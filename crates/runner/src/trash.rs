@@ -286,7 +286,7 @@ mod tests {
             assert!(!sweep(&store));
             assert_eq!(names(&store.attempt(ATTEMPT)), kept.map(str::to_owned).into());
 
-            store.forget(ATTEMPT).unwrap();
+            store.purge(ATTEMPT).unwrap();
             assert!(!sweep(&store));
             assert_eq!(store.list().unwrap(), []);
             assert!(!renames || names(&store.root().join(TRASH)).is_empty());
@@ -316,7 +316,7 @@ mod tests {
             plant(&store.attempt(ATTEMPT), &["work/old"]);
             store.trash().discard_scratch(ATTEMPT);
             store.trash().schedule(store::relative(ATTEMPT).join(store::WORK));
-            store.forget(ATTEMPT).unwrap();
+            store.purge(ATTEMPT).unwrap();
         }
         plant(&store.attempt(ATTEMPT), &["work/new"]);
         sweep(&store);

@@ -93,7 +93,7 @@ pub(crate) fn can_change() -> bool {
 
 /// Finds the user to which a command must switch. Returns none if no switch is needed, because this process cannot change users
 /// and already runs as that user. Blocking.
-pub(crate) fn to_become(user: &str) -> io::Result<Option<User>> {
+pub(crate) fn resolve_identity(user: &str) -> io::Result<Option<User>> {
     let found = find(user)?;
     if can_change() {
         Ok(Some(found))

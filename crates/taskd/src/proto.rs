@@ -60,8 +60,8 @@ pub mod job {
 pub mod operate {
     pub use ::proto::level::UpgradeFinished;
     pub use ::proto::operate::{
-        DEADLINE_MS_MAX, Drain, NodeReleased, NodeState, NodeView, OperateDone, OperateOrder, Operations,
-        Quota, QuotaView, REASON_BYTES_MAX, SETTINGS_MAX, Said,
+        Annotation as Said, DEADLINE_MS_MAX, Drain, NodeReleased, NodeState, NodeView, OperateDone,
+        OperateOrder, Operations, Quota, QuotaView, REASON_BYTES_MAX, SETTINGS_MAX,
     };
     pub use ::proto::rollback::{AcceptRollback, RollbackAccepted};
     pub use ::proto::runner::NodeFault;
@@ -110,9 +110,9 @@ pub mod status {
 pub mod task {
     pub use ::proto::runner::OutputChunk;
     pub use ::proto::task::{
-        Ability, Attempt, AttemptEnd, Condition, Dependency, ExecPayload, InvalidSpec, Leftovers, Limit,
-        LostPolicy, PidNamespace, QueueKeys, Rate, ResourceLimits, Retries, Rules, SleepPayload, TaskLimits,
-        TaskSpec, TaskState, TaskView, Usage,
+        Attempt, AttemptEnd, Capability as Ability, Condition, Dependency, ExecPayload, InvalidSpec,
+        Leftovers, Limit, LostPolicy, PidNamespace, QueueKeys, Rate, ResourceLimits, Retries, Rules,
+        SleepPayload, TaskLimits, TaskSpec, TaskState, TaskView, Usage,
     };
     pub use ::proto::worker::TaskError;
 

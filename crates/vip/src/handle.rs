@@ -100,9 +100,9 @@ impl Handle {
     /// # Cancel safety
     /// The command may still be executed, but its response is lost.
     pub async fn order(&self, order: VipOrder) -> Result<String, OrderError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         self.requests.send(Request { order, reply }).await.map_err(|_| OrderError::Ended)?;
-        answer.await.unwrap_or_else(|_| {
+        receiver.await.unwrap_or_else(|_| {
             let what = "the virtual IP manager on this node stopped before the command finished; the outcome is \
                  unknown, check taskd vip list";
             Err(OrderError::Unknown(what.to_owned()))

@@ -87,8 +87,8 @@ pub struct HookRunner {
 impl HookRunner {
     /// Creates a runner for these programs. The receiver gets their failures, which are also logged.
     pub fn new(programs: Hooks, stalls: StallDetector) -> (Self, mpsc::Receiver<Failure>) {
-        let (failures, heard) = mpsc::channel(FAILURES_MAX);
-        (Self { programs, queues: BTreeMap::new(), tasks: JoinSet::new(), failures, stalls }, heard)
+        let (failures, receiver) = mpsc::channel(FAILURES_MAX);
+        (Self { programs, queues: BTreeMap::new(), tasks: JoinSet::new(), failures, stalls }, receiver)
     }
 
     /// Replaces the hook programs. Hooks that run or wait already are not affected.
@@ -185,7 +185,7 @@ async fn work(service: ServiceName, mut waiting: broadcast::Receiver<Run>, failu
             Ok(run) => run,
             Err(RecvError::Lagged(count)) => {
                 let what = format!("the hook queue was full: skipped the oldest {count}");
-                tell(&failures, Failure { service: service.clone(), what });
+                report_failure(&failures, Failure { service: service.clone(), what });
                 continue;
             }
             Err(RecvError::Closed) => return,
@@ -200,7 +200,7 @@ async fn work(service: ServiceName, mut waiting: broadcast::Receiver<Run>, failu
         };
         if let Err(why) = result {
             let what = format!("{} {why}", shown(&argv));
-            tell(&failures, Failure { service: service.clone(), what });
+            report_failure(&failures, Failure { service: service.clone(), what });
         }
         if let Some(mut stuck) = stuck {
             stuck.gone().await;
@@ -223,7 +223,7 @@ pub(crate) fn shown(argv: &[String]) -> String {
     format!("hook `{}`", argv.join(" "))
 }
 
-fn tell(failures: &mpsc::Sender<Failure>, failure: Failure) {
+fn report_failure(failures: &mpsc::Sender<Failure>, failure: Failure) {
     tracing::warn!(service = %failure.service, "{}", failure.what);
     // The log has the failure, even if the receiver is gone or full.
     let _ = failures.try_send(failure);

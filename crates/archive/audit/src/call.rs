@@ -46,7 +46,7 @@ impl Audit {
     }
 
     /// Records a request that was denied because the caller lacks permission. `message` is the text that the caller receives.
-    pub fn refused(&self, caller: &Caller, request: &ApiRequest, message: &str) {
+    pub fn record_denial(&self, caller: &Caller, request: &ApiRequest, message: &str) {
         // `taskd task show --timeline` requests the task's entries for every user, and tolerates a denial.
         if let ApiRequest::Audit { filter, .. } = request
             && filter.on.as_ref().is_some_and(|on| on.parse::<TaskId>().is_ok())
@@ -60,13 +60,13 @@ impl Audit {
 
 impl Call {
     /// Records the request with its response.
-    pub(crate) fn end(mut self, answer: &Result<ApiResponse, ServerError>) {
+    pub(crate) fn end(mut self, reply: &Result<ApiResponse, ServerError>) {
         let Some(mut entry) = self.entry.take() else { return };
-        match answer {
+        match reply {
             Ok(response) => entry.add(outcome(response)),
             Err(error) => entry.message = Some(error.to_string()),
         }
-        if self.has_params && answer.as_ref().is_ok_and(is_invalid) {
+        if self.has_params && reply.as_ref().is_ok_and(is_invalid) {
             entry.message = Some("invalid job, parameters or options".to_owned());
         }
         self.audit.record(entry);
@@ -105,9 +105,17 @@ impl Drop for Call {
 }
 
 impl Entry {
-    fn new(caller: &Caller, description: Description, answer: AuditAnswer) -> Self {
+    fn new(caller: &Caller, description: Description, response: AuditAnswer) -> Self {
         let (Caller { who, from }, call) = (caller.clone(), description.call.to_owned());
-        Self { who, from, call, on: description.on, detail: description.detail, answer, message: None }
+        Self {
+            who,
+            from,
+            call,
+            on: description.on,
+            detail: description.detail,
+            answer: response,
+            message: None,
+        }
     }
 
     /// Adds the outcome of the request. A full ID replaces its prefix.
@@ -143,9 +151,9 @@ impl<S: Serve<Req = ApiRequest, Resp = ApiResponse>> Serve for Recorded<S> {
         let call = self.audit.begin(&self.caller, &request);
         let is_sync = matches!(request, ApiRequest::WorkerSync { via: Via::Client, .. });
         let session = is_sync.then(|| api::description(&request));
-        let answer = self.inner.serve(context, request).await;
+        let reply = self.inner.serve(context, request).await;
         // Only the sync that starts a session is recorded.
-        if let (Some(session), Ok(response @ ApiResponse::WorkerSync(Ok(synced)))) = (session, &answer)
+        if let (Some(session), Ok(response @ ApiResponse::WorkerSync(Ok(synced)))) = (session, &reply)
             && synced.registered
         {
             let mut entry = Entry::new(&self.caller, session, AuditAnswer::Done);
@@ -153,9 +161,9 @@ impl<S: Serve<Req = ApiRequest, Resp = ApiResponse>> Serve for Recorded<S> {
             self.audit.record(entry);
         }
         if let Some(call) = call {
-            call.end(&answer);
+            call.end(&reply);
         }
-        answer
+        reply
     }
 }
 
@@ -242,13 +250,17 @@ mod tests {
         let answer = tokio::time::timeout(Duration::from_millis(10), serve(&server, cancel)).await;
         assert!(answer.is_err());
         let show = ApiRequest::Show { via: Via::Client, id: "4567".to_owned() };
-        writer.audit().refused(&ada(), &show, "ada may not see this task");
+        writer.audit().record_denial(&ada(), &show, "ada may not see this task");
         let audit = |on: String| {
             let filter = AuditFilter { on: Some(on), ..AuditFilter::default() };
             ApiRequest::Audit { via: Via::Client, filter }
         };
-        writer.audit().refused(&ada(), &audit("backup".to_owned()), "ada may not read the audit log");
-        writer.audit().refused(&ada(), &audit(TaskId::from_u128(7).to_string()), "nor that of a timeline");
+        writer.audit().record_denial(&ada(), &audit("backup".to_owned()), "ada may not read the audit log");
+        writer.audit().record_denial(
+            &ada(),
+            &audit(TaskId::from_u128(7).to_string()),
+            "nor that of a timeline",
+        );
         let entries = entries(writer).await;
         let told = entries.iter().map(|entry| (entry.call.as_str(), entry.on.concat(), entry.answer));
         let expected = [

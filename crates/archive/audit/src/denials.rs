@@ -21,13 +21,13 @@ const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// Counts denied calls.
 #[derive(Debug)]
-pub(crate) struct Refusals {
+pub(crate) struct Denials {
     began: Instant,
     by_caller: BTreeMap<String, u64>,
     log_limiter: LogLimiter,
 }
 
-impl Default for Refusals {
+impl Default for Denials {
     fn default() -> Self {
         Self {
             began: Instant::default(),
@@ -37,7 +37,7 @@ impl Default for Refusals {
     }
 }
 
-impl Refusals {
+impl Denials {
     /// Counts a denial of the caller `who`. Returns the caller's number of denials in this period if this one is to be recorded.
     pub(crate) fn count(&mut self, who: &str, now: Instant) -> Option<u64> {
         if now.since(self.began) >= PERIOD {
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn a_loop_of_refused_calls_leaves_few_entries_and_hides_nobody_else() {
-        let mut refusals = Refusals::default();
+        let mut refusals = Denials::default();
         let start = Instant::default() + PERIOD;
         let recorded: Vec<_> = (0..100_000).filter_map(|_| refusals.count("user:eve", start)).collect();
         assert_eq!(recorded[..60], (1..=60).collect::<Vec<_>>());
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn the_process_s_log_gets_one_line_and_then_the_number_of_those_in_between() {
-        let mut refusals = Refusals::default();
+        let mut refusals = Denials::default();
         let start = Instant::default();
         let lines: Vec<_> = (0..5).map(|_| refusals.log(start)).collect();
         assert_eq!(lines, [Some(0), None, None, None, None]);

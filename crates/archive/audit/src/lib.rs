@@ -5,7 +5,7 @@
 //!             └──────► the process's log, target `audit`
 //! ```
 //!
-//! A server in front of the API calls [`Audit::refused`] for requests that it denies, and passes the others to a [`Recorded`]
+//! A server in front of the API calls [`Audit::record_denial`] for requests that it denies, and passes the others to a [`Recorded`]
 //! server.
 //!
 //! **Invariant:** no caller waits for the disk, and no request fails because of it. While writes fail, entries wait in the queue.

@@ -21,28 +21,28 @@ pub(crate) struct Outcome {
 /// Describes the response to a request.
 pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
     match response {
-        ApiResponse::Submit(answer) => answer.as_ref().map_or_else(failed, |tasks| submission(tasks)),
-        ApiResponse::Cancel(answer)
-        | ApiResponse::CancelWithoutCleanup(answer)
-        | ApiResponse::Retry(answer)
-        | ApiResponse::Acknowledge(answer) => of(answer, |task| (task_names(task), None)),
-        ApiResponse::RetryWithDependents(answer) | ApiResponse::RetryIgnoringDependencies(answer) => {
-            of(answer, |tasks| {
+        ApiResponse::Submit(result) => result.as_ref().map_or_else(failed, |tasks| submission(tasks)),
+        ApiResponse::Cancel(result)
+        | ApiResponse::CancelWithoutCleanup(result)
+        | ApiResponse::Retry(result)
+        | ApiResponse::Acknowledge(result) => of(result, |task| (task_names(task), None)),
+        ApiResponse::RetryWithDependents(result) | ApiResponse::RetryIgnoringDependencies(result) => {
+            of(result, |tasks| {
                 let dependents = tasks.len().saturating_sub(1);
                 let on = tasks.iter().take(TASKS_MAX).map(ToString::to_string).collect();
                 (on, (dependents > 0).then(|| format!("including dependents: {dependents}")))
             })
         }
-        ApiResponse::ResumeRun(answer) => of(answer, |plan| (vec![plan.run.to_string()], None)),
-        ApiResponse::Signal(answer) => of(answer, |receipt| (vec![receipt.run.to_string()], None)),
-        ApiResponse::Backfill(answer) => {
-            of(answer, |plan| (Vec::new(), Some(format!("{} runs", plan.backfill.total))))
+        ApiResponse::ResumeRun(result) => of(result, |plan| (vec![plan.run.to_string()], None)),
+        ApiResponse::Signal(result) => of(result, |receipt| (vec![receipt.run.to_string()], None)),
+        ApiResponse::Backfill(result) => {
+            of(result, |plan| (Vec::new(), Some(format!("{} runs", plan.backfill.total))))
         }
-        ApiResponse::Restricted(answer) => answer.as_deref().map_or_else(failed, outcome),
-        ApiResponse::Handover(answer) => of(answer, |leader| (vec![leader.to_string()], None)),
-        ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {
+        ApiResponse::Restricted(result) => result.as_deref().map_or_else(failed, outcome),
+        ApiResponse::Handover(result) => of(result, |leader| (vec![leader.to_string()], None)),
+        ApiResponse::ConfigApply(result) | ApiResponse::ConfigChange(result) => {
             let mut outcome =
-                of(answer, |applied| (Vec::new(), Some(format!("revision {}", applied.revision))));
+                of(result, |applied| (Vec::new(), Some(format!("revision {}", applied.revision))));
             // The remaining lines list the errors in the file, and may quote arguments of commands.
             if let Some((first, _)) = outcome.message.as_deref().and_then(|message| message.split_once('\n'))
             {
@@ -50,22 +50,22 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
             }
             outcome
         }
-        ApiResponse::FinishUpgrade(answer) => {
-            of(answer, |finished| (Vec::new(), Some(format!("level {}", finished.level))))
+        ApiResponse::FinishUpgrade(result) => {
+            of(result, |finished| (Vec::new(), Some(format!("level {}", finished.level))))
         }
-        ApiResponse::AcceptRollback(answer) => of(answer, |accepted| {
+        ApiResponse::AcceptRollback(result) => of(result, |accepted| {
             (Vec::new(), Some(accepted.evidence.as_deref().unwrap_or("no rollback was pending").to_owned()))
         }),
-        ApiResponse::ReleaseNode(answer) => {
-            of(answer, |released| (Vec::new(), Some(format!("attempts released: {}", released.attempts))))
+        ApiResponse::ReleaseNode(result) => {
+            of(result, |released| (Vec::new(), Some(format!("attempts released: {}", released.attempts))))
         }
-        ApiResponse::WorkerSync(answer) => of(answer, |synced| (vec![synced.worker.clone()], None)),
-        ApiResponse::Bulk(answer)
-        | ApiResponse::BulkGroup(answer)
-        | ApiResponse::BulkIgnoringDependencies(answer) => of(answer, |done| {
-            let refused = done.refused.len() as u64 + done.refused_more;
-            let refused = (refused > 0).then(|| format!(", {refused} rejected"));
-            (Vec::new(), Some(format!("{} tasks{}", done.done, refused.unwrap_or_default())))
+        ApiResponse::WorkerSync(result) => of(result, |synced| (vec![synced.worker.clone()], None)),
+        ApiResponse::Bulk(result)
+        | ApiResponse::BulkGroup(result)
+        | ApiResponse::BulkIgnoringDependencies(result) => of(result, |done| {
+            let rejected = done.refused.len() as u64 + done.refused_more;
+            let rejected = (rejected > 0).then(|| format!(", {rejected} rejected"));
+            (Vec::new(), Some(format!("{} tasks{}", done.done, rejected.unwrap_or_default())))
         }),
         _ => failure(response).map_or_else(|| done((Vec::new(), None)), failed),
     }
@@ -83,7 +83,7 @@ fn done((on, detail): Additions) -> Outcome {
 }
 
 fn failed(error: &ApiError) -> Outcome {
-    let answer = match error.kind {
+    let outcome = match error.kind {
         _ if error.is_forbidden() => AuditAnswer::Refused,
         ApiErrorKind::Unknown => AuditAnswer::Unknown,
         ApiErrorKind::Invalid
@@ -94,12 +94,12 @@ fn failed(error: &ApiError) -> Outcome {
         | ApiErrorKind::NoLeader
         | ApiErrorKind::Internal => AuditAnswer::Failed,
     };
-    Outcome { answer, message: Some(error.message.clone()), on: Vec::new(), detail: None }
+    Outcome { answer: outcome, message: Some(error.message.clone()), on: Vec::new(), detail: None }
 }
 
 /// Describes the response to a submission, whose tasks are accepted or rejected individually.
 fn submission(tasks: &[Submitted]) -> Outcome {
-    let (mut on, mut existing, mut refused, mut message) = (Vec::new(), 0, 0, None);
+    let (mut on, mut existing, mut rejected, mut message) = (Vec::new(), 0, 0, None);
     for task in tasks {
         match task {
             Submitted::Accepted { .. } => {}
@@ -108,7 +108,7 @@ fn submission(tasks: &[Submitted]) -> Outcome {
                 on.push(id.to_string());
             }
             Submitted::Refused(error) => {
-                refused += 1;
+                rejected += 1;
                 message.get_or_insert_with(|| error.message.clone());
             }
         }
@@ -120,12 +120,13 @@ fn submission(tasks: &[Submitted]) -> Outcome {
         _ => Some(format!("{count} {what}")),
     };
     let parts: Vec<_> =
-        [counted(existing, "already existed".to_owned()), counted(refused, "rejected".to_owned())]
+        [counted(existing, "already existed".to_owned()), counted(rejected, "rejected".to_owned())]
             .into_iter()
             .flatten()
             .collect();
-    let answer = if refused > 0 && refused == tasks.len() { AuditAnswer::Failed } else { AuditAnswer::Done };
-    Outcome { answer, message, on, detail: (!parts.is_empty()).then(|| and(&parts)) }
+    let outcome =
+        if rejected > 0 && rejected == tasks.len() { AuditAnswer::Failed } else { AuditAnswer::Done };
+    Outcome { answer: outcome, message, on, detail: (!parts.is_empty()).then(|| and(&parts)) }
 }
 
 fn task_names(task: &TaskView) -> Vec<String> {

@@ -25,7 +25,7 @@ const PAGE_BYTES_MAX: usize = 1024 * 1024;
 const OLDER_MAX: u32 = 1_000;
 
 /// Minimum length of a task ID prefix that matches.
-const BEGINNING_MIN: usize = 4;
+const PREFIX_DIGITS_MIN: usize = 4;
 
 /// Default number of entries on a page.
 const ENTRIES: u32 = 100;
@@ -146,10 +146,12 @@ fn search_series(
 /// Returns substrings that occur in the line of every entry that matches `filter`. Searching for them is five times as fast as
 /// parsing each line.
 fn parts(filter: &AuditFilter) -> Vec<String> {
-    let on =
-        filter.on.as_deref().map(|on| on.get(..BEGINNING_MIN).filter(|_| is_hexadecimal(on)).unwrap_or(on));
-    let refused = filter.refused.then_some(AuditAnswer::Refused.as_str());
-    let texts = [on, filter.who.as_deref(), refused].into_iter().flatten();
+    let on = filter
+        .on
+        .as_deref()
+        .map(|on| on.get(..PREFIX_DIGITS_MIN).filter(|_| is_hexadecimal(on)).unwrap_or(on));
+    let denied = filter.refused.then_some(AuditAnswer::Refused.as_str());
+    let texts = [on, filter.who.as_deref(), denied].into_iter().flatten();
     let written = texts.filter_map(|text| serde_json::to_string(text).ok());
     written.filter_map(|text| Some(text.strip_prefix('"')?.strip_suffix('"')?.to_owned())).collect()
 }
@@ -172,7 +174,7 @@ fn is_same(object: &str, wanted: &str) -> bool {
     let (short, long) = if object.len() < wanted.len() { (object, wanted) } else { (wanted, object) };
     object == wanted
         || (long.len() == ID
-            && short.len() >= BEGINNING_MIN
+            && short.len() >= PREFIX_DIGITS_MIN
             && is_hexadecimal(long)
             && long.starts_with(short))
 }

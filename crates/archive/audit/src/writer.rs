@@ -13,7 +13,7 @@ use text::date_in_seconds;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::Entry;
-use crate::denials::{self, Refusals};
+use crate::denials::{self, Denials};
 use crate::files::{Files, Series};
 
 /// Log target of messages about the writer itself. Operators name it in `log.level`, where `audit` selects only the entries.
@@ -73,7 +73,7 @@ struct State {
     waiting: VecDeque<AuditEntry>,
     /// Entries that did not fit into the queue since the last entry that reports such a loss.
     lost: Option<Lost>,
-    refusals: Refusals,
+    denials: Denials,
     /// Error of the last attempt to write. `None` if it succeeded.
     failure: Option<String>,
     /// Set when the thread must exit after writing the queued entries.
@@ -101,7 +101,7 @@ impl Audit {
         &self.0.searches
     }
 
-    /// Records a call in the audit log. Never waits for the disk, and never fails: see [`trouble`](Self::trouble).
+    /// Records a call in the audit log. Never waits for the disk, and never fails: see [`problem`](Self::problem).
     pub fn record(&self, entry: Entry) {
         let mut entry = self.0.complete(entry);
         let unread = is_submission(&entry) && !tracing::enabled!(target: "audit", tracing::Level::DEBUG);
@@ -112,8 +112,8 @@ impl Audit {
         let (mut recorded, mut logged) = (true, Some(0));
         if entry.answer == AuditAnswer::Refused {
             let now = self.0.clock.now();
-            logged = state.refusals.log(now);
-            let count = state.refusals.count(&entry.who, now);
+            logged = state.denials.log(now);
+            let count = state.denials.count(&entry.who, now);
             recorded = count.is_some();
             if let Some(count) = count.filter(|count| *count > denials::EACH_MAX) {
                 entry.detail = Some(numbered(entry.detail.take(), count));
@@ -137,7 +137,7 @@ impl Audit {
     }
 
     /// Returns the reason why entries are not being written, and how many were lost since when. `None` if the log is healthy.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn problem(&self) -> Option<String> {
         let state = self.0.state();
         let lost = state.lost.map(|lost| {
             let entries = if lost.count == 1 { "entry was" } else { "entries were" };
@@ -173,14 +173,14 @@ impl Writer {
         limits: Limits,
     ) -> std::io::Result<Self> {
         let files = |series| Files::new(series, directory.clone(), limits.files_max, limits.file_bytes_max);
-        let (orders, submissions) = (files(Series::Orders), files(Series::Submissions));
+        let (commands, submissions) = (files(Series::Orders), files(Series::Submissions));
         let (state, changed) = (Mutex::default(), Condvar::new());
         let searches = Arc::new(Semaphore::new(SEARCHES_MAX));
         let shared = Arc::new(Shared { node, directory, clock, limits, state, changed, searches });
         let (end, ended) = oneshot::channel();
         let of_thread = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("taskd-audit".to_owned()).spawn(move || {
-            write_out(&of_thread, orders, submissions);
+            write_out(&of_thread, commands, submissions);
             drop(end);
         })?;
         Ok(Self { shared, thread: Some(thread), ended })
@@ -278,7 +278,7 @@ impl Shared {
     }
 
     /// Records a failed write, and waits before the retry. Returns false if the log is closed meanwhile.
-    fn refused(&self, why: String) -> bool {
+    fn write_failed(&self, why: String) -> bool {
         let mut state = self.state();
         if state.failure.is_none() {
             tracing::warn!(
@@ -296,13 +296,13 @@ impl Shared {
 }
 
 /// Writes entries until the log is closed and the queue is empty.
-fn write_out(shared: &Shared, mut orders: Files, mut submissions: Files) {
+fn write_out(shared: &Shared, mut commands: Files, mut submissions: Files) {
     while let Some((entry, reported)) = shared.next() {
-        let files = if is_submission(&entry) { &mut submissions } else { &mut orders };
+        let files = if is_submission(&entry) { &mut submissions } else { &mut commands };
         let Ok(mut line) = serde_json::to_vec(&entry) else { continue };
         line.push(b'\n');
         while let Err(error) = files.append(&line) {
-            if !shared.refused(error.to_string()) {
+            if !shared.write_failed(error.to_string()) {
                 // One last attempt, because the pause may have just begun.
                 if files.append(&line).is_ok() {
                     break;
@@ -322,17 +322,17 @@ fn is_submission(entry: &AuditEntry) -> bool {
 
 /// Writes an entry to the process's log. `more` denials were suppressed before this one.
 fn log(entry: &AuditEntry, more: u64) {
-    let AuditEntry { who, from, call, on, answer, .. } = entry;
+    let AuditEntry { who, from, call, on, answer: result, .. } = entry;
     let (on, detail) = (on.join(" "), entry.detail.as_deref());
-    let (answer, error) = (answer.as_str(), entry.message.as_deref());
+    let (result, error) = (result.as_str(), entry.message.as_deref());
     match entry.answer {
         AuditAnswer::Refused => {
-            tracing::info!(target: "audit", who, from, call, on, detail, error, more, "{answer}");
+            tracing::info!(target: "audit", who, from, call, on, detail, error, more, "{result}");
         }
         _ if is_submission(entry) => {
-            tracing::debug!(target: "audit", who, from, call, on, detail, error, "{answer}");
+            tracing::debug!(target: "audit", who, from, call, on, detail, error, "{result}");
         }
-        _ => tracing::info!(target: "audit", who, from, call, on, detail, error, "{answer}"),
+        _ => tracing::info!(target: "audit", who, from, call, on, detail, error, "{result}"),
     }
 }
 
@@ -429,16 +429,16 @@ mod tests {
         fs::write(&directory, "a file where the directory should be").unwrap();
         let (audit, writer) = start(&directory, SMALL);
         audit.record(cancel(0));
-        let trouble = until(|| audit.trouble()).await;
+        let trouble = until(|| audit.problem()).await;
         assert!(trouble.starts_with(&format!("failed to create {}", directory.display())), "{trouble}");
         // The thread has dequeued the first entry, and four more fit into the queue.
         for id in 1..=7 {
             audit.record(cancel(id));
         }
-        let trouble = audit.trouble().unwrap();
+        let trouble = audit.problem().unwrap();
         assert!(trouble.ends_with("; 3 entries were lost since 1970-01-01T00:00:05Z"), "{trouble}");
         fs::remove_file(&directory).unwrap();
-        until(|| audit.trouble().is_none().then_some(())).await;
+        until(|| audit.problem().is_none().then_some(())).await;
         audit.record(cancel(8));
         assert!(writer.stop(Duration::from_secs(10)).await);
         let entries = written(&directory);
@@ -463,7 +463,7 @@ mod tests {
         for id in 1..200 {
             audit.record(cancel(id));
         }
-        let trouble = until(|| audit.trouble()).await;
+        let trouble = until(|| audit.problem()).await;
         assert!(trouble.ends_with("No space left on device (os error 28)"), "{trouble}");
         disk.free().unwrap();
         assert!(writer.stop(Duration::from_secs(10)).await);
@@ -478,7 +478,7 @@ mod tests {
         fs::write(&file, "").unwrap();
         let (audit, writer) = start(&file, Limits { retry: Duration::from_secs(3_600), ..SMALL });
         audit.record(cancel(0));
-        until(|| audit.trouble()).await;
+        until(|| audit.problem()).await;
         assert!(writer.stop(Duration::from_secs(10)).await);
     }
 }

@@ -9,7 +9,7 @@ use proto::TaskId;
 use proto::archive::FinishedTask;
 use proto::history::Steps;
 use proto::job::{self, JobName, RunView, StepView};
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::progress::Progress;
 use proto::schedule::Origin;
 use proto::task::{
@@ -160,7 +160,7 @@ struct Written<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    acknowledged: Option<&'a Said>,
+    acknowledged: Option<&'a Annotation>,
     #[serde(skip_serializing_if = "Not::not")]
     is_revised: bool,
     #[serde(skip_serializing_if = "is_default")]
@@ -276,7 +276,7 @@ struct Read {
     failure: Option<Box<TaskError>>,
     error: Option<Box<TaskError>>,
     note: Option<String>,
-    acknowledged: Option<Box<Said>>,
+    acknowledged: Option<Box<Annotation>>,
     #[serde(default)]
     is_revised: bool,
     #[serde(default)]

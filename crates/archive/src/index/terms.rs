@@ -41,7 +41,7 @@ enum Field {
     Audit,
     Caller,
     Object,
-    Refused,
+    Denied,
 }
 
 /// The terms of a group of records.
@@ -99,7 +99,7 @@ impl Document {
             self.add(Field::Object, &[audit_key(object)]);
         }
         if entry.answer == AuditAnswer::Refused {
-            self.add(Field::Refused, &[]);
+            self.add(Field::Denied, &[]);
         }
     }
 
@@ -178,7 +178,7 @@ impl Expression {
         let mut all = vec![hash(Field::Audit, &[])];
         all.extend(filter.who.as_ref().map(|who| hash(Field::Caller, &[who.as_bytes()])));
         all.extend(filter.on.as_ref().map(|on| hash(Field::Object, &[audit_key(on)])));
-        all.extend(filter.refused.then(|| hash(Field::Refused, &[])));
+        all.extend(filter.refused.then(|| hash(Field::Denied, &[])));
         Self::all(all)
     }
 

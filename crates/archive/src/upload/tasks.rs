@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::parts::{Parts, Step};
 use super::{Upload, decode};
-use crate::context::{Context, POLL_INTERVAL, ask};
+use crate::context::{Context, POLL_INTERVAL, call_dispatcher};
 use crate::format::{self, Rows};
 use crate::health::Activity;
 use crate::layout::{FileName, Stream, Writer};
@@ -89,10 +89,12 @@ pub(crate) async fn flush(context: &Context, cluster: ClusterId) -> Result<bool,
         return Ok(false);
     }
     let waiting = context.backlog.borrow().as_ref().map_or(0, |backlog| backlog.tasks);
-    let Some(batch) = unless_deposed(ask(sources.archive_batch()).await)?.flatten() else { return Ok(false) };
+    let Some(batch) = unless_deposed(call_dispatcher(sources.archive_batch()).await)?.flatten() else {
+        return Ok(false);
+    };
     let (id, is_more) = (batch.id, batch.is_repeated || (1..waiting).contains(&(batch.tasks.len() as u64)));
     let rejected = Box::pin(write(context, cluster, batch)).await?;
-    let is_confirmed = unless_deposed(ask(sources.batch_archived(id, rejected)).await)?.is_some();
+    let is_confirmed = unless_deposed(call_dispatcher(sources.batch_archived(id, rejected)).await)?.is_some();
     let _ = context.poll_backlog().await;
     Ok(is_confirmed && is_more)
 }

@@ -31,10 +31,10 @@ mod myid;
 pub use myid::{InvalidId, parse_id};
 
 mod query;
-pub use query::{Silence, Word, ask};
+pub use query::{Silence, Word, query};
 
 mod responses;
 pub use responses::{Conf, KEEPER, Mode, Srvr};
 
 mod standing;
-pub use standing::{Answer, Problem, Standing, judge, look};
+pub use standing::{MemberResponse, Problem, Standing, evaluate, look};

@@ -140,7 +140,7 @@ impl Plan {
 
     /// Returns the settings that do not depend on the machine, apart from the [timing](Self::timing).
     fn recommended() -> [Setting; 5] {
-        let words = [Word::Srvr, Word::Conf, Word::Mntr].map(<&str>::from).join(",");
+        let commands = [Word::Srvr, Word::Conf, Word::Mntr].map(<&str>::from).join(",");
         [
             setting(
                 "autopurge.purgeInterval",
@@ -161,7 +161,7 @@ impl Plan {
             },
             Setting {
                 name: "4lw.commands.whitelist",
-                value: words,
+                value: commands,
                 reason: "The commands that taskd uses to query state, configuration and statistics",
             },
         ]

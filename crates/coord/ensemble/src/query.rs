@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// Upper bound on a response, in bytes. The response to `mntr` is about 20 KB.
-const ANSWER_BYTES_MAX: u64 = 256 * 1024;
+const RESPONSE_BYTES_MAX: u64 = 256 * 1024;
 
 /// A four-letter-word command. A server executes only those in its `4lw.commands.whitelist`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
@@ -33,7 +33,7 @@ impl Word {
     ) -> io::Result<usize> {
         stream.write_all(<&str>::from(self).as_bytes()).await?;
         stream.flush().await?;
-        stream.take(ANSWER_BYTES_MAX).read_to_end(response).await
+        stream.take(RESPONSE_BYTES_MAX).read_to_end(response).await
     }
 }
 
@@ -45,7 +45,7 @@ pub enum Silence {
     UnknownName,
     /// Nothing listens on the port.
     #[error("connection refused")]
-    Refused,
+    NotListening,
     /// There is no route to the host.
     #[error("no route to host")]
     NoRoute,
@@ -61,15 +61,15 @@ pub enum Silence {
 ///
 /// # Errors
 /// The server did not respond. A response that rejects the command is not an error.
-pub async fn ask(host: &str, port: u16, word: Word, within: Duration) -> Result<String, Silence> {
+pub async fn query(host: &str, port: u16, word: Word, within: Duration) -> Result<String, Silence> {
     let exchange = async {
-        let mut answer = Vec::new();
-        word.send(TcpStream::connect((host, port)).await?, &mut answer).await?;
-        Ok::<_, io::Error>(String::from_utf8_lossy(&answer).into_owned())
+        let mut response = Vec::new();
+        word.send(TcpStream::connect((host, port)).await?, &mut response).await?;
+        Ok::<_, io::Error>(String::from_utf8_lossy(&response).into_owned())
     };
     match tokio::time::timeout(within, exchange).await {
-        Ok(Ok(answer)) if answer.is_empty() => Err(Silence::Closed),
-        Ok(Ok(answer)) => Ok(answer),
+        Ok(Ok(response)) if response.is_empty() => Err(Silence::Closed),
+        Ok(Ok(response)) => Ok(response),
         Ok(Err(error)) => Err(error.into()),
         Err(_) => Err(Silence::Late),
     }
@@ -78,7 +78,7 @@ pub async fn ask(host: &str, port: u16, word: Word, within: Duration) -> Result<
 impl From<io::Error> for Silence {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::ConnectionRefused => Silence::Refused,
+            io::ErrorKind::ConnectionRefused => Silence::NotListening,
             io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable => Silence::NoRoute,
             io::ErrorKind::TimedOut => Silence::Late,
             // Name resolution errors have no OS error code.
@@ -101,9 +101,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         // The kernel accepts the connection, but nothing responds.
-        assert_eq!(ask("127.0.0.1", port, Word::Srvr, WITHIN).await, Err(Silence::Late));
+        assert_eq!(query("127.0.0.1", port, Word::Srvr, WITHIN).await, Err(Silence::Late));
         drop(listener);
-        assert_eq!(ask("127.0.0.1", port, Word::Srvr, WITHIN).await, Err(Silence::Refused));
+        assert_eq!(query("127.0.0.1", port, Word::Srvr, WITHIN).await, Err(Silence::NotListening));
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -117,8 +117,8 @@ mod tests {
         };
         let questions = async {
             (
-                ask("127.0.0.1", port, Word::Conf, WITHIN).await,
-                ask("127.0.0.1", port, Word::Conf, WITHIN).await,
+                query("127.0.0.1", port, Word::Conf, WITHIN).await,
+                query("127.0.0.1", port, Word::Conf, WITHIN).await,
             )
         };
         let (answers, ()) = futures::join!(questions, serve);

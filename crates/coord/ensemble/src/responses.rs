@@ -45,14 +45,14 @@ pub enum Srvr {
 
 impl Srvr {
     /// Parses a response.
-    pub fn parse(answer: &str) -> Self {
-        if answer.contains("not currently serving requests") {
+    pub fn parse(response: &str) -> Self {
+        if response.contains("not currently serving requests") {
             return Self::NoQuorum;
         }
-        if answer.contains("not in the whitelist") {
+        if response.contains("not in the whitelist") {
             return Self::Forbidden;
         }
-        let value = |name: &str| answer.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        let value = |name: &str| response.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         let serves = || {
             let version = value("Zookeeper version: ")?.split([',', ' ', '-']).next()?;
             let mode = value("Mode: ")?.parse().ok()?;
@@ -77,9 +77,9 @@ pub struct Conf {
 
 impl Conf {
     /// Parses a response. Returns `None` if the server is not serving clients or does not permit the command.
-    pub fn parse(answer: &str) -> Option<Self> {
+    pub fn parse(response: &str) -> Option<Self> {
         // Each line is a setting, as in the file.
-        let conf = ZooCfg::parse(answer);
+        let conf = ZooCfg::parse(response);
         let id = u8::try_from(conf.number("serverId")?).ok()?;
         let tick = Duration::from_millis(conf.number("tickTime")?);
         Some(Self { id, tick, peers: conf.peers().into_iter().filter_map(Result::ok).collect() })

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use crate::{Conf, Members, Mode, Peer, Ports, Silence, Srvr, Word, ask};
+use crate::{Conf, Members, Mode, Peer, Ports, Silence, Srvr, Word, query};
 
 /// Options without which the setup command does not change a server that is in use.
 const OVERWRITE: &str = "--replace --restart";
 
 /// The responses of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct MemberResponse {
     /// The response to `srvr`.
     pub srvr: Result<Srvr, Silence>,
     /// The response to `conf`, if the member is serving and permits the command.
@@ -67,31 +67,31 @@ impl Standing {
 }
 
 /// Queries all members concurrently. `within` bounds each of the two queries to a member.
-pub async fn look(members: &Members, ports: Ports, within: Duration) -> Vec<Answer> {
+pub async fn look(members: &Members, ports: Ports, within: Duration) -> Vec<MemberResponse> {
     let port = ports.client;
     join_all(members.hosts().iter().map(|host| async move {
-        let srvr = ask(host, port, Word::Srvr, within).await.map(|answer| Srvr::parse(&answer));
+        let srvr = query(host, port, Word::Srvr, within).await.map(|response| Srvr::parse(&response));
         let conf = match srvr {
-            Ok(Srvr::Serves { .. }) => ask(host, port, Word::Conf, within).await.ok(),
+            Ok(Srvr::Serves { .. }) => query(host, port, Word::Conf, within).await.ok(),
             _ => None,
         };
-        Answer { srvr, conf: conf.and_then(|answer| Conf::parse(&answer)) }
+        MemberResponse { srvr, conf: conf.and_then(|response| Conf::parse(&response)) }
     }))
     .await
 }
 
-/// Evaluates the `answers` of `members`, which are in the same order. `line` is the setup command to suggest in hints.
-pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) -> Standing {
+/// Evaluates the `responses` of `members`, which are in the same order. `line` is the setup command to suggest in hints.
+pub fn evaluate(members: &Members, ports: Ports, responses: &[MemberResponse], line: &str) -> Standing {
     let hosts = members.hosts();
-    let mode = |answer: &Answer| match &answer.srvr {
+    let mode = |response: &MemberResponse| match &response.srvr {
         Ok(Srvr::Serves { mode, .. }) => Some(*mode),
         _ => None,
     };
     let with = |wanted: &[Mode]| {
-        let found = answers
+        let found = responses
             .iter()
             .enumerate()
-            .filter(|(_, answer)| mode(answer).is_some_and(|mode| wanted.contains(&mode)));
+            .filter(|(_, response)| mode(response).is_some_and(|mode| wanted.contains(&mode)));
         found.map(|(index, _)| index).collect::<Vec<_>>()
     };
     let leaders = with(&[Mode::Leader]);
@@ -100,14 +100,14 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
     let leader = leaders.first().copied().filter(|_| leaders.len() == 1 && serving >= majority);
     // The setup command rejects this list on every machine, so no hint may suggest it.
     if let Some(problem) =
-        hosts.iter().zip(answers).find_map(|(host, answer)| conflict(members, host, answer))
+        hosts.iter().zip(responses).find_map(|(host, response)| conflict(members, host, response))
     {
         return Standing { leader, serving, problems: vec![problem] };
     }
     let mut problems = Vec::new();
-    for (index, (host, answer)) in hosts.iter().zip(answers).enumerate() {
-        problems.extend(problem(host, ports, answer, line));
-        problems.extend(answer.conf.as_ref().and_then(|conf| other_members(hosts, index, conf, line)));
+    for (index, (host, response)) in hosts.iter().zip(responses).enumerate() {
+        problems.extend(problem(host, ports, response, line));
+        problems.extend(response.conf.as_ref().and_then(|conf| other_members(hosts, index, conf, line)));
     }
     if let [first, second, ..] = leaders[..] {
         let (first, second) = (&hosts[first], &hosts[second]);
@@ -117,10 +117,10 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
         );
         problems.push(Problem::of_member(first, message));
     }
-    let waiting = |answer: &Answer| answer.srvr == Ok(Srvr::NoQuorum);
-    let silent = answers.iter().filter(|answer| waiting(answer)).count();
+    let waiting = |response: &MemberResponse| response.srvr == Ok(Srvr::NoQuorum);
+    let silent = responses.iter().filter(|response| waiting(response)).count();
     if let Some(leader) = leaders.first() {
-        let joining = hosts.iter().zip(answers).filter(|(_, answer)| waiting(answer));
+        let joining = hosts.iter().zip(responses).filter(|(_, response)| waiting(response));
         problems.extend(joining.map(|(host, _)| {
             let message = format!(
                 "{host} is running but has not joined: wait for it to receive the log; if it still does not join, allow ports {} \
@@ -136,9 +136,9 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
             ports.quorum, ports.election
         )));
     }
-    let versions: Vec<&str> = answers
+    let versions: Vec<&str> = responses
         .iter()
-        .filter_map(|answer| match &answer.srvr {
+        .filter_map(|response| match &response.srvr {
             Ok(Srvr::Serves { version, .. }) => Some(version.as_str()),
             _ => None,
         })
@@ -150,17 +150,17 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
 }
 
 /// Reports a server whose ensemble cannot safely be changed into `members`.
-fn conflict(members: &Members, host: &str, answer: &Answer) -> Option<Problem> {
-    let present = Peer::voters(&answer.conf.as_ref()?.peers);
+fn conflict(members: &Members, host: &str, response: &MemberResponse) -> Option<Problem> {
+    let present = Peer::voters(&response.conf.as_ref()?.peers);
     let error = members.can_follow(&present).err().filter(|_| !present.is_empty())?;
     let theirs: Vec<_> = present.iter().map(|(_, host)| host.as_str()).collect();
     Some(Problem::of_member(host, format!("{host} belongs to the ensemble {}; {error}", theirs.join(","))))
 }
 
 /// Describes the problem in a member's response to `srvr`, if any.
-fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<Problem> {
+fn problem(host: &str, ports: Ports, response: &MemberResponse, line: &str) -> Option<Problem> {
     let port = ports.client;
-    let message = match &answer.srvr {
+    let message = match &response.srvr {
         Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. } | Srvr::NoQuorum) => return None,
         // A zxid of 0 means no stored data, as on the server that the package starts.
         Ok(Srvr::Serves { mode: Mode::Standalone, zxid: 0, .. }) => {
@@ -182,7 +182,9 @@ fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<Prob
         Ok(Srvr::Foreign) => {
             return Some(Problem::new(format!("the service on {host}, port {port}, is not ZooKeeper")));
         }
-        Err(Silence::Refused) => format!("{host} is not running ZooKeeper. On that machine, run: {line}"),
+        Err(Silence::NotListening) => {
+            format!("{host} is not running ZooKeeper. On that machine, run: {line}")
+        }
         Err(Silence::UnknownName) => {
             format!("{host} cannot be resolved: add it to /etc/hosts, or use IP addresses")
         }
@@ -227,34 +229,37 @@ fn is_old(version: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn serves(mode: Mode) -> Answer {
-        Answer { srvr: Ok(Srvr::Serves { version: "3.8.0".to_owned(), mode, zxid: 0 }), conf: None }
+    fn serves(mode: Mode) -> MemberResponse {
+        MemberResponse { srvr: Ok(Srvr::Serves { version: "3.8.0".to_owned(), mode, zxid: 0 }), conf: None }
     }
 
-    fn silent(silence: Silence) -> Answer {
-        Answer { srvr: Err(silence), conf: None }
+    fn silent(silence: Silence) -> MemberResponse {
+        MemberResponse { srvr: Err(silence), conf: None }
     }
 
-    fn runs(id: u8, hosts: &[&str]) -> Answer {
+    fn runs(id: u8, hosts: &[&str]) -> MemberResponse {
         let peers =
             (1..).zip(hosts).map(|(id, host)| (id, format!("{host}:2888:3888").parse().unwrap())).collect();
-        Answer { conf: Some(Conf { id, tick: Duration::from_secs(2), peers }), ..serves(Mode::Follower) }
+        MemberResponse {
+            conf: Some(Conf { id, tick: Duration::from_secs(2), peers }),
+            ..serves(Mode::Follower)
+        }
     }
 
     #[test]
     fn what_is_missing_comes_with_its_remedy() {
-        let no_quorum = Answer { srvr: Ok(Srvr::NoQuorum), conf: None };
+        let no_quorum = MemberResponse { srvr: Ok(Srvr::NoQuorum), conf: None };
         let no_quorum_again = no_quorum.clone();
         let (leader, follower) = (serves(Mode::Leader), serves(Mode::Follower));
         let rows = [
             ([follower.clone(), leader.clone(), follower.clone()], Some(1), ""),
             (
-                [follower.clone(), leader.clone(), silent(Silence::Refused)],
+                [follower.clone(), leader.clone(), silent(Silence::NotListening)],
                 Some(1),
                 "c is not running ZooKeeper. On that machine, run: SETUP",
             ),
             (
-                [no_quorum.clone(), silent(Silence::Refused), silent(Silence::Late)],
+                [no_quorum.clone(), silent(Silence::NotListening), silent(Silence::Late)],
                 None,
                 "b is not running ZooKeeper. On that machine, run: SETUP; c is not responding: start the machine",
             ),
@@ -283,7 +288,7 @@ mod tests {
         ];
         let members = Members::parse("a,b,c").unwrap();
         for (answers, leader, problems) in rows {
-            let standing = judge(&members, Ports::default(), &answers, "SETUP");
+            let standing = evaluate(&members, Ports::default(), &answers, "SETUP");
             assert_eq!(standing.leader, leader, "{problems}");
             assert!(standing.messages().join("; ").starts_with(problems), "{:?}", standing.problems);
             assert_eq!(standing.is_whole(), problems.is_empty());
@@ -296,16 +301,16 @@ mod tests {
         for (theirs, hint) in
             [(["a", "c", "b"], "use --members a,c,b"), (["a", "d", "e"], "one machine at a time")]
         {
-            let answers = [runs(1, &theirs), silent(Silence::Refused), serves(Mode::Standalone)];
-            let problems = judge(&members, Ports::default(), &answers, "SETUP").messages().join("; ");
+            let answers = [runs(1, &theirs), silent(Silence::NotListening), serves(Mode::Standalone)];
+            let problems = evaluate(&members, Ports::default(), &answers, "SETUP").messages().join("; ");
             assert!(problems.contains(hint) && !problems.contains("SETUP"), "{problems}");
         }
     }
 
     #[test]
     fn only_the_problems_of_one_member_are_omitted() {
-        let answers = [silent(Silence::Refused), silent(Silence::Refused), serves(Mode::Leader)];
-        let mut standing = judge(&Members::parse("a,b,c").unwrap(), Ports::default(), &answers, "SETUP");
+        let answers = [silent(Silence::NotListening), silent(Silence::NotListening), serves(Mode::Leader)];
+        let mut standing = evaluate(&Members::parse("a,b,c").unwrap(), Ports::default(), &answers, "SETUP");
         standing.omit_problems_of("a");
         assert_eq!(standing.messages(), ["b is not running ZooKeeper. On that machine, run: SETUP"]);
     }

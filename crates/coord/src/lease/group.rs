@@ -196,7 +196,7 @@ impl Members {
     }
 
     /// Returns whether a lease was added after the list had version `change`.
-    pub(super) fn has_news(&self, change: u64) -> bool {
+    pub(super) fn has_additions_since(&self, change: u64) -> bool {
         self.added > change
     }
 

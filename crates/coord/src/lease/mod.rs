@@ -58,12 +58,12 @@ impl LeaseTiming {
         Self { timeout, margin, period: (timeout / 6).min(tick / 2).max(Duration::from_millis(10)) }
     }
 
-    /// Creates the timing for a session whose timeout was requested as `asked`, while the servers granted `granted`.
+    /// Creates the timing for a session whose timeout was requested as `requested`, while the servers granted `granted`.
     ///
     /// If the servers grant more than requested, that is their minimum, normally two ticks. Their real tick may then be longer
     /// than `tick`, so the margin is raised to at least half of `granted`.
-    pub fn granted(granted: Duration, asked: Duration, margin: Duration, tick: Duration) -> Self {
-        let least = if granted > asked + ROUNDING { granted / 2 + DRIFT } else { Duration::ZERO };
+    pub fn granted(granted: Duration, requested: Duration, margin: Duration, tick: Duration) -> Self {
+        let least = if granted > requested + ROUNDING { granted / 2 + DRIFT } else { Duration::ZERO };
         Self::new(granted, margin.max(least), tick)
     }
 

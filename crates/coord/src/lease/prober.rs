@@ -78,7 +78,7 @@ impl Prober {
                 }
                 () = self.group.wake.notified() => {
                     // A new member is probed immediately; a dropped one needs no probe.
-                    if self.group.members().has_news(probed) {
+                    if self.group.members().has_additions_since(probed) {
                         ticks.reset_immediately();
                     }
                 }
@@ -131,8 +131,8 @@ impl Prober {
         checks.ops.push(set);
         let Checks { ops, owners, .. } = &checks;
         // A later response could not extend the lease.
-        let answer = tokio::time::timeout(self.group.timing.term(), self.link.probe(ops)).await;
-        let outcome = match answer {
+        let response = tokio::time::timeout(self.group.timing.term(), self.link.probe(ops)).await;
+        let outcome = match response {
             Err(_) | Ok(Ok(None) | Err(WriteError::Unknown)) => ProbeOutcome::Unproved,
             Ok(Ok(Some(sent))) => {
                 self.link.metrics().lease_probe.observe(self.group.clock.now().since(sent));

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::error::{BodyError, LogFailure};
 use super::handle::Shared;
 use super::names::FENCE;
-use super::store::{ReadError, Refusal, Step, Store, Why};
+use super::store::{ReadError, Step, Store, SubmitError, Why};
 use super::{LogHandle, cache};
 use crate::limit::ClosedConnections;
 
@@ -224,7 +224,7 @@ async fn create_part(shared: &Shared, path: &str, data: Bytes) -> Result<(), Bod
             Written::Done => return Ok(()),
             // The response was lost or the part exists. No other writer uses this name, so the stored data shows whether the part
             // was written.
-            Written::Lost { .. } | Written::Refused(Why::NodeExists) => match read(shared, path).await? {
+            Written::Lost { .. } | Written::Rejected(Why::NodeExists) => match read(shared, path).await? {
                 Some(found) if found == data => return Ok(()),
                 Some(_) => return Err(BodyError::Corrupt(path.to_owned())),
                 None if matches!(written, Written::Lost { silence: true }) => {}
@@ -234,8 +234,8 @@ async fn create_part(shared: &Shared, path: &str, data: Bytes) -> Result<(), Bod
                     }
                 }
             },
-            Written::Refused(Why::Limit(limit)) => return Err(BodyError::Limit(*limit)),
-            Written::Refused(why) => return Err(BodyError::Refused(format!("{why:?} for {path}"))),
+            Written::Rejected(Why::Limit(limit)) => return Err(BodyError::Limit(*limit)),
+            Written::Rejected(why) => return Err(BodyError::Rejected(format!("{why:?} for {path}"))),
         }
     }
 }
@@ -250,13 +250,13 @@ async fn delete_part(shared: &Shared, part: &str) -> Result<(), BodyError> {
     loop {
         match write(shared, Step::Delete { path: path.clone() }, &mut route).await? {
             Written::Done => break,
-            Written::Refused(Why::NoNode) => return Ok(()),
+            Written::Rejected(Why::NoNode) => return Ok(()),
             Written::Lost { .. } => {
                 if read(shared, &path).await?.is_none() {
                     break;
                 }
             }
-            Written::Refused(why) => return Err(BodyError::Refused(format!("{why:?} for {path}"))),
+            Written::Rejected(why) => return Err(BodyError::Rejected(format!("{why:?} for {path}"))),
         }
     }
     shared.core().release_body(parse_part(part).map_or(0, |part| part.bytes));
@@ -276,7 +276,7 @@ enum Written {
         silence: bool,
     },
     /// ZooKeeper rejected the write for a reason other than a new leadership term.
-    Refused(Why),
+    Rejected(Why),
 }
 
 async fn write(shared: &Shared, step: Step, route: &mut Route) -> Result<Written, BodyError> {
@@ -287,21 +287,21 @@ async fn write(shared: &Shared, step: Step, route: &mut Route) -> Result<Written
     };
     let outcome = match grouped {
         // A rejected group has changed nothing, and another step may be the cause.
-        None | Some(Err(Refusal::Rejected { .. })) => {
+        None | Some(Err(SubmitError::Rejected { .. })) => {
             shared.store.submit(vec![shared.names.fence(), step]).await
         }
         Some(outcome) => outcome,
     };
     match outcome {
         Ok(()) => Ok(Written::Done),
-        Err(Refusal::Lost) => Ok(Written::Lost { silence: false }),
-        Err(Refusal::Unanswered) => Ok(Written::Lost { silence: true }),
-        Err(Refusal::Ended) => Err(BodyError::SessionEnded),
-        Err(Refusal::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => {
+        Err(SubmitError::Lost) => Ok(Written::Lost { silence: false }),
+        Err(SubmitError::Unanswered) => Ok(Written::Lost { silence: true }),
+        Err(SubmitError::Ended) => Err(BodyError::SessionEnded),
+        Err(SubmitError::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => {
             shared.fail(LogFailure::Deposed);
             Err(BodyError::Deposed)
         }
-        Err(Refusal::Rejected { why, .. }) => Ok(Written::Refused(why)),
+        Err(SubmitError::Rejected { why, .. }) => Ok(Written::Rejected(why)),
     }
 }
 
@@ -340,7 +340,7 @@ where
             Ok(value) => return Ok(value),
             Err(ReadError::Lost) => sleep(RETRY).await,
             Err(ReadError::Ended) => return Err(BodyError::SessionEnded),
-            Err(ReadError::Refused(why)) => return Err(BodyError::Refused(why)),
+            Err(ReadError::Rejected(why)) => return Err(BodyError::Rejected(why)),
         }
     }
 }

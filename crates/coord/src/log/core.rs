@@ -21,7 +21,7 @@ use proto::status::LogLimit;
 
 use super::bounds::{Bounds, Size};
 use super::codec::{Encoder, Header, Record, record_bytes};
-use super::error::{AppendRefused, CommitError, LogFailure};
+use super::error::{AppendError, CommitError, LogFailure};
 use super::index::{Index, payload_bytes_max};
 use super::quota::{KeeperDisk, Quota};
 use super::{Change, Live, LogOptions, LogStats};
@@ -41,7 +41,7 @@ pub(super) struct Sealed {
 
 /// ZooKeeper's response to the write of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum Response {
     Committed,
     /// Another leader has been elected, so the segment was not written.
     Deposed,
@@ -116,7 +116,7 @@ pub(super) struct Core<T> {
     /// Number of successful writes until longer segments are tried again, and the value at which this countdown starts.
     regrow: (u32, u32),
     /// ZooKeeper setting that makes it reject the next segment; `None` while it accepts segments.
-    refused: Option<Limit>,
+    rejected: Option<Limit>,
     epoch: u64,
     writer: u64,
     index: Index,
@@ -140,7 +140,7 @@ impl<T> Core<T> {
             disk: None,
             segment_bytes,
             regrow: (0, REGROW.0),
-            refused: None,
+            rejected: None,
             options,
             epoch,
             writer,
@@ -161,23 +161,23 @@ impl<T> Core<T> {
     }
 
     /// Queues changes that are written atomically. `ticket` identifies the caller that receives the result.
-    pub(super) fn append(&mut self, changes: Vec<Change>, ticket: T) -> Result<(), AppendRefused> {
+    pub(super) fn append(&mut self, changes: Vec<Change>, ticket: T) -> Result<(), AppendError> {
         if self.state != State::Open {
-            return Err(AppendRefused::Stopped);
+            return Err(AppendError::Stopped);
         }
         let bytes: usize =
             changes.iter().map(|c| record_bytes(c.revision, c.body.as_ref().map(Bytes::len))).sum();
         let bytes_max = payload_bytes_max(self.options.segment_bytes_max);
         if bytes > bytes_max {
-            return Err(AppendRefused::TooLarge { bytes, bytes_max });
+            return Err(AppendError::TooLarge { bytes, bytes_max });
         }
         if self.queue_bytes + bytes > self.options.queue_bytes_max {
-            return Err(AppendRefused::QueueFull { queued_bytes: self.queue_bytes });
+            return Err(AppendError::QueueFull { queued_bytes: self.queue_bytes });
         }
         let urgent = changes.is_empty() || changes.iter().any(|change| change.urgent);
         let (used_bytes, budget_bytes) = (self.admitted_bytes(), self.bounds.budget_bytes);
         if !urgent && used_bytes + bytes as u64 > budget_bytes {
-            return Err(AppendRefused::Full { used_bytes, budget_bytes });
+            return Err(AppendError::Full { used_bytes, budget_bytes });
         }
         self.queue_bytes += bytes;
         self.queue.push_back(Queued { changes, bytes, ticket });
@@ -269,24 +269,24 @@ impl<T> Core<T> {
 
     /// Processes ZooKeeper's response for the segment at position `sequence`. Returns the results of the appends that it
     /// resolves.
-    pub(super) fn answered(&mut self, sequence: u64, answer: Answer) -> Done<T> {
+    pub(super) fn on_response(&mut self, sequence: u64, response: Response) -> Done<T> {
         let Some(flight) = self.flight.iter_mut().find(|flight| flight.sealed.sequence == sequence) else {
             return Vec::new();
         };
-        match answer {
-            Answer::Committed => {
+        match response {
+            Response::Committed => {
                 flight.stage = Stage::Landed;
-                self.refused = None;
+                self.rejected = None;
                 self.regrow();
                 self.confirm()
             }
-            Answer::Doubtful { maybe } => {
+            Response::Doubtful { maybe } => {
                 flight.stage = Stage::Doubtful;
                 flight.maybe |= maybe;
                 Vec::new()
             }
             // The fence also rejects all later segments.
-            Answer::Deposed => self.end(CommitError::Deposed, sequence),
+            Response::Deposed => self.end(CommitError::Deposed, sequence),
         }
     }
 
@@ -326,7 +326,7 @@ impl<T> Core<T> {
             flight.stage = if at < landed { Stage::Landed } else { Stage::Waiting };
         }
         if landed > 0 {
-            self.refused = None;
+            self.rejected = None;
         }
         self.confirm()
     }
@@ -345,13 +345,13 @@ impl<T> Core<T> {
     }
 
     /// Terminates the log and returns the result for each waiting caller. ZooKeeper has rejected the segments from position
-    /// `refused_from` on, so their changes are known not to be written.
-    fn end(&mut self, unwritten: CommitError, refused_from: u64) -> Done<T> {
+    /// `rejected_from` on, so their changes are known not to be written.
+    fn end(&mut self, unwritten: CommitError, rejected_from: u64) -> Done<T> {
         self.state = State::Failed;
         let mut done = self.confirm();
         for flight in self.flight.drain(..) {
-            let unanswered = matches!(flight.stage, Stage::Sent | Stage::Landed);
-            let maybe = flight.maybe || (unanswered && flight.sealed.sequence < refused_from);
+            let is_pending = matches!(flight.stage, Stage::Sent | Stage::Landed);
+            let maybe = flight.maybe || (is_pending && flight.sealed.sequence < rejected_from);
             let error = if maybe { CommitError::Unknown } else { unwritten };
             done.extend(flight.tickets.into_iter().map(|(ticket, _)| (ticket, Err(error))));
         }
@@ -440,13 +440,13 @@ impl<T> Core<T> {
     }
 
     /// Records that a ZooKeeper setting causes the next segment to be rejected until the setting is changed.
-    pub(super) fn refused(&mut self, limit: Limit) {
-        self.refused = Some(limit);
+    pub(super) fn on_rejected(&mut self, limit: Limit) {
+        self.rejected = Some(limit);
     }
 
     /// Number of bytes that new tasks may use; 0 while ZooKeeper rejects writes.
     pub(super) fn room(&self) -> u64 {
-        if self.refused.is_some() || self.index.segments() >= self.bounds.segments_max {
+        if self.rejected.is_some() || self.index.segments() >= self.bounds.segments_max {
             return 0;
         }
         self.bounds.budget_bytes.saturating_sub(self.admitted_bytes())
@@ -454,7 +454,7 @@ impl<T> Core<T> {
 
     /// Returns the reason why the log may grow less than configured; `None` if the configured limits apply.
     fn limit(&self) -> Option<LogLimit> {
-        match self.refused {
+        match self.rejected {
             Some(Limit::RequestBytes { .. }) => Some(LogLimit::RequestBytes),
             Some(Limit::Quota | Limit::LocalSession) => Some(LogLimit::QuotaExceeded),
             None if self.index.segments() >= self.bounds.segments_max => Some(LogLimit::QuotaNodes),

@@ -10,13 +10,13 @@ use futures::stream::FuturesOrdered;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::codec;
-use super::core::{Answer, Sealed, Take};
+use super::core::{Response, Sealed, Take};
 use super::error::LogFailure;
 use super::handle::Shared;
 use super::names::{Authority, CHAIN, CREATE, FENCE, Names};
 use super::quota;
-use super::refusals::Refusals;
-use super::store::{Connection, ReadError, Refusal, Why};
+use super::refusals::Rejections;
+use super::store::{Connection, ReadError, SubmitError, Why};
 use crate::Limit;
 
 /// Pause before a failed read is repeated.
@@ -31,28 +31,28 @@ const QUOTA_EVERY: Duration = Duration::from_secs(10);
 /// Interval between two reads of a keeper's disk limits. Other writers can fill a disk within seconds.
 const DISK_EVERY: Duration = Duration::from_secs(1);
 
-type Answers = FuturesOrdered<BoxFuture<'static, (u64, Result<(), Refusal>)>>;
+type Responses = FuturesOrdered<BoxFuture<'static, (u64, Result<(), SubmitError>)>>;
 
 /// Writes queued changes to ZooKeeper until the log is stopped and everything is written, or the log fails. Waits for
 /// as long as the session exists if the connection is lost or the term's lease has lapsed.
 pub(super) async fn run(shared: Arc<Shared>, linger: Duration) {
     let _alive = Alive(shared.clone());
-    let mut answers = Answers::new();
+    let mut responses = Responses::new();
     let mut sealed_at = Instant::now();
-    let mut refusals = Refusals::new();
+    let mut rejections = Rejections::new();
     let mut quota: BoxFuture<'_, ()> = Box::pin(follow_quota(&shared));
     loop {
         let connection = shared.store.connection();
         let mut lingering = false;
         let authority = shared.names.authority();
-        let refused_until = refusals.until();
-        if connection == Connection::Up && authority == Authority::Held && refused_until.is_none() {
+        let paused_until = rejections.until();
+        if connection == Connection::Up && authority == Authority::Held && paused_until.is_none() {
             loop {
                 let take = shared.core().take(sealed_at.elapsed() >= linger);
                 match take {
                     Take::Send(sealed) => {
                         sealed_at = Instant::now();
-                        send(&shared, &sealed, &mut answers);
+                        send(&shared, &sealed, &mut responses);
                     }
                     Take::Linger => {
                         lingering = true;
@@ -75,14 +75,14 @@ pub(super) async fn run(shared: Arc<Shared>, linger: Duration) {
             continue;
         }
         if let Some(doubtful) = doubtful {
-            resolve(&shared, &doubtful, &mut refusals).await;
+            resolve(&shared, &doubtful, &mut rejections).await;
             continue;
         }
         tokio::select! {
             biased;
             // Polled first, so that it is not starved under load.
             () = &mut quota => {}
-            Some((sequence, result)) = answers.next() => answered(&shared, sequence, result, &mut refusals),
+            Some((sequence, result)) = responses.next() => on_response(&shared, sequence, result, &mut rejections),
             () = shared.wake.notified() => {}
             () = shared.store.down(), if connection == Connection::Up => {}
             up = shared.store.up(), if connection != Connection::Up => {
@@ -92,7 +92,7 @@ pub(super) async fn run(shared: Arc<Shared>, linger: Duration) {
             }
             () = sleep_until(sealed_at + linger), if lingering => {}
             () = sleep(LAPSED), if waits => {}
-            () = sleep_until(refused_until.unwrap_or(sealed_at)), if refused_until.is_some() => {}
+            () = sleep_until(paused_until.unwrap_or(sealed_at)), if paused_until.is_some() => {}
         }
     }
 }
@@ -105,7 +105,7 @@ async fn follow_quota(shared: &Shared) {
         match quota::read_disk(&*shared.store).await {
             Ok(Some((quota, disk))) => shared.core().quota(Some(quota), Some(disk)),
             Err(ReadError::Lost | ReadError::Ended) => {}
-            Ok(None) | Err(ReadError::Refused(_)) => {
+            Ok(None) | Err(ReadError::Rejected(_)) => {
                 if let Ok(quota) = quota::read(&*shared.store, &shared.names.log).await {
                     shared.core().quota(quota, None);
                 }
@@ -128,61 +128,63 @@ impl Drop for Alive {
     }
 }
 
-fn send(shared: &Shared, sealed: &Sealed, answers: &mut Answers) {
+fn send(shared: &Shared, sealed: &Sealed, responses: &mut Responses) {
     shared.names.failpoints.polled("coord.send");
     shared.names.failpoints.pass("coord.send");
     let sequence = sealed.sequence;
     if !shared.names.permits() {
         // The lease has lapsed since the last check. Marked as doubtful, the segment is looked up and sent again later.
-        shared.core().answered(sequence, Answer::Doubtful { maybe: false });
+        shared.core().on_response(sequence, Response::Doubtful { maybe: false });
         return;
     }
-    let answer = shared.store.submit(shared.names.commit(sealed));
-    answers.push_back(Box::pin(async move { (sequence, answer.await) }));
+    let response = shared.store.submit(shared.names.commit(sealed));
+    responses.push_back(Box::pin(async move { (sequence, response.await) }));
     // Segments must be sent in order, and each is sent at the first poll of its future. `FuturesOrdered` polls new
     // futures in the order in which they were added.
 }
 
-fn answered(shared: &Shared, sequence: u64, result: Result<(), Refusal>, refusals: &mut Refusals) {
-    let answer = match result {
+fn on_response(shared: &Shared, sequence: u64, result: Result<(), SubmitError>, rejections: &mut Rejections) {
+    let response = match result {
         Ok(()) => {
-            refusals.taken();
-            Answer::Committed
+            rejections.taken();
+            Response::Committed
         }
-        Err(Refusal::Lost) => {
-            refusals.lost();
-            Answer::Doubtful { maybe: true }
+        Err(SubmitError::Lost) => {
+            rejections.lost();
+            Response::Doubtful { maybe: true }
         }
-        Err(Refusal::Unanswered) => Answer::Doubtful { maybe: true },
-        Err(Refusal::Ended) => return shared.fail(LogFailure::SessionEnded),
-        Err(Refusal::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => Answer::Deposed,
+        Err(SubmitError::Unanswered) => Response::Doubtful { maybe: true },
+        Err(SubmitError::Ended) => return shared.fail(LogFailure::SessionEnded),
+        Err(SubmitError::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => Response::Deposed,
         // Either the previous segment was lost in transit, or this one was written and its response was lost. A lookup determines
         // which.
-        Err(Refusal::Rejected { step: CHAIN, why: Why::NoNode })
-        | Err(Refusal::Rejected { step: CREATE, why: Why::NodeExists }) => Answer::Doubtful { maybe: false },
-        Err(Refusal::Rejected { why: Why::Limit(limit), .. }) => {
-            refusals.refused(limit);
-            shared.core().refused(limit);
-            Answer::Doubtful { maybe: false }
+        Err(SubmitError::Rejected { step: CHAIN, why: Why::NoNode })
+        | Err(SubmitError::Rejected { step: CREATE, why: Why::NodeExists }) => {
+            Response::Doubtful { maybe: false }
         }
-        Err(Refusal::Rejected { step, why }) => {
+        Err(SubmitError::Rejected { why: Why::Limit(limit), .. }) => {
+            rejections.record(limit);
+            shared.core().on_rejected(limit);
+            Response::Doubtful { maybe: false }
+        }
+        Err(SubmitError::Rejected { step, why }) => {
             let path = shared.names.segment(sequence);
             return shared.fail(LogFailure::Corrupt(format!(
                 "cannot write {path}: operation {step} of the transaction failed: {why:?}"
             )));
         }
     };
-    if answer == Answer::Deposed {
-        let done = shared.core().answered(sequence, answer);
-        Shared::tell(done);
+    if response == Response::Deposed {
+        let done = shared.core().on_response(sequence, response);
+        Shared::send_results(done);
         return shared.fail(LogFailure::Deposed);
     }
-    let done = shared.core().answered(sequence, answer);
-    Shared::tell(done);
+    let done = shared.core().on_response(sequence, response);
+    Shared::send_results(done);
 }
 
 /// Waits for a connection, and reads the log to find out which of the `doubtful` segments were written.
-async fn resolve(shared: &Shared, doubtful: &[Sealed], refusals: &mut Refusals) {
+async fn resolve(shared: &Shared, doubtful: &[Sealed], rejections: &mut Rejections) {
     loop {
         if !shared.store.up().await {
             return shared.fail(LogFailure::SessionEnded);
@@ -195,30 +197,30 @@ async fn resolve(shared: &Shared, doubtful: &[Sealed], refusals: &mut Refusals) 
                     "determined the outcome of writes that were unconfirmed when the connection was lost"
                 );
                 let done = shared.core().resolved(landed);
-                Shared::tell(done);
+                Shared::send_results(done);
                 if let Some(first) = doubtful.get(landed)
-                    && let Some(limit) = refusals.unwritten(first)
+                    && let Some(limit) = rejections.unwritten(first)
                 {
-                    too_large(shared, limit, refusals);
+                    too_large(shared, limit, rejections);
                 }
                 return;
             }
             Ok(Found::Foreign) => return shared.fail(LogFailure::Deposed),
             Ok(Found::Impossible(what)) => return shared.fail(LogFailure::Corrupt(what)),
             Err(ReadError::Ended) => return shared.fail(LogFailure::SessionEnded),
-            Err(ReadError::Refused(why)) => return shared.fail(LogFailure::Corrupt(why)),
+            Err(ReadError::Rejected(why)) => return shared.fail(LogFailure::Corrupt(why)),
             Err(ReadError::Lost) => sleep(RETRY).await,
         }
     }
 }
 
 /// Handles a segment that appears too long for ZooKeeper: reduces the segment size, or pauses if that is not possible.
-fn too_large(shared: &Shared, limit: Limit, refusals: &mut Refusals) {
+fn too_large(shared: &Shared, limit: Limit, rejections: &mut Rejections) {
     if shared.core().halve() {
         tracing::warn!("reducing the task log segment size: {limit}");
     } else {
-        refusals.refused(limit);
-        shared.core().refused(limit);
+        rejections.record(limit);
+        shared.core().on_rejected(limit);
     }
 }
 

@@ -32,7 +32,7 @@ pub enum OpenError {
     },
     /// The coordination service rejected a request, and a retry would not help.
     #[error("the coordination service rejected the request to open the task log at {path}: {why}")]
-    Refused {
+    Rejected {
         /// Path of the log.
         path: String,
         /// The service's reason.
@@ -53,7 +53,7 @@ pub enum OpenError {
 
 /// Reason why changes were not accepted. None of them was or will be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AppendRefused {
+pub enum AppendError {
     /// The log has exhausted its byte budget.
     #[error(
         "the task log is full: {used_bytes} of {budget_bytes} bytes; finish or cancel tasks, or raise the budget"
@@ -175,5 +175,5 @@ pub enum BodyError {
     Limit(Limit),
     /// ZooKeeper rejected the request, and a retry would not help.
     #[error("rejected by the coordination service: {0}")]
-    Refused(String),
+    Rejected(String),
 }

@@ -126,7 +126,7 @@ impl LogFollower {
             let path = names::segment(&self.log, sequence);
             let Some(node) = store.get(&path).await.map_err(FollowFailure::Read)? else { return Ok(count) };
             let header = self.take(sequence, node.data)?;
-            if !self.index.forget_before(header.oldest) {
+            if !self.index.remove_before(header.oldest) {
                 return Err(FollowFailure::Moved);
             }
             count += 1;
@@ -180,7 +180,7 @@ impl LogFollower {
                 "expected the first segment to be {should}, found {does}"
             )));
         }
-        if !self.index.forget_before(first) {
+        if !self.index.remove_before(first) {
             return Err(FollowFailure::Moved);
         }
         Ok(())

@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 
 use super::core::REGROW;
-use super::store::{Refusal, Step, Store};
+use super::store::{Step, Store, SubmitError};
 use crate::limit::SUSPECT_BYTES;
 
 /// Number of steps that may wait for a transaction. Further callers wait for room.
@@ -24,7 +24,7 @@ const PARTIAL_IN_FLIGHT_MAX: usize = 2;
 /// Size that a step adds to a request besides its path and data, in bytes: a header, lengths and an ACL.
 const STEP_OVERHEAD_BYTES: usize = 64;
 
-type Outcome = Result<(), Refusal>;
+type Outcome = Result<(), SubmitError>;
 
 /// A step, and the channel for the outcome of its transaction.
 type Request = (Step, oneshot::Sender<Outcome>);
@@ -50,7 +50,7 @@ impl Groups {
         let (sender, outcome) = oneshot::channel();
         // If the log has stopped, `sender` is dropped here.
         drop(self.0.send((step, sender)).await);
-        outcome.await.unwrap_or(Err(Refusal::Unanswered))
+        outcome.await.unwrap_or(Err(SubmitError::Unanswered))
     }
 }
 
@@ -86,7 +86,7 @@ async fn run(
             Some((outcome, callers, bytes)) = in_flight.next() => {
                 match outcome {
                     Ok(()) => limit.accepted(),
-                    Err(Refusal::Lost) if callers.len() > 1 => limit.lost(bytes),
+                    Err(SubmitError::Lost) if callers.len() > 1 => limit.lost(bytes),
                     Err(_) => {}
                 }
                 for caller in callers {

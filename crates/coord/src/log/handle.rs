@@ -14,7 +14,7 @@ use super::Change;
 use super::LogStats;
 use super::cache::Cache;
 use super::core::{Core, Done};
-use super::error::{AppendRefused, CommitError, LogFailure};
+use super::error::{AppendError, CommitError, LogFailure};
 use super::groups::Groups;
 use super::names::Names;
 use super::store::Store;
@@ -77,7 +77,7 @@ impl Shared {
     }
 
     /// Sends each caller of [`LogHandle::append`] its result.
-    pub(super) fn tell(done: Done<Ticket>) {
+    pub(super) fn send_results(done: Done<Ticket>) {
         for (ticket, result) in done {
             // The appender may have dropped its `Commit`.
             ticket.send(result).ok();
@@ -95,7 +95,7 @@ impl Shared {
             }
             first
         });
-        Self::tell(done);
+        Self::send_results(done);
     }
 }
 
@@ -115,12 +115,12 @@ impl LogHandle {
     /// An empty list writes nothing new. Its commit proves that all earlier changes are durable and that this node still leads.
     ///
     /// # Errors
-    /// See [`AppendRefused`]. None of the changes was accepted.
-    pub fn append(&self, changes: Vec<Change>) -> Result<Commit, AppendRefused> {
-        let (ticket, told) = oneshot::channel();
+    /// See [`AppendError`]. None of the changes was accepted.
+    pub fn append(&self, changes: Vec<Change>) -> Result<Commit, AppendError> {
+        let (ticket, outcome) = oneshot::channel();
         self.shared.core().append(changes, ticket)?;
         self.shared.wake.notify_one();
-        Ok(Commit(told))
+        Ok(Commit(outcome))
     }
 
     /// Number of bytes that new tasks may use; 0 while ZooKeeper rejects writes.
@@ -163,7 +163,7 @@ impl Future for Commit {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         // The channel closes without a result only if the writer died, so the outcome is not known.
-        let told = ready!(Pin::new(&mut self.0).poll(context));
-        Poll::Ready(told.unwrap_or(Err(CommitError::Unknown)))
+        let outcome = ready!(Pin::new(&mut self.0).poll(context));
+        Poll::Ready(outcome.unwrap_or(Err(CommitError::Unknown)))
     }
 }

@@ -120,7 +120,7 @@ impl Index {
 
     /// Removes the segments before position `oldest`, which have been deleted in ZooKeeper. Returns `false` if one of them
     /// contains the current state of a key: the log must have been replaced, because its writer deletes outdated segments only.
-    pub(super) fn forget_before(&mut self, oldest: u64) -> bool {
+    pub(super) fn remove_before(&mut self, oldest: u64) -> bool {
         while self.oldest < oldest {
             let Some(segment) = self.segments.pop_front() else { return false };
             for key in segment.keys {
@@ -139,7 +139,7 @@ impl Index {
 
     /// Removes the segments from position `first` on, but keeps the states in them. [`put_again`](Self::put_again) has
     /// to add the records again, in other segments.
-    pub(super) fn forget_from(&mut self, first: u64) {
+    pub(super) fn remove_from(&mut self, first: u64) {
         while self.next() > first
             && let Some(segment) = self.segments.pop_back()
         {
@@ -147,7 +147,7 @@ impl Index {
         }
     }
 
-    /// Adds a segment of `bytes` whose records were in segments that [`forget_from`](Self::forget_from) has removed.
+    /// Adds a segment of `bytes` whose records were in segments that [`remove_from`](Self::remove_from) has removed.
     pub(super) fn put_again(&mut self, bytes: usize, records: Vec<(u128, u64)>) {
         let segment = self.next();
         for (key, revision) in &records {

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use zookeeper_client as zk;
 
-use super::store::{Connection, ReadError, Refusal, Step, Store, Stored, Why};
+use super::store::{Connection, ReadError, Step, Store, Stored, SubmitError, Why};
 use crate::{CallError, CallFailure, Limit, Link, LinkState};
 
 impl Store for Link {
@@ -17,8 +17,8 @@ impl Store for Link {
         self.session_id().0 as u64
     }
 
-    fn submit(&self, steps: Vec<Step>) -> BoxFuture<'static, Result<(), Refusal>> {
-        let Ok(client) = self.client() else { return ready(Err(Refusal::Ended)).boxed() };
+    fn submit(&self, steps: Vec<Step>) -> BoxFuture<'static, Result<(), SubmitError>> {
+        let Ok(client) = self.client() else { return ready(Err(SubmitError::Ended)).boxed() };
         let acls = self.acls();
         let mut state = self.state();
         async move {
@@ -26,8 +26,8 @@ impl Store for Link {
             // session open.
             tokio::select! {
                 biased;
-                answer = commit(&client, &steps, acls) => answer,
-                _ = state.wait_for(|state| state.ended().is_some()) => Err(Refusal::Ended),
+                result = commit(&client, &steps, acls) => result,
+                _ = state.wait_for(|state| state.ended().is_some()) => Err(SubmitError::Ended),
             }
         }
         .boxed()
@@ -43,7 +43,7 @@ impl Store for Link {
         async move {
             match Link::children(&self.accepting_late_responses(), &path).await {
                 Err(CallError { failure: CallFailure::NoNode, .. }) => Ok(Vec::new()),
-                answer => answer.map_err(read_error),
+                result => result.map_err(read_error),
             }
         }
         .boxed()
@@ -91,7 +91,7 @@ fn connection(state: &LinkState) -> Connection {
 
 /// Commits one transaction, which is sent when the future is first polled. Does not read back the metadata that ZooKeeper omits
 /// from its response (ZOOKEEPER-4026), because other segments would have to wait for that read.
-async fn commit(client: &zk::Client, steps: &[Step], acls: zk::Acls<'static>) -> Result<(), Refusal> {
+async fn commit(client: &zk::Client, steps: &[Step], acls: zk::Acls<'static>) -> Result<(), SubmitError> {
     let mut writer = client.new_multi_writer();
     for (at, step) in steps.iter().enumerate() {
         match step {
@@ -102,22 +102,24 @@ async fn commit(client: &zk::Client, steps: &[Step], acls: zk::Acls<'static>) ->
             Step::Set { path, data, version } => writer.add_set_data(path, data, Some(*version)),
             Step::Delete { path } => writer.add_delete(path, None),
         }
-        .map_err(|error| refusal(at, error))?;
+        .map_err(|error| submit_error(at, error))?;
     }
     match writer.commit().await {
         Ok(_) => Ok(()),
-        Err(zk::MultiWriteError::RequestFailed { source }) => Err(refusal(0, source)),
-        Err(zk::MultiWriteError::OperationFailed { index, source }) => Err(refusal(index, source)),
+        Err(zk::MultiWriteError::RequestFailed { source }) => Err(submit_error(0, source)),
+        Err(zk::MultiWriteError::OperationFailed { index, source }) => Err(submit_error(index, source)),
     }
 }
 
-fn refusal(step: usize, error: zk::Error) -> Refusal {
+fn submit_error(step: usize, error: zk::Error) -> SubmitError {
     let why = match error {
-        _ if crate::limit::is_silence(&error) => return Refusal::Unanswered,
+        _ if crate::limit::is_silence(&error) => return SubmitError::Unanswered,
         zk::Error::NodeExists => Why::NodeExists,
         zk::Error::NoNode => Why::NoNode,
         zk::Error::BadVersion => Why::BadVersion,
-        zk::Error::SessionExpired | zk::Error::AuthFailed | zk::Error::ClientClosed => return Refusal::Ended,
+        zk::Error::SessionExpired | zk::Error::AuthFailed | zk::Error::ClientClosed => {
+            return SubmitError::Ended;
+        }
         // The request may or may not have reached the server. A moved session has just reconnected.
         zk::Error::ConnectionLoss
         | zk::Error::SessionMoved
@@ -125,10 +127,10 @@ fn refusal(step: usize, error: zk::Error) -> Refusal {
         | zk::Error::Throttled
         | zk::Error::UnexpectedError(_)
         | zk::Error::UnmarshalError { .. }
-        | zk::Error::Custom(_) => return Refusal::Lost,
+        | zk::Error::Custom(_) => return SubmitError::Lost,
         other => Limit::of(&other).map_or_else(|| Why::Other(other.to_string()), Why::Limit),
     };
-    Refusal::Rejected { step, why }
+    SubmitError::Rejected { step, why }
 }
 
 fn read_error(error: CallError) -> ReadError {
@@ -136,7 +138,7 @@ fn read_error(error: CallError) -> ReadError {
         CallFailure::Deadline(_) => ReadError::Lost,
         CallFailure::Ended(_) => ReadError::Ended,
         CallFailure::NoNode | CallFailure::NoAuth | CallFailure::Other(_) => {
-            ReadError::Refused(error.to_string())
+            ReadError::Rejected(error.to_string())
         }
     }
 }

@@ -8,12 +8,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
-use super::store::{Connection, ReadError, Refusal, Step, Store, Stored, Why};
+use super::store::{Connection, ReadError, Step, Store, Stored, SubmitError, Why};
 
 type Nodes = BTreeMap<String, Stored>;
 
 /// A transaction and the channel for its response.
-type Pending = (Vec<Step>, oneshot::Sender<Result<(), Refusal>>);
+type Pending = (Vec<Step>, oneshot::Sender<Result<(), SubmitError>>);
 
 /// In-memory replacement for ZooKeeper in tests. All sessions of a test share its nodes.
 #[derive(Clone, Debug)]
@@ -90,7 +90,7 @@ impl MemoryService {
         log.map(|(path, node)| (path["/tasks/".len()..].to_owned(), node.data.len())).collect()
     }
 
-    fn run(&self, steps: &[Step]) -> Result<(), Refusal> {
+    fn run(&self, steps: &[Step]) -> Result<(), SubmitError> {
         let mut inner = self.lock();
         inner.requests.transactions += 1;
         let Inner { nodes, unchained, .. } = &mut *inner;
@@ -108,7 +108,7 @@ impl MemoryService {
                         None => drop(nodes.remove(&path)),
                     }
                 }
-                return Err(Refusal::Rejected { step, why });
+                return Err(SubmitError::Rejected { step, why });
             }
         }
         Ok(())
@@ -208,14 +208,14 @@ impl Session {
             if self.connection() != Connection::Up {
                 return;
             }
-            let Some((steps, answer)) = self.queue().pending.pop_front() else { return };
+            let Some((steps, response)) = self.queue().pending.pop_front() else { return };
             if request_bytes(&steps) > self.0.service.lock().request_bytes_max {
-                self.queue().pending.push_front((steps, answer));
+                self.queue().pending.push_front((steps, response));
                 let all = self.pending();
                 self.cut(0, all, false);
                 return self.reconnect();
             }
-            answer.send(self.0.service.run(&steps)).ok();
+            response.send(self.0.service.run(&steps)).ok();
         }
     }
 
@@ -229,7 +229,7 @@ impl Session {
         self.0.connection.send_replace(Connection::Down);
         for at in 0..applied + lost {
             // Requests that were queued while disconnected have not been sent.
-            let Some((steps, answer)) = up.then(|| self.queue().pending.pop_front()).flatten() else {
+            let Some((steps, response)) = up.then(|| self.queue().pending.pop_front()).flatten() else {
                 return;
             };
             if at < applied {
@@ -237,7 +237,7 @@ impl Session {
             } else if late {
                 self.queue().late.push(steps);
             }
-            answer.send(Err(Refusal::Lost)).ok();
+            response.send(Err(SubmitError::Lost)).ok();
         }
     }
 
@@ -265,8 +265,8 @@ impl Session {
     pub(super) fn expire(&self) {
         self.0.connection.send_replace(Connection::Ended);
         let pending = std::mem::take(&mut self.queue().pending);
-        for (_, answer) in pending {
-            answer.send(Err(Refusal::Ended)).ok();
+        for (_, response) in pending {
+            response.send(Err(SubmitError::Ended)).ok();
         }
     }
 
@@ -301,41 +301,41 @@ impl Store for Session {
         self.0.writer
     }
 
-    fn submit(&self, steps: Vec<Step>) -> BoxFuture<'static, Result<(), Refusal>> {
+    fn submit(&self, steps: Vec<Step>) -> BoxFuture<'static, Result<(), SubmitError>> {
         let session = self.clone();
         async move {
             if session.connection() == Connection::Ended {
-                return Err(Refusal::Ended);
+                return Err(SubmitError::Ended);
             }
-            let (answer, answered) = oneshot::channel();
-            session.queue().pending.push_back((steps, answer));
+            let (response, receiver) = oneshot::channel();
+            session.queue().pending.push_back((steps, response));
             if session.queue().automatic {
                 session.process(usize::MAX);
             }
-            answered.await.unwrap_or(Err(Refusal::Ended))
+            receiver.await.unwrap_or(Err(SubmitError::Ended))
         }
         .boxed()
     }
 
     fn sync(&self, _path: &str) -> BoxFuture<'_, Result<(), ReadError>> {
         self.0.service.lock().requests.syncs += 1;
-        let answer = self.read(|_| ());
-        async move { answer }.boxed()
+        let response = self.read(|_| ());
+        async move { response }.boxed()
     }
 
     fn children(&self, path: &str) -> BoxFuture<'_, Result<Vec<String>, ReadError>> {
         let prefix = format!("{path}/");
-        let answer = self.read(|nodes| {
+        let response = self.read(|nodes| {
             let below = nodes.keys().filter_map(|path| path.strip_prefix(&prefix));
             below.filter(|name| !name.contains('/')).map(str::to_owned).collect()
         });
-        async move { answer }.boxed()
+        async move { response }.boxed()
     }
 
     fn get(&self, path: &str) -> BoxFuture<'_, Result<Option<Stored>, ReadError>> {
         self.0.service.lock().requests.reads += usize::from(path.starts_with("/tasks/bodies/"));
-        let answer = self.read(|nodes| nodes.get(path).cloned());
-        async move { answer }.boxed()
+        let response = self.read(|nodes| nodes.get(path).cloned());
+        async move { response }.boxed()
     }
 
     fn connection(&self) -> Connection {

@@ -21,7 +21,7 @@
 //! **Invariant:** [`TaskLog::open`] returns only after a segment of the new term was committed after everything that was read.
 
 mod error;
-pub use error::{AppendRefused, BodyError, CommitError, LogFailure, OpenError, StopError};
+pub use error::{AppendError, BodyError, CommitError, LogFailure, OpenError, StopError};
 
 mod options;
 pub use options::{LogOptions, LogStats};
@@ -269,7 +269,7 @@ impl Drop for TaskLog {
     fn drop(&mut self) {
         // Done before the abort, so that the writer task does not report its exit as a failure.
         let done = self.shared.core().give_up();
-        Shared::tell(done);
+        Shared::send_results(done);
         self.writer.abort_all();
         self.body_writer.abort_all();
     }

@@ -16,7 +16,7 @@ use super::error::OpenError;
 use super::follower::{FollowFailure, LogFollower};
 use super::index::Index;
 use super::names::{Authority, CHAIN, CREATE, FENCE, Names};
-use super::store::{ReadError, Refusal, Store, Why};
+use super::store::{ReadError, Store, SubmitError, Why};
 use crate::Limit;
 
 /// Upper bound on the time for opening a log, which includes reading it.
@@ -27,7 +27,7 @@ const RETRY: Duration = Duration::from_millis(50);
 
 /// Number of attempts to open the log while a ZooKeeper setting prevents writes, and the pause between them. The number is small,
 /// so that a new leader can report the cause before it has to abandon its term.
-const REFUSED: (u32, Duration) = (4, Duration::from_secs(1));
+const REJECTED_RETRIES: (u32, Duration) = (4, Duration::from_secs(1));
 
 /// Result of opening the log. The last segment in `index` is the empty one that this leader has written.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub(super) async fn open(
     names: &Names,
     mut follower: Option<LogFollower>,
 ) -> Result<Opened, OpenError> {
-    let mut refused = 0;
+    let mut rejected = 0;
     let tries = async {
         loop {
             if !store.up().await {
@@ -80,12 +80,12 @@ pub(super) async fn open(
                 }
                 Err(AttemptError::Lost) => {}
                 Err(AttemptError::Limit(limit)) => {
-                    refused += 1;
-                    if refused == REFUSED.0 {
+                    rejected += 1;
+                    if rejected == REJECTED_RETRIES.0 {
                         let (path, why) = (names.log.clone(), limit.to_string());
-                        return Err(OpenError::Refused { path, why });
+                        return Err(OpenError::Rejected { path, why });
                     }
-                    sleep(REFUSED.1).await;
+                    sleep(REJECTED_RETRIES.1).await;
                 }
                 Err(AttemptError::Fatal(error)) => return Err(error),
             }
@@ -141,19 +141,19 @@ async fn attempt(
     }
     match store.submit(names.commit(&sealed)).await {
         Ok(()) => Ok(Opened { index, changed, body_bytes, opening }),
-        Err(Refusal::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => {
+        Err(SubmitError::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => {
             Err(AttemptError::Fatal(OpenError::Deposed))
         }
-        Err(Refusal::Rejected { step: CHAIN, why: Why::NoNode | Why::BadVersion })
-        | Err(Refusal::Rejected { step: CREATE, why: Why::NodeExists }) => Err(AttemptError::Stale),
-        Err(Refusal::Rejected { why: Why::Limit(limit), .. }) => Err(AttemptError::Limit(limit)),
-        Err(Refusal::Rejected { step, why }) => {
+        Err(SubmitError::Rejected { step: CHAIN, why: Why::NoNode | Why::BadVersion })
+        | Err(SubmitError::Rejected { step: CREATE, why: Why::NodeExists }) => Err(AttemptError::Stale),
+        Err(SubmitError::Rejected { why: Why::Limit(limit), .. }) => Err(AttemptError::Limit(limit)),
+        Err(SubmitError::Rejected { step, why }) => {
             let why = format!("operation {step} of the transaction failed: {why:?}");
-            Err(AttemptError::Fatal(OpenError::Refused { path: names.log.clone(), why }))
+            Err(AttemptError::Fatal(OpenError::Rejected { path: names.log.clone(), why }))
         }
         // The segment may or may not have been written. The next attempt either reads it or writes it.
-        Err(Refusal::Lost | Refusal::Unanswered) => Err(AttemptError::Lost),
-        Err(Refusal::Ended) => Err(AttemptError::Fatal(OpenError::SessionEnded)),
+        Err(SubmitError::Lost | SubmitError::Unanswered) => Err(AttemptError::Lost),
+        Err(SubmitError::Ended) => Err(AttemptError::Fatal(OpenError::SessionEnded)),
     }
 }
 
@@ -188,6 +188,6 @@ fn read_failed(names: &Names, error: ReadError) -> AttemptError {
     match error {
         ReadError::Lost => AttemptError::Lost,
         ReadError::Ended => AttemptError::Fatal(OpenError::SessionEnded),
-        ReadError::Refused(why) => AttemptError::Fatal(OpenError::Refused { path: names.log.clone(), why }),
+        ReadError::Rejected(why) => AttemptError::Fatal(OpenError::Rejected { path: names.log.clone(), why }),
     }
 }

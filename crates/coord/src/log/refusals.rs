@@ -14,7 +14,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from
 
 /// Recent failures to write a segment, which determine the delay before the next attempt.
 #[derive(Debug)]
-pub(super) struct Refusals {
+pub(super) struct Rejections {
     /// Time before which nothing is sent; `None` without a pause.
     until: Option<Instant>,
     backoff: Backoff,
@@ -24,7 +24,7 @@ pub(super) struct Refusals {
     closed: (u64, ClosedConnections),
 }
 
-impl Refusals {
+impl Rejections {
     pub(super) fn new() -> Self {
         Self { until: None, backoff: BACKOFF, lost: false, closed: (0, ClosedConnections::default()) }
     }
@@ -45,7 +45,7 @@ impl Refusals {
     }
 
     /// Records that a ZooKeeper setting keeps segments from being written, and starts a pause.
-    pub(super) fn refused(&mut self, limit: Limit) {
+    pub(super) fn record(&mut self, limit: Limit) {
         // Segments that were sent together are rejected together, and count once.
         if self.until().is_some() {
             return;

@@ -22,7 +22,7 @@ pub(crate) enum Step {
 
 /// Reason why a transaction failed, or may have failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum SubmitError {
     /// The transaction was rejected because this step failed.
     Rejected { step: usize, why: Why },
     /// The connection was lost before a response arrived. The transaction may have been committed, or may still be.
@@ -52,7 +52,7 @@ pub(crate) enum ReadError {
     /// The session terminated.
     Ended,
     /// The service rejected the read, and a retry would not help.
-    Refused(String),
+    Rejected(String),
 }
 
 /// A node's data and data version.
@@ -77,7 +77,7 @@ pub(crate) trait Store: Debug + Send + Sync + 'static {
 
     /// Sends a transaction. Transactions reach the service in the order in which their futures are first polled.
     /// Dropping a future does not withdraw its transaction.
-    fn submit(&self, steps: Vec<Step>) -> BoxFuture<'static, Result<(), Refusal>>;
+    fn submit(&self, steps: Vec<Step>) -> BoxFuture<'static, Result<(), SubmitError>>;
 
     /// Ensures that later reads return everything that was committed before this call.
     fn sync(&self, path: &str) -> BoxFuture<'_, Result<(), ReadError>>;

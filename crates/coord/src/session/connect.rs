@@ -103,9 +103,9 @@ async fn host_session(
         Err(_) => Err(zk::Error::Timeout),
     };
     let state = connected.as_ref().ok().map(zk::Client::state_watcher);
-    let refused = sender.send(connected).err();
+    let undelivered = sender.send(connected).err();
     let Some(state) = state else { return };
-    if let Some(unwanted) = refused {
+    if let Some(unwanted) = undelivered {
         // Dropping the last handle closes the session.
         drop(unwanted);
         let closed = tokio::time::timeout(CLOSE_DEADLINE, terminated(state)).await;

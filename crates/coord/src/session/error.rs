@@ -17,7 +17,7 @@ pub enum ConnectError {
     #[error("failed to start a thread for the ZooKeeper client")]
     Thread(#[source] io::Error),
     /// No server responded in time.
-    #[error("{NO_SESSION} at {hosts} within {within:?}: {}", unreachable_remedy(*closes))]
+    #[error("{NO_SESSION} at {hosts} within {within:?}: {}", unreachable_hint(*closes))]
     Unreachable {
         /// The ensemble's connect string.
         hosts: String,
@@ -75,7 +75,7 @@ pub enum ConnectError {
 }
 
 /// Returns the hint for an unresponsive ensemble, or one whose only server closes connections immediately.
-fn unreachable_remedy(closes: bool) -> &'static str {
+fn unreachable_hint(closes: bool) -> &'static str {
     if closes {
         "the server closes connections immediately; if it is a private keeper, run taskd as root or \
          as the keeper's user, otherwise check the server's log"

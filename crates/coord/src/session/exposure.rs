@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::ConnectError;
 use super::connect::{Opened, open, terminated};
-use crate::protection::everybody_may_change;
+use crate::protection::is_world_writable;
 use crate::{ClientRuntime, Layout, Options};
 
 /// Time allowed for closing the session. If it is not closed by then, it expires.
@@ -25,9 +25,9 @@ pub async fn exposed(options: &Options, runtime: &ClientRuntime) -> Result<Vec<S
     let mut exposed = Vec::new();
     for path in [layout.root().to_owned(), layout.cluster(), layout.members(), layout.log_dir()] {
         // Without read permission, an unauthenticated client cannot read the ACL either.
-        let asked = tokio::time::timeout(options.call_deadline, client.get_acl(&path));
-        if let Ok(Ok((acls, _))) = asked.await
-            && everybody_may_change(&acls)
+        let request = tokio::time::timeout(options.call_deadline, client.get_acl(&path));
+        if let Ok(Ok((acls, _))) = request.await
+            && is_world_writable(&acls)
         {
             exposed.push(path);
         }

@@ -159,8 +159,9 @@ impl Core {
         loop {
             let connection = connected(&mut self.state).await?;
             // With the failpoint active, a watch that was lost with its connection goes unnoticed.
-            let forgets = self.link.failpoints().injects(Bug::WatchNotRearmed) && self.synced.is_some();
-            if self.synced != Some(connection) && !forgets {
+            let ignores_reconnect =
+                self.link.failpoints().injects(Bug::WatchNotRearmed) && self.synced.is_some();
+            if self.synced != Some(connection) && !ignores_reconnect {
                 self.armed = None;
                 return Ok(());
             }
@@ -199,8 +200,8 @@ impl Core {
     }
 
     /// Returns the value of a successful call; `None` if the call failed and has to be repeated.
-    async fn settle<T>(&mut self, answer: Result<T, CallError>) -> Result<Option<T>, Ended> {
-        match answer {
+    async fn settle<T>(&mut self, result: Result<T, CallError>) -> Result<Option<T>, Ended> {
+        match result {
             Ok(value) => {
                 self.backoff.reset();
                 Ok(Some(value))
@@ -224,7 +225,7 @@ impl Core {
         if !self.synced().await? {
             return Ok(None);
         }
-        let answer = self.link.call("watch", &self.path, |client, path| async move {
+        let result = self.link.call("watch", &self.path, |client, path| async move {
             loop {
                 match client.get_and_watch_data(&path).await {
                     Ok((data, stat, watcher)) => {
@@ -238,8 +239,8 @@ impl Core {
                 }
             }
         });
-        let answer = answer.await;
-        Ok(self.settle(answer).await?.map(|(node, watcher)| {
+        let result = result.await;
+        Ok(self.settle(result).await?.map(|(node, watcher)| {
             self.arm(watcher);
             node
         }))
@@ -249,7 +250,7 @@ impl Core {
         if !self.synced().await? {
             return Ok(None);
         }
-        let answer = self.link.call("watch the children of", &self.path, |client, path| async move {
+        let result = self.link.call("watch the children of", &self.path, |client, path| async move {
             loop {
                 match client.get_and_watch_children(&path).await {
                     Ok((mut names, stat, watcher)) => {
@@ -264,8 +265,8 @@ impl Core {
                 }
             }
         });
-        let answer = answer.await;
-        Ok(self.settle(answer).await?.map(|(names, changed_by, watcher)| {
+        let result = result.await;
+        Ok(self.settle(result).await?.map(|(names, changed_by, watcher)| {
             self.arm(watcher);
             (names, changed_by)
         }))

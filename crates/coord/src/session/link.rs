@@ -357,9 +357,9 @@ impl Link {
     /// Safe.
     pub async fn learn_access(&self) -> Result<Access, CallError> {
         let path = Layout::new(self.shared.root.clone()).cluster();
-        let ask =
+        let read_access =
             |client: zk::Client, path: String| async move { Access::of_cluster(client.get_acl(&path).await) };
-        let access = self.call("read the ACL of", &path, ask).await?;
+        let access = self.call("read the ACL of", &path, read_access).await?;
         self.shared.protection.learn(access);
         Ok(access)
     }
@@ -475,10 +475,10 @@ impl Link {
                 let same = futures::FutureExt::now_or_never(state.changed()).is_none();
                 Ok(same.then_some(sent))
             }
-            Err(actor::Refusal::Rejected { op, reason }) => Err(WriteError::Rejected { op, reason }),
-            Err(actor::Refusal::Lost | actor::Refusal::Unanswered) => Ok(None),
+            Err(actor::SubmitError::Rejected { op, reason }) => Err(WriteError::Rejected { op, reason }),
+            Err(actor::SubmitError::Lost | actor::SubmitError::Unanswered) => Ok(None),
             // The client detects the termination of a session before the link publishes it.
-            Err(actor::Refusal::Ended) => Err(WriteError::Ended(over(self.state()).await)),
+            Err(actor::SubmitError::Ended) => Err(WriteError::Ended(over(self.state()).await)),
         }
     }
 
@@ -524,11 +524,11 @@ impl Link {
         loop {
             let connection = connected(&mut state).await.map_err(CallFailure::Ended)?;
             let client = self.client().map_err(CallFailure::Ended)?;
-            let answer = tokio::select! {
-                answer = attempt(client, path.to_owned()) => answer,
+            let result = tokio::select! {
+                result = attempt(client, path.to_owned()) => result,
                 ended = over(state.clone()) => return Err(CallFailure::Ended(ended)),
             };
-            match answer {
+            match result {
                 Ok(value) => return Ok(value),
                 // The client reports a connection timeout or reset as a custom error.
                 Err(zk::Error::ConnectionLoss | zk::Error::Custom(_)) => {

@@ -189,19 +189,19 @@ async fn drive(link: &Link, write: &Write, reply: &Reply) -> Result<Vec<OpResult
     loop {
         let connection = connected(&mut state).await.map_err(WriteError::Ended)?;
         let client = link.client().map_err(WriteError::Ended)?;
-        let answer = tokio::select! {
+        let result = tokio::select! {
             biased;
             ended = over(state.clone()) => return Err(WriteError::Ended(ended)),
-            answer = commit(&client, &write.ops, link.acls()) => answer,
+            result = commit(&client, &write.ops, link.acls()) => result,
         };
         // A client handle that is kept would keep the session from closing.
         drop(client);
-        match answer {
+        match result {
             Ok(results) => return Ok(results),
-            Err(Refusal::Rejected { op, reason }) => return Err(WriteError::Rejected { op, reason }),
-            Err(Refusal::Lost) => {}
-            Err(Refusal::Unanswered) => closed = ClosedConnections::default(),
-            Err(Refusal::Ended) => return Err(WriteError::Ended(over(state).await)),
+            Err(SubmitError::Rejected { op, reason }) => return Err(WriteError::Rejected { op, reason }),
+            Err(SubmitError::Lost) => {}
+            Err(SubmitError::Unanswered) => closed = ClosedConnections::default(),
+            Err(SubmitError::Ended) => return Err(WriteError::Ended(over(state).await)),
         }
         // A timeout is not an error: a response can be lost while the connection survives.
         let _ = tokio::time::timeout(NOTICE, another(&mut state, connection)).await;
@@ -264,7 +264,7 @@ async fn undo(link: &Link, results: Vec<OpResult>) {
                     tracing::warn!(%path, deleted, "undid a write that was applied after its caller abandoned it");
                     break;
                 }
-                Err(Refusal::Ended) => return,
+                Err(SubmitError::Ended) => return,
                 Err(_) => tokio::time::sleep(backoff.next_delay()).await,
             }
         }
@@ -272,24 +272,24 @@ async fn undo(link: &Link, results: Vec<OpResult>) {
 }
 
 /// Deletes the node at `path` if this session owns it. Returns whether it did.
-async fn delete_own(link: &Link, path: &str) -> Result<bool, Refusal> {
+async fn delete_own(link: &Link, path: &str) -> Result<bool, SubmitError> {
     let mut state = link.state();
-    connected(&mut state).await.map_err(|_| Refusal::Ended)?;
-    let stat = link.exists(path).await.map_err(|_| Refusal::Lost)?;
+    connected(&mut state).await.map_err(|_| SubmitError::Ended)?;
+    let stat = link.exists(path).await.map_err(|_| SubmitError::Lost)?;
     let Some(stat) = stat.filter(|stat| stat.ephemeral_owner == Some(link.session_id())) else {
         return Ok(false);
     };
-    let client = link.client().map_err(|_| Refusal::Ended)?;
+    let client = link.client().map_err(|_| SubmitError::Ended)?;
     let delete = [Op::Delete { path: path.to_owned(), version: Some(stat.version) }];
     tokio::select! {
         deleted = commit(&client, &delete, link.acls()) => deleted.map(|_| true),
-        _ = over(state) => Err(Refusal::Ended),
+        _ = over(state) => Err(SubmitError::Ended),
     }
 }
 
 /// Reason why a transaction failed, or may have failed.
 #[derive(Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum SubmitError {
     Rejected {
         op: usize,
         reason: Rejection,
@@ -307,13 +307,13 @@ pub(crate) async fn commit(
     client: &zk::Client,
     ops: &[Op],
     acls: zk::Acls<'static>,
-) -> Result<Vec<OpResult>, Refusal> {
+) -> Result<Vec<OpResult>, SubmitError> {
     if let [create @ Op::Create { path, data, mode }] = ops
         && op_bytes(create) <= REQUEST_BYTES_MAX
     {
         // A single create reports the new node's metadata. A `multi` of ZooKeeper 3.8 does not (ZOOKEEPER-4026).
         let created = client.create(path, data, &create_mode(*mode).with_acls(acls)).await;
-        let (stat, sequence) = created.map_err(|error| refusal(0, error))?;
+        let (stat, sequence) = created.map_err(|error| submit_error(0, error))?;
         let sequential = matches!(mode, Mode::EphemeralSequential | Mode::PersistentSequential);
         let path = if sequential { format!("{path}{sequence}") } else { path.clone() };
         return Ok(vec![OpResult::Created { path, stat: stat.into() }]);
@@ -326,14 +326,14 @@ pub(crate) async fn commit(
     for (op, step) in steps() {
         bytes += op_bytes(step);
         if bytes > REQUEST_BYTES_MAX {
-            return Err(Refusal::Rejected { op, reason: Rejection::TooLarge });
+            return Err(SubmitError::Rejected { op, reason: Rejection::TooLarge });
         }
-        add(&mut writer, step, acls).map_err(|error| refusal(op, error))?;
+        add(&mut writer, step, acls).map_err(|error| submit_error(op, error))?;
     }
     let results = writer.commit().await.map_err(|error| match error {
-        zk::MultiWriteError::RequestFailed { source } => refusal(0, source),
+        zk::MultiWriteError::RequestFailed { source } => submit_error(0, source),
         zk::MultiWriteError::OperationFailed { index, source } => {
-            refusal(steps().nth(index).map_or(index, |(op, _)| op), source)
+            submit_error(steps().nth(index).map_or(index, |(op, _)| op), source)
         }
     })?;
     let mut done = Vec::with_capacity(results.len());
@@ -379,16 +379,16 @@ fn create_mode(mode: Mode) -> zk::CreateMode {
     }
 }
 
-fn refusal(op: usize, error: zk::Error) -> Refusal {
+fn submit_error(op: usize, error: zk::Error) -> SubmitError {
     let reason = match error {
-        _ if crate::limit::is_silence(&error) => return Refusal::Unanswered,
+        _ if crate::limit::is_silence(&error) => return SubmitError::Unanswered,
         zk::Error::NodeExists => Rejection::NodeExists,
         zk::Error::NoNode => Rejection::NoNode,
         zk::Error::BadVersion => Rejection::BadVersion,
         zk::Error::NotEmpty => Rejection::NotEmpty,
         zk::Error::NoAuth => Rejection::NoAuth,
         zk::Error::SessionExpired | zk::Error::AuthFailed | zk::Error::ClientClosed => {
-            return Refusal::Ended;
+            return SubmitError::Ended;
         }
         // The request may or may not have reached the server.
         zk::Error::ConnectionLoss
@@ -396,8 +396,8 @@ fn refusal(op: usize, error: zk::Error) -> Refusal {
         | zk::Error::Timeout
         | zk::Error::UnexpectedError(_)
         | zk::Error::UnmarshalError { .. }
-        | zk::Error::Custom(_) => return Refusal::Lost,
+        | zk::Error::Custom(_) => return SubmitError::Lost,
         other => Rejection::Other(Limit::explain(&other)),
     };
-    Refusal::Rejected { op, reason }
+    SubmitError::Rejected { op, reason }
 }

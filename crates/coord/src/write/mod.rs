@@ -267,7 +267,7 @@ impl Submissions {
         within: Duration,
         state: watch::Receiver<LinkState>,
     ) -> impl Future<Output = Result<Vec<OpResult>, WriteError>> + Send + 'static {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let queue = self.0.clone();
         let overflow = match queue.try_send(Request { write, reply }) {
             Ok(()) => None,
@@ -280,7 +280,7 @@ impl Submissions {
                 if let Some(request) = overflow {
                     queue.send(request).await.ok()?;
                 }
-                answer.await.ok()
+                receiver.await.ok()
             };
             match tokio::time::timeout(within, exchange).await {
                 Ok(Some(result)) => result.map(Done::accept),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::common::{SOON, elect, layout, session};
 use bytes::Bytes;
 use coord::log::{
-    AppendRefused, BodyError, Change, Commit, CommitError, Live, LogFailure, LogOptions, OpenError, TaskLog,
+    AppendError, BodyError, Change, Commit, CommitError, Live, LogFailure, LogOptions, OpenError, TaskLog,
 };
 use coord::{Link, LinkState};
 use harness::{Flow, Proxy, until};
@@ -100,7 +100,7 @@ async fn a_later_term_ends_the_earlier_one() {
     assert_eq!(done(late).await, Err(CommitError::Deposed));
     let mut failure = old.handle().failure();
     assert_eq!(*failure.wait_for(Option::is_some).await.unwrap(), Some(LogFailure::Deposed));
-    assert!(matches!(old.handle().append(put(1, 3, "")), Err(AppendRefused::Stopped)));
+    assert!(matches!(old.handle().append(put(1, 3, "")), Err(AppendError::Stopped)));
     let again = TaskLog::open(first.link(), layout(), old_fence, LogOptions::default()).await;
     assert!(matches!(again, Err(OpenError::Deposed)));
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::common::{SOON, create};
 use bytes::Bytes;
 use clock::BootClock;
-use coord::log::{AppendRefused, BodyError, Change, LogHandle, LogOptions, TaskLog};
+use coord::log::{AppendError, BodyError, Change, LogHandle, LogOptions, TaskLog};
 use coord::{
     ClientRuntime, Fence, Layout, LeaseTiming, Limit, Link, Mode, Op, Options, ReadBack, Rejection, Session,
     Undo, Write, WriteError,
@@ -81,7 +81,7 @@ async fn a_quota_is_a_smaller_budget(hosts: &str) {
                 commits.push(commit);
                 live.push(key);
             }
-            Err(AppendRefused::Full { budget_bytes, .. }) => {
+            Err(AppendError::Full { budget_bytes, .. }) => {
                 assert!((600_000..1 << 20).contains(&budget_bytes), "{budget_bytes}");
                 refused += 1;
                 let ended = live.drain(..live.len() * 3 / 4);

@@ -26,7 +26,7 @@ const STOPS_MAX: u32 = 16;
 
 /// Backoff after consecutive attempts that were interrupted through no fault of the task, beginning with the second. The first
 /// has no delay, because another node may be able to run the task immediately.
-const SPARED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+const UNCHARGED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Counts an attempt that was lost to a fault of its node, and decides what happens to the task.
 pub fn after_fault(spared: &mut Spared, jitter: f64) -> Next {
@@ -48,7 +48,7 @@ pub fn after_stop(spared: &mut Spared, jitter: f64) -> Option<Next> {
 fn spared_pause(in_a_row: u32, jitter: f64) -> Next {
     match in_a_row.saturating_sub(1) {
         0 => Next::Queue,
-        repeats => Next::Pause(shortened(SPARED_BACKOFF.delay_after(repeats).as_millis() as u64, jitter)),
+        repeats => Next::Pause(shortened(UNCHARGED_BACKOFF.delay_after(repeats).as_millis() as u64, jitter)),
     }
 }
 

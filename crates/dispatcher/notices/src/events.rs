@@ -116,7 +116,7 @@ impl Notices {
                         scope.is_in(route)
                     });
                 }
-                _ if !has_failed => self.report_end_of_stall(engine, id, &scope, notice),
+                _ if !has_failed => self.report_stall_recovery(engine, id, &scope, notice),
                 _ => {}
             }
         }

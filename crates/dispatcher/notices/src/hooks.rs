@@ -116,7 +116,7 @@ fn create_hook(
         return Ok(Some(hook));
     }
     // A task's own hook belongs to the task's owner and runs as the task's user; the default hook belongs to the operators.
-    let user = own.and(task.spec.rules().placing.as_deref()).and_then(|placing| placing.user.clone());
+    let user = own.and(task.spec.rules().placing.as_deref()).and_then(|placement| placement.user.clone());
     let mut payload = ExecPayload {
         argv: ["sh", "-c", command].map(str::to_owned).to_vec(),
         env: failure.variables().collect(),

@@ -88,7 +88,7 @@ impl Notices {
     }
 
     /// Reports the `success` of a run as a recovery to the targets that were notified of a stall.
-    pub(crate) fn report_end_of_stall(
+    pub(crate) fn report_stall_recovery(
         &mut self,
         engine: &mut Control<'_>,
         id: TaskId,

@@ -414,10 +414,10 @@ impl Fleet {
     /// Schedules the deletion of an attempt's output. The node receives the request in the response to its next heartbeat.
     pub fn purge_output(&mut self, node: &NodeId, attempt: AttemptId) {
         let Some(runner) = self.list.get_mut(node) else { return };
-        if runner.forgotten.len() >= PURGED_MAX {
-            runner.forgotten.pop_front();
+        if runner.purged.len() >= PURGED_MAX {
+            runner.purged.pop_front();
         }
-        runner.forgotten.push_back(attempt);
+        runner.purged.push_back(attempt);
     }
 
     /// Removes a node's runner from memory and from the indices.
@@ -499,7 +499,7 @@ mod tests {
             terms: Vec::new(),
             slots: 1,
             user: None,
-            abilities: Vec::new(),
+            capabilities: Vec::new(),
             worker: None,
         };
         let mut placed = Vec::new();

@@ -35,5 +35,5 @@ pub use self::queue::rounds::Share;
 pub use self::queue::{ClassId, Head, Next, Queue};
 pub use self::rates::{Delay, KEYS_MAX, Rates, queue_limit};
 pub use self::requests::{Batch, Query, QueryError, QueryResponse, StartResult};
-pub use self::requirements::{asks_for_abilities, extract_requirements, lacks_requirements};
+pub use self::requirements::{extract_requirements, lacks_requirements, requires_capabilities};
 pub use self::waiting::{Completion, Timer, Waiting};

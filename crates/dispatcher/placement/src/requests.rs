@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coord::log::BodyRef;
-use proto::runner::{Inventory, Presence, Refusal, Start, StartReply};
+use proto::runner::{Inventory, Presence, RunnerError, Start, StartReply};
 use proto::{AttemptId, Grant, Incarnation, NodeId};
 
 /// The attempts of one start request to a runner.
@@ -27,7 +27,7 @@ pub enum StartResult {
     /// The runner responded: one reply for each start.
     Replies(Vec<StartReply>),
     /// The runner rejected the whole batch and started nothing.
-    Refused(Refusal),
+    Rejected(RunnerError),
     /// The call was not made, so the runner has not seen the batch.
     NotSent(String),
     /// The runner could not be reached, so it has not seen the batch.
@@ -71,7 +71,7 @@ pub enum QueryError {
     Timeout(Duration),
     /// The runner rejected a call.
     #[error(transparent)]
-    Rejected(Refusal),
+    Rejected(RunnerError),
     /// The response does not have one result for each attempt.
     #[error("the runner returned the wrong number of results")]
     ResultCount,

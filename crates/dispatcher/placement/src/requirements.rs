@@ -15,9 +15,9 @@ pub fn extract_requirements(spec: &mut TaskSpec) {
         return;
     }
     let rules = spec.rules.get_or_insert_default();
-    let placing = rules.placing.get_or_insert_default();
-    (placing.user, placing.abilities) = (required.user, required.abilities);
-    if **placing == Placing::default() {
+    let placement = rules.placing.get_or_insert_default();
+    (placement.user, placement.abilities) = (required.user, required.capabilities);
+    if **placement == Placing::default() {
         rules.placing = None;
     }
 }
@@ -31,16 +31,16 @@ pub fn lacks_requirements(spec: &TaskSpec) -> bool {
 
 /// Returns the requirements that were copied to the task's rules.
 fn written(spec: &TaskSpec) -> Requirements {
-    let placing = spec.rules().placing.as_deref();
-    placing.map_or_else(Requirements::default, |placing| Requirements {
-        user: placing.user.clone(),
-        abilities: placing.abilities.clone(),
+    let placement = spec.rules().placing.as_deref();
+    placement.map_or_else(Requirements::default, |placement| Requirements {
+        user: placement.user.clone(),
+        capabilities: placement.abilities.clone(),
     })
 }
 
 /// Returns true if the task runs a command that requests capabilities or secrets of its node. Nodes without
 /// [`Feature::Capabilities`](proto::level::Feature::Capabilities) cannot run such a command.
-pub fn asks_for_abilities(spec: &TaskSpec) -> bool {
+pub fn requires_capabilities(spec: &TaskSpec) -> bool {
     !Requirements::of(spec).abilities.is_empty()
 }
 
@@ -80,20 +80,20 @@ mod tests {
     fn what_only_some_nodes_can_do_is_taken_out_too() {
         let payload = r#"{"argv": ["id"], "pid_namespace": "never", "task_limits": {"memory_bytes": 9}}"#;
         let mut spec = TaskSpec::new("exec", payload.into());
-        assert!(lacks_requirements(&spec) && asks_for_abilities(&spec));
+        assert!(lacks_requirements(&spec) && requires_capabilities(&spec));
         extract_requirements(&mut spec);
         let placing = spec.rules().placing.as_deref().cloned().unwrap_or_default();
         assert_eq!(placing.abilities, ["--pid-namespace never", "--task-memory-max"]);
         assert!(!lacks_requirements(&spec));
         let secrets = r#"{"argv": ["id"], "secrets": {"B": "vault-db", "A": "vault-db", "C": "../shadow"}}"#;
         spec.payload = secrets.into();
-        assert!(asks_for_abilities(&spec));
+        assert!(requires_capabilities(&spec));
         extract_requirements(&mut spec);
         let placing = spec.rules().placing.as_deref().cloned().unwrap_or_default();
         assert_eq!(placing.abilities, ["--secret vault-db"]);
         spec.payload = br#"{"argv": ["id"], "task_limits": {}}"#.to_vec();
         extract_requirements(&mut spec);
         assert_eq!(spec.rules().placing, None);
-        assert!(!asks_for_abilities(&spec));
+        assert!(!requires_capabilities(&spec));
     }
 }

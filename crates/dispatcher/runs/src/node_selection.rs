@@ -29,7 +29,7 @@ pub(crate) enum Placed {
 }
 
 /// Returns true if the run has to be [placed](Runs::place) before it creates further steps or finishes.
-pub(crate) fn needs_placing(task: &Task, run: &Run) -> bool {
+pub(crate) fn needs_placement(task: &Task, run: &Run) -> bool {
     let job = run.job();
     let selects_nodes = job.node_by_node || job.workspace_bytes.is_some() || job.unavailable_nodes.is_some();
     let is_new_round = selects_nodes && task.run.as_ref().is_some_and(|record| !record.is_placed);
@@ -96,7 +96,8 @@ impl Runs {
         node: &NodeId,
         needs: &[Need],
     ) -> Result<Option<&'static str>, Hold> {
-        if self.is_removed(engine, now.wall_ms, node) && !self.is_forgotten(engine, now.wall_ms, node) {
+        if self.is_removed(engine, now.wall_ms, node) && !self.is_removal_confirmed(engine, now.wall_ms, node)
+        {
             return Err(Hold::Wait(format!("node {node} is joining the cluster or has just been removed")));
         }
         // The run may have drained its current node itself.
@@ -146,7 +147,7 @@ impl Runs {
         if !record.is_placed && !skips {
             let mut unavailable = Vec::new();
             for node in selected.iter().chain(&record.node).chain(active.visits.remaining(record)) {
-                if !self.is_forgotten(engine, now.wall_ms, node) {
+                if !self.is_removal_confirmed(engine, now.wall_ms, node) {
                     unavailable
                         .extend(self.absence(engine, now, active, node, &needs)?.map(|why| (node, why)));
                 }
@@ -157,7 +158,7 @@ impl Runs {
             active.visits.set_nodes(engine, id, record, selected);
         }
         while let Some(node) = record.node.clone().or_else(|| active.visits.next(round)) {
-            let problem = if self.is_forgotten(engine, now.wall_ms, &node) {
+            let problem = if self.is_removal_confirmed(engine, now.wall_ms, &node) {
                 "is no longer in the cluster"
             } else if let Some(problem) = self.absence(engine, now, active, &node, &needs)? {
                 if !skips {
@@ -258,7 +259,7 @@ impl Runs {
         let steps = bound_steps(run);
         let (nodes, needs) = (self.matching_nodes(engine, now, run, &steps)?, needs(run, &steps));
         let placings = steps.iter().filter_map(|step| run.job().steps[*step].task.rules().placing.as_deref());
-        let preferred: BTreeSet<_> = placings.flat_map(|placing| &placing.prefer).collect();
+        let preferred: BTreeSet<_> = placings.flat_map(|placement| &placement.prefer).collect();
         let (mut available, mut unavailable) = (Vec::new(), Vec::new());
         for node in &nodes {
             // A burst of runs would otherwise choose the same node, because none of them occupies a slot yet.

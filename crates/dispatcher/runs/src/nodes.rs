@@ -186,7 +186,7 @@ impl Runs {
     }
 
     /// Returns true if two consecutive scans have found a node removed. A node that rejoins can seem so for one turn.
-    pub(crate) fn is_forgotten(&self, engine: &Engine, now_ms: u64, node: &NodeId) -> bool {
+    pub(crate) fn is_removal_confirmed(&self, engine: &Engine, now_ms: u64, node: &NodeId) -> bool {
         !self.roster.profiles.contains_key(node) && self.is_removed(engine, now_ms, node)
     }
 
@@ -271,7 +271,7 @@ impl Runs {
             return engine.assign_despite_drain(now, id);
         };
         let node = task.step_of().and_then(|of| of.node.as_ref()).filter(|_| task.is_cleanup());
-        if let Some(node) = node.filter(|node| self.is_forgotten(engine, now.wall_ms, node)) {
+        if let Some(node) = node.filter(|node| self.is_removal_confirmed(engine, now.wall_ms, node)) {
             let reason = format!(
                 "node {node} is no longer in the cluster; to continue without this cleanup, use taskd job resume --skip-cleanup"
             );

@@ -226,9 +226,9 @@ fn replace_definition(
         ))
     })?;
     jobs::check_locks(&job, &params, &task.spec.rules().limits).map_err(invalid)?;
-    let placing = |job: &Job| (job.node_by_node, job.workspace_bytes.is_some());
+    let placement = |job: &Job| (job.node_by_node, job.workspace_bytes.is_some());
     let is_fresh = record.starts_over && old.pending_cleanups().next().is_none();
-    if placing(&job) != placing(old.job()) && !old.job().steps.is_empty() && !is_fresh {
+    if placement(&job) != placement(old.job()) && !old.job().steps.is_empty() && !is_fresh {
         let message = "cannot resume with the current definition, because it changes workspace or node_by_node; complete any \
                        pending cleanups, and then add --start-over";
         return Err(ApiError::new(ApiErrorKind::Conflict, message));

@@ -14,7 +14,7 @@ use task_store::{Owner, RunRecord, Task, record_bytes};
 use crate::finish::{End, finish_run};
 use crate::gates::with_open_gate;
 use crate::load::{first_outcome, is_on_all_nodes, load_run, mode, prepare_stored};
-use crate::node_selection::{Placed, needs_placing};
+use crate::node_selection::{Placed, needs_placement};
 use crate::nodes::{Hold, nodes_entry};
 use crate::resume::next_record;
 use crate::visits::Visits;
@@ -106,9 +106,9 @@ impl Runs {
         active.run.restrict(mode(task));
         let parent =
             Parent { id, spec: task.spec.clone(), record: task.run.as_deref().cloned().unwrap_or_default() };
-        let is_placing = needs_placing(task, &active.run);
+        let is_in_placement = needs_placement(task, &active.run);
         let obstacle =
-            match is_placing.then(|| self.place(engine, now, id, &mut active, parent.record.clone())) {
+            match is_in_placement.then(|| self.place(engine, now, id, &mut active, parent.record.clone())) {
                 None => self.create_steps(engine, now, &parent, &mut active, room, work).err(),
                 Some(Ok(Placed::Ready)) => None,
                 Some(Ok(Placed::Complete)) => return finish_run(engine, now, id, *active, End::Complete),
@@ -134,7 +134,9 @@ impl Runs {
             _ = engine.cancel(now, id);
         } else if has_timed_out {
             return finish_run(engine, now, id, *active, End::Incomplete);
-        } else if is_placing || engine.db().get(id).is_some_and(|task| needs_placing(task, &active.run)) {
+        } else if is_in_placement
+            || engine.db().get(id).is_some_and(|task| needs_placement(task, &active.run))
+        {
             self.due.extend(active.obstacle.is_none().then_some(position));
         } else if is_idle && let Some(has_succeeded) = active.run.outcome() {
             // A run that proceeds node by node succeeds only when it finds no further node.

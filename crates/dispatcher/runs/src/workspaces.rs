@@ -37,7 +37,7 @@ pub(crate) fn users(run: &Run) -> Vec<Option<String>> {
     let users = steps.map(|(_, step)| {
         let mut task = step.task.clone();
         extract_requirements(&mut task);
-        task.rules().placing.as_ref().and_then(|placing| placing.user.clone())
+        task.rules().placing.as_ref().and_then(|placement| placement.user.clone())
     });
     BTreeSet::from_iter(users).into_iter().collect()
 }

@@ -46,7 +46,7 @@ impl Schedules {
             ScheduleOrder::Resume(name) => {
                 let ahead = engine.db().schedule_at(key).is_some_and(|schedule| self.is_ahead(now, schedule));
                 if ahead {
-                    self.disown_early_ticks(engine, now, key);
+                    self.mark_early_ticks_triggered(engine, now, key);
                 }
                 self.change_schedule(engine, now, &name, |schedule| {
                     let resumes = std::mem::take(&mut schedule.paused) || ahead;
@@ -183,7 +183,7 @@ impl Schedules {
 
     /// Marks the tasks that a leader with a fast clock created for future ticks as triggered, so that no leader infers from them
     /// that those ticks are due. The tasks keep their IDs, so that they are not created again.
-    fn disown_early_ticks(&mut self, engine: &mut Control<'_>, now: Now, key: u128) {
+    fn mark_early_ticks_triggered(&mut self, engine: &mut Control<'_>, now: Now, key: u128) {
         if let Some(loaded) = self.loaded.get_mut(&key) {
             loaded.due_until_ms = 0;
         }

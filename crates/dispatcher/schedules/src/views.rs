@@ -55,9 +55,9 @@ impl Schedules {
         let mut schedules = Vec::new();
         for schedule in engine.db().schedules_after(after) {
             let view = self.view_of(engine, now, schedule);
-            let trouble = view.trouble.as_ref().map_or(0, String::len) as u64;
+            let problem = view.trouble.as_ref().map_or(0, String::len) as u64;
             let backfill = if view.backfill.is_some() { BACKFILL } else { 0 };
-            let bytes = VIEW + trouble + backfill + schedule_bytes(&schedule.spec)
+            let bytes = VIEW + problem + backfill + schedule_bytes(&schedule.spec)
                 - schedule.spec.task.payload.len() as u64;
             let Some(rest) = left.checked_sub(bytes) else { break };
             left = rest;

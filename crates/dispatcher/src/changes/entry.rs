@@ -10,24 +10,24 @@ use task_store::Moved;
 pub(super) const ALONE_MAX: u32 = 10;
 
 /// Maximum age of an entry into which another is merged, in milliseconds.
-const TAKES_UP_MS: u64 = 60_000;
+const ABSORB_WITHIN_MS: u64 = 60_000;
 
 /// An event with its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// Unix time in milliseconds.
     pub(crate) at_ms: u64,
-    pub(crate) news: FeedEvent,
+    pub(crate) event: FeedEvent,
 }
 
 impl Entry {
     /// Merges a slightly later entry for similar tasks with the same state change. Returns false if the two cannot be merged.
     pub(super) fn take_up(&mut self, other: &Self) -> bool {
-        let (FeedEvent::Moved(all), FeedEvent::Moved(more)) = (&mut self.news, &other.news) else {
+        let (FeedEvent::Moved(all), FeedEvent::Moved(more)) = (&mut self.event, &other.event) else {
             return false;
         };
         let alike = all.merge_key() == more.merge_key();
-        let soon = other.at_ms.saturating_sub(self.at_ms) < TAKES_UP_MS;
+        let soon = other.at_ms.saturating_sub(self.at_ms) < ABSORB_WITHIN_MS;
         let takes_up = alike && soon && all.count > 1 && more.count > 1;
         if takes_up {
             all.merge(more);
@@ -56,7 +56,7 @@ pub(crate) enum FeedEvent {
 /// Merges the state changes of many similar tasks into one entry each, at the position of the first. Each entry is paired with
 /// the number of its turn.
 pub(super) fn merge(entries: Vec<(u64, Entry)>) -> Vec<(u64, Entry)> {
-    let key = |entry: &Entry| match &entry.news {
+    let key = |entry: &Entry| match &entry.event {
         FeedEvent::Moved(moved) => Some(moved.merge_key()),
         _ => None,
     };
@@ -65,7 +65,7 @@ pub(super) fn merge(entries: Vec<(u64, Entry)>) -> Vec<(u64, Entry)> {
     }
     let mut counts: BTreeMap<_, u32> = BTreeMap::new();
     for (_, entry) in &entries {
-        if let (Some(key), FeedEvent::Moved(moved)) = (key(entry), &entry.news) {
+        if let (Some(key), FeedEvent::Moved(moved)) = (key(entry), &entry.event) {
             let count = counts.entry(key).or_default();
             *count = count.saturating_add(moved.count);
         }
@@ -76,8 +76,8 @@ pub(super) fn merge(entries: Vec<(u64, Entry)>) -> Vec<(u64, Entry)> {
         let many = key(&entry).filter(|key| counts.get(key).is_some_and(|count| *count > ALONE_MAX));
         if let Some(key) = many {
             let place = *places.entry(key).or_insert(merged.len());
-            if let (Some((last_turn, Entry { news: FeedEvent::Moved(all), .. })), FeedEvent::Moved(moved)) =
-                (merged.get_mut(place), &entry.news)
+            if let (Some((last_turn, Entry { event: FeedEvent::Moved(all), .. })), FeedEvent::Moved(moved)) =
+                (merged.get_mut(place), &entry.event)
             {
                 *last_turn = turn;
                 all.merge(moved);

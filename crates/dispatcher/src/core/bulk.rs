@@ -11,7 +11,7 @@ use proto::api::{ApiError, ApiErrorKind, ListFilter};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, REFUSED_MAX, omit, reason, reject};
 use proto::failures::{GroupAction, GroupScope};
 use proto::level::Feature;
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::permit::Permit;
 use proto::task::TaskState;
 use task_engine::{Now, Unmet, deferral, stamp};
@@ -70,9 +70,9 @@ impl Bulk {
         order: BulkOrder,
         scope: GroupScope,
     ) -> Result<Self, ApiError> {
-        if let Some(said) = &scope.acknowledge {
+        if let Some(annotation) = &scope.acknowledge {
             core.engine.require(Feature::Notifications)?;
-            stamp(now, said.clone())?;
+            stamp(now, annotation.clone())?;
         }
         // The caller was authorized for the tasks that match the filter, so the request must not reach any others.
         let filter = &order.filter;
@@ -295,9 +295,9 @@ impl Core {
             permit.map_or(Ok(()), |(permit, task)| task_spec::authorize::retry(permit, &task.spec));
         let result = match bulk.order.action {
             BulkAction::Retry if authorized.is_err() => authorized,
-            _ if let Some(GroupScope { acknowledge: Some(said), .. }) = &bulk.scope => {
-                let said = Said { at_ms: now.wall_ms, ..said.clone() };
-                self.engine.set_acknowledged(id, said);
+            _ if let Some(GroupScope { acknowledge: Some(annotation), .. }) = &bulk.scope => {
+                let annotation = Annotation { at_ms: now.wall_ms, ..annotation.clone() };
+                self.engine.set_acknowledged(id, annotation);
                 Ok(())
             }
             BulkAction::Retry
@@ -340,8 +340,8 @@ fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet<TaskState>
             (|state| state.is_final() && state != TaskState::Succeeded, "tasks that finished unsuccessfully")
         }
     };
-    let asked: BTreeSet<_> = filter.state.iter().chain(&filter.states).copied().collect();
-    if let Some(never) = asked.iter().find(|state| !fits(**state)) {
+    let requested: BTreeSet<_> = filter.state.iter().chain(&filter.states).copied().collect();
+    if let Some(never) = requested.iter().find(|state| !fits(**state)) {
         return invalid(match never {
             TaskState::Cancelling => "tasks in state cancelling are already being cancelled".to_owned(),
             _ => format!("{action} applies only to {those}; remove state {never} from the filter"),
@@ -350,10 +350,10 @@ fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet<TaskState>
     if action == BulkAction::Cancel && (filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some()) {
         return invalid(format!("{action} applies only to {those}; remove the end time from the filter"));
     }
-    Ok(if asked.is_empty() {
+    Ok(if requested.is_empty() {
         TaskState::ALL.into_iter().filter(|state| fits(*state)).collect()
     } else {
-        asked
+        requested
     })
 }
 

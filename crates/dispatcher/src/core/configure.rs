@@ -45,7 +45,7 @@ pub struct Examined {
     /// The current workload.
     pub present: PresentWorkload,
     /// Reasons why this leader would reject the workload, one line each.
-    pub refusals: Vec<String>,
+    pub rejections: Vec<String>,
     /// Warnings about changes that are allowed but may be unintended, one line each.
     pub notes: Vec<String>,
 }
@@ -70,8 +70,8 @@ impl Core {
             self.engine.require(Feature::Workload)?;
         }
         self.check_workload_level(workload)?;
-        let (refusals, mut bytes) = runs::examine_jobs(&self.engine, &workload.jobs);
-        let mut examined = Examined { refusals, ..Examined::default() };
+        let (rejections, mut bytes) = runs::examine_jobs(&self.engine, &workload.jobs);
+        let mut examined = Examined { rejections, ..Examined::default() };
         for schedule in self
             .db()
             .schedules_after(None)
@@ -89,7 +89,7 @@ impl Core {
             if before.is_none_or(|before| !is_same(&before.spec, spec)) {
                 bytes = bytes.saturating_add(schedule_bytes(spec));
                 if let Err(error) = schedules::check_schedule_task(&self.engine, spec) {
-                    examined.refusals.push(format!("schedule.{name}: {}", error.message));
+                    examined.rejections.push(format!("schedule.{name}: {}", error.message));
                 }
             }
             if before.is_some_and(|before| before.paused && paused.is_none()) {
@@ -101,10 +101,10 @@ impl Core {
             }
         }
         if bytes > self.engine.definition_room(room) {
-            examined.refusals.push(self.engine.log_is_full().message);
+            examined.rejections.push(self.engine.log_is_full().message);
         }
         examined.notes.extend(self.engine.rename_notes(workload));
-        examined.refusals.extend(self.too_many(workload));
+        examined.rejections.extend(self.too_many(workload));
         for kind in workload.quotas.keys() {
             if let Some(kinds) = self.engine.fleet().kinds_without(kind) {
                 let kinds = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
@@ -149,13 +149,13 @@ impl Core {
 
     /// Describes the limits on the number of schedules and quotas that the workload would exceed, one line each.
     fn too_many(&self, workload: &Workload) -> Vec<String> {
-        let mut refusals = Vec::new();
+        let mut rejections = Vec::new();
         let manual = self.db().schedules_after(None);
         let manual =
             manual.filter(|it| !it.configured && !workload.schedules.contains_key(it.name())).count();
         if manual + workload.schedules.len() > SCHEDULES_MAX {
             let (planned, max) = (workload.schedules.len(), SCHEDULES_MAX);
-            refusals.push(format!(
+            rejections.push(format!(
                 "too many schedules: {planned} in the file and {manual} added manually; the limit is \
                  {max}"
             ));
@@ -167,11 +167,11 @@ impl Core {
             .count();
         if manual + workload.quotas.len() > SETTINGS_MAX {
             let (planned, max) = (workload.quotas.len(), SETTINGS_MAX);
-            refusals.push(format!(
+            rejections.push(format!(
                 "too many quotas: {planned} in the file and {manual} set manually; the limit is {max}"
             ));
         }
-        refusals
+        rejections
     }
 
     /// Performs one turn of the reconciliation with a revision of the configuration. The caller retries changes that failed.

@@ -58,10 +58,10 @@ impl Core {
     pub(crate) fn fences(&self, now: Now) -> Vec<FenceStatus> {
         let mut fences = Vec::new();
         for (node, incarnation, attempts) in self.engine.attempts().by_incarnation() {
-            let heard =
+            let current_runner =
                 self.engine.fleet().get(node).filter(|runner| runner.incarnation == Some(incarnation));
             // At the start of a term no heartbeat has arrived yet, which does not mean that the node is silent.
-            let silent = match heard.and_then(|runner| runner.acknowledged) {
+            let silent = match current_runner.and_then(|runner| runner.acknowledged) {
                 Some(at) => now.at.since(at) > self.engine.fleet().fresh,
                 None => self.engine.fleet().knows_members(now.at),
             };

@@ -10,16 +10,16 @@ use super::Core;
 use crate::changes::{Entry, FeedEvent};
 
 /// Number of failed tasks, and of other finished tasks, with which the feed of a new leader begins.
-const ENDED_SHOWN: usize = 50;
+const FINISHED_SHOWN: usize = 50;
 
 impl Core {
     /// Returns the entries with which the feed of this term begins: the tasks that finished last, and the change of leader.
     pub(crate) fn initial_feed(&self) -> impl Iterator<Item = Entry> {
-        let ended = self.db().last_ended(ENDED_SHOWN).into_iter().map(|task| Entry {
+        let ended = self.db().last_ended(FINISHED_SHOWN).into_iter().map(|task| Entry {
             at_ms: task.finished_ms.unwrap_or_default(),
-            news: FeedEvent::Moved(Moved::of(task, Some(TaskState::Running))),
+            event: FeedEvent::Moved(Moved::of(task, Some(TaskState::Running))),
         });
-        ended.chain([Entry { at_ms: self.db().wall_ms(), news: FeedEvent::Leads }])
+        ended.chain([Entry { at_ms: self.db().wall_ms(), event: FeedEvent::Leads }])
     }
 
     /// Returns the entries since the last call. They may be shown once the newest changes have committed.
@@ -41,8 +41,8 @@ impl Core {
             [Some(FeedEvent::Moved(moved)), failed(&moved)]
                 .into_iter()
                 .flatten()
-                .map(move |news| Entry { at_ms, news })
+                .map(move |item| Entry { at_ms, event: item })
         });
-        moved.chain(others.into_iter().map(move |news| Entry { at_ms, news }))
+        moved.chain(others.into_iter().map(move |item| Entry { at_ms, event: item }))
     }
 }

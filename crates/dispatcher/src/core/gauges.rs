@@ -55,7 +55,7 @@ pub struct NodeGauge {
     /// True if an operator has drained the node.
     pub drained: bool,
     /// True if the node sends heartbeats but gets no tasks, because it has a fault or is quarantined.
-    pub unfit: bool,
+    pub unhealthy: bool,
     /// Number of attempts that run on the node, or may still run there.
     pub attempts: u64,
 }
@@ -68,7 +68,7 @@ pub struct RunnerSeen {
     /// Number of slots that the node has, and how many of these are free according to the leader.
     pub slots: Slots,
     /// Time since the runner's last acknowledged heartbeat. None if this leader has not acknowledged one yet.
-    pub heard: Option<Duration>,
+    pub last_seen: Option<Duration>,
     /// The fault that prevents the node from running tasks, if any.
     pub fault: Option<NodeFault>,
 }
@@ -79,7 +79,7 @@ impl Core {
         let seen = self.engine.fleet().iter().map(|(node, runner)| RunnerSeen {
             node: node.clone(),
             slots: Slots { total: runner.capacity.slots, free: runner.free() },
-            heard: runner.acknowledged.map(|at| now.at.since(at)),
+            last_seen: runner.acknowledged.map(|at| now.at.since(at)),
             fault: runner.fault().cloned(),
         });
         seen.collect()
@@ -98,8 +98,8 @@ impl Core {
             let attempts = self.engine.attempts().on_node(node).count() as u64;
             let drained = self.db().settings().drain(node).is_some();
             let state = self.engine.node_state(now, node, Some(runner));
-            let unfit = state == NodeState::Stopping && runner.fault().is_some();
-            NodeGauge { node: node.clone(), state, drained, unfit, attempts }
+            let unhealthy = state == NodeState::Stopping && runner.fault().is_some();
+            NodeGauge { node: node.clone(), state, drained, unhealthy, attempts }
         });
         let stalled = self.schedules.stalled_schedules(&self.engine, now).take(SCHEDULES_MAX);
         Gauges {

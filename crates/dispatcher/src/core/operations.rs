@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use placement::Runner;
 use proto::NodeId;
 use proto::api::ApiError;
-use proto::operate::{NodeView, OperateDone, OperateOrder, Operations, QuotaView, Said};
+use proto::operate::{Annotation, NodeView, OperateDone, OperateOrder, Operations, QuotaView};
 use task_engine::Now;
 use task_store::Used;
 
@@ -26,7 +26,7 @@ impl Core {
         &mut self,
         now: Now,
         kind: &str,
-        pause: Option<Said>,
+        pause: Option<Annotation>,
     ) -> Result<OperateDone, ApiError> {
         let changed = self.engine.set_kind_pause(now, kind, pause)?;
         Ok(OperateDone { changed, now: self.operations(now) })
@@ -59,8 +59,8 @@ impl Core {
     fn node_view(&self, now: Now, node: &NodeId, runner: Option<&Runner>) -> NodeView {
         let drain = self.db().settings().drain(node);
         let attempts = self.engine.attempts().on_node(node).count() as u64;
-        let heard = runner.and_then(|runner| runner.acknowledged).map(|at| now.at.since(at));
-        let fresh = heard.is_some_and(|heard| heard <= self.engine.fleet().fresh);
+        let last_seen = runner.and_then(|runner| runner.acknowledged).map(|at| now.at.since(at));
+        let fresh = last_seen.is_some_and(|last_seen| last_seen <= self.engine.fleet().fresh);
         let state = self.engine.node_state(now, node, runner);
         NodeView {
             node: node.clone(),
@@ -72,7 +72,7 @@ impl Core {
             labels: runner.map(|runner| runner.capacity.labels.clone()).unwrap_or_default(),
             kinds: runner.map(|runner| runner.capacity.kinds.clone()).unwrap_or_default(),
             address: runner.map(|runner| runner.address.clone()).unwrap_or_default(),
-            heard_ms: heard.map(|heard| u64::try_from(heard.as_millis()).unwrap_or(u64::MAX)),
+            heard_ms: last_seen.map(|last_seen| u64::try_from(last_seen.as_millis()).unwrap_or(u64::MAX)),
             fault: runner.and_then(|runner| runner.fault().cloned()).filter(|_| fresh),
         }
     }

@@ -68,9 +68,9 @@ impl Core {
         }
         // A plain retry does not help if the reason recommends an option.
         hint.take_if(|hint| matches!(hint, Hint::Retry(_)) && ResumeAdvice::is_in(&reason));
-        let remedy = hint.map(|hint| hint.to_string());
+        let advice = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);
-        Why { id: task.id(), state: task.state(), reason, remedy, cause, cancelled_dependents }
+        Why { id: task.id(), state: task.state(), reason, remedy: advice, cause, cancelled_dependents }
     }
 
     fn why_delayed(&self, now: Now, task: &Task, until: Instant) -> Explanation {
@@ -217,8 +217,9 @@ impl Core {
 
     /// Explains that a kind is paused. Returns `None` if it is not.
     fn why_kind_paused(&self, now: Now, kind: &str) -> Option<Explanation> {
-        let said = self.db().settings().kind_pause(kind)?;
-        let details = if said.at_ms == 0 { String::new() } else { format!(" {}", attribution(now, &said)) };
+        let annotation = self.db().settings().kind_pause(kind)?;
+        let details =
+            if annotation.at_ms == 0 { String::new() } else { format!(" {}", attribution(now, &annotation)) };
         Some(Explanation::new(
             format!("the kind {kind:?} was paused{details}"),
             Hint::ResumeKind(kind.to_owned()),

@@ -4,7 +4,7 @@ use proto::api::ApiError;
 use task_engine::{Now, Rejection};
 
 use super::Driver;
-use crate::event::{Reply, not_leading, refused};
+use crate::event::{Reply, not_leading, rejected};
 
 /// The conditions under which the loop runs a request. A failed dispatcher runs none.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,13 +63,13 @@ impl Event {
 
 impl Driver {
     pub(super) fn event(&mut self, now: Now, event: Event) {
-        let is_admitted = match (event.class, self.refusing) {
+        let is_admitted = match (event.class, self.write_limit) {
             _ if self.broken => false,
             (Class::Submit(tasks), Some(limit)) => {
-                self.parts.metrics.refused(Rejection::Busy, tasks);
-                return event.reject(refused(limit));
+                self.parts.metrics.count_rejected(Rejection::Busy, tasks);
+                return event.reject(rejected(limit));
             }
-            (Class::Change, Some(limit)) => return event.reject(refused(limit)),
+            (Class::Change, Some(limit)) => return event.reject(rejected(limit)),
             (Class::Any, _) => true,
             (Class::Report | Class::Outcomes, _) => self.parts.lease.holds(),
             (Class::Serving | Class::Change | Class::Submit(_), _) => {

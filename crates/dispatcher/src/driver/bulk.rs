@@ -14,21 +14,21 @@ use crate::core::Bulk;
 use crate::event::Reply;
 
 /// Maximum number of pending bulk requests.
-const ORDERS_MAX: usize = 16;
+const PENDING_MAX: usize = 16;
 
 /// Number of responses that are retained for callers that lost them and repeat their requests.
-const ANSWERS_MAX: usize = 16;
+const RESPONSES_MAX: usize = 16;
 
 /// Number of unfinished commits up to which another slice begins. Every other call waits for the commits before its own.
 const COMMITS_MAX: usize = 2;
 
-type Answer = Result<BulkDone, ApiError>;
+type BulkResult = Result<BulkDone, ApiError>;
 
 /// The pending bulk requests, of which the first is in progress, and the responses to the most recent ones.
 #[derive(Debug, Default)]
 pub(super) struct Bulks {
-    orders: VecDeque<(Bulk, Vec<Reply<Answer>>)>,
-    answered: VecDeque<(BulkOrder, Unmet, Option<GroupScope>, BulkDone)>,
+    pending: VecDeque<(Bulk, Vec<Reply<BulkResult>>)>,
+    responded: VecDeque<(BulkOrder, Unmet, Option<GroupScope>, BulkDone)>,
 }
 
 impl Driver {
@@ -40,13 +40,13 @@ impl Driver {
         unmet: Unmet,
         scope: Option<GroupScope>,
         permit: Option<Arc<Permit>>,
-        reply: Reply<Answer>,
+        reply: Reply<BulkResult>,
     ) {
         if order.expect.is_some() && order.as_of_ms.is_some() {
             let request = (&order, unmet, scope.as_ref());
             if let Some((.., done)) = self
                 .bulks
-                .answered
+                .responded
                 .iter()
                 .find(|(order, unmet, scope, _)| (order, *unmet, scope.as_ref()) == request)
             {
@@ -54,12 +54,12 @@ impl Driver {
                 return self.acknowledge(reply, Ok(done));
             }
             if let Some((_, replies)) =
-                self.bulks.orders.iter_mut().find(|(bulk, _)| bulk.request() == request)
+                self.bulks.pending.iter_mut().find(|(bulk, _)| bulk.request() == request)
             {
                 return replies.push(reply);
             }
         }
-        let bulk = if self.bulks.orders.len() < ORDERS_MAX {
+        let bulk = if self.bulks.pending.len() < PENDING_MAX {
             match scope {
                 Some(scope) => Bulk::for_group(&self.core, now, order, scope),
                 None => Bulk::new(&self.core, now, order, unmet),
@@ -72,7 +72,7 @@ impl Driver {
             ))
         };
         match bulk {
-            Ok(bulk) => self.bulks.orders.push_back((bulk, vec![reply])),
+            Ok(bulk) => self.bulks.pending.push_back((bulk, vec![reply])),
             Err(error) => drop(reply.send(Err(error))),
         }
     }
@@ -82,30 +82,30 @@ impl Driver {
         if self.groups.len() > COMMITS_MAX {
             return false; // The end of a commit wakes the loop.
         }
-        let Some((bulk, replies)) = self.bulks.orders.front_mut() else { return false };
+        let Some((bulk, replies)) = self.bulks.pending.front_mut() else { return false };
         if !bulk.changes() && replies.iter().all(Reply::is_closed) {
             // No caller is waiting for the count anymore.
-            self.bulks.orders.pop_front();
-        } else if let Some(answer) = self.core.advance(now, bulk)
-            && let Some((bulk, replies)) = self.bulks.orders.pop_front()
+            self.bulks.pending.pop_front();
+        } else if let Some(result) = self.core.advance(now, bulk)
+            && let Some((bulk, replies)) = self.bulks.pending.pop_front()
         {
-            if let Ok(done) = &answer
+            if let Ok(done) = &result
                 && bulk.changes()
             {
-                self.bulks.answered.truncate(ANSWERS_MAX - 1);
+                self.bulks.responded.truncate(RESPONSES_MAX - 1);
                 let (order, unmet, scope) = bulk.request();
-                self.bulks.answered.push_front((order.clone(), unmet, scope.cloned(), done.clone()));
+                self.bulks.responded.push_front((order.clone(), unmet, scope.cloned(), done.clone()));
             }
             for reply in replies {
-                self.acknowledge(reply, answer.clone());
+                self.acknowledge(reply, result.clone());
             }
         }
-        !self.bulks.orders.is_empty()
+        !self.bulks.pending.is_empty()
     }
 
     /// Aborts all bulk requests, because this leader can make no further changes. `why` is the beginning of the error message.
-    pub(super) fn break_off_bulks(&mut self, why: &str) {
-        for (bulk, replies) in self.bulks.orders.drain(..) {
+    pub(super) fn abort_bulks(&mut self, why: &str) {
+        for (bulk, replies) in self.bulks.pending.drain(..) {
             let error = ApiError::new(ApiErrorKind::Unknown, format!("{why}: {}", bulk.broken_off()));
             for reply in replies {
                 let _ = reply.send(Err(error.clone())); // The caller may have timed out.

@@ -15,7 +15,7 @@ use task_engine::Effect;
 use super::{Done, Driver};
 use crate::event::Reply;
 use crate::metrics::Counted;
-use crate::storage::{Commit, Failure, Refused};
+use crate::storage::{Commit, Failure, Rejected};
 use crate::watch::Watchers;
 
 /// Number of bytes that a record occupies in the log in addition to its content.
@@ -50,7 +50,7 @@ pub(super) struct Group {
 impl Driver {
     /// Appends all changes to the log. Responses and other consequences of the changes are deferred until these have committed.
     pub(super) fn write(&mut self) {
-        if self.refusing.is_some() {
+        if self.write_limit.is_some() {
             // The next commit may take hours. Runners repeat their reports, and clients will have timed out by then.
             self.held.retain(|release| {
                 matches!(release, Release::Effect(_) | Release::Failure(_) | Release::Count(_))
@@ -82,7 +82,7 @@ impl Driver {
                         releases: Vec::new(),
                     });
                 }
-                Err(Refused::Busy) => return,
+                Err(Rejected::Busy) => return,
                 Err(error) => return self.fail(error.to_string()),
             }
         }
@@ -119,16 +119,16 @@ impl Driver {
     pub(super) fn release(&mut self, release: Release) {
         match release {
             Release::Reply(reply) => reply(),
-            Release::Heartbeat(reply, answer, node, incarnation) => {
+            Release::Heartbeat(reply, response, node, incarnation) => {
                 // The time of the response is recorded before it is sent, never after. The lease is checked last.
                 let now = self.now();
                 self.core.engine.acknowledged(now, &node, incarnation);
-                let answer = if self.parts.lease.permits("answer") {
-                    Ok(answer)
+                let response = if self.parts.lease.permits("answer") {
+                    Ok(response)
                 } else {
                     Err(NotLeading { node: self.parts.node.clone(), leader: None })
                 };
-                let _ = reply.send(answer);
+                let _ = reply.send(response);
             }
             Release::Obsolete(ids) => {
                 // Nodes list their workspaces again, so only those of departed nodes are lost.
@@ -173,7 +173,7 @@ impl Driver {
         self.watchers = Watchers::default();
         self.dismiss_followers();
         self.dismiss_workers();
-        self.break_off_bulks("the leader has failed");
+        self.abort_bulks("the leader has failed");
     }
 }
 

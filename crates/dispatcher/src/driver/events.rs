@@ -26,18 +26,18 @@ pub(super) type Submissions = Vec<(Submission, Option<BodyRef>)>;
 
 impl Driver {
     /// Sends a response once all changes up to now have committed.
-    pub(crate) fn reply<T: Send + 'static>(&mut self, to: Reply<T>, answer: T) {
+    pub(crate) fn reply<T: Send + 'static>(&mut self, to: Reply<T>, response: T) {
         self.held.push(Release::Reply(Box::new(move || {
-            let _ = to.send(answer); // The caller may have timed out.
+            let _ = to.send(response); // The caller may have timed out.
         })));
     }
 
     /// Sends the response to a read-only request. It waits for earlier changes to commit, unless ZooKeeper is rejecting writes.
-    pub(crate) fn tell<T: Send + 'static>(&mut self, to: Reply<T>, answer: T) {
-        if self.refusing.is_some() {
-            let _ = to.send(answer); // The caller may have timed out.
+    pub(crate) fn reply_to_read<T: Send + 'static>(&mut self, to: Reply<T>, response: T) {
+        if self.write_limit.is_some() {
+            let _ = to.send(response); // The caller may have timed out.
         } else {
-            self.reply(to, answer);
+            self.reply(to, response);
         }
     }
 
@@ -51,7 +51,7 @@ impl Driver {
     /// again.
     pub(crate) fn as_recorded(&self, mut view: TaskView) -> TaskView {
         let unrecorded = view.finished_ms.is_some_and(|at| at > self.committed_ms);
-        if self.refusing.is_some() && unrecorded {
+        if self.write_limit.is_some() && unrecorded {
             (view.state, view.finished_ms, view.result) = (TaskState::Running, None, None);
             view.note = Some(
                 "the task has finished; the result will be recorded when ZooKeeper accepts writes again"
@@ -68,15 +68,15 @@ impl Driver {
         reply: Reply<Result<HeartbeatReply, NotLeading>>,
     ) {
         let (node, incarnation) = (beat.node.clone(), beat.incarnation);
-        let parting = beat.farewell.is_some() && self.refusing.is_none();
+        let parting = beat.farewell.is_some() && self.write_limit.is_none();
         let workspaces = std::mem::take(&mut beat.workspaces);
-        let Some(mut answer) = self.core.engine.heartbeat(now, beat) else {
+        let Some(mut response) = self.core.engine.heartbeat(now, beat) else {
             return drop(reply.send(Err(NotLeading { node: self.parts.node.clone(), leader: None })));
         };
-        if self.refusing.is_some() {
+        if self.write_limit.is_some() {
             // Parts that need a commit are omitted. Without any response, the node would terminate all of its attempts.
-            answer.end.clear();
-            answer.fence_after_ms = self.core.engine.cap_fence(answer.fence_after_ms);
+            response.end.clear();
+            response.fence_after_ms = self.core.engine.cap_fence(response.fence_after_ms);
         }
         if !workspaces.is_empty() && !self.is_stalled(now) {
             // A removal waits for the commit of its reason, but the response that renews the node's fence must not.
@@ -84,17 +84,17 @@ impl Driver {
             let (known, uncommitted): (Vec<_>, Vec<_>) = states.partition(|(id, state)| {
                 *state != proto::job::WorkspaceState::Obsolete || self.obsolete.remove(id)
             });
-            answer.workspaces = known;
+            response.workspaces = known;
             if !uncommitted.is_empty() {
                 self.held.push(Release::Obsolete(uncommitted.into_iter().map(|(id, _)| id).collect()));
             }
         }
         let withdrawing = self.core.engine.is_withdrawing(&node);
-        let beat = Release::Heartbeat(reply, answer, node, incarnation);
+        let beat = Release::Heartbeat(reply, response, node, incarnation);
         // Termination requests, fence extensions and acknowledgments of a shutdown wait for the commit of their cause. So does
         // the renewal of a right that the log may still show as revoked.
         if !withdrawing
-            && matches!(&beat, Release::Heartbeat(_, answer, ..) if !parting && answer.end.is_empty() && !self.core.engine.is_extended(answer.fence_after_ms))
+            && matches!(&beat, Release::Heartbeat(_, response, ..) if !parting && response.end.is_empty() && !self.core.engine.is_extended(response.fence_after_ms))
         {
             self.release(beat);
         } else {
@@ -115,7 +115,7 @@ impl Driver {
             return self.accept(now, tasks, reply);
         }
         if self.body_batches >= BODY_BATCHES_MAX {
-            self.parts.metrics.refused(Rejection::Busy, tasks.len());
+            self.parts.metrics.count_rejected(Rejection::Busy, tasks.len());
             let _ = reply.send(Err(ApiError::new(
                 proto::api::ApiErrorKind::Full,
                 "too many large payloads are being written; nothing was queued. Try again later",
@@ -169,7 +169,7 @@ impl Driver {
             .engine
             .take_rejections()
             .into_iter()
-            .for_each(|reason| self.parts.metrics.refused(reason, 1));
+            .for_each(|reason| self.parts.metrics.count_rejected(reason, 1));
         self.acknowledge(reply, Ok(submitted));
     }
 
@@ -192,12 +192,12 @@ impl Driver {
     pub(crate) fn acknowledge<T: Send + 'static>(
         &mut self,
         reply: Reply<Result<T, ApiError>>,
-        answer: Result<T, ApiError>,
+        response: Result<T, ApiError>,
     ) {
         let lease = Arc::clone(&self.parts.lease);
         self.held.push(Release::Reply(Box::new(move || {
-            let answer = if lease.permits("ack") {
-                answer
+            let response = if lease.permits("ack") {
+                response
             } else {
                 Err(ApiError::new(
                     proto::api::ApiErrorKind::Unknown,
@@ -205,7 +205,7 @@ impl Driver {
                      executed. Retry with the same ID",
                 ))
             };
-            let _ = reply.send(answer); // The caller may have timed out.
+            let _ = reply.send(response); // The caller may have timed out.
         })));
     }
 
@@ -213,14 +213,14 @@ impl Driver {
         &mut self,
         now: Now,
         tasks: Vec<(TaskId, u64)>,
-        patience: Duration,
+        timeout: Duration,
         reply: Reply<Result<Vec<TaskView>, ApiError>>,
     ) {
         use proto::api::ApiErrorKind::{Full, Invalid};
         for (id, _) in tasks.iter().take(crate::watch::WATCHED_MAX) {
-            self.core.engine.hold(*id, patience + task_store::WAITER);
+            self.core.engine.hold(*id, timeout + task_store::WAITER);
         }
-        let answer = if tasks.len() > crate::watch::WATCHED_MAX {
+        let response = if tasks.len() > crate::watch::WATCHED_MAX {
             let max = crate::watch::WATCHED_MAX;
             Err(ApiError::new(
                 Invalid,
@@ -228,15 +228,14 @@ impl Driver {
             ))
         } else if let Some((id, _)) = tasks.iter().find(|(id, _)| self.core.db().state_of(*id).is_none()) {
             Err(proto::message::task_not_found(id))
-        } else if patience.is_zero()
-            || tasks.iter().any(|(id, known)| self.core.db().has_changed(*id, *known))
+        } else if timeout.is_zero() || tasks.iter().any(|(id, known)| self.core.db().has_changed(*id, *known))
         {
             Ok(self.views(&tasks))
         } else if self.watchers.is_full(self.core.db(), &tasks) {
             Err(ApiError::new(Full, "too many clients are waiting for task updates; try again later"))
         } else {
-            return self.watchers.insert(self.core.db(), tasks, now.at + patience, Watching::Views(reply));
+            return self.watchers.insert(self.core.db(), tasks, now.at + timeout, Watching::Views(reply));
         };
-        self.tell(reply, answer);
+        self.reply_to_read(reply, response);
     }
 }

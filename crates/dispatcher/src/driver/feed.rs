@@ -11,20 +11,20 @@ use crate::changes::Place;
 use crate::event::{Reply, not_leading};
 
 /// Maximum number of changes in one response. Formatting them blocks the leader for a few milliseconds.
-const ANSWER_MAX: usize = 1_000;
+const RESPONSE_CHANGES_MAX: usize = 1_000;
 
 impl Driver {
     /// Publishes committed events, and responds to the followers that wait for them.
     pub(super) fn publish_feed(&mut self, now: Now) {
         if let Some((place, woken)) = self.journal.show(now.at) {
-            self.answer_followers(place, woken);
+            self.respond_to_followers(place, woken);
         }
     }
 
     /// Responds to the followers whose timeouts have expired.
     pub(super) fn expire_followers(&mut self, now: Now) {
         let (place, over) = self.journal.expire(now.at);
-        self.answer_followers(place, over);
+        self.respond_to_followers(place, over);
     }
 
     /// Notifies all followers that this term has ended, so that they retry with the next leader.
@@ -34,7 +34,7 @@ impl Driver {
         }
     }
 
-    fn answer_followers(&mut self, place: Place, followers: Vec<Reply<Result<Changes, ApiError>>>) {
+    fn respond_to_followers(&mut self, place: Place, followers: Vec<Reply<Result<Changes, ApiError>>>) {
         if followers.is_empty() {
             return;
         }
@@ -49,14 +49,14 @@ impl Driver {
         &mut self,
         now: Now,
         after: Option<&str>,
-        patience: Duration,
+        timeout: Duration,
         reply: Reply<Result<Changes, ApiError>>,
     ) {
-        let answer = match self.journal.place(after) {
-            Ok(place) if place.reset || patience.is_zero() || self.journal.has(place) => {
+        let response = match self.journal.place(after) {
+            Ok(place) if place.reset || timeout.is_zero() || self.journal.has(place) => {
                 Ok(self.changes(place))
             }
-            Ok(_) => match self.journal.follow(now.at + patience, reply, Reply::is_closed) {
+            Ok(_) => match self.journal.follow(now.at + timeout, reply, Reply::is_closed) {
                 Ok(()) => return,
                 Err(reply) => {
                     let error = ApiError::new(
@@ -69,12 +69,12 @@ impl Driver {
             },
             Err(error) => Err(error),
         };
-        let _ = reply.send(answer); // The caller may have timed out.
+        let _ = reply.send(response); // The caller may have timed out.
     }
 
     /// Formats the changes from a position onward.
     fn changes(&mut self, place: Place) -> Changes {
-        let entries = self.journal.from(place).take(ANSWER_MAX);
+        let entries = self.journal.from(place).take(RESPONSE_CHANGES_MAX);
         let changes: Vec<_> = entries
             .map(|(number, entry)| self.core.change(self.journal.id(number), entry, &self.parts.node))
             .collect();

@@ -70,7 +70,7 @@ impl Driver {
             && self.groups.is_empty()
             && matches!(self.progress.empty, EmptyCommit::Idle);
         // A limit of ZooKeeper would stop every other leader too, and the status reports it separately.
-        if is_settled || self.refusing.is_some() {
+        if is_settled || self.write_limit.is_some() {
             self.parts.progressed.send_replace(now);
         }
     }

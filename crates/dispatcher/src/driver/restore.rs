@@ -45,7 +45,7 @@ impl Driver {
                         request.tasks.push(task);
                     }
                     Err(failure) => {
-                        let is_full = matches!(failure, BodyFailure::Full | BodyFailure::Refused(_));
+                        let is_full = matches!(failure, BodyFailure::Full | BodyFailure::Rejected(_));
                         let kind = if is_full { ApiErrorKind::Full } else { ApiErrorKind::NoLeader };
                         let error = ApiError::new(kind, format!("cannot store the payload: {failure}"));
                         reject(&mut request.done, task.id(), error);

@@ -69,7 +69,7 @@ impl Driver {
             for (attempt, written) in written {
                 match written {
                     Ok(body) => drop(sync.bodies.insert(attempt, body)),
-                    Err(BodyFailure::Full | BodyFailure::Refused(_)) => drop(sync.rejected.insert(attempt)),
+                    Err(BodyFailure::Full | BodyFailure::Rejected(_)) => drop(sync.rejected.insert(attempt)),
                     Err(BodyFailure::Missing | BodyFailure::Broken(_)) => {}
                 }
             }
@@ -140,7 +140,7 @@ impl Driver {
 
     pub(super) fn is_stalled(&self, now: Now) -> bool {
         let is_slow = self.groups.front().is_some_and(|group| now.at.since(group.since) >= COMMIT_SLOW);
-        self.refusing.is_some() || is_slow
+        self.write_limit.is_some() || is_slow
     }
 
     fn log_state(&self, now: Now) -> LogState {
@@ -150,7 +150,7 @@ impl Driver {
     /// Returns false if the task has finished, but that cannot be committed at the moment.
     fn is_recorded(&self, id: TaskId) -> bool {
         let finished_ms = || self.core.db().get(id).and_then(|task| task.finished_ms);
-        self.refusing.is_none() || finished_ms().is_none_or(|at| at <= self.committed_ms)
+        self.write_limit.is_none() || finished_ms().is_none_or(|at| at <= self.committed_ms)
     }
 
     /// Responds with results as soon as one of the tasks has finished, or after `timeout`.
@@ -191,7 +191,7 @@ impl Driver {
             Watching::Results(access, reply) => {
                 let ids = tasks.iter().map(|(id, _)| *id).filter(|id| self.is_recorded(*id));
                 let results = self.core.engine.results(ids, &access);
-                self.tell(reply, Ok(results));
+                self.reply_to_read(reply, Ok(results));
             }
         }
     }

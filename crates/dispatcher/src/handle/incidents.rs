@@ -3,7 +3,7 @@
 use proto::api::ApiError;
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::{FailureList, GroupScope};
-use proto::operate::{OperateDone, Said};
+use proto::operate::{Annotation, OperateDone};
 use task_engine::Unmet;
 
 use super::Handle;
@@ -13,7 +13,7 @@ impl Handle {
     ///
     /// # Errors
     /// The request is invalid, or this node is not the leader.
-    pub async fn pause_kind(&self, kind: String, pause: Option<Said>) -> Result<OperateDone, ApiError> {
+    pub async fn pause_kind(&self, kind: String, pause: Option<Annotation>) -> Result<OperateDone, ApiError> {
         self.change(move |driver, now| driver.core.pause_kind(now, &kind, pause)).await
     }
 

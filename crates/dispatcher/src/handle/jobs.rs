@@ -7,7 +7,7 @@ use proto::api::ApiError;
 use proto::gate::{Signal, SignalReceipt};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::{DeliveryError, Notice, TargetState};
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::task::TaskView;
 
 use super::{Handle, immediately};
@@ -62,8 +62,8 @@ impl Handle {
     ///
     /// # Errors
     /// The task has not finished unsuccessfully, or there is one of the errors of [`show`](Self::show).
-    pub async fn acknowledge(&self, id: String, said: Said) -> Result<TaskView, ApiError> {
-        self.change(move |driver, now| driver.core.engine.acknowledge(now, &id, said)).await
+    pub async fn acknowledge(&self, id: String, annotation: Annotation) -> Result<TaskView, ApiError> {
+        self.change(move |driver, now| driver.core.engine.acknowledge(now, &id, annotation)).await
     }
 
     /// Returns the number of undelivered notices of each target that has any.
@@ -80,7 +80,7 @@ impl Handle {
     /// # Errors
     /// Fails if this node is not the leader.
     pub async fn notices(&self, target: String) -> Result<Vec<Notice>, ApiError> {
-        self.execute(Class::Serving, Driver::tell, move |driver, _| {
+        self.execute(Class::Serving, Driver::reply_to_read, move |driver, _| {
             Ok(driver.core.notices().notices_of(&target))
         })
         .await

@@ -25,7 +25,7 @@ impl Handle {
         };
         let (reservation, left) = self.reserve(kib(bytes), "changed").await?;
         let permit = self.permit.clone();
-        self.ask(Class::Change, left, move |driver, now, reply| {
+        self.request(Class::Change, left, move |driver, now, reply| {
             let done = driver.with_room(|core, room| {
                 core.authorize_schedule_order(permit.as_deref(), &order)?;
                 core.schedule_order(now, order, room)

@@ -63,7 +63,9 @@ impl Handle {
         omit(&mut done, reason::CHANGED, listed.len().saturating_sub(newest.len()) as u64);
         let tasks = newest.into_iter().map(Task::from_archive).collect();
         let request = Box::new(Restore { tasks, options, permit: self.permit.clone(), done, _lock: lock });
-        self.ask(Class::Change, CALL_DEADLINE, |driver, now, reply| driver.begin_restore(now, request, reply))
-            .await
+        self.request(Class::Change, CALL_DEADLINE, |driver, now, reply| {
+            driver.begin_restore(now, request, reply)
+        })
+        .await
     }
 }

@@ -6,7 +6,7 @@ use proto::api::{ApiError, ApiErrorKind, ListFilter, Submission, Submitted, Task
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::failures::GroupScope;
-use proto::runner::{OutputChunk, Refusal};
+use proto::runner::{OutputChunk, RunnerError};
 use proto::task::{TaskSpec, TaskView};
 use proto::{NodeId, TaskId};
 use task_engine::{InView, Incomplete, Unmet};
@@ -21,7 +21,7 @@ use crate::driver::{Class, Driver, Event};
 const BULK_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Upper bound on the time for which a caller can wait for a change of tasks.
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Upper bound on the bytes of output in one response.
 const OUTPUT_BYTES_MAX: u32 = 1024 * 1024;
@@ -35,7 +35,7 @@ impl Handle {
     pub async fn submit(&self, tasks: Vec<Submission>) -> Result<Vec<Submitted>, ApiError> {
         let (room, left) = self.reserve(share(&tasks), "queued").await?;
         let class = Class::Submit(tasks.len());
-        self.ask(class, left, move |driver, now, reply| driver.submit(now, tasks, room, reply)).await
+        self.request(class, left, move |driver, now, reply| driver.submit(now, tasks, room, reply)).await
     }
 
     /// Returns one task. `id` may be abbreviated as long as it matches only one task. A large payload is empty after the task has
@@ -163,7 +163,7 @@ impl Handle {
         .await
     }
 
-    /// Waits until one of the tasks has changed since the given revision, or has finished. The wait times out after `patience`,
+    /// Waits until one of the tasks has changed since the given revision, or has finished. The wait times out after `timeout`,
     /// which is capped at one minute. Returns the current state of the tasks.
     ///
     /// # Errors
@@ -171,32 +171,32 @@ impl Handle {
     pub async fn watch(
         &self,
         tasks: Vec<(TaskId, u64)>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Vec<TaskView>, ApiError> {
-        let patience = patience.min(PATIENCE_MAX);
-        self.ask(Class::Any, patience + CALL_DEADLINE, move |driver, now, reply| {
-            driver.watch(now, tasks, patience, reply)
+        let timeout = timeout.min(WAIT_MAX);
+        self.request(Class::Any, timeout + CALL_DEADLINE, move |driver, now, reply| {
+            driver.watch(now, tasks, timeout, reply)
         })
         .await
     }
 
     /// Returns the changes that follow the one with the ID `after`, or else those that are retained. If there are none yet, waits
-    /// for the next one for at most `patience`, which is capped at one minute.
+    /// for the next one for at most `timeout`, which is capped at one minute.
     ///
     /// # Errors
     /// Too many callers are waiting, or this node is not the leader.
-    pub async fn changes(&self, after: Option<String>, patience: Duration) -> Result<Changes, ApiError> {
-        let patience = patience.min(PATIENCE_MAX);
-        self.ask(Class::Any, patience + CALL_DEADLINE, move |driver, now, reply| {
-            driver.follow(now, after.as_deref(), patience, reply)
+    pub async fn changes(&self, after: Option<String>, timeout: Duration) -> Result<Changes, ApiError> {
+        let timeout = timeout.min(WAIT_MAX);
+        self.request(Class::Any, timeout + CALL_DEADLINE, move |driver, now, reply| {
+            driver.follow(now, after.as_deref(), timeout, reply)
         })
         .await
     }
 
-    /// Adds the move of a virtual IP to the change feed. `words` is the message, and `at_ms` its Unix time in milliseconds. If
+    /// Adds the move of a virtual IP to the change feed. `message` is the message, and `at_ms` its Unix time in milliseconds. If
     /// the dispatcher is overloaded, the event is dropped.
-    pub fn vip_moved(&self, at_ms: u64, node: NodeId, words: String) {
-        let entry = Entry { at_ms, news: FeedEvent::Vip(node, words) };
+    pub fn vip_moved(&self, at_ms: u64, node: NodeId, message: String) {
+        let entry = Entry { at_ms, event: FeedEvent::Vip(node, message) };
         let _ = self.events.try_send(Event::new(Class::Any, move |driver, _| driver.journal.add([entry])));
     }
 
@@ -224,7 +224,7 @@ impl Handle {
         scope: Option<GroupScope>,
     ) -> Result<BulkDone, ApiError> {
         let permit = self.permit.clone();
-        self.ask(Class::Change, BULK_DEADLINE, move |driver, now, reply| {
+        self.request(Class::Change, BULK_DEADLINE, move |driver, now, reply| {
             driver.take_bulk(now, order, unmet, scope, permit, reply);
         })
         .await
@@ -246,7 +246,7 @@ impl Handle {
         let bytes_max = bytes_max.min(OUTPUT_BYTES_MAX);
         match self.clients.output(&node, &address, attempt, offset, bytes_max).await {
             Ok(Ok(chunk)) => Ok(chunk),
-            Ok(Err(removed @ Refusal::OutputRemoved { .. })) => Err(ApiError::new(
+            Ok(Err(removed @ RunnerError::OutputRemoved { .. })) => Err(ApiError::new(
                 ApiErrorKind::NotFound,
                 format!(
                     "node {node} no longer has the output of attempt {}: {removed} (see \
@@ -254,14 +254,14 @@ impl Handle {
                     attempt.number
                 ),
             )),
-            Ok(Err(Refusal::NoSuchAttempt)) => Err(ApiError::new(
+            Ok(Err(RunnerError::NoSuchAttempt)) => Err(ApiError::new(
                 ApiErrorKind::NotFound,
                 format!(
                     "output of attempt {} not found on node {node}; it may have been removed",
                     attempt.number
                 ),
             )),
-            Ok(Err(refusal)) => Err(ApiError::new(ApiErrorKind::Internal, format!("node {node}: {refusal}"))),
+            Ok(Err(error)) => Err(ApiError::new(ApiErrorKind::Internal, format!("node {node}: {error}"))),
             Err(reason) => Err(ApiError::new(
                 ApiErrorKind::NotFound,
                 format!(

@@ -1,7 +1,7 @@
 //! The change feed: its messages, their recipients and their timing.
 
 use proto::change::{Changes, Subject};
-use proto::operate::{OperateOrder, Said};
+use proto::operate::{Annotation, OperateOrder};
 use proto::schedule::{ScheduleName, ScheduleOrder, ScheduleSpec};
 use proto::task::ExecPayload;
 
@@ -78,7 +78,7 @@ async fn followers_are_woken_by_what_has_committed_and_see_no_arguments() {
     let many = (10..40).map(|id| exec(id, Some(&format!("scrub-v{id}")), &["true"])).collect();
     handle.submit(many).await.expect("accepted");
     let (_, after) = follow(handle, after, "scrub-v: 30 tasks were submitted").await;
-    let said = Said { by: Some("ada".into()), reason: Some("new disks".into()), at_ms: 0 };
+    let said = Annotation { by: Some("ada".into()), reason: Some("new disks".into()), at_ms: 0 };
     handle.operate(OperateOrder::Pause { said }).await.expect("paused");
     follow(handle, after, "the cluster was paused by ada (new disks)").await;
 }

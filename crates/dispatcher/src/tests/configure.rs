@@ -112,8 +112,8 @@ async fn orders_by_hand_last_until_the_next_apply() {
     let handle = &term.handle;
     configure(handle, revision(1, wanted.clone())).await;
     assert_eq!(state(handle).await, "a @weekly, b @daily");
-    let Examined { present, refusals, .. } = handle.examine(wanted.clone()).await.expect("examined");
-    assert_eq!(refusals, Vec::<String>::new());
+    let Examined { present, rejections, .. } = handle.examine(wanted.clone()).await.expect("examined");
+    assert_eq!(rejections, Vec::<String>::new());
     assert!(present.schedules.values().all(|schedule| schedule.configured));
     assert_eq!(present.schedules.values().map(|schedule| schedule.paused).collect::<Vec<_>>(), [false, true]);
 
@@ -172,11 +172,14 @@ async fn a_workload_is_refused_before_it_is_committed() {
     assert!(runners[0].beat(&term.handle).await);
     let mut wanted = workload(&[("a", "@daily")], &[("unheard-of", 1)]);
     wanted.schedules.values_mut().for_each(|planned| planned.spec.task.kind = "unheard-of".to_owned());
-    let Examined { refusals, notes, .. } = term.handle.examine(wanted).await.expect("examined");
-    assert!(refusals[0].starts_with("schedule.a: no node runs tasks of kind \"unheard-of\""), "{refusals:?}");
+    let Examined { rejections, notes, .. } = term.handle.examine(wanted).await.expect("examined");
+    assert!(
+        rejections[0].starts_with("schedule.a: no node runs tasks of kind \"unheard-of\""),
+        "{rejections:?}"
+    );
     assert!(notes[0].starts_with("quota.unheard-of: no node runs"), "{notes:?}");
     log.state().room = 10;
-    let full = term.handle.examine(workload(&[("a", "@daily")], &[])).await.expect("examined").refusals;
+    let full = term.handle.examine(workload(&[("a", "@daily")], &[])).await.expect("examined").rejections;
     assert!(full.concat().contains("budget is exhausted"), "{full:?}");
     // A change that fails is reported, and retried later.
     let left = term
@@ -191,7 +194,7 @@ async fn a_workload_is_refused_before_it_is_committed() {
     assert_eq!(Feature::Workload.level(), 2);
     let kinds: Vec<_> = (0..2_001).map(|n| format!("kind-{n}")).collect();
     let kinds: Vec<_> = kinds.iter().map(|kind| (&**kind, 1)).collect();
-    let many = term.handle.examine(workload(&[], &kinds)).await.expect("examined").refusals;
+    let many = term.handle.examine(workload(&[], &kinds)).await.expect("examined").rejections;
     assert!(many.len() == 1 && many[0].contains("the limit is 2000"), "{many:?}");
 }
 

@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt};
 use proto::leader::{Heartbeat, OutcomeReport};
 use proto::progress::{AttemptReport, Progress};
 use proto::runner::{
-    Capacity, Inventory, NodeFault, Outcome, OutputChunk, Presence, Refusal, RunnerRpc, RunnerRpcClient,
+    Capacity, Inventory, NodeFault, Outcome, OutputChunk, Presence, RunnerError, RunnerRpc, RunnerRpcClient,
     StartBatch, StartReply,
 };
 use proto::task::{AttemptEnd, TaskSpec};
@@ -168,10 +168,10 @@ impl FakeRunner {
         acknowledged.len()
     }
 
-    fn floor(&self, token: FencingToken) -> Result<(), Refusal> {
+    fn floor(&self, token: FencingToken) -> Result<(), RunnerError> {
         let mut state = self.state();
         if token.epoch < state.floor {
-            return Err(Refusal::StaleToken { seen: state.floor });
+            return Err(RunnerError::StaleToken { seen: state.floor });
         }
         state.floor = token.epoch;
         Ok(())
@@ -191,20 +191,20 @@ impl FakeRunner {
 }
 
 impl RunnerRpc for FakeRunner {
-    async fn start(self, _: Context, request: StartBatch) -> Result<Vec<StartReply>, Refusal> {
+    async fn start(self, _: Context, request: StartBatch) -> Result<Vec<StartReply>, RunnerError> {
         let max = self.state().payload_bytes_max.unwrap_or(usize::MAX);
         if request.starts.iter().any(|start| start.spec.payload.len() > max) {
             std::future::pending::<()>().await;
         }
         self.floor(request.token)?;
         if request.incarnation != self.incarnation {
-            return Err(Refusal::WrongIncarnation { current: self.incarnation });
+            return Err(RunnerError::WrongIncarnation { current: self.incarnation });
         }
         let mut replies = Vec::new();
         let mute = {
             let mut state = self.state();
             if state.grant != Some(request.grant) {
-                return Err(Refusal::WrongGrant { current: state.grant });
+                return Err(RunnerError::WrongGrant { current: state.grant });
             }
             for start in request.starts {
                 if state.refused.contains(&start.attempt) {
@@ -270,7 +270,7 @@ impl RunnerRpc for FakeRunner {
         _: Context,
         token: FencingToken,
         attempts: Vec<AttemptId>,
-    ) -> Result<Vec<Presence>, Refusal> {
+    ) -> Result<Vec<Presence>, RunnerError> {
         self.floor(token)?;
         if self.state().unreachable {
             std::future::pending::<()>().await;
@@ -281,7 +281,7 @@ impl RunnerRpc for FakeRunner {
         Ok(attempts.into_iter().map(|attempt| self.presence(attempt)).collect())
     }
 
-    async fn inventory(self, _: Context, token: FencingToken) -> Result<Inventory, Refusal> {
+    async fn inventory(self, _: Context, token: FencingToken) -> Result<Inventory, RunnerError> {
         self.floor(token)?;
         let capacity = self.capacity();
         let state = self.state();
@@ -300,7 +300,7 @@ impl RunnerRpc for FakeRunner {
         _: Context,
         token: FencingToken,
         attempts: Vec<AttemptId>,
-    ) -> Result<Vec<Presence>, Refusal> {
+    ) -> Result<Vec<Presence>, RunnerError> {
         self.floor(token)?;
         Ok(attempts.into_iter().map(|attempt| self.presence(attempt)).collect())
     }
@@ -311,12 +311,12 @@ impl RunnerRpc for FakeRunner {
         attempt: AttemptId,
         offset: u64,
         _: u32,
-    ) -> Result<OutputChunk, Refusal> {
+    ) -> Result<OutputChunk, RunnerError> {
         let state = self.state();
         if state.started.contains(&attempt) || state.acknowledged.contains_key(&attempt) {
             Ok(OutputChunk { offset, bytes: b"hello".to_vec(), complete: true })
         } else {
-            Err(Refusal::NoSuchAttempt)
+            Err(RunnerError::NoSuchAttempt)
         }
     }
 }

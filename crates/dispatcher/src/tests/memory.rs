@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::storage::{
     Authority, BodyFailure, BodyRef, Change, CloseError, Commit, Failure, Live, Log, OpenError, Opened,
-    Refused, Storage,
+    Rejected, Storage,
 };
 
 type Done = oneshot::Sender<Result<(), Failure>>;
@@ -117,10 +117,10 @@ impl State {
 }
 
 impl Log for MemoryLog {
-    fn append(&self, changes: Vec<Change>) -> Result<Commit, Refused> {
+    fn append(&self, changes: Vec<Change>) -> Result<Commit, Rejected> {
         let mut state = self.state();
         if state.busy {
-            return Err(Refused::Busy);
+            return Err(Rejected::Busy);
         }
         state.appends += 1;
         let (done, commit) = oneshot::channel();

@@ -1,13 +1,13 @@
 //! Operator settings (drains, the pause and quotas), and placement preferences.
 
-use proto::operate::{NodeState, OperateOrder, Operations, Quota, Said};
+use proto::operate::{Annotation, NodeState, OperateOrder, Operations, Quota};
 use proto::placement::{Placing, Term};
 use proto::task::{LostPolicy, Rules};
 
 use super::*;
 
-fn said() -> Said {
-    Said { by: Some("ops".into()), reason: Some("new disks".into()), at_ms: 0 }
+fn said() -> Annotation {
+    Annotation { by: Some("ops".into()), reason: Some("new disks".into()), at_ms: 0 }
 }
 
 fn drain(node: &str, deadline_in_ms: Option<u64>) -> OperateOrder {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use placement::Now;
 use proto::hint::Hint;
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::task::{AttemptEnd, ExecPayload, TaskState};
 use task_store::Task;
 
@@ -42,7 +42,7 @@ pub fn why_finished(task: &Task) -> Explanation {
     let retry = Hint::Retry(task.step_of().map_or(task.id(), |step| step.run));
     Explanation {
         reason: final_reason(task),
-        hint: (needs_retry && task.retry_refusal().is_none()).then_some(retry),
+        hint: (needs_retry && task.retry_blocker().is_none()).then_some(retry),
     }
 }
 
@@ -103,22 +103,22 @@ fn latest_end(task: &Task) -> Option<&AttemptEnd> {
 }
 
 /// Formats the author, age and reason of a command as part of a sentence.
-pub fn attribution(now: Now, said: &Said) -> String {
-    let by = said.by.as_deref().map_or_else(String::new, |by| format!("by {by} "));
-    let seconds = Duration::from_millis(now.wall_ms.saturating_sub(said.at_ms)).as_secs();
+pub fn attribution(now: Now, annotation: &Annotation) -> String {
+    let by = annotation.by.as_deref().map_or_else(String::new, |by| format!("by {by} "));
+    let seconds = Duration::from_millis(now.wall_ms.saturating_sub(annotation.at_ms)).as_secs();
     let ago = match seconds {
         0..120 => format!("{seconds} s"),
         120..7_200 => format!("{} min", seconds / 60),
         _ => format!("{} h", seconds / 3_600),
     };
-    let reason = said.reason.as_deref().map_or_else(String::new, |reason| format!(" ({reason})"));
+    let reason = annotation.reason.as_deref().map_or_else(String::new, |reason| format!(" ({reason})"));
     format!("{by}{ago} ago{reason}")
 }
 
 /// Formats the author and reason of a command as the end of a sentence: " by ada (new disk)".
-pub fn by_clause(said: &Said) -> String {
-    let by = said.by.as_deref().map(|by| format!(" by {by}")).unwrap_or_default();
-    let reason = said.reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+pub fn by_clause(annotation: &Annotation) -> String {
+    let by = annotation.by.as_deref().map(|by| format!(" by {by}")).unwrap_or_default();
+    let reason = annotation.reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default();
     by + &reason
 }
 

@@ -17,7 +17,7 @@ pub type Promises = Vec<Result<Instant, Denial>>;
 pub trait Promisers: Debug + Send + Sync {
     /// Requests promises from every node. `attempts` must list every attempt that the promises will extend. Returns within two
     /// seconds. Calls may overlap, and may be cancelled.
-    fn ask(
+    fn request_promises(
         &self,
         subjects: Vec<Subject>,
         attempts: Vec<AttemptId>,

@@ -174,7 +174,7 @@ impl Roster {
 
     /// Removes a node whose membership has expired, if `witness` is another node and is admitted. The removed node may still be
     /// running.
-    pub fn forget(&mut self, witness: &NodeId, node: &NodeId) {
+    pub fn remove(&mut self, witness: &NodeId, node: &NodeId) {
         if witness != node && self.is_admitted(witness) {
             self.release(node);
         }

@@ -24,14 +24,14 @@ fn promised_for(
     responses: &[Result<PromiseResponse, Denial>],
     required: usize,
 ) -> Result<Duration, Denial> {
-    let answers = responses.iter().filter_map(|response| match response {
+    let results = responses.iter().filter_map(|response| match response {
         Ok(response) => response.answers.get(subject).map(Result::as_ref),
         Err(denial) => Some(Err(denial)),
     });
-    let promised = answers.clone().flatten();
+    let promised = results.clone().flatten();
     match promised.clone().min() {
         Some(ms) if promised.count() >= required => Ok(Duration::from_millis(*ms)),
-        _ => Err(answers
+        _ => Err(results
             .filter_map(Result::err)
             .min_by_key(|denial| !denial.is_superseded)
             .cloned()

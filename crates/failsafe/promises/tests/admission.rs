@@ -179,11 +179,11 @@ fn only_an_admitted_node_admits_or_forgets_another_one() {
     let before = roster([admitted(1, 1), pending(2, 2), pending(3, 3)]);
     let mut roster = before.clone();
     roster.admit(&node(2), &node(3));
-    roster.forget(&node(2), &node(1));
-    roster.forget(&node(1), &node(1));
+    roster.remove(&node(2), &node(1));
+    roster.remove(&node(1), &node(1));
     assert_eq!(roster, before);
     roster.admit(&node(1), &node(3));
-    roster.forget(&node(3), &node(1));
+    roster.remove(&node(3), &node(1));
     assert_eq!(roster.nodes, [pending(2, 2), admitted(3, 3)]);
 }
 

@@ -48,7 +48,7 @@ fn ledger(nodes: usize) -> Ledger {
         incarnation: INCARNATION,
         fence: Duration::from_secs(30),
         drift: Duration::from_secs(1),
-        patience: Duration::from_secs(15),
+        leader_promise: Duration::from_secs(15),
     });
     ledger.set_roster(Some((CLUSTER, (1..=nodes).map(|number| (node(number), peer(1))).collect())));
     ledger.set_standing(Standing::Admitted);

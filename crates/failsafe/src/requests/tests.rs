@@ -58,7 +58,7 @@ fn holder(other: Arc<OtherNode>, clock: &ManualClock) -> Handle {
             incarnation: Incarnation::from_u128(1),
             fence: FENCE,
             drift: Duration::ZERO,
-            patience: FENCE,
+            leader_promise: FENCE,
         },
         owner: Owner {
             node: node("n1"),

@@ -17,7 +17,7 @@ pub(super) fn login(
             user.zip(secret(&password, problems))
         }
         (Some(field), None) | (None, Some(field)) => {
-            field.refuse(problems, format!("{user} and {password} must be set together"));
+            field.reject(problems, format!("{user} and {password} must be set together"));
             None
         }
         (None, None) => None,
@@ -30,7 +30,7 @@ pub(super) fn secret(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
     let name = table.take("secret");
     table.end(problems);
     let Some(name) = name else {
-        field.refuse(problems, format!("expected {SECRET}"));
+        field.reject(problems, format!("expected {SECRET}"));
         return None;
     };
     name.parsed(problems, "a file name", |name| {

@@ -42,7 +42,7 @@ pub(super) fn take(
     let headers = section.take("headers").map(|field| headers(&field, problems)).unwrap_or_default();
     let schemes = [token.is_some(), login.is_some(), headers.contains_key("authorization")];
     if schemes.into_iter().filter(|is_set| *is_set).count() > 1 {
-        field.refuse(problems, "accepts only one of token, user and an Authorization header");
+        field.reject(problems, "accepts only one of token, user and an Authorization header");
     }
     let proxy = proxy(section, problems);
     let body = section
@@ -59,7 +59,7 @@ fn basic(
 ) -> Option<(String, String)> {
     let (user, password) = login(section, keys, problems)?;
     if user.contains(|char: char| char == ':' || char.is_control()) {
-        section.take(keys[0])?.refuse(problems, "must not contain a colon or a control character");
+        section.take(keys[0])?.reject(problems, "must not contain a colon or a control character");
     }
     Some((user, password))
 }
@@ -67,7 +67,7 @@ fn basic(
 fn proxy(section: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> Option<Proxy> {
     let login = basic(section, ["proxy_user", "proxy_password"], problems);
     let Some(field) = section.take("proxy") else {
-        section.take("proxy_user")?.refuse(problems, "requires proxy");
+        section.take("proxy_user")?.reject(problems, "requires proxy");
         return None;
     };
     let url = field.parsed(problems, r#"a URL such as "http://proxy.example.com:3128""#, Url::proxy)?;
@@ -79,17 +79,17 @@ fn headers(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap<Strin
     let Some(entries) = table.map(|table| table.entries()) else { return BTreeMap::new() };
     // An empty table would not raise the feature level, although earlier releases reject it.
     if !(1..=HEADERS_MAX).contains(&entries.len()) {
-        field.refuse(problems, format!("expected 1 to {HEADERS_MAX} headers"));
+        field.reject(problems, format!("expected 1 to {HEADERS_MAX} headers"));
     }
     let mut headers = BTreeMap::new();
     for (name, _, field) in entries.into_iter().take(HEADERS_MAX) {
         let name = name.to_ascii_lowercase();
         if HeaderName::from_bytes(name.as_bytes()).is_err() {
-            field.refuse(problems, "invalid header name");
+            field.reject(problems, "invalid header name");
         } else if RESERVED.contains(&name.as_str()) {
-            field.refuse(problems, "this header cannot be set");
+            field.reject(problems, "this header cannot be set");
         } else if headers.contains_key(&name) {
-            field.refuse(problems, "is defined twice: header names are case-insensitive");
+            field.reject(problems, "is defined twice: header names are case-insensitive");
         } else if field.value.get_ref().is_table() || name == "authorization" {
             headers.extend(secret(&field, problems).map(|file| (name, Header::Secret(file))));
         } else {

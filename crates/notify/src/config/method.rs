@@ -42,7 +42,7 @@ pub(super) fn take(
         _ => [mail_keys, webhook_keys].concat(),
     };
     for (_, foreign) in foreign_keys {
-        foreign.refuse(problems, format!("cannot be used with {key}"));
+        foreign.reject(problems, format!("cannot be used with {key}"));
     }
     match *key {
         "webhook" => endpoint::take(field, section, problems).map(Method::Webhook),
@@ -73,7 +73,7 @@ fn mail(
     let server = server.and_then(|field| field.parsed(problems, SERVER, Url::smtp));
     let is_encrypted = server.as_ref().is_some_and(|server| server.tls);
     if let Some(field) = section.take("starttls").filter(|_| is_encrypted) {
-        field.refuse(problems, "cannot be used with smtps://, which is always encrypted");
+        field.reject(problems, "cannot be used with smtps://, which is always encrypted");
     }
     let is_local = server.as_ref().is_some_and(Url::is_loopback);
     let starttls = section.flag(problems, "starttls", !is_encrypted && !is_local);

@@ -40,7 +40,7 @@ pub fn take(root: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap
     let entries = section.entries();
     if entries.len() > TARGETS_MAX {
         let count = entries.len();
-        field.refuse(problems, format!("has {count} targets, but at most {TARGETS_MAX} are allowed"));
+        field.reject(problems, format!("has {count} targets, but at most {TARGETS_MAX} are allowed"));
     }
     for (name, span, field) in entries.into_iter().take(TARGETS_MAX) {
         // Targets are named like nodes.
@@ -61,7 +61,7 @@ fn target(section: &mut Section<'_, '_>, name: &Range<usize>, problems: &mut Pro
     let thresholds = Condition::ALL.map(|condition| {
         let field = section.take(condition.key())?;
         if matches!(method, Some(Method::Ping(_))) {
-            field.refuse(problems, "cannot be used with ping");
+            field.reject(problems, "cannot be used with ping");
         }
         Some(proto::millis(section.duration(problems, condition.key(), LATE_AFTER, SECOND..=7 * DAY)))
     });
@@ -135,7 +135,7 @@ fn filled<'a, 'i>(
 ) -> Vec<Field<'a, 'i>> {
     let list = field.list(problems, max, wanted);
     if list.is_empty() && field.value.get_ref().is_array() {
-        field.refuse(problems, format!("must not be empty: expected {wanted}"));
+        field.reject(problems, format!("must not be empty: expected {wanted}"));
     }
     list
 }

@@ -99,7 +99,7 @@ impl Entry {
 
     /// Returns the human-readable name of the event, such as `node lost` or `failed (12 times)`.
     fn label(&self) -> String {
-        let event = words(self.event);
+        let event = wording(self.event);
         if self.count > 1 { format!("{event} ({} times)", text::count(self.count)) } else { event }
     }
 }
@@ -117,7 +117,7 @@ impl Message<'_> {
     }
 }
 
-fn words(event: &str) -> String {
+fn wording(event: &str) -> String {
     event.replace('_', " ").replace("vip", "VIP")
 }
 

@@ -20,7 +20,7 @@ use crate::target::{Method, Target};
 pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The [summary](Failure::summary) of a problem with some or all recipients of a mail.
-pub(crate) const RECIPIENTS_REFUSED: &str = "the mail server rejected or deferred a recipient";
+pub(crate) const RECIPIENTS_REJECTED: &str = "the mail server rejected or deferred a recipient";
 
 /// The result of a delivery that the receiver accepted.
 #[derive(Debug, PartialEq, Eq)]

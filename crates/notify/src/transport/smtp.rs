@@ -30,7 +30,7 @@ const SEPARATE_MAX: usize = 3;
 const SEPARATE_WITHIN: Duration = Duration::from_secs(18);
 
 /// A recipient that the server has not accepted.
-struct Refusal {
+struct RejectedRecipient {
     recipient: u32,
     is_permanent: bool,
     error: String,
@@ -73,7 +73,7 @@ async fn submit(
         Some((user, name)) => Some(Credentials::new(user.clone(), secrets::read(directory, name).await?)),
         None => None,
     };
-    let mut refusals = Vec::new();
+    let mut rejections = Vec::new();
     let mut connection = loop {
         let mut connection = open(mail, ca).await.map_err(Failure::unconnected)?;
         if let Some(credentials) = &credentials {
@@ -90,19 +90,20 @@ async fn submit(
         }
         let from = MailFrom::new(Some(mail.from.email.clone()), Vec::new());
         connection.command(from).await.map_err(|error| Failure::mail(describe("MAIL FROM", &error)))?;
-        if add_recipients(&mut connection, mail, &mut refusals)
+        if add_recipients(&mut connection, mail, &mut rejections)
             .await
-            .map_err(Failure::unavailable(super::RECIPIENTS_REFUSED))?
+            .map_err(Failure::unavailable(super::RECIPIENTS_REJECTED))?
         {
             break connection;
         }
     };
-    let warn = |refusals: &[Refusal]| {
-        (!refusals.is_empty()).then(|| format!("only some recipients were accepted: {}", summarize(refusals)))
+    let warn = |rejections: &[RejectedRecipient]| {
+        (!rejections.is_empty())
+            .then(|| format!("only some recipients were accepted: {}", summarize(rejections)))
     };
-    let warning = warn(&refusals);
-    let deferred = refusals.extract_if(.., |it| !it.is_permanent).map(|it| it.recipient).collect();
-    let rejection = warn(&refusals);
+    let warning = warn(&rejections);
+    let deferred = rejections.extract_if(.., |it| !it.is_permanent).map(|it| it.recipient).collect();
+    let rejection = warn(&rejections);
     connection.command(Data).await.map_err(|error| Failure::mail(describe("DATA", &error)))?;
     let response = connection.message(&content).await.map_err(|error| Failure {
         cause: if error.is_permanent() { Cause::Rejected } else { Cause::Unavailable(None) },
@@ -143,15 +144,15 @@ async fn open(mail: &Mail, ca: Option<&Path>) -> Result<AsyncSmtpConnection, Str
     Ok(connection)
 }
 
-/// Sends RCPT TO for the recipients that are not among the `refusals`, and adds those that the server does not accept. Returns
+/// Sends RCPT TO for the recipients that are not among the `rejections`, and adds those that the server does not accept. Returns
 /// false if one of them has left the connection unusable, so that the others need a new one. Fails if no recipient remains.
 async fn add_recipients(
     connection: &mut AsyncSmtpConnection,
     mail: &Mail,
-    refusals: &mut Vec<Refusal>,
+    rejections: &mut Vec<RejectedRecipient>,
 ) -> Result<bool, String> {
     let remaining: Vec<_> =
-        mail.to.iter().filter(|to| refusals.iter().all(|it| it.recipient != recipient_id(to))).collect();
+        mail.to.iter().filter(|to| rejections.iter().all(|it| it.recipient != recipient_id(to))).collect();
     let mut left = remaining.len();
     for to in remaining {
         let step = format!("RCPT TO {}", to.email);
@@ -166,19 +167,19 @@ async fn add_recipients(
             }
             Err(_) => (format!("SMTP {step} timed out"), false, false),
         };
-        refusals.push(Refusal { recipient: recipient_id(to), is_permanent, error });
+        rejections.push(RejectedRecipient { recipient: recipient_id(to), is_permanent, error });
         left -= 1;
         if !is_usable && left > 0 {
             return Ok(false);
         }
     }
-    if left == 0 { Err(summarize(refusals)) } else { Ok(true) }
+    if left == 0 { Err(summarize(rejections)) } else { Ok(true) }
 }
 
-fn summarize(refusals: &[Refusal]) -> String {
-    let mut errors: Vec<_> = refusals.iter().take(QUOTED_MAX).map(|it| it.error.clone()).collect();
-    if refusals.len() > QUOTED_MAX {
-        errors.push(format!("and {} more", refusals.len() - QUOTED_MAX));
+fn summarize(rejections: &[RejectedRecipient]) -> String {
+    let mut errors: Vec<_> = rejections.iter().take(QUOTED_MAX).map(|it| it.error.clone()).collect();
+    if rejections.len() > QUOTED_MAX {
+        errors.push(format!("and {} more", rejections.len() - QUOTED_MAX));
     }
     errors.join("; ")
 }

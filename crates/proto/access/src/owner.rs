@@ -24,10 +24,10 @@ use nix::sys::socket::{
 use nix::sys::time::TimeVal;
 
 /// The timeout for the kernel's response, in seconds. The kernel normally responds during the `send` call.
-const ANSWER_WITHIN_S: i64 = 1;
+const RESPONSE_TIMEOUT_S: i64 = 1;
 
 /// The size of the response buffer. A response for one socket has less than 300 bytes.
-const ANSWER_BYTES: usize = 4 * 1024;
+const RESPONSE_BYTES: usize = 4 * 1024;
 
 /// The process that opened a connection, as reported by the local kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,11 +101,11 @@ fn find(near: SocketAddr, far: SocketAddr) -> io::Result<Option<InetResponse>> {
             cookie: [0xff; 8],
         },
     };
-    match ask(request)? {
+    match query(request)? {
         NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) => {
             let id = &found.header.socket_id;
-            let asked = id.source_port == near.port() && id.destination_port == far.port();
-            Ok(asked.then_some(*found))
+            let is_match = id.source_port == near.port() && id.destination_port == far.port();
+            Ok(is_match.then_some(*found))
         }
         NetlinkPayload::Error(error) => {
             let error = error.to_io();
@@ -115,7 +115,7 @@ fn find(near: SocketAddr, far: SocketAddr) -> io::Result<Option<InetResponse>> {
     }
 }
 
-fn ask(request: InetRequest) -> io::Result<NetlinkPayload<SockDiagMessage>> {
+fn query(request: InetRequest) -> io::Result<NetlinkPayload<SockDiagMessage>> {
     let mut header = NetlinkHeader::default();
     header.flags = NLM_F_REQUEST;
     let mut message = NetlinkMessage::new(header, SockDiagMessage::InetRequest(request).into());
@@ -125,18 +125,18 @@ fn ask(request: InetRequest) -> io::Result<NetlinkPayload<SockDiagMessage>> {
 
     let fd: OwnedFd =
         socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkSockDiag)?;
-    setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(ANSWER_WITHIN_S, 0))?;
+    setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(RESPONSE_TIMEOUT_S, 0))?;
     send(fd.as_raw_fd(), &bytes, MsgFlags::empty())?;
-    let mut answer = vec![0; ANSWER_BYTES];
+    let mut response = vec![0; RESPONSE_BYTES];
     let length = loop {
-        match recv(fd.as_raw_fd(), &mut answer, MsgFlags::empty()) {
+        match recv(fd.as_raw_fd(), &mut response, MsgFlags::empty()) {
             Err(Errno::EINTR) => {}
             received => break received?,
         }
     };
-    let answer = NetlinkMessage::<SockDiagMessage>::deserialize(&answer[..length])
+    let response = NetlinkMessage::<SockDiagMessage>::deserialize(&response[..length])
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-    Ok(answer.payload)
+    Ok(response.payload)
 }
 
 /// Returns true if `address` belongs to this machine's network namespace.

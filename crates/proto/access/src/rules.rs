@@ -102,7 +102,7 @@ impl Rules {
         let table = DeTable::parse(text).map_err(|error| {
             let line = error.span().map(|span| line_at(span.start));
             let written = line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();
-            let hint = text::toml_slip(written).map(|hint| format!(" ({hint})")).unwrap_or_default();
+            let hint = text::toml_hint(written).map(|hint| format!(" ({hint})")).unwrap_or_default();
             ParseError { line, message: format!("{}{hint}", error.message()) }
         })?;
         let mut rules = Self::default();
@@ -143,15 +143,16 @@ impl Rules {
                     .to_owned(),
             );
         }
-        let nobody = ["nobody".to_owned(), OVERFLOW_USER.to_string()].map(Principal::User);
-        if let Some(entry) = self.operator.iter().chain(&self.submitter).find(|entry| nobody.contains(entry))
+        let overflow_user = ["nobody".to_owned(), OVERFLOW_USER.to_string()].map(Principal::User);
+        if let Some(entry) =
+            self.operator.iter().chain(&self.submitter).find(|entry| overflow_user.contains(entry))
         {
             return Err(format!(
                 "\"{entry}\" cannot be an operator or submitter, because the kernel reports unmapped container users \
                  as this user"
             ));
         }
-        if let Some(entry) = nobody.iter().find(|entry| self.grants.contains_key(entry)) {
+        if let Some(entry) = overflow_user.iter().find(|entry| self.grants.contains_key(entry)) {
             return Err(format!(
                 "\"{entry}\" cannot have grants, because the kernel reports unmapped container users as this user"
             ));

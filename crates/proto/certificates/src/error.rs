@@ -48,13 +48,13 @@ pub enum ReadError {
         label: String,
     },
     /// A certificate is needed, and the file only has other blocks.
-    #[error("expected a certificate, found {found}{}", instead_of_certificate(found))]
+    #[error("expected a certificate, found {found}{}", certificate_hint(found))]
     NoCertificate {
         /// The label of the file's first block, such as `PRIVATE KEY`.
         found: String,
     },
     /// A private key is needed, and the file only has other blocks.
-    #[error("expected a private key, found {found}{}", instead_of_key(found))]
+    #[error("expected a private key, found {found}{}", key_hint(found))]
     NoKey {
         /// The label of the file's first block, such as `CERTIFICATE`.
         found: String,
@@ -116,7 +116,7 @@ pub enum BinaryForm {
 }
 
 /// Returns the hint for a file that has the block `found` instead of a certificate.
-fn instead_of_certificate(found: &str) -> &'static str {
+fn certificate_hint(found: &str) -> &'static str {
     match found {
         "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => {
             "; have your CA sign the request, and use the resulting certificate"
@@ -128,7 +128,7 @@ fn instead_of_certificate(found: &str) -> &'static str {
 }
 
 /// Returns the hint for a file that has the block `found` instead of a private key.
-fn instead_of_key(found: &str) -> &'static str {
+fn key_hint(found: &str) -> &'static str {
     match found {
         "CERTIFICATE" => "; specify the key file, or check whether the certificate and key files are swapped",
         "OPENSSH PRIVATE KEY" => "; SSH keys cannot be used for TLS",

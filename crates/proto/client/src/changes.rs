@@ -14,13 +14,13 @@ pub(crate) const BULK_WITHIN: Duration = Duration::from_secs(60);
 
 impl Client {
     /// Returns the changes that follow the change with ID `after`, or the most recent changes that the leader retains. If there
-    /// are none yet, waits up to `patience` for one. Pass [`Changes::next`] as `after` in the next call.
+    /// are none yet, waits up to `timeout` for one. Pass [`Changes::next`] as `after` in the next call.
     ///
     /// # Errors
     /// Returns an error if the leader or the contacted node runs a release before 0.2.0. See [`CallError`] for other errors.
-    pub async fn changes(&self, after: Option<String>, patience: Duration) -> Result<Changes, CallError> {
-        let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-        self.call_since("0.2.0", TimeLimits::poll(patience), Repeat::Yes, rpc!(changes(after, patience_ms)))
+    pub async fn changes(&self, after: Option<String>, timeout: Duration) -> Result<Changes, CallError> {
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        self.call_since("0.2.0", TimeLimits::poll(timeout), Repeat::Yes, rpc!(changes(after, timeout_ms)))
             .await
     }
 

@@ -15,7 +15,7 @@ use super::{CALL_DEADLINE, CallError, Client, Task};
 /// The maximum duration of one long poll for a task's changes.
 const POLL: Duration = Duration::from_secs(10);
 /// The time without any response after which waiting for a task fails. It allows for several failovers.
-const PATIENCE: Duration = Duration::from_secs(120);
+const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// The delays before the next call if no node responded. An application may wait for many tasks, each with its own calls.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(1));
 /// The amount of output that one call requests, in bytes.
@@ -100,12 +100,12 @@ impl Client {
     /// If the future is dropped, the task may or may not have been accepted. Submit a clone to ensure that it is.
     pub async fn submit(&self, task: Task) -> Result<Handle<'_>, SubmitError> {
         let within = task.within;
-        let answers = self
+        let results = self
             .submit_all(vec![Submission { id: task.id, spec: task.spec }], within)
             .await
-            .map_err(asked)?;
-        let answer = answers.into_iter().next().ok_or_else(|| SubmitError::Unknown(too_few()))?;
-        self.handle(answer)
+            .map_err(into_submit_error)?;
+        let submitted = results.into_iter().next().ok_or_else(|| SubmitError::Unknown(too_few()))?;
+        self.handle(submitted)
     }
 
     /// Submits a batch of tasks, which is much faster than submitting them individually.
@@ -131,8 +131,8 @@ impl Client {
                 Submission { id: task.id, spec: task.spec }
             })
             .collect();
-        let answers = self.submit_all(tasks, within).await.map_err(asked)?;
-        Ok(answers.into_iter().map(|answer| self.handle(answer)).collect())
+        let results = self.submit_all(tasks, within).await.map_err(into_submit_error)?;
+        Ok(results.into_iter().map(|submitted| self.handle(submitted)).collect())
     }
 
     /// Returns a handle to the task with the given ID, without checking that the task exists.
@@ -140,8 +140,8 @@ impl Client {
         Handle { client: self, id }
     }
 
-    fn handle(&self, answer: Submitted) -> Result<Handle<'_>, SubmitError> {
-        match answer {
+    fn handle(&self, submitted: Submitted) -> Result<Handle<'_>, SubmitError> {
+        match submitted {
             Submitted::Accepted { id } | Submitted::Existing { id, .. } => Ok(self.task(id)),
             Submitted::Refused(error) if error.kind == ApiErrorKind::Unknown => {
                 Err(SubmitError::Unknown(error))
@@ -152,7 +152,7 @@ impl Client {
 }
 
 /// Converts a failed call into a submission error. If only the response was lost, the task may have been accepted.
-fn asked(error: CallError) -> SubmitError {
+fn into_submit_error(error: CallError) -> SubmitError {
     match error {
         CallError::NoAnswer { .. } => {
             SubmitError::Unknown(ApiError::new(ApiErrorKind::Unknown, error.to_string()))
@@ -219,7 +219,7 @@ impl Handle<'_> {
         self.follow(timeout, |_| {}).await
     }
 
-    /// Like [`wait_for`](Self::wait_for), but also calls `news` each time the task changes, for example when it reports
+    /// Like [`wait_for`](Self::wait_for), but also calls `on_change` each time the task changes, for example when it reports
     /// progress.
     ///
     /// # Errors
@@ -230,27 +230,28 @@ impl Handle<'_> {
     pub async fn follow(
         &self,
         timeout: Duration,
-        mut news: impl FnMut(&TaskView),
+        mut on_change: impl FnMut(&TaskView),
     ) -> Result<Option<TaskView>, CallError> {
         let deadline = Instant::now() + timeout;
-        let (mut revision, mut answered) = (0, Instant::now());
+        let (mut revision, mut responded_at) = (0, Instant::now());
         let mut backoff = BACKOFF.jittered(Jitter::random());
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.client.watch(vec![(self.id, revision)], left.min(POLL)).await {
                 Ok(views) => {
-                    answered = Instant::now();
+                    responded_at = Instant::now();
                     backoff.reset();
                     let unknown = || proto::message::task_not_found(self.id);
                     let view = views.into_iter().find(|view| view.id == self.id).ok_or_else(unknown)?;
                     revision = view.revision;
-                    news(&view);
+                    on_change(&view);
                     if view.state.is_final() {
                         return Ok(Some(view));
                     }
                 }
                 Err(error)
-                    if error.is_transient() && answered.elapsed() < PATIENCE + POLL + CALL_DEADLINE =>
+                    if error.is_transient()
+                        && responded_at.elapsed() < SILENCE_MAX + POLL + CALL_DEADLINE =>
                 {
                     tokio::time::sleep(backoff.next_delay().min(left)).await;
                 }

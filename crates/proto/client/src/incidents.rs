@@ -2,7 +2,7 @@
 
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::{FailureList, GroupScope};
-use proto::operate::{OperateDone, Said};
+use proto::operate::{Annotation, OperateDone};
 
 use super::changes::{BULK_WITHIN, repeatable};
 use super::{CallError, Client, Repeat, TimeLimits};
@@ -14,7 +14,11 @@ const SINCE: &str = "0.4.0";
 ///
 /// # Errors
 /// See [`CallError`].
-pub async fn pause_kind(client: &Client, kind: &str, pause: Option<&Said>) -> Result<OperateDone, CallError> {
+pub async fn pause_kind(
+    client: &Client,
+    kind: &str,
+    pause: Option<&Annotation>,
+) -> Result<OperateDone, CallError> {
     let call = client.call_since(
         SINCE,
         TimeLimits::short(),

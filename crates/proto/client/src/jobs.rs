@@ -6,7 +6,7 @@ use proto::api::ListFilter;
 use proto::gate::{Signal, SignalReceipt};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::TargetStatus;
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::task::TaskView;
 
 use super::{CallError, Client, Repeat, TimeLimits};
@@ -37,8 +37,12 @@ pub trait JobCalls {
     /// Sends a signal to a run or to its waiting step. The node sets [`Signal::by`] to the caller. Requires release 0.4.0.
     fn signal(&self, id: &str, signal: Signal) -> impl Future<Output = Result<SignalReceipt, CallError>>;
 
-    /// Records that a task's failure needs no further attention. The node sets [`Said::by`] to the caller.
-    fn acknowledge(&self, id: &str, said: Said) -> impl Future<Output = Result<TaskView, CallError>>;
+    /// Records that a task's failure needs no further attention. The node sets [`Annotation::by`] to the caller.
+    fn acknowledge(
+        &self,
+        id: &str,
+        annotation: Annotation,
+    ) -> impl Future<Output = Result<TaskView, CallError>>;
 
     /// Lists the notification targets with their delivery states.
     fn notify_targets(&self) -> impl Future<Output = Result<Vec<TargetStatus>, CallError>>;
@@ -76,8 +80,9 @@ impl JobCalls for Client {
         self.call_since("0.4.0", TimeLimits::short(), Repeat::No, rpc!(signal(id.to_owned(), signal))).await
     }
 
-    async fn acknowledge(&self, id: &str, said: Said) -> Result<TaskView, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(acknowledge(id.to_owned(), said))).await
+    async fn acknowledge(&self, id: &str, annotation: Annotation) -> Result<TaskView, CallError> {
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(acknowledge(id.to_owned(), annotation)))
+            .await
     }
 
     async fn notify_targets(&self) -> Result<Vec<TargetStatus>, CallError> {

@@ -271,17 +271,17 @@ impl Client {
     }
 
     /// Waits until at least one of the tasks has finished or has changed since the revision given with its ID, or until
-    /// `patience` elapses. Returns the current state of all the tasks.
+    /// `timeout` elapses. Returns the current state of all the tasks.
     ///
     /// # Errors
     /// See [`CallError`].
     pub async fn watch(
         &self,
         tasks: Vec<(TaskId, u64)>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Vec<TaskView>, CallError> {
-        let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-        self.call(TimeLimits::poll(patience), Repeat::Yes, rpc!(watch(tasks, patience_ms))).await
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        self.call(TimeLimits::poll(timeout), Repeat::Yes, rpc!(watch(tasks, timeout_ms))).await
     }
 
     /// Reads up to `bytes_max` bytes of an attempt's output, starting at `offset`. Attempt 0 selects the latest attempt.
@@ -327,14 +327,14 @@ impl Client {
     /// reached.
     async fn call<T, F>(
         &self,
-        patience: TimeLimits,
+        timeout: TimeLimits,
         repeat: Repeat,
         make: impl FnOnce(ApiClient, Context) -> F + Clone,
     ) -> Result<T, CallError>
     where
         F: Future<Output = Result<Result<T, ApiError>, RpcError>>,
     {
-        self.call_since("", patience, repeat, make).await
+        self.call_since("", timeout, repeat, make).await
     }
 
     /// Sends a request like [`call`](Self::call), but only to nodes of the release `since` or later. Older nodes do not know the
@@ -342,7 +342,7 @@ impl Client {
     async fn call_since<T, F>(
         &self,
         since: &str,
-        patience: TimeLimits,
+        timeout: TimeLimits,
         repeat: Repeat,
         make: impl FnOnce(ApiClient, Context) -> F + Clone,
     ) -> Result<T, CallError>
@@ -353,7 +353,7 @@ impl Client {
         let (mut lost_at, mut too_old) = (None, 0);
         let mut backoff = backoff();
         loop {
-            let reach_by = if lost_at.is_some() { patience.deadline } else { patience.reach_by };
+            let reach_by = if lost_at.is_some() { timeout.deadline } else { timeout.reach_by };
             let Reached { turn, address, api, release } = match self.reach(reach_by).await {
                 Ok(reached) => reached,
                 Err(error) => {
@@ -385,8 +385,8 @@ impl Client {
             let mut context = tarpc::context::current();
             // A repeatable call does not wait long for one node, since another may respond.
             let by = match repeat {
-                Repeat::Yes => patience.attempt_deadline(sent),
-                Repeat::No => patience.deadline,
+                Repeat::Yes => timeout.attempt_deadline(sent),
+                Repeat::No => timeout.deadline,
             };
             context.deadline = by.into_std();
             // tarpc enforces the deadline only after it has written the request. Without this timeout, a request would wait
@@ -402,15 +402,15 @@ impl Client {
                 Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader && lost_at.is_some() => {
                     return Err(CallError::NoAnswer { address, within: begun.elapsed() });
                 }
-                Ok(answer) => return Ok(answer?),
+                Ok(result) => return Ok(result?),
                 Err(error) => {
                     tracing::debug!(address, %error, "no response to a request");
-                    net::forget_if_silent(&self.peers, proto::hello::Service::Api, &address);
+                    net::evict_if_silent(&self.peers, proto::hello::Service::Api, &address);
                     self.next_address(turn);
                     // Back off, or a node that closes every connection would receive handshakes in a tight loop. The duration of
                     // the attempt counts toward the delay, so a timeout is retried immediately.
                     let retry_at = Instant::now().max(sent + backoff.next_delay());
-                    if matches!(repeat, Repeat::No) || retry_at >= patience.deadline {
+                    if matches!(repeat, Repeat::No) || retry_at >= timeout.deadline {
                         return Err(CallError::NoAnswer { address, within: begun.elapsed() });
                     }
                     tokio::time::sleep_until(retry_at).await;
@@ -519,13 +519,13 @@ impl TimeLimits {
         Self { deadline: now + CALL_DEADLINE, reach_by: now + REACH_WITHIN, attempt: ATTEMPT, target: None }
     }
 
-    /// Returns the limits for a long poll, to which a node responds on a change or after `patience`.
-    fn poll(patience: Duration) -> Self {
+    /// Returns the limits for a long poll, to which a node responds on a change or after `timeout`.
+    fn poll(timeout: Duration) -> Self {
         let now = Instant::now();
         Self {
-            deadline: now + patience + CALL_DEADLINE,
+            deadline: now + timeout + CALL_DEADLINE,
             reach_by: now + REACH_WITHIN,
-            attempt: patience + ATTEMPT,
+            attempt: timeout + ATTEMPT,
             target: None,
         }
     }

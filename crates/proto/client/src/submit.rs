@@ -28,8 +28,8 @@ impl Client {
     /// # Errors
     /// Returns an error if no node responded. See [`submit_all`](Self::submit_all).
     pub async fn submit_spec(&self, spec: TaskSpec, within: Duration) -> Result<Submitted, CallError> {
-        let answers = self.submit_all(vec![Submission { id: draw_id(), spec }], within).await?;
-        answers.into_iter().next().ok_or_else(|| too_few().into())
+        let results = self.submit_all(vec![Submission { id: draw_id(), spec }], within).await?;
+        results.into_iter().next().ok_or_else(|| too_few().into())
     }
 
     /// Submits tasks and returns one result per task, in the same order. If no node responds or the cluster has no leader,
@@ -46,8 +46,8 @@ impl Client {
         self.submit_each(tasks, within, |_, _| ()).await
     }
 
-    /// Like [`submit_all`](Self::submit_all), but calls `answered` with the index and result of each task as soon as the result
-    /// arrives. This lets a caller that stops early determine which tasks were accepted. If `answered` is called more than once
+    /// Like [`submit_all`](Self::submit_all), but calls `on_result` with the index and result of each task as soon as the result
+    /// arrives. This lets a caller that stops early determine which tasks were accepted. If `on_result` is called more than once
     /// for a task, the last result applies.
     ///
     /// # Errors
@@ -59,15 +59,15 @@ impl Client {
         &self,
         mut tasks: Vec<Submission>,
         within: Duration,
-        mut answered: impl FnMut(usize, &Submitted),
+        mut on_result: impl FnMut(usize, &Submitted),
     ) -> Result<Vec<Submitted>, CallError> {
         let begun = Instant::now();
         let deadline = begun + within;
-        let mut answers: Vec<Option<Submitted>> = vec![None; tasks.len()];
+        let mut results: Vec<Option<Submitted>> = vec![None; tasks.len()];
         let mut backoff = backoff();
         loop {
             let pause = backoff.next_delay();
-            let open: Vec<usize> = (0..tasks.len()).filter(|&i| !is_settled(answers[i].as_ref())).collect();
+            let open: Vec<usize> = (0..tasks.len()).filter(|&i| !is_settled(results[i].as_ref())).collect();
             if open.is_empty() {
                 break;
             }
@@ -87,27 +87,27 @@ impl Client {
                 match outcome {
                     Ok(got) if got.len() == batch.len() => {
                         let mut known = BTreeMap::new();
-                        for (&i, answer) in batch.iter().zip(got) {
-                            if let Submitted::Existing { id, .. } = answer
+                        for (&i, submitted) in batch.iter().zip(got) {
+                            if let Submitted::Existing { id, .. } = submitted
                                 && id != tasks[i].id
                             {
                                 known.insert(tasks[i].id, id);
                             }
-                            answered(i, &answer);
-                            answers[i] = Some(answer);
+                            on_result(i, &submitted);
+                            results[i] = Some(submitted);
                         }
                         wait_for_known(&mut tasks, &known);
                     }
                     Ok(_) => return Err(too_few().into()),
                     Err(CallError::Api(error)) => {
                         for &i in &batch {
-                            answers[i] = Some(refused(answers[i].take(), error.clone()));
+                            results[i] = Some(merge_rejection(results[i].take(), error.clone()));
                         }
                         break 'batches;
                     }
                     // Retain the results so far and retry, because the next attempt may return the lost result.
                     Err(error)
-                        if answers.iter().any(Option::is_some)
+                        if results.iter().any(Option::is_some)
                             || matches!(error, CallError::NoAnswer { .. })
                                 && Instant::now() + pause < deadline =>
                     {
@@ -117,14 +117,14 @@ impl Client {
                         };
                         for &i in &batch {
                             let error = ApiError::new(kind, error.to_string());
-                            answers[i] = Some(refused(answers[i].take(), error));
+                            results[i] = Some(merge_rejection(results[i].take(), error));
                         }
                         break 'batches;
                     }
                     Err(error) => return Err(error),
                 }
             }
-            let settled = answers.iter().all(|answer| is_settled(answer.as_ref()));
+            let settled = results.iter().all(|submitted| is_settled(submitted.as_ref()));
             if settled || Instant::now() + pause + SUBMIT_AGAIN_MIN >= deadline {
                 break;
             }
@@ -136,7 +136,7 @@ impl Client {
                 "the task was not sent: submit it again",
             ))
         };
-        Ok(answers.into_iter().map(|answer| answer.unwrap_or_else(unsent)).collect())
+        Ok(results.into_iter().map(|submitted| submitted.unwrap_or_else(unsent)).collect())
     }
 }
 
@@ -175,7 +175,7 @@ pub(super) fn too_few() -> ApiError {
 
 /// Returns the result for a rejected task. If the cluster had no leader this time, but an earlier attempt has an unknown outcome,
 /// the outcome stays unknown.
-fn refused(before: Option<Submitted>, error: ApiError) -> Submitted {
+fn merge_rejection(before: Option<Submitted>, error: ApiError) -> Submitted {
     match before {
         Some(Submitted::Refused(before))
             if before.kind == ApiErrorKind::Unknown && error.kind == ApiErrorKind::NoLeader =>
@@ -187,8 +187,8 @@ fn refused(before: Option<Submitted>, error: ApiError) -> Submitted {
 }
 
 /// Returns true if a task's result is final, so that the task need not be resubmitted.
-fn is_settled(answer: Option<&Submitted>) -> bool {
-    match answer {
+fn is_settled(submitted: Option<&Submitted>) -> bool {
+    match submitted {
         None => false,
         Some(Submitted::Refused(error)) => {
             !matches!(error.kind, ApiErrorKind::NoLeader | ApiErrorKind::Unknown)

@@ -11,7 +11,7 @@ use proto::hello::{Hello, Service};
 use tls::{Certificate, Tls};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::handshake::{Rejection, receive, refuse};
+use crate::handshake::{Rejection, receive, reject};
 use crate::places::{Full, Party, Places};
 use crate::rewound::into_stream;
 
@@ -60,7 +60,7 @@ impl fmt::Debug for Unread {
 
 /// A peer whose handshake awaits the admission check.
 #[derive(Clone, Copy, Debug)]
-pub struct Visitor<'a> {
+pub struct Applicant<'a> {
     /// The origin of the connection.
     pub origin: Origin,
     /// The peer's verified certificate. `None` if the connection is not encrypted.
@@ -70,7 +70,7 @@ pub struct Visitor<'a> {
 }
 
 /// Decides whether to admit a peer. The error message is sent to the peer.
-pub type Admission = Arc<dyn Fn(&Visitor<'_>) -> Result<(), String> + Send + Sync>;
+pub type Admission = Arc<dyn Fn(&Applicant<'_>) -> Result<(), String> + Send + Sync>;
 
 /// The TLS configuration and admission check of a listener.
 #[derive(Clone)]
@@ -110,28 +110,28 @@ impl fmt::Display for Caller {
 
 /// The listener's state that the handshake of one connection needs.
 #[derive(Debug)]
-pub(crate) struct Hall {
+pub(crate) struct HandshakeContext {
     pub(crate) identity: Identity,
     pub(crate) places: Arc<Mutex<Places>>,
     pub(crate) http: bool,
     pub(crate) door: Option<Door>,
 }
 
-impl Hall {
-    /// Reads the first message of a plaintext or TLS connection and responds to it. A message on `told_to_leave` rejects the
+impl HandshakeContext {
+    /// Reads the first message of a plaintext or TLS connection and responds to it. A message on `evicted` rejects the
     /// connection with that reason.
     pub(crate) async fn receive(
         self,
         stream: Box<dyn Duplex>,
         caller: Caller,
         party: Party,
-        mut told_to_leave: oneshot::Receiver<String>,
+        mut evicted: oneshot::Receiver<String>,
     ) -> Result<Arrival, Rejection> {
         let mut wire = wire::from_stream(stream);
-        let told = &mut told_to_leave;
-        let door = self.ask_door(caller, None, None);
+        let eviction = &mut evicted;
+        let door = self.check_admission(caller, None, None);
         let admit = |hello: &Hello| self.admit(hello, caller, party, None);
-        match receive(&mut wire, &self.identity, DEADLINE, told, door, admit).await {
+        match receive(&mut wire, &self.identity, DEADLINE, eviction, door, admit).await {
             Ok((hello, permit)) => Ok(arrived(hello, caller, None, wire, permit)),
             Err(Rejection::Http) if self.http => match self.place(party) {
                 Ok(permit) => {
@@ -144,7 +144,7 @@ impl Hall {
                 let door = door.ok_or(Rejection::Tls)?;
                 let encrypted = tokio::select! {
                     encrypted = tokio::time::timeout(SLOW_PEER_MAX, door.tls.accept(into_stream(wire))) => encrypted,
-                    Ok(reason) = &mut *told => return Err(Rejection::Refused(reason)),
+                    Ok(reason) = &mut *eviction => return Err(Rejection::Refused(reason)),
                 };
                 let encrypted = match encrypted {
                     Ok(Ok(encrypted)) => encrypted,
@@ -158,15 +158,15 @@ impl Hall {
                     }
                 };
                 let certificate = encrypted.other().clone();
-                let refusal = encrypted.refusal().map(str::to_owned);
+                let rejection = encrypted.rejection().map(str::to_owned);
                 let mut wire = wire::from_stream(Box::new(encrypted));
-                if let Some(refusal) = refusal {
-                    return Err(refuse(&mut wire, refusal).await);
+                if let Some(rejection) = rejection {
+                    return Err(reject(&mut wire, rejection).await);
                 }
-                let door = self.ask_door(caller, Some(&certificate), None);
+                let door = self.check_admission(caller, Some(&certificate), None);
                 let admit = |hello: &Hello| self.admit(hello, caller, party, Some(&certificate));
                 let (hello, permit) =
-                    receive(&mut wire, &self.identity, SLOW_PEER_MAX, told, door, admit).await?;
+                    receive(&mut wire, &self.identity, SLOW_PEER_MAX, eviction, door, admit).await?;
                 Ok(arrived(hello, caller, Some(certificate), wire, permit))
             }
             Err(turned) => Err(turned),
@@ -180,18 +180,18 @@ impl Hall {
         party: Party,
         certificate: Option<&Certificate>,
     ) -> Result<OwnedSemaphorePermit, String> {
-        self.ask_door(caller, certificate, hello.node.as_ref())?;
+        self.check_admission(caller, certificate, hello.node.as_ref())?;
         self.place(party)
     }
 
-    fn ask_door(
+    fn check_admission(
         &self,
         caller: Caller,
         certificate: Option<&Certificate>,
         node: Option<&NodeId>,
     ) -> Result<(), String> {
         let Some(door) = &self.door else { return Ok(()) };
-        (door.admits)(&Visitor { origin: caller.origin, certificate, node })
+        (door.admits)(&Applicant { origin: caller.origin, certificate, node })
     }
 
     fn place(&self, party: Party) -> Result<OwnedSemaphorePermit, String> {

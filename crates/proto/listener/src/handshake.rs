@@ -38,19 +38,19 @@ struct Preamble {
 ///
 /// An error in `door` takes precedence over all other rejections, so that unauthorized peers learn nothing. For an acceptable
 /// peer, calls `admit` and returns its value, or sends its error to the peer. Until the hello arrives, a message on
-/// `told_to_leave` rejects the connection with that reason.
+/// `evicted` rejects the connection with that reason.
 pub(crate) async fn receive<P>(
     wire: &mut Wire,
     identity: &Identity,
     within: Duration,
-    told_to_leave: &mut oneshot::Receiver<String>,
+    evicted: &mut oneshot::Receiver<String>,
     door: Result<(), String>,
     admit: impl FnOnce(&Hello) -> Result<P, String>,
 ) -> Result<(Hello, P), Rejection> {
     let first = tokio::select! {
         biased;
         first = tokio::time::timeout(within, framed(wire).next()) => first,
-        Ok(reason) = told_to_leave => return Err(refuse(wire, reason).await),
+        Ok(reason) = evicted => return Err(reject(wire, reason).await),
     };
     let first = match first {
         Err(_) => return Err(Rejection::NotTaskd(format!("no handshake received within {within:?}"))),
@@ -101,27 +101,27 @@ pub(crate) async fn receive<P>(
             send(wire, &welcome).await.map_err(|_| Rejection::Silent)?;
             Ok(accepted)
         }
-        (Ok(_), None) => Err(refuse(wire, "this process is not a node".to_owned()).await),
-        (Err(reason), _) => Err(refuse(wire, reason).await),
+        (Ok(_), None) => Err(reject(wire, "this process is not a node".to_owned()).await),
+        (Err(reason), _) => Err(reject(wire, reason).await),
     }
 }
 
 /// Returns the message that rejects a connection.
-fn refusal(reason: String) -> Welcome {
+fn rejection_message(reason: String) -> Welcome {
     Welcome::Refused { magic: MAGIC.to_owned(), reason }
 }
 
 /// Returns the encoded frame that rejects a connection.
-pub(crate) fn refusal_bytes(reason: &str) -> io::Result<Vec<u8>> {
-    let message = encode(&refusal(reason.to_owned()))?;
+pub(crate) fn rejection_bytes(reason: &str) -> io::Result<Vec<u8>> {
+    let message = encode(&rejection_message(reason.to_owned()))?;
     let length = u32::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     Ok([&length.to_be_bytes()[..], &message].concat())
 }
 
 /// Sends the reason for the rejection to the peer, and closes the connection.
-pub(crate) async fn refuse(wire: &mut Wire, reason: String) -> Rejection {
+pub(crate) async fn reject(wire: &mut Wire, reason: String) -> Rejection {
     // The peer may have disconnected without reading the reason.
-    let _ = send(wire, &refusal(reason.clone())).await;
+    let _ = send(wire, &rejection_message(reason.clone())).await;
     let _ = tokio::time::timeout(DEADLINE, SinkExt::<Bytes>::close(framed(wire))).await;
     Rejection::Refused(reason)
 }

@@ -33,7 +33,7 @@ mod socket_file;
 mod tests;
 mod unix;
 
-pub use arrival::{Admission, Arrival, Door, Incoming, Unread, Visitor};
+pub use arrival::{Admission, Applicant, Arrival, Door, Incoming, Unread};
 pub use budget::{Budget, Busy, Reservation};
 pub use listener::{Limits, Listener};
 pub use metered::serve_metered;

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use crate::arrival::{Arrival, Caller, Door, Hall, Incoming};
+use crate::arrival::{Arrival, Caller, Door, HandshakeContext, Incoming};
 use crate::handshake::Rejection;
 use crate::places::{Counts, Full, Party, Places};
 use crate::unix::UnixSocket;
@@ -175,7 +175,7 @@ impl Listener {
                 Some(done) = self.handshakes.join_next() => match done {
                     Ok(Ok(arrival)) => return arrival,
                     Ok(Err((from, turned))) => self.log_limiter.turned(from, &turned),
-                    Err(error) if error.is_cancelled() => self.log_limiter.say(|more| {
+                    Err(error) if error.is_cancelled() => self.log_limiter.log(|more| {
                         tracing::warn!(target: LOG_TARGET, more, "aborted a pending handshake to make room for new connections");
                     }),
                     Err(error) => tracing::error!(target: LOG_TARGET, %error, "handshake task failed"),
@@ -184,7 +184,7 @@ impl Listener {
                     match accepted {
                         Ok((stream, caller)) => self.begin(stream, caller),
                         Err(error) => {
-                            self.log_limiter.say(|more| {
+                            self.log_limiter.log(|more| {
                                 tracing::warn!(target: LOG_TARGET, %error, more, "cannot accept a connection; continuing");
                             });
                             tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -197,16 +197,16 @@ impl Listener {
 
     fn begin(&mut self, stream: Box<dyn Duplex>, caller: Caller) {
         let party = Party::of(caller.origin, self.own_user);
-        let made_place = self.make_place(party);
-        let (leave, told_to_leave) = oneshot::channel();
-        let hall = Hall {
+        let made_place = self.make_room(party);
+        let (leave, evicted) = oneshot::channel();
+        let hall = HandshakeContext {
             identity: self.identity.clone(),
             places: Arc::clone(&self.places),
             http: self.http,
             door: self.door.clone(),
         };
         let task = self.handshakes.spawn(self.lane.run(async move {
-            hall.receive(stream, caller, party, told_to_leave).await.map_err(|turned| (caller, turned))
+            hall.receive(stream, caller, party, evicted).await.map_err(|turned| (caller, turned))
         }));
         let handshake = Handshake { party, task, leave };
         match made_place {
@@ -216,7 +216,7 @@ impl Listener {
     }
 
     /// Evicts a handshake if one more from `party` would exceed a limit. Fails if `party` may not evict any.
-    fn make_place(&mut self, party: Party) -> Result<(), Full> {
+    fn make_room(&mut self, party: Party) -> Result<(), Full> {
         self.begun.retain(|handshake| !handshake.task.is_finished());
         let mut taken = Counts::new();
         for handshake in &self.begun {
@@ -276,16 +276,16 @@ impl RejectionLog {
             Rejection::Silent => {
                 tracing::debug!(target: LOG_TARGET, %from, "the client closed the connection without sending data");
             }
-            Rejection::NotTaskd(what) => self.say(|more| {
+            Rejection::NotTaskd(what) => self.log(|more| {
                 tracing::warn!(target: LOG_TARGET, %from, more, "closed a connection that does not use the taskd protocol: {what}");
             }),
-            Rejection::Http => self.say(|more| {
+            Rejection::Http => self.log(|more| {
                 tracing::warn!(target: LOG_TARGET, %from, more, "closed an HTTP connection to the RPC port: HTTP is served on http.listen");
             }),
-            Rejection::Tls => self.say(|more| {
+            Rejection::Tls => self.log(|more| {
                 tracing::warn!(target: LOG_TARGET, %from, more, "closed a TLS connection: this node has no certificate (tls.cert)");
             }),
-            Rejection::Refused(reason) => self.say(|more| {
+            Rejection::Refused(reason) => self.log(|more| {
                 tracing::warn!(target: LOG_TARGET, %from, more, "rejected a connection: {reason}");
             }),
         }
@@ -293,7 +293,7 @@ impl RejectionLog {
 
     /// Calls `line` to write a log line, unless the last one is less than [`LOG_PERIOD`] old. `line` receives the number of lines
     /// suppressed since then.
-    fn say(&mut self, line: impl FnOnce(u64)) {
+    fn log(&mut self, line: impl FnOnce(u64)) {
         if let Some(suppressed) = self.0.due(Instant::now()) {
             line(suppressed);
         }
@@ -309,10 +309,10 @@ mod tests {
         let mut log_limiter = RejectionLog::new();
         let mut lines = Vec::new();
         for _ in 0..5 {
-            log_limiter.say(|more| lines.push(more));
+            log_limiter.log(|more| lines.push(more));
         }
         tokio::time::advance(LOG_PERIOD).await;
-        log_limiter.say(|more| lines.push(more));
+        log_limiter.log(|more| lines.push(more));
         assert_eq!(lines, [0, 4], "one line, then one that counts the four in between");
     }
 }

@@ -34,7 +34,7 @@ const VALUES_MAX: usize = 1_000_000;
 
 /// Serves the requests of one connection like [`serve`](crate::serve()), and charges large ones to `caller` until they complete.
 /// Closes the connection if a request exceeds a limit, or if the budget does not become available in time.
-pub async fn serve_metered<S>(incoming: Incoming, answers: S, budget: Budget, caller: String)
+pub async fn serve_metered<S>(incoming: Incoming, service: S, budget: Budget, caller: String)
 where
     S: Serve + Clone,
     S::Req: DeserializeOwned + Send + 'static,
@@ -43,7 +43,7 @@ where
     let Incoming { wire, permit, .. } = incoming;
     BaseChannel::with_defaults(Transport::<S::Req>::new(into_stream(wire), budget, caller))
         .max_concurrent_requests(REQUESTS_MAX)
-        .execute(Release(answers))
+        .execute(Release(service))
         .for_each_concurrent(None, |request| request)
         .await;
     drop(permit);
@@ -175,7 +175,7 @@ macro_rules! accept {
     };
 }
 
-impl<'de> Visitor<'de> for Count<'_> {
+impl<'de> Applicant<'de> for Count<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

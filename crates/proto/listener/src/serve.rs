@@ -11,7 +11,7 @@ use crate::frames::Frames;
 
 /// Serves the requests of one connection until the peer disconnects. All requests run within this future and are canceled when it
 /// is dropped, so longer work belongs in separate tasks.
-pub async fn serve<S>(incoming: Incoming, answers: S)
+pub async fn serve<S>(incoming: Incoming, service: S)
 where
     S: Serve + Clone,
     S::Req: RequestName + serde::de::DeserializeOwned,
@@ -24,7 +24,7 @@ where
     );
     BaseChannel::with_defaults(transport)
         .max_concurrent_requests(NODE_REQUESTS_MAX)
-        .execute(answers)
+        .execute(service)
         .for_each_concurrent(None, |request| request)
         .await;
     drop(permit);

@@ -31,10 +31,10 @@ const SOCKET_MODE: u32 = 0o666;
 const DIRECTORY_MODE: u32 = 0o755;
 
 /// The timeout for acquiring the lock. Other processes hold it only briefly.
-const TURN_WITHIN: Duration = Duration::from_millis(500);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The interval between attempts to acquire the lock.
-const TURN_RETRY: Duration = Duration::from_millis(10);
+const LOCK_RETRY: Duration = Duration::from_millis(10);
 
 /// The file of a socket that this process has bound. Dropping it removes the file, unless the file has been replaced.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub(crate) async fn listen(path: &Path) -> io::Result<(UnixListener, SocketFile)
         Ok(found) if !found.file_type().is_socket() => {
             return Err(io::Error::new(ErrorKind::AlreadyExists, "the path exists and is not a socket"));
         }
-        Ok(_) if answers(path).await => {
+        Ok(_) if is_listening(path).await => {
             return Err(io::Error::new(ErrorKind::AddrInUse, "another process is listening on the socket"));
         }
         Ok(_) => fs::remove_file(path)?,
@@ -93,7 +93,7 @@ impl Drop for SocketFile {
 }
 
 /// Returns true if a process listens at `path`, even if it is too busy to accept the connection.
-async fn answers(path: &Path) -> bool {
+async fn is_listening(path: &Path) -> bool {
     match UnixStream::connect(path).await {
         Ok(_) => true,
         Err(error) => !matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound),
@@ -141,7 +141,7 @@ impl Turn {
         let mut path = socket.as_os_str().to_owned();
         path.push(".lock");
         let path = PathBuf::from(path);
-        let give_up = Instant::now() + TURN_WITHIN;
+        let give_up = Instant::now() + LOCK_TIMEOUT;
         loop {
             let mut options = OpenOptions::new();
             options.write(true).create(true).mode(0o600).custom_flags(OFlag::O_NOFOLLOW.bits());
@@ -150,7 +150,7 @@ impl Turn {
                 Ok(()) if is_at(&lock, &path) => return Ok(Self { path, _lock: lock }),
                 // The lock is held, or its previous holder has removed the file.
                 Ok(()) | Err(TryLockError::WouldBlock) if Instant::now() < give_up => {
-                    tokio::time::sleep(TURN_RETRY).await;
+                    tokio::time::sleep(LOCK_RETRY).await;
                 }
                 Ok(()) | Err(TryLockError::WouldBlock) => {
                     let why = format!("{} is locked by another process", path.display());

@@ -24,7 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-use crate::handshake::refusal_bytes;
+use crate::handshake::rejection_bytes;
 use crate::{Limits, Listener, serve};
 
 mod users;
@@ -249,7 +249,7 @@ async fn one_connection_too_many_hears_why() {
 #[test]
 fn a_prepared_rejection_is_one_frame_with_the_reason() {
     let refusal = Welcome::Refused { magic: MAGIC.to_owned(), reason: "it is full".to_owned() };
-    assert_eq!(refusal_bytes("it is full").unwrap(), frame(&encode(&refusal).unwrap()));
+    assert_eq!(rejection_bytes("it is full").unwrap(), frame(&encode(&refusal).unwrap()));
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use nix::unistd::Uid;
 use socket2::SockRef;
 use tokio::net::UnixListener;
 
-use crate::handshake::refusal_bytes;
+use crate::handshake::rejection_bytes;
 use crate::places::Party;
 use crate::socket_file::{self, SocketFile};
 
@@ -43,7 +43,7 @@ impl UnixSocket {
     pub(crate) async fn bind(path: &Path) -> io::Result<Self> {
         let (listener, file) = socket_file::listen(path).await?;
         let own_user = Uid::effective().as_raw();
-        let out_of_files = refusal_bytes(OUT_OF_FILES)?;
+        let out_of_files = rejection_bytes(OUT_OF_FILES)?;
         Ok(Self { file, listener, spares: Vec::with_capacity(SPARES), own_user, out_of_files })
     }
 

@@ -7,7 +7,7 @@ use crate::NodeId;
 use crate::backfill::BackfillRequest;
 use crate::bulk::BulkOrder;
 use crate::failures::{GroupAction, GroupScope};
-use crate::operate::{OperateOrder, Quota, Said};
+use crate::operate::{Annotation, OperateOrder, Quota};
 use crate::schedule::ScheduleOrder;
 use crate::task::TaskSpec;
 use crate::vip::VipOrder;
@@ -129,17 +129,21 @@ pub(super) fn vip_order(order: &VipOrder) -> Description {
 
 pub(super) fn operate_order(order: &OperateOrder) -> Description {
     match order {
-        OperateOrder::Drain { node, said, .. } => on([node]).detail(format!("drain{}", because(said))),
+        OperateOrder::Drain { node, said: annotation, .. } => {
+            on([node]).detail(format!("drain{}", because(annotation)))
+        }
         OperateOrder::Undrain { node } => on([node]).detail("undrain".to_owned()),
-        OperateOrder::Pause { said } => detail(format!("pause{}", because(said))),
+        OperateOrder::Pause { said: annotation } => detail(format!("pause{}", because(annotation))),
         OperateOrder::Resume => detail("resume".to_owned()),
         OperateOrder::SetQuota { kind, quota } => on([kind]).detail(format!("set quota: {}", limits(*quota))),
         OperateOrder::RemoveQuota { kind } => on([kind]).detail("remove quota".to_owned()),
     }
 }
 
-pub(super) fn pause_kind(kind: &str, pause: Option<&Said>) -> Description {
-    on([kind]).detail(pause.map_or_else(|| "resume".to_owned(), |said| format!("pause{}", because(said))))
+pub(super) fn pause_kind(kind: &str, pause: Option<&Annotation>) -> Description {
+    on([kind]).detail(
+        pause.map_or_else(|| "resume".to_owned(), |annotation| format!("pause{}", because(annotation))),
+    )
 }
 
 pub(super) fn config(text: &str) -> Description {
@@ -202,8 +206,8 @@ fn kind_or_job(spec: &TaskSpec) -> String {
     spec.rules().job.as_ref().map_or_else(|| spec.kind.clone(), |job| format!("job {job}"))
 }
 
-fn because(said: &Said) -> String {
-    said.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default()
+fn because(annotation: &Annotation) -> String {
+    annotation.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default()
 }
 
 fn limits(quota: Quota) -> String {
@@ -240,7 +244,7 @@ mod tests {
     #[test]
     fn orders_are_described_without_the_contents_of_tasks() {
         let node = || "n2".parse().unwrap();
-        let said = || Said { by: None, reason: Some("new disk".to_owned()), at_ms: 0 };
+        let said = || Annotation { by: None, reason: Some("new disk".to_owned()), at_ms: 0 };
         let quota = Quota { running: Some(3), bytes: Some(9), ..Quota::default() };
         let via = Via::Client;
         let spec = ScheduleSpec::new("@daily", TaskSpec::new("exec", b"secret".to_vec()));

@@ -38,7 +38,7 @@ macro_rules! features {
 features! {
     AccessRules = 2, "access rules";
     BulkChanges = 2, "changes of tasks by filter";
-    /// See [`Ability`](crate::task::Ability) and [`secret`](crate::task::secret).
+    /// See [`Capability`](crate::task::Capability) and [`secret`](crate::task::secret).
     Capabilities = 2, "secrets (--secret), --pid-namespace never and task-wide limits (such as --task-memory-max)";
     ChangeFeed = 2, "change feeds";
     FailureHooks = 2, "failure hooks (--on-failure)";

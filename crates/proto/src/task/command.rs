@@ -45,8 +45,8 @@ pub struct ExecPayload {
 
 impl ExecPayload {
     /// Returns the capabilities that a node needs to run this command.
-    pub fn abilities(&self) -> Vec<Ability> {
-        Ability::of(&self.task_limits, self.pid_namespace)
+    pub fn abilities(&self) -> Vec<Capability> {
+        Capability::of(&self.task_limits, self.pid_namespace)
     }
 }
 
@@ -128,7 +128,7 @@ impl PidNamespace {
 /// A capability that a command can require and that only some nodes have. It is serialized as the name of the command-line flag,
 /// so nodes can forward capabilities that they do not recognize.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Ability {
+pub enum Capability {
     /// Support for running commands with [`PidNamespace::Never`].
     MachineProcesses,
     /// Support for enforcing [`TaskLimits::memory_bytes`].
@@ -139,19 +139,19 @@ pub enum Ability {
     Processes,
 }
 
-impl Ability {
+impl Capability {
     /// All capabilities.
     pub const ALL: [Self; 4] = [Self::MachineProcesses, Self::Memory, Self::Cpu, Self::Processes];
 
     /// Returns the capabilities that a node needs to run a command with these limits and this PID namespace setting.
     pub fn of(limits: &TaskLimits, pid_namespace: PidNamespace) -> Vec<Self> {
-        let asked = [
+        let required = [
             (Self::MachineProcesses, !pid_namespace.is_auto()),
             (Self::Memory, limits.memory_bytes.is_some()),
             (Self::Cpu, limits.cpu_percent.is_some()),
             (Self::Processes, limits.processes.is_some()),
         ];
-        asked.into_iter().filter_map(|(ability, asked)| asked.then_some(ability)).collect()
+        required.into_iter().filter_map(|(capability, required)| required.then_some(capability)).collect()
     }
 
     /// Returns the `taskd task submit` flag that requires this capability.
@@ -165,7 +165,7 @@ impl Ability {
     }
 }
 
-impl fmt::Display for Ability {
+impl fmt::Display for Capability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.flag())
     }

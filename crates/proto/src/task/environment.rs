@@ -2,7 +2,7 @@
 
 /// Variables that apply only to the daemon: its service manager's sockets and watchdog, credentials, log and memory pressure.
 /// These are full names rather than prefixes, because a unit may set `LISTEN_PORT` or `WATCHDOG_URL` for its tasks.
-const OF_THE_DAEMON: [&str; 13] = [
+const DAEMON_VARIABLES: [&str; 13] = [
     "NOTIFY_SOCKET",
     "WATCHDOG_PID",
     "WATCHDOG_USEC",
@@ -23,7 +23,7 @@ const OF_TASKD: &str = "TASKD_";
 
 /// Returns true if child processes must not inherit this variable from the daemon's environment.
 pub fn is_withheld(name: &str) -> bool {
-    OF_THE_DAEMON.contains(&name) || name.starts_with(OF_TASKD)
+    DAEMON_VARIABLES.contains(&name) || name.starts_with(OF_TASKD)
 }
 
 #[cfg(test)]

@@ -124,7 +124,7 @@ fn check_workflow(spec: &TaskSpec) -> Result<(), InvalidRunOptions> {
     let options = [
         (spec.retries != Retries::default() || !rules.permanent_exit_codes.is_empty(), "retry options"),
         (spec.on_lost != LostPolicy::default(), "on_lost"),
-        (rules.placing.as_ref().is_some_and(|placing| placing.slots != 1), "slots"),
+        (rules.placing.as_ref().is_some_and(|placement| placement.slots != 1), "slots"),
         (rules.progress_timeout_ms.is_some(), "progress_timeout"),
         (rules.stop_grace_ms.is_some(), "stop_grace"),
         (rules.keys.as_ref().is_some_and(|keys| keys.rate.is_some()), "rate"),

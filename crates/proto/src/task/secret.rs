@@ -3,7 +3,7 @@
 
 use super::ExecPayload;
 
-/// The `taskd task submit` flag that requests a secret. Nodes announce it like an [`Ability`](super::Ability), and once more with
+/// The `taskd task submit` flag that requests a secret. Nodes announce it like a [`Capability`](super::Capability), and once more with
 /// the name of each secret file that they have.
 pub const FLAG: &str = "--secret";
 

@@ -144,7 +144,7 @@ fn check_job(permit: &Permit, job: &JobName) -> Result<(), Denial> {
 /// Checks the user that a command and its hook run as.
 fn check_user(permit: &Permit, spec: &TaskSpec) -> Result<(), Denial> {
     // A stored task may lack its payload, but the leader has copied the user to its placement rules.
-    let placed = spec.rules().placing.as_deref().and_then(|placing| placing.user.clone());
+    let placed = spec.rules().placing.as_deref().and_then(|placement| placement.user.clone());
     let mut named: Vec<_> = placed.into_iter().collect();
     // The leader rejects a larger payload, and parsing it here would stall the runtime.
     if spec.kind == EXEC && (1..=proto::PAYLOAD_BYTES_MAX).contains(&spec.payload.len()) {

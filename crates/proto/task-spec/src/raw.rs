@@ -96,10 +96,10 @@ pub(crate) fn is_null(json: &RawValue) -> bool {
 
 /// Returns an error's message without its line and column, which count from the start of a slice.
 pub fn message(error: &Error) -> String {
-    let (mut said, place) =
+    let (mut message, place) =
         (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
-    said.truncate(said.strip_suffix(&place).map_or(said.len(), str::len));
-    said
+    message.truncate(message.strip_suffix(&place).map_or(message.len(), str::len));
+    message
 }
 
 /// Returns JSON without white space and unnecessary escapes, so that its size does not depend on the client's formatting.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::task::{Ability, PidNamespace, TaskLimits, TaskSpec, secret};
+use proto::task::{Capability, PidNamespace, TaskLimits, TaskSpec, secret};
 use serde::Deserialize;
 
 use crate::EXEC;
@@ -16,7 +16,7 @@ pub struct Requirements {
     /// User that runs the command.
     pub user: Option<String>,
     /// Capabilities and secret files, each named by its flag.
-    pub abilities: Vec<String>,
+    pub capabilities: Vec<String>,
 }
 
 /// The fields of a command that affect placement. Other fields are skipped, so that one from a newer client hides no requirement.
@@ -43,14 +43,14 @@ impl Requirements {
         let Some(command) = text.and_then(|text| serde_json::from_str::<Command>(text).ok()) else {
             return Self::default();
         };
-        let abilities = Ability::of(&command.task_limits, command.pid_namespace);
+        let capabilities = Capability::of(&command.task_limits, command.pid_namespace);
         // Runners reject commands with other names, or with more secrets.
         let files = command.secrets.into_values().filter(|file| secret::check_file(file).is_ok());
         let files: BTreeSet<_> = files.take(secret::COUNT_MAX).collect();
         let files = files.iter().map(|file| secret::ability(file));
         Self {
             user: command.user.filter(|user| user.len() <= USER_BYTES_MAX),
-            abilities: abilities.iter().map(ToString::to_string).chain(files).collect(),
+            capabilities: capabilities.iter().map(ToString::to_string).chain(files).collect(),
         }
     }
 }
@@ -76,7 +76,7 @@ mod tests {
         ];
         for (payload, user, abilities) in rows {
             let found = Requirements::of(&TaskSpec::new(EXEC, payload.into()));
-            assert!(found.user.as_deref() == user && found.abilities == abilities, "{payload}: {found:?}");
+            assert!(found.user.as_deref() == user && found.capabilities == abilities, "{payload}: {found:?}");
         }
     }
 }

@@ -77,7 +77,7 @@ fn value(form: Form) -> Value {
         Form::Mode => json!({ "type": "string", "pattern": "^0*[0-7]{1,3}$" }),
         Form::Rate => json!({ "type": "string", "pattern": "^ *[0-9]+ */.+$" }),
         Form::Boolean => json!({ "type": "boolean" }),
-        Form::Word(words) => json!({ "type": "string", "enum": words }),
+        Form::Word(keywords) => json!({ "type": "string", "enum": keywords }),
     }
 }
 

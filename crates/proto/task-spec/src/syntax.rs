@@ -70,7 +70,7 @@ impl Form {
             Self::Term => "a label condition, such as \"disk=ssd\"",
             Self::Rate => "a rate, such as \"100/m\" or \"10/30s\"",
             Self::Boolean => "true or false",
-            Self::Word(words) => return format!("one of \"{}\"", words.join("\", \"")),
+            Self::Word(keywords) => return format!("one of \"{}\"", keywords.join("\", \"")),
         }
         .to_owned()
     }
@@ -164,9 +164,9 @@ pub(crate) const BOOLEAN: Syntax<bool> = Syntax {
     print: bool::to_string,
 };
 
-pub(crate) const LOST_POLICY: Syntax<LostPolicy> = words(&["requeue", "requeue-now", "fail"]);
-pub(crate) const PID_NAMESPACE: Syntax<PidNamespace> = words(&["auto", "never"]);
-pub(crate) const CONDITION: Syntax<Condition> = words(&["success", "failure", "always"]);
+pub(crate) const LOST_POLICY: Syntax<LostPolicy> = keywords(&["requeue", "requeue-now", "fail"]);
+pub(crate) const PID_NAMESPACE: Syntax<PidNamespace> = keywords(&["auto", "never"]);
+pub(crate) const CONDITION: Syntax<Condition> = keywords(&["success", "failure", "always"]);
 
 pub(crate) const fn range<T: TryFrom<i128> + Display>(min: i64, max: i64) -> Syntax<T> {
     Syntax { form: Form::Range(min, max), parse: parse_number, print: T::to_string }
@@ -177,7 +177,7 @@ pub(crate) const fn at_least(min: u32) -> Syntax<u64> {
 }
 
 /// Returns the syntax of an enum whose variants are serialized as `names`.
-const fn words<T: serde::Serialize + serde::de::DeserializeOwned>(
+const fn keywords<T: serde::Serialize + serde::de::DeserializeOwned>(
     names: &'static [&'static str],
 ) -> Syntax<T> {
     Syntax {

@@ -35,14 +35,14 @@ impl Default for Tls {
 impl Accepted {
     /// Checks that the peer of a connection established at `since` is still accepted.
     pub(crate) fn check(&self, other: &Certificate, part: Part, since: UnixTime) -> Result<(), io::Error> {
-        let refused = |why: String| Err(not_accepted(why));
+        let rejected = |why: String| Err(not_accepted(why));
         if let Some(name) = other.denied_by(&self.denied) {
-            return refused(format!("the certificate of {name} is denied"));
+            return rejected(format!("the certificate of {name} is denied"));
         }
         match &self.credentials {
-            None => refused("TLS is no longer configured".to_owned()),
+            None => rejected("TLS is no longer configured".to_owned()),
             Some(credentials) => credentials.accepts(other, part, since).or_else(|error| {
-                refused(format!(
+                rejected(format!(
                     "the certificate of {} is no longer accepted: {}",
                     other.names().join(", "),
                     reason(&error)
@@ -100,7 +100,7 @@ impl Tls {
         let stream = connector.connect(credentials.name.clone(), stream).await?;
         let other = shown(stream.get_ref().1);
         let session = self.begin(stream.into(), other, Part::Node, &credentials);
-        match session.refusal() {
+        match session.rejection() {
             Some(why) => Err(not_accepted(why.to_owned())),
             None => Ok(session),
         }
@@ -125,7 +125,7 @@ impl Tls {
     ///
     /// # Errors
     /// The peer does not use TLS, or has no certificate from a trusted CA. If its name is denied, the handshake succeeds so that
-    /// the reason can be sent to the peer: see [`Session::refusal`].
+    /// the reason can be sent to the peer: see [`Session::rejection`].
     pub async fn accept<S>(&self, stream: S) -> io::Result<Session<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -146,14 +146,14 @@ impl Tls {
     ) -> Session<S> {
         let since = UnixTime::now();
         let mut accepted = self.0.subscribe();
-        let refusal = {
+        let rejection = {
             let current = accepted.borrow_and_update();
             // Verifying the chain again is expensive, and only necessary if the credentials were replaced during the handshake.
             let is_verified = current.credentials.as_ref().is_some_and(|it| Arc::ptr_eq(it, used));
             let is_accepted = is_verified && other.denied_by(&current.denied).is_none();
             if is_accepted { None } else { current.check(&other, part, since).err() }
         };
-        Session::new(stream, other, part, since, accepted, refusal.map(|error| error.to_string()))
+        Session::new(stream, other, part, since, accepted, rejection.map(|error| error.to_string()))
     }
 }
 

@@ -18,10 +18,10 @@ use crate::handle::Accepted;
 pub struct Session<S> {
     stream: TlsStream<S>,
     other: Certificate,
-    refusal: Option<String>,
+    rejection: Option<String>,
     /// Resolves to the reason once the peer is no longer accepted.
-    refused: Pin<Box<dyn Future<Output = io::Error> + Send>>,
-    is_refused: bool,
+    rejected: Pin<Box<dyn Future<Output = io::Error> + Send>>,
+    is_rejected: bool,
 }
 
 impl<S> std::fmt::Debug for Session<S> {
@@ -38,15 +38,15 @@ impl<S> Session<S> {
         part: Part,
         since: UnixTime,
         accepted: watch::Receiver<Accepted>,
-        refusal: Option<String>,
+        rejection: Option<String>,
     ) -> Self {
-        let refused = Box::pin(refused(other.clone(), part, since, accepted));
-        Self { stream, other, refusal, refused, is_refused: false }
+        let error = Box::pin(rejected(other.clone(), part, since, accepted));
+        Self { stream, other, rejection, rejected: error, is_rejected: false }
     }
 
     /// Returns the reason to send to the peer if it was rejected right after the handshake. `None` if it was accepted.
-    pub fn refusal(&self) -> Option<&str> {
-        self.refusal.as_deref()
+    pub fn rejection(&self) -> Option<&str> {
+        self.rejection.as_deref()
     }
 
     /// Returns the peer's certificate.
@@ -56,7 +56,7 @@ impl<S> Session<S> {
 }
 
 /// Waits until `other` is no longer accepted.
-async fn refused(
+async fn rejected(
     other: Certificate,
     part: Part,
     since: UnixTime,
@@ -79,11 +79,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Session<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.is_refused {
+        if self.is_rejected {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if let Poll::Ready(error) = self.refused.as_mut().poll(context) {
-            self.is_refused = true;
+        if let Poll::Ready(error) = self.rejected.as_mut().poll(context) {
+            self.is_rejected = true;
             return Poll::Ready(Err(error));
         }
         Pin::new(&mut self.stream).poll_read(context, buffer)
@@ -96,7 +96,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Session<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.is_refused {
+        if self.is_rejected {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         Pin::new(&mut self.stream).poll_write(context, bytes)

@@ -85,7 +85,7 @@ impl Election {
             check.iter_mut().for_each(|until| frame.due(until));
         }
         // The age of a candidacy is only compared with that of a pending survey.
-        let surveying = settings.answer + unit;
+        let surveying = settings.response_timeout + unit;
         match &mut self.candidacy {
             Candidacy::Absent { retry_at } => frame.due(retry_at),
             Candidacy::Registering { until } | Candidacy::Withdrawing { until } => frame.due(until),

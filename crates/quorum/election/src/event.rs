@@ -41,7 +41,7 @@ pub struct Settings {
     /// Time after which a disconnected session is abandoned, even if the client is still trying to reconnect.
     pub give_up: Duration,
     /// Time within which the driver responds to an [`Effect`], except for [`Effect::Join`].
-    pub answer: Duration,
+    pub response_timeout: Duration,
     /// Time within which the driver responds to [`Effect::Join`].
     pub join: Duration,
     /// Delay before a failed step is retried.
@@ -131,7 +131,7 @@ pub enum Seen {
     /// Response to [`Effect::Register`]: the candidate znode was not created.
     RegisterFailed,
     /// Response to [`Effect::Register`]: the maximum number of candidates is reached.
-    RegisterRefused,
+    RegisterRejected,
     /// Response to [`Effect::Withdraw`]: the candidate znode is deleted.
     Withdrawn,
     /// Response to [`Effect::Withdraw`]: the candidate znode may still exist.
@@ -188,7 +188,7 @@ pub enum Seen {
 }
 
 /// An instruction to the driver, which connects the election to ZooKeeper. If an effect needs a response, the driver delivers it
-/// within [`Settings::answer`], or for [`Effect::Join`] within [`Settings::join`].
+/// within [`Settings::response_timeout`], or for [`Effect::Join`] within [`Settings::join`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
     /// Close the previous session, and join the cluster with a new session.
@@ -363,7 +363,7 @@ pub enum HandoverError {
     },
     /// No other node is ready to lead.
     #[error("no other node is ready to lead")]
-    NobodyReady,
+    NoCandidateReady,
     /// Another handover is in progress.
     #[error("a handover is already in progress")]
     Busy,

@@ -69,7 +69,7 @@ pub use resign::{ResignReason, Resignation};
 
 /// The maximum extension of the serving deadline through progress, as a multiple of [`Settings::serve_deadline`]. With the
 /// default, this allows 5 minutes, after which another node may well be faster.
-const PATIENCE: u32 = 29;
+const SERVE_EXTENSION_FACTOR: u32 = 29;
 
 /// The delay of a claim by a node with a slow link to ZooKeeper, as a multiple of [`Settings::serve_deadline`]. The delay is
 /// limited, because a leader that commits only small writes still keeps running tasks alive.
@@ -148,7 +148,7 @@ struct Tenure {
     epoch: Epoch,
     serve_by: Instant,
     /// The remaining time by which progress can extend `serve_by`.
-    patience: Duration,
+    extension_left: Duration,
     serving: Option<Instant>,
     /// Set once the znode `terms` records that this term is serving.
     recorded: bool,
@@ -248,7 +248,7 @@ impl Election {
             Event::EffectsEnded(epoch) => {
                 self.effects_ended = self.effects_ended.max(Some(epoch));
             }
-            Event::Handover { ticket, to } => self.asked_to_hand_over(ticket, to, now, &mut out),
+            Event::Handover { ticket, to } => self.request_handover(ticket, to, now, &mut out),
             Event::Resign { reason } => {
                 if let Some(epoch) = self.tenure().map(|tenure| tenure.epoch) {
                     self.resign(epoch, ResignReason::Asked(reason), now, &mut out);
@@ -339,9 +339,9 @@ impl Election {
     fn progress(&mut self, epoch: Epoch, now: Instant) {
         let wanted = now + self.settings.serve_deadline;
         if let Some(tenure) = self.tenure_mut().filter(|tenure| tenure.epoch == epoch) {
-            let more = wanted.since(tenure.serve_by).min(tenure.patience);
+            let more = wanted.since(tenure.serve_by).min(tenure.extension_left);
             tenure.serve_by = tenure.serve_by + more;
-            tenure.patience -= more;
+            tenure.extension_left -= more;
         }
     }
 
@@ -412,7 +412,7 @@ impl Election {
             self.yielding_until = None;
         }
         let retry_at = now + self.settings.retry;
-        let until = now + self.settings.answer;
+        let until = now + self.settings.response_timeout;
         let (wanted, kept) = (self.wants_candidacy(), self.keeps_candidate());
         match &mut self.candidacy {
             // Without a response, the candidate znode may or may not exist. Registering and withdrawing both work in either case.
@@ -448,7 +448,7 @@ impl Election {
             self.survey_due = now;
         }
         if self.connected() && self.survey_pending.is_none() && self.survey_due <= now {
-            self.survey_pending = Some(Pending { since: now, until: now + self.settings.answer });
+            self.survey_pending = Some(Pending { since: now, until: now + self.settings.response_timeout });
             // Any later request for a survey needs a new one, because this one may miss the change that caused the request.
             self.survey_due = Instant::from_nanos(u64::MAX);
             out.push(Effect::Survey);
@@ -471,7 +471,7 @@ impl Election {
         let mine = self.line(now).into_iter().enumerate().find(|(_, ranked)| ranked.mine);
         let Some((rank, ranked)) = mine else { return };
         if self.claim_at(rank, &ranked).is_some_and(|turn| turn <= now) {
-            self.state = State::Claiming { until: now + self.settings.answer };
+            self.state = State::Claiming { until: now + self.settings.response_timeout };
             if rank == 0 && self.settings.failpoints.injects(Bug::ImpliedLeadership) {
                 // Injected fault: the first candidate leads without a committed claim.
                 let implied = Epoch(u64::try_from(expect).unwrap_or_default() + 1);

@@ -230,7 +230,7 @@ impl Election {
                 *check = None;
             }
             if connected && tenure.lease_held && check.is_none() {
-                *check = Some(now + self.settings.answer);
+                *check = Some(now + self.settings.response_timeout);
                 out.push(Effect::CheckResume { epoch });
             }
             return;
@@ -240,7 +240,7 @@ impl Election {
         }
         self.record_term(now, out);
         if fresh {
-            self.hand_over_if_asked(epoch, now, out);
+            self.hand_over_if_requested(epoch, now, out);
             self.yield_to_better(now, out);
         }
     }
@@ -265,7 +265,7 @@ impl Election {
         } else {
             return;
         };
-        self.terms_pending = Some(now + self.settings.answer);
+        self.terms_pending = Some(now + self.settings.response_timeout);
         out.push(Effect::WriteTerms { epoch, change });
     }
 
@@ -279,14 +279,14 @@ impl Election {
         (!nodes.is_empty()).then_some(nodes)
     }
 
-    pub(super) fn asked_to_hand_over(
+    pub(super) fn request_handover(
         &mut self,
         ticket: u64,
         to: Option<NodeId>,
         now: Instant,
         out: &mut Vec<Effect>,
     ) {
-        let refusal = if self.stopping {
+        let rejection = if self.stopping {
             Some(HandoverError::Stopped)
         } else if !matches!(self.state, State::Elected(_)) {
             let leader = self.leader.as_ref().filter(|leader| !leader.mine);
@@ -298,11 +298,11 @@ impl Election {
         } else {
             None
         };
-        if let Some(error) = refusal {
+        if let Some(error) = rejection {
             out.push(Effect::HandoverDone { ticket, outcome: Err(error) });
             return;
         }
-        let until = now + self.settings.end_deadline + self.settings.answer.saturating_mul(2);
+        let until = now + self.settings.end_deadline + self.settings.response_timeout.saturating_mul(2);
         self.tickets.push(Ticket { ticket, to, until, gave_up: None });
         self.survey_due = now;
     }
@@ -319,7 +319,7 @@ impl Election {
     }
 
     /// Processes a pending handover request right after a survey: resigns in favor of a candidate, or rejects the request.
-    fn hand_over_if_asked(&mut self, epoch: Epoch, now: Instant, out: &mut Vec<Effect>) {
+    fn hand_over_if_requested(&mut self, epoch: Epoch, now: Instant, out: &mut Vec<Effect>) {
         let Some(index) = self.tickets.iter().position(|ticket| ticket.gave_up.is_none()) else { return };
         let line = self.line(now);
         let mut others = line.iter().filter(|ranked| ranked.node != self.settings.node);
@@ -329,7 +329,7 @@ impl Election {
             None => others
                 .find(|ranked| ranked.held_until.is_none() && !is_off(ranked))
                 .map(|ranked| ranked.node.clone())
-                .ok_or(HandoverError::NobodyReady),
+                .ok_or(HandoverError::NoCandidateReady),
             Some(node) => match others.find(|ranked| ranked.node == *node) {
                 None => Err(HandoverError::NotACandidate {
                     node: node.clone(),
@@ -365,7 +365,7 @@ impl Election {
 
     pub(super) fn advance_resignation(&mut self, now: Instant, out: &mut Vec<Effect>) {
         let connected = self.connected();
-        let (answer, retry) = (self.settings.answer, self.settings.retry);
+        let (timeout, retry) = (self.settings.response_timeout, self.settings.retry);
         let State::Resigning(resignation) = &mut self.state else { return };
         let epoch = resignation.epoch;
         resignation.ended |= self.effects_ended >= Some(epoch);
@@ -381,10 +381,11 @@ impl Election {
             out.push(Effect::DropLease { epoch });
         }
         // After a long suspension, the link has already had time to recover.
-        let patience = if resignation.why == ResignReason::SuspendedTooLong { retry } else { answer + retry };
+        let release_timeout =
+            if resignation.why == ResignReason::SuspendedTooLong { retry } else { timeout + retry };
         if resignation.ended
             && !resignation.leader_gone
-            && *resignation.release_by.get_or_insert(now + patience) <= now
+            && *resignation.release_by.get_or_insert(now + release_timeout) <= now
         {
             // A link can be good enough to keep the session alive but too lossy for a release, which would block all other nodes.
             self.session_over(false, now, out);
@@ -395,7 +396,7 @@ impl Election {
         }
         if !resignation.leader_gone && resignation.releasing.is_none() && resignation.retry_at <= now {
             if connected {
-                resignation.releasing = Some(now + answer);
+                resignation.releasing = Some(now + timeout);
                 let how = if resignation.plain {
                     Release::Plain
                 } else if !resignation.ended && !matches!(resignation.why, ResignReason::GivenUp(_)) {

@@ -6,8 +6,8 @@ use clock::Instant;
 use proto::Epoch;
 
 use super::{
-    Candidacy, Effect, Election, LeaderSeen, PATIENCE, ResignReason, Resignation, Seen, Session, Settings,
-    State, Survey, Tenure,
+    Candidacy, Effect, Election, LeaderSeen, ResignReason, Resignation, SERVE_EXTENSION_FACTOR, Seen,
+    Session, Settings, State, Survey, Tenure,
 };
 
 impl Election {
@@ -48,7 +48,7 @@ impl Election {
                     *sequence = now_ours;
                 }
             }
-            Seen::RegisterRefused => {
+            Seen::RegisterRejected => {
                 self.candidacy = Candidacy::Absent { retry_at: now + self.settings.refresh };
             }
             Seen::RegisterFailed => self.candidacy = Candidacy::Absent { retry_at },
@@ -222,7 +222,7 @@ impl Election {
         let tenure = Tenure {
             epoch,
             serve_by: now + self.settings.serve_deadline,
-            patience: self.settings.serve_deadline * PATIENCE,
+            extension_left: self.settings.serve_deadline * SERVE_EXTENSION_FACTOR,
             serving: None,
             recorded: false,
             lease_held: true,
@@ -237,7 +237,8 @@ impl Election {
             }
         } else {
             // The term was never announced, so it has fenced nothing.
-            self.state = State::Resigning(Resignation::without_effects(epoch, now + self.settings.answer));
+            self.state =
+                State::Resigning(Resignation::without_effects(epoch, now + self.settings.response_timeout));
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) fn settings(node: &str) -> Settings {
         hysteresis: ms(2_000),
         suspend_max: ms(6_000),
         give_up: ms(12_000),
-        answer: ms(2_500),
+        response_timeout: ms(2_500),
         join: ms(8_000),
         retry: ms(500),
         refresh: ms(10_000),
@@ -156,7 +156,7 @@ fn progress_puts_off_the_deadline_for_serving_within_a_bound() {
         endless.event(Event::Progress(Epoch(1)));
         endless.pass(ms(500));
     }
-    assert_eq!(endless.now.since(begun), ms(5_000) * (1 + PATIENCE));
+    assert_eq!(endless.now.since(begun), ms(5_000) * (1 + SERVE_EXTENSION_FACTOR));
 }
 
 fn release(effects: &[Effect]) -> Option<&Release> {

@@ -87,7 +87,7 @@ pub enum Role {
     /// The node is eligible to lead.
     Candidate {
         /// The [round](Reach::round) of the leader's report, while the leader is impaired.
-        asked: Option<u64>,
+        leader_round: Option<u64>,
     },
     /// The node cannot lead, so it has nothing to measure.
     Bystander,
@@ -135,11 +135,11 @@ impl Monitor {
     /// Updates the node's role, the sequence numbers of the other members, and the start of its connection to ZooKeeper.
     pub fn observe(&mut self, role: Role, members: &[u64], connected_since: Option<Instant>, now: Instant) {
         let needed = match role {
-            Role::Leader { .. } | Role::Candidate { asked: Some(_) } => true,
+            Role::Leader { .. } | Role::Candidate { leader_round: Some(_) } => true,
             Role::Candidate { .. } => self.report(now).is_some_and(|report| report.is_impaired()),
             Role::Bystander => false,
         };
-        if let Role::Candidate { asked: Some(round) } = role
+        if let Role::Candidate { leader_round: Some(round) } = role
             && std::mem::replace(&mut self.round, round) != round
         {
             self.targets.values_mut().for_each(History::outdate);
@@ -302,7 +302,7 @@ impl Monitor {
             Role::Candidate { .. } if report.is_impaired() => {
                 (now.since(since) >= self.unit * PROVEN_AFTER).then_some(report)
             }
-            Role::Candidate { asked } => asked.map(|_| report),
+            Role::Candidate { leader_round } => leader_round.map(|_| report),
             Role::Bystander => None,
         }
     }

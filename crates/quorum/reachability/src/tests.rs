@@ -2,8 +2,8 @@ use super::*;
 
 const UNIT: Duration = Duration::from_secs(1);
 const LEADER: Role = Role::Leader { uncommitted_for: Duration::ZERO };
-const ASKED: Role = Role::Candidate { asked: Some(0) };
-const CANDIDATE: Role = Role::Candidate { asked: None };
+const ASKED: Role = Role::Candidate { leader_round: Some(0) };
+const CANDIDATE: Role = Role::Candidate { leader_round: None };
 
 struct Bench {
     monitor: Monitor,
@@ -121,7 +121,7 @@ fn a_member_that_works_intermittently_makes_no_candidate_look_better() {
         for _ in 0..3_600 {
             let leader_impaired = leader.run(LEADER, 1, |target| responds(percent, target))[0].is_some();
             let theirs =
-                candidate.run(Role::Candidate { asked: leader_impaired.then_some(0) }, 1, |target| {
+                candidate.run(Role::Candidate { leader_round: leader_impaired.then_some(0) }, 1, |target| {
                     responds(percent, target)
                 });
             reported += usize::from(leader_impaired);
@@ -168,13 +168,13 @@ fn a_candidate_of_a_large_cluster_does_not_rely_on_old_results() {
     let (mut leader, mut candidate) = (Bench::new(200), Bench::new(200));
     let without_a_rack = |target| !matches!(target, Target::Member(1..=20));
     let first = leader.run(LEADER, 60, without_a_rack)[59].unwrap();
-    let theirs = candidate.run(Role::Candidate { asked: Some(first.round) }, 60, without_a_rack)[59];
+    let theirs = candidate.run(Role::Candidate { leader_round: Some(first.round) }, 60, without_a_rack)[59];
     assert_eq!((first.unreachable, theirs), (20, Some(first)), "failing members starve no probe");
 
     let another = |target| without_a_rack(target) && target != Target::Member(150);
     let second = leader.run(LEADER, 40, another)[39].unwrap();
     assert_ne!(second.round, first.round);
-    let reports = candidate.run(Role::Candidate { asked: Some(second.round) }, 10, another);
+    let reports = candidate.run(Role::Candidate { leader_round: Some(second.round) }, 10, another);
     assert!(reports.iter().flatten().all(|report| report.reached <= second.reached), "{reports:?}");
     assert_eq!(reports[9], Some(second));
 }

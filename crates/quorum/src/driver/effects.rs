@@ -27,9 +27,9 @@ impl Driver {
                 let (generation, within) = (self.election.generation(), self.options.effect_deadline());
                 self.spawn("leadership claim", async move {
                     calls.options.coord.failpoints.hold("quorum.claim").await;
-                    let asked = calls.options.clock.now();
+                    let requested_at = calls.options.clock.now();
                     let claimed = timeout(within, calls.claim(expect)).await;
-                    let (seen, sent) = claimed.unwrap_or((Seen::ClaimFailed { unknown: true }, asked));
+                    let (seen, sent) = claimed.unwrap_or((Seen::ClaimFailed { unknown: true }, requested_at));
                     TaskResult::Claimed(generation, seen, sent)
                 });
             }

@@ -33,13 +33,13 @@ impl Driver {
         if matches!(seen, Seen::Leader(_)) {
             self.members_due = self.members_due.min(Timer::now() + self.spread(MEMBERS_SPREAD));
         }
-        if matches!(seen, Seen::RegisterRefused) {
+        if matches!(seen, Seen::RegisterRejected) {
             let max = self.options.eligible_max;
-            self.trouble = Some(format!(
+            self.last_error = Some(format!(
                 "this node is not a candidate because the limit of {max} candidates has been reached"
             ));
         } else if matches!(seen, Seen::Registered) {
-            self.trouble = None;
+            self.last_error = None;
         }
         self.feed(Event::Seen(generation, seen));
     }
@@ -55,7 +55,9 @@ impl Driver {
             Ok(TaskResult::Members(generation, members)) => self.take_members(generation, members),
             Ok(TaskResult::NodesChanged) => self.members_due = Timer::now(),
             Ok(TaskResult::TlsWritten(generation, written)) => self.tls_written(generation, written),
-            Ok(TaskResult::Own(generation, asked, own)) => self.audited(generation, asked, &own),
+            Ok(TaskResult::Own(generation, restores_at_request, own)) => {
+                self.audited(generation, restores_at_request, &own)
+            }
             Ok(TaskResult::AuditFailed(generation)) if generation == self.election.generation() => {
                 self.audit_due = Some(Timer::now() + Duration::from_secs(1));
             }

@@ -120,13 +120,13 @@ impl Driver {
         let before = std::mem::take(&mut self.excluding.exclusions);
         match (&own, &before.own) {
             (Some(own), known) if known.as_ref().is_none_or(|(known, _)| known != own) => {
-                tracing::error!("this node {}: {}", own.problem(), own.remedy());
+                tracing::error!("this node {}: {}", own.problem(), own.hint());
             }
             (None, Some(_)) => tracing::info!("this node is no longer excluded from leadership and tasks"),
             _ => {}
         }
         for other in others.iter().filter(|other| !before.others.contains(other)) {
-            tracing::warn!("{} {}: {}", other.node, other.problem(), other.remedy());
+            tracing::warn!("{} {}: {}", other.node, other.problem(), other.hint());
         }
         let since_ms = before.own.map_or_else(|| self.options.clock.wall().0, |(_, since_ms)| since_ms);
         self.excluding.exclusions =

@@ -27,13 +27,13 @@ impl Driver {
             view.readiness = self.readiness();
             view.rollback.clone_from(&self.marks.borrow().rollback);
             view.unrecorded.clone_from(&self.marks.borrow().unrecorded);
-            view.trouble.clone_from(&self.trouble);
+            view.last_error.clone_from(&self.last_error);
             view.barrier.clone_from(&self.barrier);
             view.is_replaced = self.is_replaced;
             view.exposed.clone_from(&self.exposed);
             let limit = self.held.as_ref().and_then(|held| *held.calls.limit.borrow());
             if let Some(limit) = limit {
-                view.trouble = Some(format!("it cannot perform the writes required of a leader: {limit}"));
+                view.last_error = Some(format!("it cannot perform the writes required of a leader: {limit}"));
             }
             view.clock_off_ms = self.offset.off_ms();
             view.members = self.members.values().cloned().collect();

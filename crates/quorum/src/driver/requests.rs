@@ -42,15 +42,15 @@ impl Driver {
                     TaskResult::Nothing
                 });
             }
-            Request::ForgetNode { node, reply } => {
+            Request::RemoveNode { node, reply } => {
                 let Some(calls) = self.calls() else {
-                    let failed = crate::error::ForgetError::Failed("no session with ZooKeeper".into());
+                    let failed = crate::error::RemoveNodeError::Failed("no session with ZooKeeper".into());
                     let _ = reply.send(Err(failed));
                     return;
                 };
                 self.spawn("node removal", async move {
                     // Each call inside has its own deadline.
-                    let _ = reply.send(calls.forget_node(&node).await);
+                    let _ = reply.send(calls.remove_node(&node).await);
                     TaskResult::NodesChanged
                 });
             }

@@ -78,7 +78,7 @@ impl Driver {
         match joined {
             Ok(membership) if generation == self.election.generation() && self.held.is_none() => {
                 let sequence = membership.member.sequence;
-                (self.trouble, self.barrier, self.is_replaced) = (None, None, false);
+                (self.last_error, self.barrier, self.is_replaced) = (None, None, false);
                 self.hold(*membership);
                 self.update_readiness();
                 self.feed_seen(generation, Seen::Joined { sequence });
@@ -93,7 +93,7 @@ impl Driver {
                 });
             }
             Err(error) => {
-                self.trouble = Some(format!("{}{error}", proto::message::REJOINING));
+                self.last_error = Some(format!("{}{error}", proto::message::REJOINING));
                 self.barrier = error.barrier();
                 self.is_replaced |= error.is_replaced();
                 self.feed_seen(generation, Seen::JoinFailed);

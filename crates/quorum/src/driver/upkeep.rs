@@ -29,10 +29,10 @@ impl Restore {
         self.ended += 1;
     }
 
-    /// Returns whether a list of znodes is up to date. `asked` is the number of attempts that had finished when the list was
+    /// Returns whether a list of znodes is up to date. `restores_at_request` is the number of attempts that had finished when the list was
     /// requested. The list is stale if an attempt is running or has since finished.
-    fn settled(&self, asked: u64) -> bool {
-        !self.pending && self.ended == asked
+    fn settled(&self, restores_at_request: u64) -> bool {
+        !self.pending && self.ended == restores_at_request
     }
 }
 
@@ -51,7 +51,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn look_at_members(&mut self) {
+    pub(super) fn list_members_if_due(&mut self) {
         if self.members_pending || self.members_due > Timer::now() {
             return;
         }
@@ -113,10 +113,10 @@ impl Driver {
     /// Starts an audit, which checks that this session owns exactly the expected ephemeral znodes.
     pub(super) fn audit(&mut self) {
         let Some(calls) = self.calls() else { return };
-        let (generation, asked) = (self.election.generation(), self.restore.ended);
+        let (generation, restores_at_request) = (self.election.generation(), self.restore.ended);
         self.spawn("session audit", async move {
             match calls.own().await {
-                Ok(own) => TaskResult::Own(generation, asked, own),
+                Ok(own) => TaskResult::Own(generation, restores_at_request, own),
                 Err(error) => {
                     tracing::debug!(%error, "session audit failed");
                     TaskResult::AuditFailed(generation)
@@ -127,11 +127,11 @@ impl Driver {
 
     /// Recreates this node's member znode if it is missing from `own`, and deletes unexpected ephemeral znodes. `own` lists the
     /// znodes of this session.
-    pub(super) fn audited(&mut self, generation: Generation, asked: u64, own: &[String]) {
+    pub(super) fn audited(&mut self, generation: Generation, restores_at_request: u64, own: &[String]) {
         let Some(calls) = self.calls().filter(|_| generation == self.election.generation()) else { return };
         let (member, candidate) = (calls.member.path.clone(), calls.candidate_path());
         let (leader, members) = (calls.layout.leader(), calls.layout.members());
-        let settled = self.restore.settled(asked);
+        let settled = self.restore.settled(restores_at_request);
         // Do not create a znode in an ensemble that does not contain this node's cluster.
         let barred = self.election.survey().is_some_and(|survey| survey.obstacle.is_some());
         if !own.contains(&member) && settled && !self.left && self.stop.is_none() && !barred {

@@ -119,7 +119,7 @@ impl Exclusion {
     }
 
     /// Describes how to resolve the exclusion.
-    pub fn remedy(&self) -> String {
+    pub fn hint(&self) -> String {
         let (node, by) = (&self.node, names(&self.by));
         let fix = match self.cause {
             Cause::Denied => format!(

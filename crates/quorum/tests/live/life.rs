@@ -95,7 +95,7 @@ async fn a_foreign_or_wiped_cluster_is_refused_with_the_remedy() {
         assert!(source.to_string().contains(remedy), "{source}");
         let view = handle.view().borrow().clone();
         assert_eq!(view.phase, PhaseId::Stopped);
-        assert!(view.trouble.as_ref().is_some_and(|trouble| trouble.contains(remedy)));
+        assert!(view.last_error.as_ref().is_some_and(|trouble| trouble.contains(remedy)));
         source
     };
     let error = refuse("/taskd", Some(7), "wipe its data directory").await;
@@ -199,7 +199,7 @@ async fn more_nodes_than_eligible_max_do_not_stand() {
     let refused = 2;
     nodes[refused].handle.set_ready(Readiness::Ready);
     nodes[refused]
-        .see("it does not stand", |view| view.trouble.as_ref().is_some_and(|why| why.contains("2 cand")))
+        .see("it does not stand", |view| view.last_error.as_ref().is_some_and(|why| why.contains("2 cand")))
         .await;
     nodes[refused].see("two candidates", |view| view.candidates.len() == 2).await;
     assert!(!nodes[refused].view().candidates.contains(&nodes[refused].id));

@@ -13,10 +13,10 @@ use crate::service::Reports;
 impl Driver {
     /// Starts to supervise adopted attempts. Must be called before the first heartbeat, because every heartbeat must list them.
     pub(super) fn adopt(&mut self, adopted: Vec<Adopted>) {
-        for living in adopted {
-            let (attempt, until, workspace) = (living.attempt, living.until, living.workspace.clone());
-            let stop_grace = self.options.stop_grace(living.stop_grace_ms);
-            let tolerance = Duration::from_millis(living.tolerance_ms.unwrap_or(0));
+        for survivor in adopted {
+            let (attempt, until, workspace) = (survivor.attempt, survivor.until, survivor.workspace.clone());
+            let stop_grace = self.options.stop_grace(survivor.stop_grace_ms);
+            let tolerance = Duration::from_millis(survivor.tolerance_ms.unwrap_or(0));
             let deadline = self.new_deadline(until, tolerance);
             let (end, end_seen) = watch::channel(None);
             let clock = Arc::clone(&self.options.clock);
@@ -24,7 +24,7 @@ impl Driver {
             // The shim still has the earlier daemon's view of whether the node is alone.
             control.permit.mark_changed();
             let reports = Reports::default();
-            let work = adopt::run(Arc::clone(&self.shims), living, reports.clone(), control);
+            let work = adopt::run(Arc::clone(&self.shims), survivor, reports.clone(), control);
             self.supervise("attempt supervision", attempt, work);
             let live = LiveAttempt {
                 // Only commands outlive a daemon.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use clock::Instant;
 use futures::future::BoxFuture;
 use proto::runner::{
-    GIVEN_UP, Inventory, Outcome, OutputChunk, Presence, Refusal, Start, StartBatch, StartReply,
+    GIVEN_UP, Inventory, Outcome, OutputChunk, Presence, RunnerError, Start, StartBatch, StartReply,
 };
-use proto::task::{Ability, AttemptEnd};
+use proto::task::{AttemptEnd, Capability};
 use proto::{AttemptId, FencingToken};
 use tokio::sync::watch;
 use tokio::time;
@@ -35,9 +35,9 @@ const WORK: &str = "attempt execution";
 /// Upper bound on the jobs that read stored output at the same time, because each blocks a thread.
 const READING_MAX: usize = 16;
 /// Upper bound on the concurrent disk writes of rejected attempts, because each blocks a thread.
-const REFUSING_MAX: usize = 32;
+const REJECTION_WRITES_MAX: usize = 32;
 /// Upper bound on the time for which a reply waits for the disk to record rejected attempts. Below the leader's timeout.
-const REFUSING_TIMEOUT: Duration = Duration::from_secs(1);
+const REJECTION_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Upper bound on the output in one reply, in bytes.
 const CHUNK_BYTES_MAX: u32 = 1 << 20;
 
@@ -67,15 +67,15 @@ impl Driver {
         }
     }
 
-    fn start(&mut self, batch: StartBatch) -> Result<Vec<StartReply>, Refusal> {
+    fn start(&mut self, batch: StartBatch) -> Result<Vec<StartReply>, RunnerError> {
         self.fence.admit_starts(&batch, self.options.clock.now())?;
         if self.is_closing() {
-            return Err(Refusal::Draining);
+            return Err(RunnerError::Draining);
         }
-        if let Some((fault, _)) = self.fitness.fault() {
-            return Err(Refusal::Failed(format!("the node {}", fault.words)));
+        if let Some((fault, _)) = self.node_health.fault() {
+            return Err(RunnerError::Failed(format!("the node {}", fault.words)));
         }
-        let granted = self.fence.deadline().ok_or(Refusal::WrongGrant { current: None })?;
+        let granted = self.fence.deadline().ok_or(RunnerError::WrongGrant { current: None })?;
         // Running attempts may all have later deadlines than the new ones.
         self.may_run_until.send_replace(Some(granted));
         let mut inside = Vec::new();
@@ -108,9 +108,9 @@ impl Driver {
             // Leaders send each start once, so this task reuses an ID. A leader of any release then assigns the next number.
             return StartReply::Busy;
         }
-        let refused = |reason| StartReply::Refused { reason: attempt::shortened(reason) };
-        if self.refusals.contains(attempt) {
-            return refused(GIVEN_UP.to_owned());
+        let rejected = |reason| StartReply::Refused { reason: attempt::shortened(reason) };
+        if self.rejections.contains(attempt) {
+            return rejected(GIVEN_UP.to_owned());
         }
         if !self.has_room_for(&spec) {
             return StartReply::Busy;
@@ -151,17 +151,17 @@ impl Driver {
         let prepared = catch_unwind(AssertUnwindSafe(|| self.options.services.prepare(&spec.kind, task)));
         let execution = match prepared {
             Ok(Ok(execution)) => execution,
-            Ok(Err(unfit)) => return refused(unfit.to_string()),
+            Ok(Err(invalid)) => return rejected(invalid.to_string()),
             Err(_) => {
                 tracing::error!(%attempt, kind = spec.kind, "task service panicked");
-                return refused("the task service panicked while processing the payload".to_owned());
+                return rejected("the task service panicked while processing the payload".to_owned());
             }
         };
         if let Execution::Command { options, .. } = &execution {
-            let asked = Ability::of(&options.task_limits, options.pid_namespace);
-            let lacking = asked.iter().find_map(|ability| Some((ability, self.lacks(*ability)?)));
-            if let Some((ability, why)) = lacking {
-                return refused(format!("this node does not support {ability}: {why}"));
+            let required = Capability::of(&options.task_limits, options.pid_namespace);
+            let lacking = required.iter().find_map(|capability| Some((capability, self.lacks(*capability)?)));
+            if let Some((capability, why)) = lacking {
+                return rejected(format!("this node does not support {capability}: {why}"));
             }
         }
         let (end, end_seen) = watch::channel(None);
@@ -177,11 +177,11 @@ impl Driver {
                 let files = task_options.secrets.clone();
                 let secrets = match self.secrets.wanted(files, self.options.node.as_str()) {
                     Ok(secrets) => secrets,
-                    Err(why) => return refused(why),
+                    Err(why) => return rejected(why),
                 };
                 let mut context = context.map(|context| *context).unwrap_or_default();
                 if let Err(why) = filter_variables(&mut context.variables) {
-                    return refused(why);
+                    return rejected(why);
                 }
                 self.processes = true;
                 let shims = Arc::clone(&self.shims);
@@ -251,12 +251,12 @@ impl Driver {
     ///
     /// An attempt whose result or tail does not fit into the reply is listed as running. Its outcome follows in a report.
     fn presence(&mut self, token: FencingToken, attempts: Vec<AttemptId>, reply: Reply<Vec<Presence>>) {
-        if let Err(refusal) = self.fence.admit(token, self.options.clock.now()) {
-            let _ = reply.send(Err(refusal));
+        if let Err(rejection) = self.fence.admit(token, self.options.clock.now()) {
+            let _ = reply.send(Err(rejection));
             return;
         }
         let (mut unknown, mut room) = (Vec::new(), REPORT_BYTES_MAX);
-        let answers: Vec<Presence> = attempts
+        let presences: Vec<Presence> = attempts
             .into_iter()
             .map(|attempt| {
                 if self.live.contains_key(&attempt) {
@@ -273,22 +273,22 @@ impl Driver {
                 }
             })
             .collect();
-        let Some(write) = self.refusals.add(&unknown) else {
-            let _ = reply.send(Ok(answers));
+        let Some(write) = self.rejections.add(&unknown) else {
+            let _ = reply.send(Ok(presences));
             return;
         };
-        if self.refusing >= REFUSING_MAX {
+        if self.rejection_writes >= REJECTION_WRITES_MAX {
             let busy = "too many pending updates to the list of rejected attempts: try again";
-            let _ = reply.send(Err(Refusal::Failed(busy.to_owned())));
+            let _ = reply.send(Err(RunnerError::Failed(busy.to_owned())));
             return;
         }
-        self.refusing += 1;
+        self.rejection_writes += 1;
         self.spawn_job("rejection recording", async move {
             let mut writing = std::pin::pin!(blocking(write));
-            let in_time = time::timeout(REFUSING_TIMEOUT, &mut writing).await;
+            let in_time = time::timeout(REJECTION_WRITE_TIMEOUT, &mut writing).await;
             // Reply in any case: the tasks should not wait for this disk. A later incarnation rejects all starts that were sent
             // to this one.
-            let _ = reply.send(Ok(answers));
+            let _ = reply.send(Ok(presences));
             let written = match in_time {
                 Ok(written) => written,
                 Err(_) => writing.await,
@@ -296,25 +296,25 @@ impl Driver {
             if let Err(error) = &written {
                 tracing::warn!(%error, "cannot persist the list of rejected attempts; keeping it in memory");
             }
-            Job::Refused { attempts: written.map_or_else(|_| Vec::new(), |()| unknown) }
+            Job::Rejected { attempts: written.map_or_else(|_| Vec::new(), |()| unknown) }
         });
     }
 
     fn output(&mut self, attempt: AttemptId, offset: u64, bytes_max: u32, reply: Reply<OutputChunk>) {
         let total = self.ledger.get(attempt).map(|outcome| outcome.output_bytes);
         if total.is_none() && !self.live.contains_key(&attempt) {
-            let _ = reply.send(Err(Refusal::NoSuchAttempt));
+            let _ = reply.send(Err(RunnerError::NoSuchAttempt));
             return;
         }
         if let Some(bytes) = total.filter(|_| self.ledger.is_purged(attempt)) {
             // The output is kept only for the archive, and the ID may belong to another owner's task by now.
-            let _ = reply.send(Err(Refusal::OutputRemoved { bytes }));
+            let _ = reply.send(Err(RunnerError::OutputRemoved { bytes }));
             return;
         }
         let read = if bytes_max == 0 { Read::Paused } else { Read::Part };
         self.ledger.read(attempt, read, self.options.clock.wall().0);
         if self.reading >= READING_MAX {
-            let _ = reply.send(Err(Refusal::Failed(proto::message::TOO_MANY_READS.to_owned())));
+            let _ = reply.send(Err(RunnerError::Failed(proto::message::TOO_MANY_READS.to_owned())));
             return;
         }
         self.reading += 1;
@@ -328,7 +328,7 @@ impl Driver {
                 let (mut offset, bytes) = if dir.is_dir() {
                     capture::read(&dir, offset, bytes_max as usize)?
                 } else if let Some(bytes) = total.filter(|total| *total > 0) {
-                    return Ok(Err(Refusal::OutputRemoved { bytes }));
+                    return Ok(Err(RunnerError::OutputRemoved { bytes }));
                 } else {
                     // Work inside the daemon has no directory, and an attempt that is being started has none yet.
                     (offset, Vec::new())
@@ -341,7 +341,7 @@ impl Driver {
                 let complete = total.is_some_and(|total| end >= total);
                 Ok(Ok(OutputChunk { offset, bytes, complete }))
             });
-            let failed = |error| Err(Refusal::Failed(format!("cannot read the output: {error}")));
+            let failed = |error| Err(RunnerError::Failed(format!("cannot read the output: {error}")));
             let chunk = read.await.unwrap_or_else(failed);
             let complete = chunk.as_ref().is_ok_and(|chunk| chunk.complete);
             let _ = reply.send(chunk);

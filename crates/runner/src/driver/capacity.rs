@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::runner::Capacity;
-use proto::task::Ability;
+use proto::task::Capability;
 
 use super::{Driver, Mode};
 use crate::handle::{Closing, Status};
@@ -42,29 +42,31 @@ impl Driver {
             free: self.free(),
             labels: self.options.labels.clone(),
             kinds: self.options.services.kinds(),
-            draining: self.is_closing() || self.fitness.fault().is_some(),
+            draining: self.is_closing() || self.node_health.fault().is_some(),
             fault: self.fault(),
             users: self.users.usable(),
-            abilities: self.abilities(),
+            abilities: self.capabilities(),
             boot: self.machine_boot,
         }
     }
 
     /// Returns every capability, with the reason why this node lacks it, or an empty string if it is supported. Includes the
     /// secrets that are available to commands.
-    fn abilities(&self) -> BTreeMap<String, String> {
-        let why = |ability: &Ability| self.lacks(*ability).unwrap_or_default().to_owned();
-        let abilities = Ability::ALL.iter().map(|ability| (ability.to_string(), why(ability)));
-        let hook_slots = (proto::hook::ABILITY.to_owned(), String::new());
-        abilities.chain(self.secrets.abilities()).chain([hook_slots]).collect()
+    fn capabilities(&self) -> BTreeMap<String, String> {
+        let why = |capability: &Capability| self.lacks(*capability).unwrap_or_default().to_owned();
+        let capabilities = Capability::ALL.iter().map(|capability| (capability.to_string(), why(capability)));
+        let hook_slots = (proto::hook::CAPABILITY.to_owned(), String::new());
+        capabilities.chain(self.secrets.capabilities()).chain([hook_slots]).collect()
     }
 
     /// Returns the reason why this node lacks a capability; none if it is supported.
-    pub(super) fn lacks(&self, ability: Ability) -> Option<&str> {
-        match ability {
-            Ability::MachineProcesses => (self.shims.pid_namespace && !self.options.machine_processes)
+    pub(super) fn lacks(&self, capability: Capability) -> Option<&str> {
+        match capability {
+            Capability::MachineProcesses => (self.shims.pid_namespace && !self.options.machine_processes)
                 .then_some("exec.machine_processes is off"),
-            Ability::Memory | Ability::Cpu | Ability::Processes => self.shims.limits.lacks(ability),
+            Capability::Memory | Capability::Cpu | Capability::Processes => {
+                self.shims.limits.lacks(capability)
+            }
         }
     }
 
@@ -75,7 +77,7 @@ impl Driver {
 
     /// Returns the number of further attempts that the runner accepts now.
     fn free(&self) -> u32 {
-        if self.is_closing() || self.ledger.is_full() || self.fitness.fault().is_some() {
+        if self.is_closing() || self.ledger.is_full() || self.node_health.fault().is_some() {
             return 0;
         }
         self.options.slots.saturating_sub(u32::try_from(self.live.len()).unwrap_or(u32::MAX))

@@ -104,7 +104,7 @@ impl Driver {
         let subjects = vec![Subject::Attempts(self.options.node.clone())];
         // Requests may overlap. Their number is bounded, because each returns within 2 s.
         self.spawn_job("promise request", async move {
-            let result = match access.promisers.ask(subjects, attempts.clone()).await.pop() {
+            let result = match access.promisers.request_promises(subjects, attempts.clone()).await.pop() {
                 Some(promise) => promise.map_err(|denial| denial.reason),
                 None => Err("the response was incomplete".to_owned()),
             };
@@ -113,7 +113,7 @@ impl Driver {
     }
 
     /// Processes the response to a request for promises that was sent while `attempts` were running.
-    pub(super) fn promises_answered(&mut self, attempts: &[AttemptId], result: Result<Instant, String>) {
+    pub(super) fn on_promises_reply(&mut self, attempts: &[AttemptId], result: Result<Instant, String>) {
         let now = self.options.clock.now();
         // A leader may have abandoned an attempt whose deadline has passed, before the nodes promised.
         self.enforce_deadlines(now);

@@ -23,25 +23,25 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Driver {
     /// Updates the node's health from a finished attempt, which may have revealed a problem or shown that the node works.
-    pub(super) fn learn_from(&mut self, ended: &Ended) {
+    pub(super) fn update_health(&mut self, ended: &Ended) {
         let now = self.options.clock.now();
         match &ended.problem {
-            Some(NodeProblem::Fault(fault)) => self.node_became_unfit(fault),
-            Some(NodeProblem::Suspicion) => self.fitness.suspect(now),
+            Some(NodeProblem::Fault(fault)) => self.mark_unhealthy(fault),
+            Some(NodeProblem::Suspicion) => self.node_health.suspect(now),
             Some(NodeProblem::NoUser(user)) => {
                 tracing::warn!(user, "exec.users lists a user that does not exist on this machine");
                 self.users.mark_unknown(now, user.clone());
                 self.heartbeat_now();
             }
-            None if ended.outcome.started_ms.is_some() => self.fitness.began(),
+            None if ended.outcome.started_ms.is_some() => self.node_health.began(),
             None => {}
         }
     }
 
     /// Stops accepting tasks because of a fault that prevented an attempt from running.
-    fn node_became_unfit(&mut self, fault: &Fault) {
+    fn mark_unhealthy(&mut self, fault: &Fault) {
         let (now, wall_ms) = (self.options.clock.now(), self.options.clock.wall().0);
-        if self.fitness.failed(now, wall_ms, fault.clone()) {
+        if self.node_health.failed(now, wall_ms, fault.clone()) {
             tracing::error!("this node is unhealthy and accepts no tasks until it recovers: {}", fault.words);
             // Notify the leader immediately, so that it sends no more attempts.
             self.heartbeat_now();
@@ -51,21 +51,21 @@ impl Driver {
     /// Starts the inspections and checks of the node that are due.
     pub(super) fn check(&mut self, now: Instant) {
         let runs = self.mode == Mode::Running;
-        if self.fitness.overdue_at().is_some_and(|at| now >= at) {
-            self.node_became_unfit(&self.check_stalled());
+        if self.node_health.overdue_at().is_some_and(|at| now >= at) {
+            self.mark_unhealthy(&self.check_stalled());
         }
-        if self.fitness.is_checking() {
+        if self.node_health.is_checking() {
             // On a hung disk, each further inspection would block another thread.
             self.inspect_at = self.inspect_at.map(|_| now + INSPECT_INTERVAL);
         }
         if self.inspect_at.take_if(|at| now >= *at).is_some() && runs {
             let (shims, slots, processes) = (Arc::clone(&self.shims), self.attempts_max(), self.processes);
             self.spawn_job("capacity check", async move {
-                let unfit = try_blocking(move || Ok(check::looks_unfit(&shims, slots, processes)));
-                Job::Inspected(!matches!(time::timeout(INSPECT_TIMEOUT, unfit).await, Ok(Ok(false))))
+                let is_unhealthy = try_blocking(move || Ok(check::seems_unhealthy(&shims, slots, processes)));
+                Job::Inspected(!matches!(time::timeout(INSPECT_TIMEOUT, is_unhealthy).await, Ok(Ok(false))))
             });
         }
-        if self.fitness.check_is_due(now) && runs {
+        if self.node_health.check_is_due(now) && runs {
             let (shims, slots, processes) = (Arc::clone(&self.shims), self.attempts_max(), self.processes);
             self.spawn_job("node health check", async move {
                 Job::Checked(check::check(shims, slots, processes).await)
@@ -86,11 +86,11 @@ impl Driver {
 
     /// Processes the result of a quick inspection. If something seems wrong, a thorough check follows, so that an idle node
     /// notices a fault before a task fails on it.
-    pub(super) fn inspected(&mut self, unfit: bool) {
+    pub(super) fn inspected(&mut self, is_unhealthy: bool) {
         let now = self.options.clock.now();
         self.inspect_at = Some(now + INSPECT_INTERVAL);
-        if unfit && self.fitness.fault().is_none() {
-            self.fitness.suspect(now);
+        if is_unhealthy && self.node_health.fault().is_none() {
+            self.node_health.suspect(now);
         }
     }
 
@@ -99,17 +99,17 @@ impl Driver {
     }
 
     pub(super) fn checked(&mut self, mut result: Result<(), Fault>) {
-        if result.is_ok() && self.fitness.is_overdue(self.options.clock.now()) {
+        if result.is_ok() && self.node_health.is_overdue(self.options.clock.now()) {
             result = Err(self.check_stalled());
         }
-        let words = result.as_ref().err().map(|fault| fault.words.clone());
-        if !self.fitness.checked(self.options.clock.now(), self.options.clock.wall().0, result) {
+        let message = result.as_ref().err().map(|fault| fault.words.clone());
+        if !self.node_health.checked(self.options.clock.now(), self.options.clock.wall().0, result) {
             return;
         }
-        match words {
+        match message {
             None => tracing::info!("this node can run tasks again"),
-            Some(words) => {
-                tracing::error!("this node is unhealthy and accepts no tasks until it recovers: {words}")
+            Some(message) => {
+                tracing::error!("this node is unhealthy and accepts no tasks until it recovers: {message}")
             }
         }
         self.heartbeat_now();
@@ -126,8 +126,8 @@ impl Driver {
 
     /// Describes the fault that prevents the node from running tasks, for users.
     pub(super) fn fault(&self) -> Option<NodeFault> {
-        let (fault, since_ms) = self.fitness.fault()?;
-        let remedy = fault.remedy(self.shims.store.root(), &self.shims.launcher.program().program);
-        Some(NodeFault { words: fault.words.clone(), remedy, since_ms: *since_ms })
+        let (fault, since_ms) = self.node_health.fault()?;
+        let hint = fault.hint(self.shims.store.root(), &self.shims.launcher.program().program);
+        Some(NodeFault { words: fault.words.clone(), remedy: hint, since_ms: *since_ms })
     }
 }

@@ -91,8 +91,8 @@ impl Driver {
         if time::Instant::now() < self.heartbeats.next_at {
             return;
         }
-        let (leave_ms, farewell) = (self.leave_ms(), self.farewell());
-        let parting = farewell.is_some();
+        let (leave_ms, shutdown_report) = (self.leave_ms(), self.shutdown_report());
+        let parting = shutdown_report.is_some();
         let heartbeat = Heartbeat {
             node: self.options.node.clone(),
             address: self.options.address.clone(),
@@ -104,7 +104,7 @@ impl Driver {
             deadline_in_ms: Some(self.deadline_in_ms(now)),
             leave_ms,
             reports: self.new_reports(),
-            farewell,
+            farewell: shutdown_report,
             workspaces: self.list_workspaces(),
         };
         let (leader, clock) = (Arc::clone(&self.options.leader), Arc::clone(&self.options.clock));
@@ -133,23 +133,23 @@ impl Driver {
     /// from its absence that it never ran.
     fn new_reports(&mut self) -> Vec<AttemptReport> {
         let floor = self.fence.floor();
-        let mut news: Vec<_> = self
+        let mut updates: Vec<_> = self
             .live
             .iter()
             .filter_map(|(attempt, live)| {
                 let latest = live.reports.newest();
-                let told = live
+                let sent_count = live
                     .sent_reports
                     .filter(|(token, _)| Some(*token) == floor)
                     .map_or(0, |(_, count)| count);
-                (latest.count > told).then_some((told, *attempt, latest))
+                (latest.count > sent_count).then_some((sent_count, *attempt, latest))
             })
             .collect();
-        news.sort_by_key(|(told, attempt, _)| (*told, *attempt));
+        updates.sort_by_key(|(sent_count, attempt, _)| (*sent_count, *attempt));
         let mut room = REPORTS_BYTES_MAX;
         let mut reports = Vec::new();
         self.heartbeats.reported.clear();
-        for (_, attempt, latest) in news.into_iter().take(REPORTS_MAX) {
+        for (_, attempt, latest) in updates.into_iter().take(REPORTS_MAX) {
             let bytes = 64
                 + latest.progress.message.as_ref().map_or(0, String::len)
                 + latest.left.as_ref().map_or(0, String::len)
@@ -167,7 +167,7 @@ impl Driver {
     }
 
     /// Processes the reply to the heartbeat that was sent at `sent`.
-    pub(super) fn heartbeat_answered(
+    pub(super) fn on_heartbeat_reply(
         &mut self,
         sent: Instant,
         leaving: bool,
@@ -188,7 +188,7 @@ impl Driver {
         // The reply must not extend attempts whose permission to run has already lapsed.
         self.enforce_deadlines(now);
         let before = self.fence.grant(now);
-        let extends = self.fence.answered(sent, &reply, now);
+        let extends = self.fence.on_reply(sent, &reply, now);
         if !extends {
             tracing::debug!(token = %reply.token, grant = reply.grant.0, "the heartbeat response did not renew this node's permission to run attempts");
         }
@@ -214,7 +214,7 @@ impl Driver {
             for attempt in reply.end {
                 self.stop_unwanted(attempt, before.is_some(), now);
             }
-            self.forget(reply.forgotten);
+            self.purge(reply.forgotten);
             self.shims.workspaces.set_states(reply.workspaces);
         }
         if extends {

@@ -157,8 +157,8 @@ impl Driver {
     }
 
     /// Removes the output of purged tasks, as soon as it is archived.
-    pub(super) fn forget(&mut self, attempts: Vec<AttemptId>) {
-        let removable = self.ledger.forgotten(attempts.clone());
+    pub(super) fn purge(&mut self, attempts: Vec<AttemptId>) {
+        let removable = self.ledger.purge(attempts.clone());
         let kept = attempts.into_iter().filter(|attempt| self.ledger.is_purged(*attempt));
         self.cleanup.markers.extend(kept.map(|attempt| (attempt, store::PURGED)));
         self.remove_from_disk(removable);
@@ -185,7 +185,7 @@ impl Driver {
                 }
                 let noted = acknowledged.into_iter().map(|attempt| (attempt, store.acknowledge(attempt)));
                 let noted: Vec<_> = noted.collect();
-                let removed = surplus.into_iter().map(|attempt| (attempt, store.forget(attempt)));
+                let removed = surplus.into_iter().map(|attempt| (attempt, store.purge(attempt)));
                 for (attempt, result) in noted.into_iter().chain(removed) {
                     if let Err(error) = result {
                         tracing::warn!(%attempt, %error, "cannot clean up an acknowledged attempt");

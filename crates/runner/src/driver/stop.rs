@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause before a shutdown report without a response is retried.
-const FAREWELL_RETRY_PAUSE: Duration = Duration::from_millis(50);
+const SHUTDOWN_REPORT_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Driver {
     /// Stops accepting work, and sends a heartbeat immediately. If the daemon leaves its attempts running, the heartbeat requests
@@ -56,21 +56,25 @@ impl Driver {
 
     /// Returns the shutdown report for the next heartbeat; none if this runner may still start attempts, or is draining for an
     /// unknown time.
-    pub(super) fn farewell(&self) -> Option<Vec<AttemptId>> {
+    pub(super) fn shutdown_report(&self) -> Option<Vec<AttemptId>> {
         let stops = matches!(self.closing, Closing::Stop | Closing::Leave { .. })
             || matches!(self.mode, Mode::Stopping { .. });
         stops.then(|| self.ledger.unacknowledged_attempts().collect())
     }
 
     /// Processes the result of a heartbeat, which carried a shutdown report if `parting` is true.
-    pub(super) fn parting_answered(&mut self, parting: bool, result: &Result<HeartbeatReply, LinkError>) {
+    pub(super) fn on_shutdown_report_reply(
+        &mut self,
+        parting: bool,
+        result: &Result<HeartbeatReply, LinkError>,
+    ) {
         match result {
             _ if !parting => {}
             // A former leader may have responded without recording anything.
             Ok(reply) => {
                 self.parted |= self.fence.floor().is_none_or(|floor| reply.token.epoch >= floor.epoch)
             }
-            Err(_) => self.heartbeats.retry_after(FAREWELL_RETRY_PAUSE),
+            Err(_) => self.heartbeats.retry_after(SHUTDOWN_REPORT_RETRY_PAUSE),
         }
     }
 
@@ -171,7 +175,7 @@ impl Driver {
         let extendable = self.live.iter().filter(|(_, live)| live.deadline.is_extendable());
         let attempts: Vec<_> = extendable.map(|(attempt, live)| (*attempt, live.deadline.until())).collect();
         let shims = Arc::clone(&self.shims);
-        let told = blocking(move || {
+        let sent = blocking(move || {
             for (attempt, until) in attempts {
                 if let Err(error) = leftovers::extend(&shims.store.attempt(attempt), until) {
                     tracing::warn!(%attempt, %error, "cannot send the new deadline to the shim");
@@ -179,7 +183,7 @@ impl Driver {
             }
             Ok(())
         });
-        let _ = told.await;
+        let _ = sent.await;
     }
 
     /// Returns the time of the next timer. `next` is the earliest of all timers that do not depend on a stop.

@@ -17,7 +17,7 @@ use crate::attempt::{EndRequest, Ended, NodeProblem, plain_outcome};
 use crate::blocking::blocking;
 use crate::fault::{Fault, Owner};
 use crate::loss::Loss;
-use crate::shim::wire::{LastWords, OUTPUT_LOST};
+use crate::shim::wire::{FinalMessage, OUTPUT_LOST};
 use crate::shim::{capture, tail};
 use crate::store::{self, Store};
 
@@ -45,7 +45,10 @@ pub(crate) async fn conclude(
         tracing::warn!(%attempt, "{leftovers} after the main process had exited");
     }
     // Prefer the cause that the shim reported, if there is one.
-    let fault = shim_end.words.and_then(|words| words.fault).filter(|fault| fault.owner == Owner::Node);
+    let fault = shim_end
+        .final_message
+        .and_then(|final_message| final_message.fault)
+        .filter(|fault| fault.owner == Owner::Node);
     let fault = fault.filter(|_| outcome.node_failed).or_else(|| Fault::recorded(&outcome));
     let output_lost = shim_end.status.and_then(|status| status.code()) == Some(i32::from(OUTPUT_LOST));
     let problem = match fault {
@@ -59,7 +62,7 @@ pub(crate) async fn conclude(
     if outcome.node_failed && outcome.started_ms.is_none() {
         // The attempt has no output, and the disk may be full.
         let store = store.clone();
-        let _ = blocking(move || store.forget(attempt)).await;
+        let _ = blocking(move || store.purge(attempt)).await;
         return Ended { outcome, on_disk: None, problem };
     }
     let on_disk = outcome.output_bytes.min(shims.output_bytes_max) + 4096;
@@ -119,9 +122,11 @@ impl ShimEnd {
         let state_ms = state.ok().and_then(since_1970).map(|since| since.as_millis() as u64);
         // Without the directory, it is unknown whether the task's program has started.
         let started_ms = state_ms.or_else(|| (!dir.exists()).then_some(now_ms));
-        let (end, started_ms, node_failed) = match self.words {
-            Some(LastWords { outcome: Some(outcome), .. }) if outcome.attempt == attempt => return outcome,
-            Some(LastWords { fault: Some(fault), .. }) => (fault.end(), None, fault.owner == Owner::Node),
+        let (end, started_ms, node_failed) = match self.final_message {
+            Some(FinalMessage { outcome: Some(outcome), .. }) if outcome.attempt == attempt => {
+                return outcome;
+            }
+            Some(FinalMessage { fault: Some(fault), .. }) => (fault.end(), None, fault.owner == Owner::Node),
             _ => {
                 let (end, node_failed) =
                     derived_end(self.request.as_ref(), self.status, started_ms.is_some());

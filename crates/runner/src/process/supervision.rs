@@ -15,7 +15,7 @@ use crate::blocking::blocking;
 use crate::deadline::Permit;
 use crate::leftovers::{self, Leftover};
 use crate::service::Reports;
-use crate::shim::wire::{LINE_BYTES_MAX, LastWords, Order, PREPARING, ShimReport, line};
+use crate::shim::wire::{FinalMessage, LINE_BYTES_MAX, Order, PREPARING, ShimReport, line};
 use crate::store::Store;
 
 /// Interval between two rounds of killing a process tree.
@@ -36,7 +36,7 @@ pub(crate) struct ShimEnd {
     /// Exit status of the shim; unknown if it was adopted.
     pub(super) status: Option<ExitStatus>,
     /// Result that the shim could not write to disk, and has sent to the daemon instead.
-    pub(super) words: Option<LastWords>,
+    pub(super) final_message: Option<FinalMessage>,
 }
 
 /// Forwards deadlines and commands to the shim until it has exited. Returns none if the start was withdrawn instead, because the
@@ -58,21 +58,21 @@ pub(crate) async fn supervise(
         let hard = hard_at.map(|at| control.until(at));
         tokio::select! {
             biased;
-            KnownExit { status, refused } = shim.ended() => {
-                let refused = refused.map(|fault| LastWords { fault: Some(fault), outcome: None });
-                let words = refused.or_else(|| reader.last_words());
-                return Some(ShimEnd { request: control.request(), status, words });
+            KnownExit { status, start_fault } = shim.ended() => {
+                let start_fault = start_fault.map(|fault| FinalMessage { fault: Some(fault), outcome: None });
+                let final_message = start_fault.or_else(|| reader.final_message());
+                return Some(ShimEnd { request: control.request(), status, final_message });
             }
             Ok(()) = control.end.changed() => {
                 let Some(request) = control.request() else { continue };
                 let grace_ms = request.grace.as_millis() as u64;
-                tell(&mut link, &Order::Terminate { grace_ms, end: request.end.clone() });
+                send_command(&mut link, &Order::Terminate { grace_ms, end: request.end.clone() });
                 hard_at = Some(request.hard_at);
             }
             Ok(()) = control.permit.changed() => {
                 let permit = *control.permit.borrow_and_update();
                 if let Some(Permit { until, is_alone }) = permit {
-                    tell(&mut link, &Order::Extend { deadline_ns: until.as_nanos(), is_alone });
+                    send_command(&mut link, &Order::Extend { deadline_ns: until.as_nanos(), is_alone });
                 }
             }
             report = reader.next_report() => {
@@ -98,7 +98,7 @@ pub(crate) async fn supervise(
                 // The shim is killed last, so that it can report why its processes survive. A shim that has not started by now
                 // never will, and no record identifies it.
                 if kill_round(store, attempt, rounds).await {
-                    return Some(ShimEnd { request: control.request(), status: None, words: reader.last_words() });
+                    return Some(ShimEnd { request: control.request(), status: None, final_message: reader.final_message() });
                 }
                 rounds = rounds.saturating_add(1);
                 hard_at = Some(control.clock.now() + pause(rounds));
@@ -112,7 +112,7 @@ pub(crate) async fn supervise(
 struct ReportReader {
     link: Option<tokio::net::UnixStream>,
     pending: Vec<u8>,
-    last_words: Option<LastWords>,
+    final_message: Option<FinalMessage>,
     /// True if the shim's newest line is [`PREPARING`]. None before its first line.
     preparing: Option<bool>,
 }
@@ -121,7 +121,7 @@ impl ReportReader {
     /// Creates a reader for the connection `link`. If that fails, only the shim's reports are lost.
     fn new(link: &UnixStream) -> Self {
         let link = link.try_clone().and_then(tokio::net::UnixStream::from_std).ok();
-        Self { link, pending: Vec::new(), last_words: None, preparing: None }
+        Self { link, pending: Vec::new(), final_message: None, preparing: None }
     }
 
     /// Waits for new reports and returns the newest. Cancel safe.
@@ -155,7 +155,7 @@ impl ReportReader {
         self.preparing = Some(lines == PREPARING);
         let report = serde_json::from_slice(newest).ok();
         if report.is_none() {
-            self.last_words = LastWords::parse(newest);
+            self.final_message = FinalMessage::parse(newest);
         }
         report
     }
@@ -164,11 +164,11 @@ impl ReportReader {
     fn withdraw(&self, link: &mut Option<UnixStream>) -> bool {
         let preparing = self.preparing == Some(true) && self.pending.is_empty();
         let socket = self.link.as_ref().filter(|_| preparing);
-        socket.is_some_and(|socket| withdraw(socket, || tell(link, &Order::CancelStart)))
+        socket.is_some_and(|socket| withdraw(socket, || send_command(link, &Order::CancelStart)))
     }
 
     /// Returns the last message of an exited shim, if it was not a report.
-    fn last_words(mut self) -> Option<LastWords> {
+    fn final_message(mut self) -> Option<FinalMessage> {
         // Reads from the socket directly, since the runtime may not have noticed new data yet. The socket does not block.
         let link = self.link.take().and_then(|link| link.into_std().ok());
         if let Some(mut link) = link {
@@ -176,17 +176,17 @@ impl ReportReader {
             let _ = link.read_to_end(&mut self.pending);
             self.newest();
         }
-        self.last_words
+        self.final_message
     }
 }
 
 /// Sends a command to the shim without blocking. If a stopped shim does not read, the daemon kills the processes later. Returns
 /// true if the command was sent.
-fn tell(link: &mut Option<UnixStream>, order: &Order) -> bool {
+fn send_command(link: &mut Option<UnixStream>, order: &Order) -> bool {
     let Some(stream) = link else { return false };
     // Write to the socket directly, since the runtime does not write until it has first seen the socket as writable.
-    let told = line(order).and_then(|line| Ok(stream.write(&line)? == line.len()));
-    match told {
+    let sent = line(order).and_then(|line| Ok(stream.write(&line)? == line.len()));
+    match sent {
         Ok(true) => return true,
         // Keep the connection: a stopped shim that resumes must receive the next command.
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

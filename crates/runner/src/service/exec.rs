@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::task::{ExecPayload, PidNamespace, TaskLimits, secret};
 use serde::Deserialize;
 
-use super::{Process, Task, TaskService, Unfit, Work};
+use super::{InvalidPayload, Process, Task, TaskService, Work};
 use crate::users;
 
 /// Programs that a node executes for submitted tasks.
@@ -42,16 +42,16 @@ impl Exec {
 }
 
 impl TaskService for Exec {
-    fn prepare(&self, task: Task) -> Result<Work, Unfit> {
+    fn prepare(&self, task: Task) -> Result<Work, InvalidPayload> {
         let payload: ExecPayload = serde_json::from_slice(&task.payload).map_err(|error| {
-            Unfit(format!(
+            InvalidPayload(format!(
                 "invalid exec payload, expected {{\"argv\": [..], \"env\": {{..}}, \"cwd\": ..}}: {error}"
             ))
         })?;
-        secret::check(&payload).map_err(Unfit)?;
+        secret::check(&payload).map_err(InvalidPayload)?;
         let ExecPayload { argv, env, cwd, stdin, user, umask, resources, .. } = payload;
         let Some(program) = argv.first().filter(|program| !program.is_empty()) else {
-            return Err(Unfit("exec requires a program, but argv is empty".to_owned()));
+            return Err(InvalidPayload("exec requires a program, but argv is empty".to_owned()));
         };
         let allowed = match &self.policy {
             ExecPolicy::Off => false,
@@ -59,30 +59,38 @@ impl TaskService for Exec {
             ExecPolicy::Any => true,
         };
         if !allowed {
-            return Err(Unfit(format!("this node's configuration does not allow executing {program:?}")));
+            return Err(InvalidPayload(format!(
+                "this node's configuration does not allow executing {program:?}"
+            )));
         }
         if let Some(name) =
             env.keys().find(|name| name.starts_with("TASKD_") || name.contains('=') || name.is_empty())
         {
-            return Err(Unfit(format!(
+            return Err(InvalidPayload(format!(
                 "invalid environment variable name {name:?}: must not be empty, contain '=' or start \
                  with TASKD_"
             )));
         }
         let texts = argv.iter().chain(env.keys()).chain(env.values()).chain(&cwd);
         if texts.into_iter().any(|text| text.contains('\0')) {
-            return Err(Unfit("a NUL character cannot be passed to a program".to_owned()));
+            return Err(InvalidPayload("a NUL character cannot be passed to a program".to_owned()));
         }
         if let Some(user) = &user {
             if !users::can_change() {
-                return Err(Unfit(format!("cannot run the task as {user:?}: taskd is not running as root")));
+                return Err(InvalidPayload(format!(
+                    "cannot run the task as {user:?}: taskd is not running as root"
+                )));
             }
             if !self.users.contains(user) {
-                return Err(Unfit(format!("user {user:?} is not listed in exec.users on this node")));
+                return Err(InvalidPayload(format!(
+                    "user {user:?} is not listed in exec.users on this node"
+                )));
             }
         }
         if let Some(mask) = umask.filter(|mask| *mask > 0o777) {
-            return Err(Unfit(format!("invalid umask {mask:o}: expected an octal number from 0 to 777")));
+            return Err(InvalidPayload(format!(
+                "invalid umask {mask:o}: expected an octal number from 0 to 777"
+            )));
         }
         let cwd = cwd.map(Into::into);
         Ok(Work::Process(Process { argv, env, cwd, stdin, user, umask, resources }))

@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 
 use super::exec::TaskOptions;
-use super::{Process, Services, Task, Unfit, Work, WorkError};
+use super::{InvalidPayload, Process, Services, Task, Work, WorkError};
 
 /// The way in which the runner executes an attempt. Unlike [`Work`], which embedders match exhaustively, this type can gain
 /// variants and fields.
@@ -16,7 +16,7 @@ pub(crate) enum Execution {
 
 impl Services {
     /// Prepares an attempt with the service for `kind`. This is the only place where the runner reads a [`Work`].
-    pub(crate) fn prepare(&self, kind: &str, task: Task) -> Result<Execution, Unfit> {
+    pub(crate) fn prepare(&self, kind: &str, task: Task) -> Result<Execution, InvalidPayload> {
         let options = TaskOptions::of(kind, &task.payload);
         Ok(match self.get(kind)?.prepare(task)? {
             Work::Process(process) => Execution::Command { process: Box::new(process), options },

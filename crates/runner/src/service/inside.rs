@@ -34,30 +34,30 @@ pub struct Reports(Arc<watch::Sender<LatestReports>>);
 impl Reports {
     /// Reports the attempt's progress.
     pub fn progress(&self, progress: Progress) {
-        self.0.send_modify(|said| {
-            said.progress = progress;
-            said.count += 1;
+        self.0.send_modify(|reports| {
+            reports.progress = progress;
+            reports.count += 1;
         });
     }
 
     /// Saves a checkpoint for the task's next attempt.
     pub fn checkpoint(&self, checkpoint: Checkpoint) {
-        self.0.send_modify(|said| {
-            said.checkpoint = Some(checkpoint);
-            said.count += 1;
+        self.0.send_modify(|reports| {
+            reports.checkpoint = Some(checkpoint);
+            reports.count += 1;
         });
     }
 
     /// Records which processes of the attempt this node is not permitted to kill.
     pub(crate) fn left(&self, left: Option<String>) {
-        self.0.send_if_modified(|said| {
+        self.0.send_if_modified(|reports| {
             // Count a repeated description as a change, so that a leader that missed it receives it.
-            let news = left.is_some() || said.left.is_some();
-            if news {
-                said.left = left;
-                said.count += 1;
+            let is_changed = left.is_some() || reports.left.is_some();
+            if is_changed {
+                reports.left = left;
+                reports.count += 1;
             }
-            news
+            is_changed
         });
     }
 

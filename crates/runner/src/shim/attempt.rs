@@ -15,12 +15,12 @@ use proto::runner::Outcome;
 use proto::task::AttemptEnd;
 
 use super::capture::Capture;
-use super::commands::Orders;
+use super::commands::ControlSocket;
 use super::server::Pool;
 use super::supervise::{NotStarted, Observed, Shim, Supervisor};
 use super::tail::Tail;
 use super::tree::End;
-use super::wire::{LastWords, OUTPUT_LOST, PREPARING, ShimState, StartFile, Task, line};
+use super::wire::{FinalMessage, OUTPUT_LOST, PREPARING, ShimState, StartFile, Task, line};
 use crate::context::ResultError;
 use crate::fault::Fault;
 use crate::store;
@@ -53,15 +53,15 @@ pub(super) fn run(
     listener: OwnedFd,
     reuse: Option<Reuse>,
 ) -> io::Result<Finished> {
-    let mut orders = Orders::new(UnixListener::from(listener))?;
-    orders.announce(PREPARING)?;
+    let mut control = ControlSocket::new(UnixListener::from(listener))?;
+    control.announce(PREPARING)?;
     let state = ShimState { boot: shim.boot.clone(), shim: shim.id, tree: None, started_ms: None };
     let mut start = match read_order(dir, &state) {
         Ok(Some(start)) => start,
         Ok(None) => return Ok(Finished::Exit(ExitCode::SUCCESS)),
         Err(error) => {
             let fault = Fault::own(format!("write to {}", dir.display()), &error);
-            orders.end(&line(&LastWords { fault: Some(fault), outcome: None })?);
+            control.end(&line(&FinalMessage { fault: Some(fault), outcome: None })?);
             return Err(error);
         }
     };
@@ -77,7 +77,7 @@ pub(super) fn run(
     let has_read_secrets = start.wants_tail && !start.task.stage.secrets.is_empty();
     let mut capture = Capture::new(dir, start.output_bytes_max).with_tail(tail);
     let (mut left_alive, mut observed) = (None, Observed::default());
-    let end = match Supervisor::start(shim, dir, &start, state, &mut orders, &mut capture) {
+    let end = match Supervisor::start(shim, dir, &start, state, &mut control, &mut capture) {
         Ok(supervisor) => supervisor.finish(&mut observed).unwrap_or_else(|error| {
             let fault = Fault::own("supervise the attempt to completion", &error);
             left_alive = Some(error);
@@ -114,15 +114,15 @@ pub(super) fn run(
         && !node_failed
         && !has_read_secrets
         && !capture.has_failed()
-        && orders.is_undisturbed();
+        && control.is_undisturbed();
     // A record asserts that the process tree has exited. If this process could not ensure that, the daemon does.
     if let Err(error) = left_alive.map_or_else(|| record(dir, &outcome, may_reuse), Err) {
-        orders.end(&line(&LastWords { fault: None, outcome: Some(outcome) })?);
+        control.end(&line(&FinalMessage { fault: None, outcome: Some(outcome) })?);
         return Err(error);
     }
     // The order matters. A daemon sends a command before it reads the state file to kill the processes that the file names.
     // Either the daemon finds no file, or this shim finds the command and exits.
-    if may_reuse && fs::remove_file(dir.join(store::SHIM_STATE)).is_ok() && orders.is_undisturbed() {
+    if may_reuse && fs::remove_file(dir.join(store::SHIM_STATE)).is_ok() && control.is_undisturbed() {
         return Ok(Finished::Reusable);
     }
     Ok(Finished::Exit(if capture.has_failed() { ExitCode::from(OUTPUT_LOST) } else { ExitCode::SUCCESS }))

@@ -14,10 +14,10 @@ const LAST_LINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connections over which the daemon sends commands to a shim, and receives its reports.
 #[derive(Debug)]
-pub(super) struct Orders {
+pub(super) struct ControlSocket {
     listener: UnixListener,
     callers: Vec<Caller>,
-    /// True if a connection was opened since the last call of `tell`.
+    /// True if a connection was opened since the last call of `publish`.
     new_callers: bool,
     /// Number of connections so far.
     accepted: usize,
@@ -30,10 +30,10 @@ struct Caller {
     stream: UnixStream,
     pending: Vec<u8>,
     /// True if the caller waits for a [`ShimStatus`].
-    asks: bool,
+    wants_status: bool,
 }
 
-impl Orders {
+impl ControlSocket {
     pub(super) fn new(listener: UnixListener) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         Ok(Self { listener, callers: Vec::new(), new_callers: false, accepted: 0, is_interrupted: false })
@@ -48,10 +48,10 @@ impl Orders {
     /// Returns all commands that have arrived. Does not block.
     pub(super) fn take(&mut self) -> Vec<Order> {
         self.accept();
-        let mut orders = Vec::new();
-        self.callers.retain_mut(|caller| caller.read(&mut orders));
-        self.is_interrupted |= orders.iter().any(|order| !matches!(order, Order::Extend { .. }));
-        orders
+        let mut commands = Vec::new();
+        self.callers.retain_mut(|caller| caller.read(&mut commands));
+        self.is_interrupted |= commands.iter().any(|order| !matches!(order, Order::Extend { .. }));
+        commands
     }
 
     /// Returns true if the daemon that started the attempt is still connected, has been the only caller, and has not tried to
@@ -81,7 +81,7 @@ impl Orders {
         while self.callers.len() < CALLERS_MAX {
             match self.listener.accept() {
                 Ok((stream, _)) if stream.set_nonblocking(true).is_ok() => {
-                    self.callers.push(Caller { stream, pending: Vec::new(), asks: false });
+                    self.callers.push(Caller { stream, pending: Vec::new(), wants_status: false });
                     self.new_callers = true;
                     self.accepted += 1;
                 }
@@ -92,10 +92,10 @@ impl Orders {
     }
 
     /// Sends `status` to every caller that requested it. Does not block: a caller that cannot receive the line is disconnected.
-    pub(super) fn answer(&mut self, status: ShimStatus) {
+    pub(super) fn respond(&mut self, status: ShimStatus) {
         self.callers.retain_mut(|caller| {
-            let asked = std::mem::take(&mut caller.asks);
-            !asked || line(&status).and_then(|line| caller.stream.write_all(&line)).is_ok()
+            let wanted_status = std::mem::take(&mut caller.wants_status);
+            !wanted_status || line(&status).and_then(|line| caller.stream.write_all(&line)).is_ok()
         });
     }
 
@@ -117,7 +117,7 @@ impl Orders {
     }
 
     /// Sends a line to all callers. Does not block: a caller that does not read misses this line, but receives later lines.
-    pub(super) fn tell(&mut self, line: &[u8]) {
+    pub(super) fn publish(&mut self, line: &[u8]) {
         self.new_callers = false;
         self.callers.retain_mut(|caller| match caller.stream.write(line) {
             Ok(count) => count == line.len(),
@@ -128,7 +128,7 @@ impl Orders {
 
 impl Caller {
     /// Reads the caller's commands. Returns false if the connection is closed.
-    fn read(&mut self, orders: &mut Vec<Order>) -> bool {
+    fn read(&mut self, commands: &mut Vec<Order>) -> bool {
         let mut chunk = [0; 4096];
         let open = loop {
             match self.stream.read(&mut chunk) {
@@ -145,8 +145,8 @@ impl Caller {
         let complete = self.pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         for line in self.pending.drain(..complete).collect::<Vec<_>>().split(|byte| *byte == b'\n') {
             match serde_json::from_slice::<Order>(line) {
-                Ok(Order::Describe) => self.asks = true,
-                order => orders.extend(order.ok()),
+                Ok(Order::Describe) => self.wants_status = true,
+                order => commands.extend(order.ok()),
             }
         }
         open

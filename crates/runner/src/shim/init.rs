@@ -130,7 +130,7 @@ fn supervise(
     totals: &mut Totals,
 ) -> io::Result<bool> {
     let mut main = Some(program);
-    let mut orders = [0; 16];
+    let mut commands = [0; 16];
     loop {
         match wait::reap_into(totals)? {
             Reaped::Child(pid, exit) => {
@@ -154,11 +154,11 @@ fn supervise(
         }
         while signals.read_signal()?.is_some() {}
         if fds[1].any().unwrap_or(true) {
-            let count = link.read(&mut orders)?;
+            let count = link.read(&mut commands)?;
             if count == 0 {
                 return Ok(false);
             }
-            if orders[..count].contains(&TERMINATE) {
+            if commands[..count].contains(&TERMINATE) {
                 let _ = kill(ALL_OTHERS, Signal::SIGTERM);
             }
         }

@@ -63,7 +63,7 @@ impl Init {
     }
 
     /// Sends a command. Does not block, and ignores an init that has exited.
-    pub(super) fn tell(&self, order: u8) {
+    pub(super) fn send_command(&self, order: u8) {
         let _ = send(&self.link, &[order], SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
     }
 

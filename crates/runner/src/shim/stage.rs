@@ -47,7 +47,7 @@ const STACK_BYTES: usize = 256 * 1024;
 const READY: &str = "+";
 /// Upper bound on the response, in bytes. Longer than any [`Fault`], and shorter than a socket's buffer, so that the writer never
 /// blocks.
-const SAID_BYTES_MAX: u64 = 4096;
+const REPORT_BYTES_MAX: u64 = 4096;
 
 /// Settings that a process applies to itself before it executes the task's program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,13 +108,13 @@ impl Started {
     pub(super) fn fault(self) -> Option<Fault> {
         let mut text = String::new();
         // The only writer has exited, so this does not block.
-        let read = self.link.take(SAID_BYTES_MAX).read_to_string(&mut text);
-        let said = read.and_then(|_| match text.strip_prefix(READY) {
+        let read = self.link.take(REPORT_BYTES_MAX).read_to_string(&mut text);
+        let reported = read.and_then(|_| match text.strip_prefix(READY) {
             Some("") => Ok(None),
             Some(fault) => Ok(Some(serde_json::from_str(fault)?)),
             None => Err(io::Error::other("the process exited before it was ready")),
         });
-        said.unwrap_or_else(|error| Some(unprepared(&error)))
+        reported.unwrap_or_else(|error| Some(unprepared(&error)))
     }
 }
 
@@ -233,7 +233,7 @@ impl Launch<'_> {
 
     fn execute(&self) -> Result<Infallible, Fault> {
         let (task, stage) = (self.task, &self.task.stage);
-        let asked = &stage.resources;
+        let requested = &stage.resources;
         // Read while the process still has the daemon's access rights.
         let secrets = stage.secrets.read()?;
         let context = task.context.as_ref().map(|context| (context, context.open()));
@@ -243,10 +243,10 @@ impl Launch<'_> {
             // All later children of this process start in the group too.
             group.enter().map_err(|error| Fault::own("apply the task's limits", &error))?;
         }
-        for (resource, name, limit) in limits(asked) {
+        for (resource, name, limit) in limits(requested) {
             if let Some(limit) = limit {
                 set(resource, limit).map_err(|error| {
-                    Fault::new(Step::Limits, format!("set the {name} limit to {limit}"), &error, asked)
+                    Fault::new(Step::Limits, format!("set the {name} limit to {limit}"), &error, requested)
                 })?;
             }
         }
@@ -265,7 +265,7 @@ impl Launch<'_> {
                 .and_then(|()| setgid(Gid::from_raw(group)))
                 .and_then(|()| setuid(Uid::from_raw(user)))
                 .map_err(|error| {
-                    Fault::new(Step::User, format!("switch to user {user}"), &error.into(), asked)
+                    Fault::new(Step::User, format!("switch to user {user}"), &error.into(), requested)
                 })?;
         }
         // Entering as root would give the user access to a directory whose parents it may not traverse.
@@ -287,7 +287,7 @@ impl Launch<'_> {
                 program(task, &files.chain(secrets).collect::<Vec<_>>())?.execute()
             }
         };
-        Err(task.not_executed(&error, asked))
+        Err(task.not_executed(&error, requested))
     }
 }
 

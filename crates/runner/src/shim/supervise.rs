@@ -17,7 +17,7 @@ use proto::runner::NODE_STOPPED;
 use proto::task::{AttemptEnd, Leftovers, Usage};
 
 use super::capture::Capture;
-use super::commands::Orders;
+use super::commands::ControlSocket;
 use super::namespace::Init;
 use super::progress::ProgressPipe;
 use super::server::Pool;
@@ -109,7 +109,7 @@ pub(super) struct Supervisor<'c> {
     shim: &'c mut Shim,
     tree: Tree,
     termination: Termination,
-    orders: &'c mut Orders,
+    control: &'c mut ControlSocket,
     output: PipeReader,
     output_open: bool,
     capture: &'c mut Capture,
@@ -124,7 +124,7 @@ impl<'c> Supervisor<'c> {
         dir: &Path,
         start: &StartFile,
         state: ShimState,
-        orders: &'c mut Orders,
+        control: &'c mut ControlSocket,
         capture: &'c mut Capture,
     ) -> Result<Self, NotStarted> {
         let clock = BootClock;
@@ -156,8 +156,8 @@ impl<'c> Supervisor<'c> {
         let renamed = recorded.is_ok() && !dir.join(store::START).try_exists()?;
         // No disk access may follow the announcement, after which the daemon cannot withdraw the start.
         let recorded = recorded.and_then(|()| store::reserve(&dir.join(store::EXIT)));
-        let recorded = recorded.and_then(|()| orders.announce(BEGINNING));
-        let received = orders.take();
+        let recorded = recorded.and_then(|()| control.announce(BEGINNING));
+        let received = control.take();
         if renamed || received.contains(&Order::CancelStart) {
             tree.abandon()?;
             // Nothing has started, which the daemon infers from the absence of this file.
@@ -174,7 +174,7 @@ impl<'c> Supervisor<'c> {
         }
         tree.begin();
         let output_open = true;
-        Ok(Self { shim, tree, termination, orders, output, output_open, capture, stdout, progress })
+        Ok(Self { shim, tree, termination, control, output, output_open, capture, stdout, progress })
     }
 
     /// Supervises the process tree until all of it has exited, and returns its result.
@@ -235,9 +235,9 @@ impl<'c> Supervisor<'c> {
             match step {
                 Step::Terminate => self.tree.terminate(),
                 Step::Kill => {
-                    let refused = self.tree.kill();
+                    let unkillable = self.tree.kill();
                     if now.since(*killed_since.get_or_insert(now)) >= KILL_TIMEOUT {
-                        self.progress.set_left((!refused.is_empty()).then(|| proc::names(&refused)));
+                        self.progress.set_left((!unkillable.is_empty()).then(|| proc::names(&unkillable)));
                         pause = KILL_INTERVAL_MAX;
                     }
                 }
@@ -245,7 +245,7 @@ impl<'c> Supervisor<'c> {
             }
             let again = (step == Step::Kill && self.tree.kill_again()) || self.tree.awaits_group();
             let next = [again.then_some(now + pause), self.termination.next(), self.progress.next()];
-            self.orders.answer(ShimStatus { deadline_ns: self.termination.fence().as_nanos() });
+            self.control.respond(ShimStatus { deadline_ns: self.termination.fence().as_nanos() });
             self.shim.alarm.set(next.into_iter().flatten().min())?;
             self.wait()?;
             self.pump(16);
@@ -254,7 +254,7 @@ impl<'c> Supervisor<'c> {
             if has_reported {
                 self.termination.progress_reported(now);
             }
-            self.tell(now)?;
+            self.publish(now)?;
             while let Some(signal) = self.shim.signals.read_signal()? {
                 if signal.ssi_signo != Signal::SIGCHLD as u32 {
                     // The machine sends SIGTERM to all processes when it shuts down, and a service manager when it stops the
@@ -270,18 +270,18 @@ impl<'c> Supervisor<'c> {
     /// suspend that is not accounted for yet.
     fn wake(&mut self) -> Instant {
         // The order matters: suspended time must not be added to a deadline that the daemon sent after the suspend.
-        let orders = self.orders.take();
+        let commands = self.control.take();
         let now = BootClock.now();
-        self.termination.wake(now, orders);
+        self.termination.wake(now, commands);
         now
     }
 
     /// Sends a new report to all callers, or the latest one if a new caller has connected.
-    fn tell(&mut self, now: Instant) -> io::Result<()> {
+    fn publish(&mut self, now: Instant) -> io::Result<()> {
         if let Some(report) = self.progress.due(now) {
-            self.orders.tell(&line(report)?);
-        } else if self.orders.has_new_callers() && self.progress.latest().count > 0 {
-            self.orders.tell(&line(self.progress.latest())?);
+            self.control.publish(&line(report)?);
+        } else if self.control.has_new_callers() && self.progress.latest().count > 0 {
+            self.control.publish(&line(self.progress.latest())?);
         }
         Ok(())
     }
@@ -293,7 +293,7 @@ impl<'c> Supervisor<'c> {
             .chain(self.stdout.fd())
             .chain(self.tree.fd())
             .chain(self.progress.fd())
-            .chain(self.orders.fds())
+            .chain(self.control.fds())
             .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
             .collect();
         match poll(&mut fds, PollTimeout::NONE) {
@@ -366,7 +366,7 @@ mod tests {
             reexec: vec![],
         };
         let mut shim = Shim::new(proc::boot_id()).unwrap();
-        let mut orders = Orders::new(UnixListener::bind(dir.path().join("ctl")).unwrap()).unwrap();
+        let mut orders = ControlSocket::new(UnixListener::bind(dir.path().join("ctl")).unwrap()).unwrap();
         let mut capture = Capture::new(dir.path(), 1024);
         // A missing directory simulates a full disk.
         let gone = dir.path().join("gone");

@@ -81,8 +81,8 @@ impl Termination {
 
     /// Records a wake-up, and applies the commands that were pending at `now`. If the node has been alone since the previous
     /// wake-up, suspended time is added to the fence and the progress timeout.
-    pub(super) fn wake(&mut self, now: Instant, orders: Vec<Order>) {
-        let is_cleared = orders.iter().any(|order| matches!(order, Order::Extend { is_alone: false, .. }));
+    pub(super) fn wake(&mut self, now: Instant, commands: Vec<Order>) {
+        let is_cleared = commands.iter().any(|order| matches!(order, Order::Extend { is_alone: false, .. }));
         if let Some(awake_at) = self.awake_at.as_mut().filter(|_| !is_cleared) {
             let suspended = suspended(now.since(std::mem::replace(awake_at, now)));
             self.fence = self.fence + suspended;
@@ -90,7 +90,7 @@ impl Termination {
                 *since = *since + suspended;
             }
         }
-        for order in orders {
+        for order in commands {
             match order {
                 Order::Extend { deadline_ns, is_alone } => {
                     self.extend(Instant::from_nanos(deadline_ns));
@@ -98,7 +98,7 @@ impl Termination {
                 }
                 Order::Terminate { grace_ms, end } => self.end(now, Duration::from_millis(grace_ms), end),
                 Order::Kill { end } => self.end(now, Duration::ZERO, end),
-                // `Orders` handles the first, and the second matters only before the task starts.
+                // `ControlSocket` handles the first, and the second matters only before the task starts.
                 Order::Describe | Order::CancelStart => {}
             }
         }

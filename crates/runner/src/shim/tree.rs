@@ -164,7 +164,7 @@ impl Tree {
 
     /// Lets the task start.
     pub(super) fn begin(&self) {
-        self.init.iter().for_each(|init| init.tell(stage::BEGIN));
+        self.init.iter().for_each(|init| init.send_command(stage::BEGIN));
         self.program.iter().for_each(Started::begin);
     }
 
@@ -187,7 +187,7 @@ impl Tree {
     /// Sends SIGTERM to all processes of the tree.
     pub(super) fn terminate(&mut self) {
         match &self.init {
-            Some(init) => init.tell(init::TERMINATE),
+            Some(init) => init.send_command(init::TERMINATE),
             None => drop(self.signal_all(Signal::SIGTERM)),
         }
     }
@@ -235,7 +235,7 @@ impl Tree {
     }
 
     fn signal_all(&self, signal: Signal) -> Vec<ProcessId> {
-        let mut refused = Vec::new();
+        let mut unkillable = Vec::new();
         // This process is the subreaper, so it is an ancestor of all processes that the task has started, even after double
         // forks.
         match proc::table() {
@@ -243,7 +243,7 @@ impl Tree {
                 for process in proc::descendants(&[std::process::id().cast_signed()], &table) {
                     let sent = proc::signal_exactly(process, signal);
                     if sent.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-                        refused.push(process);
+                        unkillable.push(process);
                     }
                 }
             }
@@ -251,7 +251,7 @@ impl Tree {
             Err(_) if !self.root_reaped => drop(killpg(self.root, signal)),
             Err(_) => {}
         }
-        refused
+        unkillable
     }
 
     /// Returns the descriptor to poll for the init's reports.

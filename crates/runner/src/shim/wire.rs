@@ -197,7 +197,7 @@ pub(crate) struct ShimReport {
 
 /// Last message of a shim that could not write its result to the disk. Older releases neither send nor read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LastWords {
+pub(crate) struct FinalMessage {
     /// The fault that prevented the shim from starting anything.
     #[serde(default)]
     pub(crate) fault: Option<Fault>,
@@ -206,10 +206,10 @@ pub(crate) struct LastWords {
     pub(crate) outcome: Option<Outcome>,
 }
 
-impl LastWords {
+impl FinalMessage {
     /// Parses a line from a shim. Returns none if the line is another kind of message.
     pub(crate) fn parse(line: &[u8]) -> Option<Self> {
-        serde_json::from_slice(line).ok().filter(|words| *words != Self::default())
+        serde_json::from_slice(line).ok().filter(|final_message| *final_message != Self::default())
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clock::{BootClock, Clock};
 use nix::sys::signal::Signal;
-use proto::runner::{Presence, Refusal, Start};
+use proto::runner::{Presence, RunnerError, Start};
 use proto::task::{AttemptEnd, TaskSpec};
 use proto::{Grant, Incarnation};
 use runner::Options;
@@ -48,7 +48,7 @@ async fn a_successor_goes_on_with_what_a_killed_daemon_ran() {
             context: None,
         }]);
         batch.grant = stale;
-        assert!(matches!(node.try_start(batch).await, Err(Refusal::WrongGrant { .. })));
+        assert!(matches!(node.try_start(batch).await, Err(RunnerError::WrongGrant { .. })));
         // Wait past the previous daemon's deadline: responses to this incarnation extend it.
         let beyond = Instant::now() + FENCE_AFTER + Duration::from_millis(500);
         tokio::time::sleep_until(beyond).await;
@@ -212,7 +212,7 @@ async fn a_planned_restart_has_the_time_that_it_asked_for() {
     eventually("the answer", || node.handle.status().borrow().extended.then_some(())).await;
     let batch =
         node.batch(vec![Start { attempt: attempt(2), spec: sh("true"), checkpoint: None, context: None }]);
-    assert_eq!(node.try_start(batch).await, Err(Refusal::Draining), "it takes no more work");
+    assert_eq!(node.try_start(batch).await, Err(RunnerError::Draining), "it takes no more work");
     let asked = link.with(|leader| leader.beats.len());
     eventually("more beats", || link.with(|leader| leader.beats.len() > asked + 1).then_some(())).await;
     assert_eq!(

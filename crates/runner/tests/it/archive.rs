@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use proto::archive::OutputPiece;
-use proto::runner::{Refusal, Start, StartReply};
+use proto::runner::{RunnerError, Start, StartReply};
 use runner::{Handle, OutputCalls as _};
 use tokio::time::{Instant, sleep};
 
@@ -71,7 +71,7 @@ async fn output_waits_for_the_archive_across_purges_and_restarts() {
     // Another owner reuses the ID of the purged task.
     let start = Start { attempt: attempt(2), spec: sh("true"), checkpoint: None, context: None };
     assert_eq!(node.try_start(node.batch(vec![start])).await, Ok(vec![StartReply::Busy]));
-    assert_eq!(node.output(attempt(2), 0).await, Err(Refusal::OutputRemoved { bytes: 7 }));
+    assert_eq!(node.output(attempt(2), 0).await, Err(RunnerError::OutputRemoved { bytes: 7 }));
     std::fs::write(&gate, "").unwrap();
     let adopted = eventually("the outcome", || link.outcome(attempt(4))).await;
     assert_eq!(adopted.usage.unwrap().output_bytes, 12);

@@ -9,12 +9,12 @@ use clock::BootClock;
 use futures::future::BoxFuture;
 use proto::job::{WorkspaceId, WorkspaceState};
 use proto::leader::{Heartbeat, HeartbeatReply, OutcomeReport};
-use proto::runner::{Outcome, OutputChunk, Presence, Refusal, RunnerRpc, Start, StartBatch, StartReply};
+use proto::runner::{Outcome, OutputChunk, Presence, RunnerError, RunnerRpc, Start, StartBatch, StartReply};
 use proto::task::{AttemptEnd, ExecPayload, TaskSpec};
 use proto::{AttemptId, ClusterId, Epoch, FencingToken, Grant, Incarnation, TaskId};
 use runner::{
-    ExecPolicy, Handle, LeaderLink, LinkError, Options, PidNamespace, Runner, Running, Services, ShimProgram,
-    Task, TaskService, Unfit, Work,
+    ExecPolicy, Handle, InvalidPayload, LeaderLink, LinkError, Options, PidNamespace, Runner, Running,
+    Services, ShimProgram, Task, TaskService, Work,
 };
 use tarpc::context;
 use tokio::sync::Notify;
@@ -180,7 +180,7 @@ impl Node {
         StartBatch { token: token(EPOCH), incarnation: self.incarnation, grant, starts }
     }
 
-    pub(crate) async fn try_start(&self, batch: StartBatch) -> Result<Vec<StartReply>, Refusal> {
+    pub(crate) async fn try_start(&self, batch: StartBatch) -> Result<Vec<StartReply>, RunnerError> {
         self.handle.server().start(context::current(), batch).await
     }
 
@@ -199,7 +199,7 @@ impl Node {
         answers.unwrap().remove(0)
     }
 
-    pub(crate) async fn output(&self, attempt: AttemptId, offset: u64) -> Result<OutputChunk, Refusal> {
+    pub(crate) async fn output(&self, attempt: AttemptId, offset: u64) -> Result<OutputChunk, RunnerError> {
         self.handle.server().output(context::current(), attempt, offset, 1 << 20).await
     }
 
@@ -299,7 +299,7 @@ impl Hold {
 }
 
 impl TaskService for Stubborn {
-    fn prepare(&self, _: Task) -> Result<Work, Unfit> {
+    fn prepare(&self, _: Task) -> Result<Work, InvalidPayload> {
         let (begun, until) = (Arc::clone(&self.begun), Arc::clone(&self.until));
         Ok(Work::InProcess(Box::pin(async move {
             begun.store(true, Ordering::Relaxed);

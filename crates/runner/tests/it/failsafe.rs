@@ -14,10 +14,10 @@ use futures::future::BoxFuture;
 use nix::sys::signal::Signal;
 use promises::{Access, Ledger, Promisers, Promises, Settings, SharedLedger};
 use proto::failsafe::{Denial, Peer, Subject};
-use proto::runner::{Presence, Refusal, Start};
+use proto::runner::{Presence, RunnerError, Start};
 use proto::task::{AttemptEnd, Rules, TaskSpec};
 use proto::{AttemptId, Grant, Incarnation};
-use runner::{Options, Right, Runner, Task, TaskService, Unfit, Work};
+use runner::{InvalidPayload, Options, Right, Runner, Task, TaskService, Work};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +35,11 @@ type Response = oneshot::Sender<Result<Instant, Denial>>;
 struct Peers(Mutex<Vec<Response>>);
 
 impl Promisers for Peers {
-    fn ask(&self, subjects: Vec<Subject>, attempts: Vec<proto::AttemptId>) -> BoxFuture<'_, Promises> {
+    fn request_promises(
+        &self,
+        subjects: Vec<Subject>,
+        attempts: Vec<proto::AttemptId>,
+    ) -> BoxFuture<'_, Promises> {
         assert!(!attempts.is_empty());
         assert_eq!(subjects, [Subject::Attempts("n1".parse().unwrap())]);
         let (response, received) = oneshot::channel();
@@ -49,7 +53,7 @@ impl Promisers for Peers {
 struct Rights(Arc<Mutex<HashMap<AttemptId, Right>>>);
 
 impl TaskService for Rights {
-    fn prepare(&self, task: Task) -> Result<Work, Unfit> {
+    fn prepare(&self, task: Task) -> Result<Work, InvalidPayload> {
         self.0.lock().unwrap().insert(task.attempt, task.right);
         Ok(Work::InProcess(Box::pin(std::future::pending())))
     }
@@ -84,7 +88,7 @@ impl Scene {
             incarnation: Incarnation::from_u128(1),
             fence: FENCE,
             drift: Duration::ZERO,
-            patience: Duration::from_secs(15),
+            leader_promise: Duration::from_secs(15),
         }));
         let (dir, start) = (tempfile::tempdir().unwrap(), clock.now());
         let scene =
@@ -190,7 +194,7 @@ async fn promises_extend_the_attempts_that_ran_at_the_request_and_have_not_lapse
     assert_eq!(node.confirm(attempt(1)).await, Presence::Running);
     assert_eq!(node.handle.may_run_until(), Some(scene.at(2_000.0)));
     let start = Start { attempt: attempt(3), spec: in_process(), checkpoint: None, context: None };
-    assert_eq!(node.try_start(node.batch(vec![start])).await, Err(Refusal::WrongGrant { current: None }));
+    assert_eq!(node.try_start(node.batch(vec![start])).await, Err(RunnerError::WrongGrant { current: None }));
 
     let denial = Denial { reason: "n2 is not responding".to_owned(), is_superseded: false };
     scene.request().await.send(Err(denial)).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::runner::{Refusal, Start};
+use proto::runner::{RunnerError, Start};
 use proto::task::TaskSpec;
 
 use crate::common::{Link, Node, attempt, eventually, options};
@@ -27,7 +27,7 @@ async fn a_runner_ends_once_a_leader_has_recorded_its_farewell() {
     assert_eq!((farewell.running, farewell.farewell), (vec![attempt(2)], Some(vec![attempt(1)])));
     let start =
         Start { attempt: attempt(3), spec: TaskSpec::new("noop", vec![]), checkpoint: None, context: None };
-    assert_eq!(node.try_start(node.batch(vec![start])).await, Err(Refusal::Draining));
+    assert_eq!(node.try_start(node.batch(vec![start])).await, Err(RunnerError::Draining));
     assert!(!node.handle.status().borrow().parted);
 
     // The runner repeats the report until a leader responds, and then stops.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clock::{BootClock, Clock, ManualClock};
 use nix::sys::signal::Signal;
 use proto::Grant;
-use proto::runner::{Refusal, RunnerRpc, Start};
+use proto::runner::{RunnerError, RunnerRpc, Start};
 use proto::task::AttemptEnd;
 use runner::ExitPolicy;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ async fn a_lapse_ends_what_runs_by_the_deadline_and_nothing_starts_after_it() {
         late.kind = "noop".to_owned();
         let start = || Start { attempt: attempt(3), spec: late.clone(), checkpoint: None, context: None };
         let refused = node.try_start(node.batch(vec![start()])).await;
-        assert_eq!(refused, Err(Refusal::WrongGrant { current: None }));
+        assert_eq!(refused, Err(RunnerError::WrongGrant { current: None }));
         for n in 1..=2 {
             assert!(
                 matches!(link.end_of(attempt(n)).await, AttemptEnd::Lost { .. }),

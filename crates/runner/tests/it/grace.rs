@@ -5,7 +5,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use proto::Grant;
 use proto::task::{AttemptEnd, Rules, TaskSpec};
-use runner::{Options, Task, TaskService, Unfit, Work};
+use runner::{InvalidPayload, Options, Task, TaskService, Work};
 use tokio::time::Instant;
 
 use crate::common::{Link, Node, Sleeper, attempt, eventually, options, sh, shim_pid, signal};
@@ -26,7 +26,7 @@ fn ignoring_sigterm(sleeper: &Sleeper) -> TaskSpec {
 struct Endless;
 
 impl TaskService for Endless {
-    fn prepare(&self, _: Task) -> Result<Work, Unfit> {
+    fn prepare(&self, _: Task) -> Result<Work, InvalidPayload> {
         Ok(Work::InProcess(Box::pin(std::future::pending())))
     }
 }

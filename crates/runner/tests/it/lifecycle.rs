@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use proto::Incarnation;
 use proto::runner::{Start, StartReply};
 use proto::task::{AttemptEnd, TaskSpec};
-use runner::{BootFailure, Runner, Task, TaskService, Unfit, Work};
+use runner::{BootFailure, InvalidPayload, Runner, Task, TaskService, Work};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -184,7 +184,7 @@ async fn a_stop_hastens_what_was_being_ended_already() {
 struct Deaf;
 
 impl TaskService for Deaf {
-    fn prepare(&self, _: Task) -> Result<Work, Unfit> {
+    fn prepare(&self, _: Task) -> Result<Work, InvalidPayload> {
         Ok(Work::InProcess(Box::pin(std::future::pending())))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::common::{
     Link, MODES, Mode, Node, Sleeper, attempt, eventually, exec, options, sh, shim_by, shim_pid, signal,
 };
-use proto::runner::{Presence, Refusal, Start, StartReply};
+use proto::runner::{Presence, RunnerError, Start, StartReply};
 use proto::task::AttemptEnd;
 use tokio::time::Instant;
 
@@ -112,7 +112,7 @@ async fn a_node_that_cannot_start_shims_loses_attempts_and_fails_none() {
     assert!(capacity().draining, "for leaders that do not look at the fault");
     let start = Start { attempt: attempt(2), spec: sh("true"), checkpoint: None, context: None };
     let refused = node.try_start(node.batch(vec![start])).await;
-    assert!(matches!(&refused, Err(Refusal::Failed(why)) if why.contains("no-shim")), "{refused:?}");
+    assert!(matches!(&refused, Err(RunnerError::Failed(why)) if why.contains("no-shim")), "{refused:?}");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_taskd-shim"), dir.path().join("no-shim")).unwrap();
     eventually("a heartbeat of a fit node", || (!capacity().draining).then_some(())).await;
     node.start(attempt(3), sh("true")).await;

@@ -1,9 +1,9 @@
 //! Admission of leaders' requests, and handling of duplicates.
 
-use proto::runner::{Presence, Refusal, RunnerRpc, Start, StartBatch, StartReply};
+use proto::runner::{Presence, RunnerError, RunnerRpc, Start, StartBatch, StartReply};
 use proto::task::{AttemptEnd, TaskSpec};
 use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation};
-use runner::{Task, TaskService, Unfit, Work};
+use runner::{InvalidPayload, Task, TaskService, Work};
 use tarpc::context;
 use tokio_util::sync::CancellationToken;
 
@@ -20,22 +20,25 @@ async fn orders_of_the_deposed_the_foreign_and_the_outdated_are_refused() {
     let good = node.batch(vec![Start { attempt: attempt(1), spec: noop(), checkpoint: None, context: None }]);
     let foreign = FencingToken { cluster: ClusterId::from_u128(2), epoch: Epoch(EPOCH) };
     let (other_life, other_grant) = (Incarnation::from_u128(9), Grant::new(Epoch(EPOCH), 9));
-    let cases: [(StartBatch, Refusal); 4] = [
-        (StartBatch { token: token(EPOCH - 1), ..good.clone() }, Refusal::StaleToken { seen: Epoch(EPOCH) }),
-        (StartBatch { token: foreign, ..good.clone() }, Refusal::ForeignCluster),
+    let cases: [(StartBatch, RunnerError); 4] = [
+        (
+            StartBatch { token: token(EPOCH - 1), ..good.clone() },
+            RunnerError::StaleToken { seen: Epoch(EPOCH) },
+        ),
+        (StartBatch { token: foreign, ..good.clone() }, RunnerError::ForeignCluster),
         (
             StartBatch { incarnation: other_life, ..good.clone() },
-            Refusal::WrongIncarnation { current: node.incarnation },
+            RunnerError::WrongIncarnation { current: node.incarnation },
         ),
         (
             StartBatch { grant: other_grant, ..good.clone() },
-            Refusal::WrongGrant { current: Some(good.grant) },
+            RunnerError::WrongGrant { current: Some(good.grant) },
         ),
     ];
     for (batch, refusal) in cases {
         assert_eq!(node.try_start(batch).await, Err(refusal));
     }
-    let stale = Err(Refusal::StaleToken { seen: Epoch(EPOCH) });
+    let stale = Err(RunnerError::StaleToken { seen: Epoch(EPOCH) });
     let server = node.handle.server();
     assert_eq!(server.clone().inventory(context::current(), token(1)).await.map(|_| ()), stale);
     assert_eq!(server.cancel(context::current(), token(1), vec![attempt(1)]).await.map(|_| ()), stale);
@@ -49,7 +52,7 @@ async fn nothing_is_taken_before_the_epoch_was_observed() {
     let runner =
         runner::Runner::new(options(dir.path(), &link, 1)).boot(CancellationToken::new()).await.unwrap();
     let refused = runner.handle().server().inventory(context::current(), token(99)).await;
-    assert!(matches!(refused, Err(Refusal::Failed(_))), "{refused:?}");
+    assert!(matches!(refused, Err(RunnerError::Failed(_))), "{refused:?}");
     assert!(link.with(|leader| leader.beats.is_empty()), "and nobody is told anything");
     // Without an await in between, the loop sees only the last stored value.
     for epoch in [EPOCH + 1, EPOCH] {
@@ -84,7 +87,7 @@ async fn any_number_of_questions_takes_bounded_work() {
     let node = Node::boot(options(dir.path(), &link, 1), &link).await;
     let ask = |n| node.handle.server().confirm(context::current(), token(EPOCH), vec![attempt(n)]);
     let answers = futures::future::join_all((1..=200).map(ask)).await;
-    let refused = |answer: &&Result<_, _>| matches!(answer, Err(Refusal::Failed(_)));
+    let refused = |answer: &&Result<_, _>| matches!(answer, Err(RunnerError::Failed(_)));
     assert!(answers.iter().any(|answer| refused(&answer)), "each is a write to disk");
     for (n, answer) in (1..).zip(answers) {
         match answer {
@@ -113,7 +116,7 @@ async fn a_repeated_start_runs_once_even_after_its_output_was_removed() {
     let again = node.batch(vec![Start { attempt: attempt(1), spec, checkpoint: None, context: None }]);
     assert_eq!(node.try_start(again).await, Ok(vec![StartReply::Busy]));
     assert!(matches!(node.confirm(attempt(1)).await, Presence::Ended(_)));
-    assert_eq!(node.output(attempt(1), 0).await, Err(Refusal::OutputRemoved { bytes: 4 }));
+    assert_eq!(node.output(attempt(1), 0).await, Err(RunnerError::OutputRemoved { bytes: 4 }));
     assert_eq!(std::fs::read_to_string(traces).unwrap(), "run\n");
     node.stop().await;
 }
@@ -124,7 +127,7 @@ async fn what_was_declared_unknown_is_refused_for_ever() {
     let node = Node::boot(options(dir.path(), &link, 1), &link).await;
     assert_eq!(node.confirm(attempt(1)).await, Presence::Unknown);
     assert_eq!(node.cancel(attempt(2)).await, [Presence::Unknown]);
-    let refused = |replies: Result<Vec<StartReply>, Refusal>| {
+    let refused = |replies: Result<Vec<StartReply>, RunnerError>| {
         replies.is_ok_and(|replies| replies.iter().all(|reply| matches!(reply, StartReply::Refused { .. })))
     };
     let starts = || {
@@ -144,7 +147,7 @@ async fn what_was_declared_unknown_is_refused_for_ever() {
 struct Crashing;
 
 impl TaskService for Crashing {
-    fn prepare(&self, _: Task) -> Result<Work, Unfit> {
+    fn prepare(&self, _: Task) -> Result<Work, InvalidPayload> {
         panic!("on purpose")
     }
 }
@@ -201,7 +204,7 @@ async fn each_start_gets_its_own_answer() {
         node.batch(vec![Start { attempt: attempt(5), spec: noop(), checkpoint: None, context: None }]);
     let draining = node.runner.drain();
     eventually("the drain", || (handle.status().borrow().free == 0).then_some(())).await;
-    assert_eq!(handle.server().start(context::current(), batch).await, Err(Refusal::Draining));
+    assert_eq!(handle.server().start(context::current(), batch).await, Err(RunnerError::Draining));
     let _ = draining.stop(crate::common::PATIENCE).await;
 }
 

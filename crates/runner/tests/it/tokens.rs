@@ -2,7 +2,7 @@
 
 use failpoints::{Bug, Failpoints};
 use proto::Epoch;
-use proto::runner::{Presence, Refusal, RunnerRpc, Start};
+use proto::runner::{Presence, RunnerError, RunnerRpc, Start};
 use tarpc::context;
 
 use crate::common::{EPOCH, Link, Node, Sleeper, attempt, options, sh, token};
@@ -26,8 +26,8 @@ async fn scenario(failpoints: Failpoints, salt: u32) -> Result<usize, String> {
     let (deposed, present) = (token(EPOCH), token(EPOCH + 1));
     server().inventory(context::current(), present).await.map_err(|refusal| refusal.to_string())?;
 
-    let stale = Refusal::StaleToken { seen: Epoch(EPOCH + 1) };
-    let refused = |call: &str, answer: Result<(), Refusal>| match answer {
+    let stale = RunnerError::StaleToken { seen: Epoch(EPOCH + 1) };
+    let refused = |call: &str, answer: Result<(), RunnerError>| match answer {
         Err(refusal) if refusal == stale => Ok(()),
         other => Err(format!("a deposed leader's {call} was answered {other:?}")),
     };

@@ -23,7 +23,7 @@ impl<'a, 'i> Field<'a, 'i> {
     }
 
     /// Adds a problem with this value.
-    pub fn refuse(&self, problems: &mut Problems<'_>, what: impl Into<String>) {
+    pub fn reject(&self, problems: &mut Problems<'_>, what: impl Into<String>) {
         problems.add(&self.span(), self.key.clone(), what);
     }
 
@@ -37,14 +37,14 @@ impl<'a, 'i> Field<'a, 'i> {
             DeValue::Array(_) => "an array",
             DeValue::Table(_) => "a table",
         };
-        self.refuse(problems, format!("found {kind}, expected {wanted}"));
+        self.reject(problems, format!("found {kind}, expected {wanted}"));
     }
 
     /// Returns the value if it is a non-empty string. Otherwise adds a problem with `wanted` as the expected value.
     pub fn text(&self, problems: &mut Problems<'_>, wanted: &str) -> Option<&'a str> {
         let text = self.any_text(problems, wanted)?;
         if text.trim().is_empty() {
-            self.refuse(problems, format!("must not be empty: expected {wanted}"));
+            self.reject(problems, format!("must not be empty: expected {wanted}"));
             return None;
         }
         Some(text)
@@ -69,7 +69,7 @@ impl<'a, 'i> Field<'a, 'i> {
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         let text = self.text(problems, wanted)?;
-        parse(text).map_err(|error| self.refuse(problems, error.to_string())).ok()
+        parse(text).map_err(|error| self.reject(problems, error.to_string())).ok()
     }
 
     /// Returns the value if it is an integer within the range.
@@ -85,7 +85,7 @@ impl<'a, 'i> Field<'a, 'i> {
         match i64::from_str_radix(number.as_str(), number.radix()) {
             Ok(number) if range.contains(&number) => Some(number),
             _ => {
-                self.refuse(problems, format!("{} is out of range: expected {wanted}", number.as_str()));
+                self.reject(problems, format!("{} is out of range: expected {wanted}", number.as_str()));
                 None
             }
         }
@@ -98,7 +98,7 @@ impl<'a, 'i> Field<'a, 'i> {
             return Vec::new();
         };
         if list.len() > max {
-            self.refuse(problems, format!("too many entries ({}); the limit is {max}", list.len()));
+            self.reject(problems, format!("too many entries ({}); the limit is {max}", list.len()));
         }
         let numbered = list.iter().take(max).enumerate();
         numbered.map(|(n, value)| Field { key: format!("{}[{n}]", self.key), value }).collect()

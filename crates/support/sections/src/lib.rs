@@ -67,7 +67,7 @@ pub fn read<T>(
             repeated |= is_section;
             continue;
         }
-        let hint = text::toml_slip(at).map(|hint| format!(" ({hint})")).unwrap_or_default();
+        let hint = text::toml_hint(at).map(|hint| format!(" ({hint})")).unwrap_or_default();
         problems.add(&span, "", format!("invalid TOML: {}{hint}", error.message()));
     }
     if !broken.is_empty() {

@@ -99,11 +99,11 @@ impl<'a, 'i> Section<'a, 'i> {
         match text::parse_duration(text) {
             Ok(duration) if range.contains(&duration) => duration,
             Ok(_) => {
-                field.refuse(problems, format!("{text} is out of range: expected {wanted}"));
+                field.reject(problems, format!("{text} is out of range: expected {wanted}"));
                 default
             }
             Err(_) => {
-                field.refuse(problems, format!("invalid duration {text:?}: expected {wanted}"));
+                field.reject(problems, format!("invalid duration {text:?}: expected {wanted}"));
                 default
             }
         }

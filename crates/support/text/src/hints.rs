@@ -27,7 +27,7 @@ fn lookalike(line: &str) -> Option<String> {
 
 /// Returns a hint on a common mistake in `line`, which a TOML parser has rejected: for example `yes` instead of `true`. `None` if
 /// no such mistake is found.
-pub fn toml_slip(line: &str) -> Option<String> {
+pub fn toml_hint(line: &str) -> Option<String> {
     lookalike(line).or_else(|| {
         let (key, value) = line.split_once('=')?;
         let value = value.split(" #").next().unwrap_or_default().trim();
@@ -66,7 +66,7 @@ mod tests {
             ("id = n1\u{1b}[2J", None),
         ];
         for (line, expected) in rows {
-            assert_eq!(toml_slip(line).as_deref(), expected, "{line}");
+            assert_eq!(toml_hint(line).as_deref(), expected, "{line}");
         }
     }
 

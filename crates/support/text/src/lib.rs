@@ -21,7 +21,7 @@ pub use duration::parse_duration;
 pub use encoding::{Decoded, Encoding, NotText, decode};
 pub use escape::{escape, is_hidden, toml_string};
 pub use file::{Unreadable, read_utf8, utf8};
-pub use hints::toml_slip;
+pub use hints::toml_hint;
 pub use home::{NoHome, from_home};
 pub use lines::Lines;
 pub use nesting::{TooDeep, check_toml_depth};

@@ -25,8 +25,8 @@ pub fn nearest<'a>(wrong: &str, names: impl Iterator<Item = &'a str>) -> Option<
 
 /// Shortens serde's message about an unknown field, which lists all fields, to the one that was probably meant. If none is
 /// similar, appends `help`, which refers to the list of fields. Returns other messages unchanged.
-pub fn unknown_field(said: &str, help: &str) -> String {
-    let Some((before, names)) = said.split_once("unknown field `") else { return said.to_owned() };
+pub fn unknown_field(message: &str, help: &str) -> String {
+    let Some((before, names)) = message.split_once("unknown field `") else { return message.to_owned() };
     let (names, place) = match names.rfind(" at line ") {
         Some(at) => names.split_at(at),
         None => (names, ""),

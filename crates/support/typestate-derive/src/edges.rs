@@ -30,14 +30,14 @@ pub(crate) fn annotate(items: &mut [Item], machine: &Machine, edge: &Edge) {
 
 /// Generates hidden methods for the calls that a phase does not permit, such as `stop` in the phase `Booting`. Such a call then
 /// fails to compile with a message that names the phase.
-pub(crate) fn refusals(machine: &Machine) -> TokenStream {
+pub(crate) fn rejecting_methods(machine: &Machine) -> TokenStream {
     let families = machine.families();
-    let refused = |phase| families.iter().filter(move |family| !taken(machine, family, phase));
+    let rejected = |phase| families.iter().filter(move |family| !taken(machine, family, phase));
     let phases = 0..machine.phases.len();
     let bounds =
-        phases.clone().flat_map(|phase| refused(phase).map(move |family| bound(machine, family, phase)));
+        phases.clone().flat_map(|phase| rejected(phase).map(move |family| bound(machine, family, phase)));
     let impls = phases.map(|phase| {
-        let methods = refused(phase).map(|family| refusal(machine, family, phase));
+        let methods = rejected(phase).map(|family| rejecting_method(machine, family, phase));
         let (ident, from) = (&machine.ident, &machine.phase(phase).ident);
         quote! {
             // Lints already check the edge itself, where the user can react to them.
@@ -79,7 +79,7 @@ fn bound(machine: &Machine, family: &Family<'_>, phase: PhaseIndex) -> TokenStre
 
 /// Generates the hidden method for a call that `phase` does not permit. It has the arguments and the return type of the real
 /// method, so that the compiler reports only the wrong phase.
-fn refusal(machine: &Machine, family: &Family<'_>, phase: PhaseIndex) -> TokenStream {
+fn rejecting_method(machine: &Machine, family: &Family<'_>, phase: PhaseIndex) -> TokenStream {
     let signature = &family.edges[0].signature;
     let from = &machine.phase(phase).ident;
     let vis = &signature.vis;
@@ -108,10 +108,10 @@ fn refusal(machine: &Machine, family: &Family<'_>, phase: PhaseIndex) -> TokenSt
 
 /// Returns the name of the trait whose error message rejects a call in the phase `from`, such as `StopFromBooting`.
 fn bound_name(family: &Family<'_>, from: &Ident) -> Ident {
-    let words = family.name.to_string();
-    let words = words.trim_start_matches("r#").split('_').map(|word| {
+    let name = family.name.to_string();
+    let name = name.trim_start_matches("r#").split('_').map(|word| {
         let mut chars = word.chars();
         chars.next().map(|first| first.to_ascii_uppercase().to_string() + chars.as_str()).unwrap_or_default()
     });
-    format_ident!("{}From{from}", words.collect::<String>(), span = family.name.span())
+    format_ident!("{}From{from}", name.collect::<String>(), span = family.name.span())
 }

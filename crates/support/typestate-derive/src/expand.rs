@@ -44,20 +44,20 @@ fn extend(module: &mut ItemMod, machine: &Machine) {
         edges::annotate(items, machine, edge);
     }
     let Some(Item::Struct(item)) = items.get_mut(machine.item) else { return };
-    dress_struct(item, machine);
+    annotate_struct(item, machine);
     let item = item.clone();
     for tokens in [
         phases(machine),
         graph(machine),
         methods(machine, &item),
-        edges::refusals(machine),
+        edges::rejecting_methods(machine),
         no_drop(machine, &item),
     ] {
         items.push(Item::Verbatim(tokens));
     }
 }
 
-fn dress_struct(item: &mut ItemStruct, machine: &Machine) {
+fn annotate_struct(item: &mut ItemStruct, machine: &Machine) {
     if let Some(GenericParam::Type(param)) = item.generics.params.first_mut() {
         param.bounds.push(parse_quote!(Phase));
     }

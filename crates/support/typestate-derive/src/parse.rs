@@ -10,7 +10,7 @@ use syn::{
 use crate::args::{EdgeArgs, MachineArgs};
 use crate::check::Findings;
 use crate::model::{Edge, Machine, Phase, PhaseIndex, Signature, text};
-use crate::syntax::{argument_of, docs, last_ident, result_of, take, unconditional, write_out_self};
+use crate::syntax::{argument_of, docs, last_ident, replace_self, result_of, take, unconditional};
 
 /// Removes this macro's attributes from `module`, and reads the machine from them.
 pub(crate) fn parse(module: &mut ItemMod) -> syn::Result<Machine> {
@@ -238,7 +238,7 @@ fn edge(
         );
     }
     let phase = &machine.phase(from).ident;
-    let substitute = |tokens: &dyn ToTokens| write_out_self(tokens.to_token_stream(), &machine.ident, phase);
+    let substitute = |tokens: &dyn ToTokens| replace_self(tokens.to_token_stream(), &machine.ident, phase);
     let output = match &sig.output {
         ReturnType::Default => TokenStream::new(),
         ReturnType::Type(_, ty) => substitute(ty),

@@ -62,13 +62,13 @@ pub(crate) fn last_ident(ty: &Type) -> Option<&Ident> {
 }
 
 /// Replaces `Self` by the machine's type, because `Self` means another type in the hidden methods where the tokens are used.
-pub(crate) fn write_out_self(tokens: TokenStream, machine: &Ident, phase: &Ident) -> TokenStream {
+pub(crate) fn replace_self(tokens: TokenStream, machine: &Ident, phase: &Ident) -> TokenStream {
     tokens
         .into_iter()
         .flat_map(|token| match token {
             TokenTree::Ident(ident) if ident == "Self" => quote!(#machine<#phase>),
             TokenTree::Group(group) => {
-                let mut inner = Group::new(group.delimiter(), write_out_self(group.stream(), machine, phase));
+                let mut inner = Group::new(group.delimiter(), replace_self(group.stream(), machine, phase));
                 inner.set_span(group.span());
                 TokenTree::Group(inner).into()
             }

@@ -46,14 +46,14 @@ async fn adopt(
 ) -> Result<Exit, Failure> {
     let cluster = args.cluster;
     if !args.yes && is_own {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: the cluster will use whatever the leader finds in {}, and lose the history that is not \
              there. Make sure that the right volume is mounted on the leader.",
             output::clean(&archive.url)
         ));
         bulk::confirm("replace the cluster's archive")?;
     } else if !args.yes {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: after adoption, this cluster permanently deletes the files of cluster {cluster} in {} when \
              they exceed archive.retention_age or archive.retention_bytes. Make sure that no other cluster \
              needs them.",
@@ -161,7 +161,7 @@ async fn status_for_hint(client: &Client) -> Option<ClusterStatus> {
 /// Prints `hint` on a terminal if the cluster has an archive.
 pub(super) async fn hint(client: &Client, hint: &str) {
     if exists_for_hint(client).await == Some(true) {
-        output::say(&format!("hint: {hint}"));
+        output::eprint_line(&format!("hint: {hint}"));
     }
 }
 
@@ -170,9 +170,9 @@ pub(super) async fn explain_history(client: &Client) {
     let Some(status) = status_for_hint(client).await else { return };
     let leader_warns = status.level.is_some_and(|level| Feature::CorruptionWarnings.is_available_at(level));
     match status.archive {
-        None => output::say(&format!("hint: to keep purged tasks, {HOW_TO_ENABLE}")),
+        None => output::eprint_line(&format!("hint: to keep purged tasks, {HOW_TO_ENABLE}")),
         Some(archive) if !archive.corrupt_files.is_empty() && !leader_warns => {
-            output::say("note: corrupt files in the archive were skipped (see taskd archive status)");
+            output::eprint_line("note: corrupt files in the archive were skipped (see taskd archive status)");
         }
         Some(_) => {}
     }

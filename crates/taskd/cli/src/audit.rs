@@ -33,12 +33,12 @@ pub(super) async fn run(client: &Client, output: Output, args: &AuditArgs) -> Re
     if !output.is_json() {
         if let Some(last) = entries.last().filter(|_| more) {
             let (count, until) = (entries.len(), date(last.at_ms));
-            output::say(&format!(
+            output::eprint_line(&format!(
                 "showing {count} entries; increase --limit, or use --until {until} for the next page"
             ));
         }
         for AuditGap { node, why } in &missing {
-            output::say(&format!("entries may be missing: node {node} {}", clean(why)));
+            output::eprint_line(&format!("entries may be missing: node {node} {}", clean(why)));
         }
     }
     Ok(Exit::Ok)

@@ -32,12 +32,12 @@ pub(super) async fn main(client: &Client, output: Output, args: &BackfillArgs) -
     };
     output.either(|| json(&plan), text)?;
     if !cancel && backfill.parallel < *parallel {
-        output::say(
+        output::eprint_line(
             "taskd: the runs start one at a time, because the schedule does not allow them to overlap",
         );
     }
     if !dry_run && !cancel && output::progress_is_seen() {
-        output::say(&format!("to see the progress: taskd schedule show {name}"));
+        output::eprint_line(&format!("to see the progress: taskd schedule show {name}"));
     }
     Ok(Exit::Ok)
 }
@@ -46,7 +46,7 @@ pub(super) async fn main(client: &Client, output: Output, args: &BackfillArgs) -
 pub(super) async fn report_unfinished(client: &Client, name: &ScheduleName) {
     let backfill = client.schedule(name).await.ok().and_then(|schedule| schedule.backfill);
     if backfill.is_some_and(|it| !it.cancelled && it.succeeded + it.failed + it.active < it.total) {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: the backfill of schedule {name} continues to start runs\nhint: to stop it, run taskd schedule \
              backfill {name} --cancel"
         ));

@@ -49,7 +49,7 @@ pub(super) async fn run(
     if let Some(first) = items.iter().filter(late).min_by_key(|item| item.position) {
         let (count, line) = (items.iter().filter(late).count(), first.position);
         let ago = super::submit::past(&first.submission.spec).unwrap_or_default();
-        output::say(&match count {
+        output::eprint_line(&match count {
             1 => format!(
                 "taskd: line {line}: \"at\" is in the past ({ago}); the task will start as soon as possible"
             ),
@@ -60,28 +60,28 @@ pub(super) async fn run(
         });
     }
     for (first, second) in same_keys(&items) {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: lines {first} and {second} have the same idempotency key; only one of them will run"
         ));
     }
     let submissions = items.iter().map(|item| item.submission.clone()).collect();
-    let mut answers: Vec<Option<Submitted>> = vec![None; items.len()];
-    let answered = |index: usize, answer: &Submitted| answers[index] = Some(answer.clone());
+    let mut results: Vec<Option<Submitted>> = vec![None; items.len()];
+    let on_result = |index: usize, submitted: &Submitted| results[index] = Some(submitted.clone());
     let done = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => None,
-        done = client.submit_each(submissions, within, answered) => Some(done?),
+        done = client.submit_each(submissions, within, on_result) => Some(done?),
     };
-    let Some(answers) = done else { return interrupted(output, &items, &answers) };
-    let differs = compare(client, &items, &answers).await;
+    let Some(results) = done else { return interrupted(output, &items, &results) };
+    let differs = compare(client, &items, &results).await;
     let is_interrupted = differs.is_none();
     let differs = differs.unwrap_or_default();
-    if !wait || is_interrupted || answers.iter().any(|answer| matches!(answer, Submitted::Refused(_))) {
-        let exit = report(output, &items, &answers, &differs)?;
+    if !wait || is_interrupted || results.iter().any(|submitted| matches!(submitted, Submitted::Refused(_))) {
+        let exit = report(output, &items, &results, &differs)?;
         return Ok(if wait && is_interrupted { Exit::Interrupted } else { exit });
     }
     // IDs are printed immediately, but the JSON document includes the final states.
-    let (rows, mut batch) = (ordered(&items, &answers), Batch::new(&items, &answers));
+    let (rows, mut batch) = (ordered(&items, &results), Batch::new(&items, &results));
     if !output.is_json() {
         print(output, &rows, &differs, None)?;
     }
@@ -94,23 +94,25 @@ pub(super) async fn run(
 
 /// Returns, for each line, whether its task differs from the existing one with the same idempotency key, and warns about those
 /// that do. Returns `None` if the user skips the comparison with Ctrl-C.
-async fn compare(client: &Client, items: &[Item], answers: &[Submitted]) -> Option<BTreeMap<usize, bool>> {
-    if !answers.iter().any(|answer| matches!(answer, Submitted::Existing { .. })) {
+async fn compare(client: &Client, items: &[Item], responses: &[Submitted]) -> Option<BTreeMap<usize, bool>> {
+    if !responses.iter().any(|submitted| matches!(submitted, Submitted::Existing { .. })) {
         return Some(BTreeMap::new());
     }
     let tasks = items.iter().map(|item| item.submission.clone()).collect();
-    let comparison = client::compare::differences(client, tasks, answers);
+    let comparison = client::compare::differences(client, tasks, responses);
     let results = super::submit::unless_interrupted(tokio::signal::ctrl_c(), comparison).await?;
     let differs = graph::differences(items.iter().map(|item| item.position), results);
     let mut lines = differs.iter().filter_map(|(line, differs)| differs.then_some(line));
     for line in lines.by_ref().take(10) {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: warning: line {line}: the task differs from the existing task with the same idempotency key and was not queued; use a new key to run it"
         ));
     }
     match lines.count() {
         0 => {}
-        more => output::say(&format!("taskd: warning: this also applies to {more} more of the tasks")),
+        more => {
+            output::eprint_line(&format!("taskd: warning: this also applies to {more} more of the tasks"))
+        }
     }
     Some(differs)
 }
@@ -136,16 +138,16 @@ fn same_keys(items: &[Item]) -> Vec<(usize, usize)> {
 }
 
 /// Reports the tasks that were accepted before the user interrupted the submission.
-fn interrupted(output: Output, items: &[Item], answers: &[Option<Submitted>]) -> Result<Exit, Failure> {
-    let tasks = || items.iter().zip(answers).filter(|(item, _)| !item.join);
-    let known = tasks().filter(|(_, answer)| answer.is_some()).count();
+fn interrupted(output: Output, items: &[Item], results: &[Option<Submitted>]) -> Result<Exit, Failure> {
+    let tasks = || items.iter().zip(results).filter(|(item, _)| !item.join);
+    let known = tasks().filter(|(_, submitted)| submitted.is_some()).count();
     let unknown = || {
         let message = "interrupted before the response arrived; the task may have been accepted";
         Submitted::Refused(ApiError::new(ApiErrorKind::Unknown, message))
     };
-    let all: Vec<_> = answers.iter().map(|answer| answer.clone().unwrap_or_else(unknown)).collect();
+    let all: Vec<_> = results.iter().map(|submitted| submitted.clone().unwrap_or_else(unknown)).collect();
     print(output, &ordered(items, &all), &BTreeMap::new(), None)?;
-    output::say(&format!(
+    output::eprint_line(&format!(
         "\ntaskd: interrupted after receiving responses for {known} of {} tasks; others may have been \
          accepted\nhint: check with taskd task list --since 1m",
         tasks().count()
@@ -157,18 +159,22 @@ fn interrupted(output: Output, items: &[Item], answers: &[Option<Submitted>]) ->
 fn report(
     output: Output,
     items: &[Item],
-    answers: &[Submitted],
+    results: &[Submitted],
     differs: &BTreeMap<usize, bool>,
 ) -> Result<Exit, Failure> {
-    let rows = ordered(items, answers);
+    let rows = ordered(items, results);
     print(output, &rows, differs, None)?;
     let mut worst = None;
-    let mut refused = 0;
-    for (item, answer) in &rows {
-        if let Submitted::Refused(error) = answer {
-            refused += 1;
-            if refused <= 10 {
-                output::say(&format!("taskd: line {}: {}", item.position, output::clean(&error.message)));
+    let mut rejected = 0;
+    for (item, submitted) in &rows {
+        if let Submitted::Refused(error) = submitted {
+            rejected += 1;
+            if rejected <= 10 {
+                output::eprint_line(&format!(
+                    "taskd: line {}: {}",
+                    item.position,
+                    output::clean(&error.message)
+                ));
             }
             // An unknown result takes precedence in the exit code, because rejected tasks can simply be resubmitted.
             if worst.is_none() || error.kind == ApiErrorKind::Unknown {
@@ -179,16 +185,16 @@ fn report(
     match worst {
         None => Ok(Exit::Ok),
         Some(mut error) => {
-            error.message = format!("{refused} of {} tasks were not accepted", rows.len());
+            error.message = format!("{rejected} of {} tasks were not accepted", rows.len());
             Err(error.into())
         }
     }
 }
 
 /// Pairs each task with its submission result, in file order. Omits joins, which are generated tasks that are not in the file.
-fn ordered<'a>(items: &'a [Item], answers: &'a [Submitted]) -> Vec<(&'a Item, &'a Submitted)> {
+fn ordered<'a>(items: &'a [Item], results: &'a [Submitted]) -> Vec<(&'a Item, &'a Submitted)> {
     let mut rows =
-        task_spec::graph::without_joins(items.iter().map(|item| (item, item.position, item.join)), answers);
+        task_spec::graph::without_joins(items.iter().map(|item| (item, item.position, item.join)), results);
     rows.sort_by_key(|(item, _)| item.position);
     rows
 }
@@ -203,8 +209,8 @@ fn print(
     let json = || {
         let tasks: Vec<Value> = rows
             .iter()
-            .map(|(item, answer)| {
-                let (id, existing, error) = match answer {
+            .map(|(item, submitted)| {
+                let (id, existing, error) = match submitted {
                     Submitted::Accepted { id } => (Some(id), false, None),
                     Submitted::Existing { id, .. } => (Some(id), *id != item.submission.id, None),
                     Submitted::Refused(error) => (None, false, Some(error)),
@@ -223,7 +229,7 @@ fn print(
         serde_json::json!({ "tasks": tasks })
     };
     let ids = || {
-        let ids = rows.iter().filter_map(|(_, answer)| match answer {
+        let ids = rows.iter().filter_map(|(_, submitted)| match submitted {
             Submitted::Accepted { id } | Submitted::Existing { id, .. } => Some(id.to_string()),
             Submitted::Refused(_) => None,
         });

@@ -68,7 +68,7 @@ async fn report_steps(client: &Client, order: &BulkOrder) -> Result<(), CallErro
     let all = client.bulk(BulkOrder { filter, as_of_ms: Some(selected.as_of_ms), ..order.clone() }).await?;
     let steps = all.matched.saturating_sub(selected.matched);
     if steps > 0 {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: not selected: {} in runs; to cancel steps without their run, add --steps",
             tasks(steps)
         ));
@@ -95,14 +95,14 @@ pub(super) async fn count_and_apply(
         return output.finish(|| json(&counted), || text() + &omissions(&counted));
     }
     if !args.yes {
-        omissions(&counted).lines().skip(1).for_each(output::say);
+        omissions(&counted).lines().skip(1).for_each(output::eprint_line);
         confirm(&format!("{action} {matching}"))?;
     }
     (order.expect, order.as_of_ms) = (Some(counted.matched), Some(counted.as_of_ms));
-    let done = all_pages(&order, async |order| carry_out(order, &send).await).await?;
+    let done = all_pages(&order, async |order| send_with_retries(order, &send).await).await?;
     output.either(|| json(&done), || summary(args.action, &done) + &omissions(&done))?;
-    let refused = done.refused.len() as u64 + done.refused_more;
-    Ok(if refused == 0 { Exit::Ok } else { Exit::Failure })
+    let rejected = done.refused.len() as u64 + done.refused_more;
+    Ok(if rejected == 0 { Exit::Ok } else { Exit::Failure })
 }
 
 /// Sends a request and its continuations, and adds up the results.
@@ -116,7 +116,7 @@ async fn all_pages(
         order.filter.after = total.next.take();
         let page = send(&order).await.inspect_err(|_| {
             if total.done > 0 {
-                output::say(&format!(
+                output::eprint_line(&format!(
                     "taskd: requeued at least {} before the following error",
                     tasks(total.done)
                 ));
@@ -172,7 +172,7 @@ pub(super) fn confirm(action: &str) -> Result<(), Failure> {
             ),
         ));
     }
-    if output::ask(&format!("{action}?"))? {
+    if output::prompt(&format!("{action}?"))? {
         Ok(())
     } else {
         Err(Failure::new(Exit::Failure, "no changes were made"))
@@ -180,7 +180,7 @@ pub(super) fn confirm(action: &str) -> Result<(), Failure> {
 }
 
 /// Sends the request, and retries it if the leader was lost before it responded. No task is changed twice.
-async fn carry_out(
+async fn send_with_retries(
     order: &BulkOrder,
     send: impl AsyncFn(&BulkOrder) -> Result<BulkDone, CallError>,
 ) -> Result<BulkDone, Failure> {
@@ -204,7 +204,7 @@ async fn carry_out(
             );
         }
         if !std::mem::replace(&mut lost, true) {
-            output::say(
+            output::eprint_line(
                 "taskd: no response from the leader; retrying (the result will count only the \
                  remaining tasks)",
             );
@@ -220,8 +220,8 @@ fn summary(action: GroupAction, done: &BulkDone) -> String {
         GroupAction::Retry => format!("requeued {changed}"),
         GroupAction::Acknowledge => format!("acknowledged {changed}"),
     };
-    for refused in &done.refused {
-        text.push_str(&format!("\n{}  {}", refused.id, output::clean(&refused.message)));
+    for rejected in &done.refused {
+        text.push_str(&format!("\n{}  {}", rejected.id, output::clean(&rejected.message)));
     }
     if done.refused_more > 0 {
         text.push_str(&format!("\nand {} more rejected", count(done.refused_more)));

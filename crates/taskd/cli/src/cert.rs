@@ -14,7 +14,7 @@ use certificates::{Authority, day};
 use serde_json::json;
 
 pub(super) use self::bundles::{client, nodes};
-use self::directory::{Folder, Issued};
+use self::directory::{CaDirectory, Issued};
 pub(super) use self::show::show;
 use super::args::CaArgs;
 use super::failure::Failure;
@@ -33,7 +33,7 @@ const NODE: &str = "/etc/taskd/node.pem";
 /// Creates, renews or retires the CA. Repeating a completed step has no effect.
 pub(super) fn ca(output: Output, args: &CaArgs) -> Result<Exit, Failure> {
     let changes = args.renew || args.retire || args.new_password;
-    let folder = Folder::open(args.dir.path.as_deref(), !changes)?;
+    let folder = CaDirectory::open(args.dir.path.as_deref(), !changes)?;
     let present = folder.authority()?;
     let issued = folder.issued()?;
     let mut gone = Vec::new();
@@ -80,10 +80,10 @@ pub(super) fn ca(output: Output, args: &CaArgs) -> Result<Exit, Failure> {
     if changed {
         folder.store(&ca)?;
     }
-    gone.iter().try_for_each(|one| folder.forget(&one.name))?;
+    gone.iter().try_for_each(|one| folder.remove_record(&one.name))?;
     report(output, &ca, folder.path(), changed)?;
     if !output.is_json() && !hint.is_empty() {
-        output::say(&hint);
+        output::eprint_line(&hint);
     }
     Ok(Exit::Ok)
 }

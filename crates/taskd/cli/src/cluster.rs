@@ -23,11 +23,11 @@ fn describe(status: &ClusterStatus) -> String {
         Health::NoLeader => Tone::Bad,
     };
     let mut text = tone.paint(&clean(&status.summary));
-    if let Some(remedy) = &status.remedy {
-        text.push_str(&format!("\nhint: {}", clean(remedy)));
+    if let Some(hint) = &status.remedy {
+        text.push_str(&format!("\nhint: {}", clean(hint)));
     }
-    for remedy in proto::finding::further_remedies(status) {
-        text.push_str(&format!("\nhint: {}", clean(remedy)));
+    for hint in proto::finding::further_hints(status) {
+        text.push_str(&format!("\nhint: {}", clean(hint)));
     }
     for note in &status.notes {
         text.push_str(&format!("\nnote: {}", clean(note)));
@@ -60,8 +60,8 @@ fn describe(status: &ClusterStatus) -> String {
     if let Some(access) = &status.access {
         rows.push(("access", access.words.clone()));
     }
-    let answering = status.members.iter().find(|member| member.node == status.answered_by);
-    if let Some(encryption) = answering.and_then(|member| member.encryption.as_ref())
+    let responder = status.members.iter().find(|member| member.node == status.answered_by);
+    if let Some(encryption) = responder.and_then(|member| member.encryption.as_ref())
         && let Some(step) = &encryption.step
     {
         let until = encryption.expires_ms.map(date).unwrap_or_default();

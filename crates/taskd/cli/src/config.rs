@@ -100,12 +100,12 @@ async fn compare(client: &Client, output: Output, file: &Path) -> Result<Exit, F
     };
     output.either(
         || {
-            let mut told =
+            let mut document =
                 serde_json::json!({ "revision": revision, "changes": changes, "warnings": warnings });
             if let Some(pending) = &pending {
-                told["pending"] = pending.as_str().into();
+                document["pending"] = pending.as_str().into();
             }
-            told
+            document
         },
         || {
             if changes.is_empty() {
@@ -121,7 +121,7 @@ async fn compare(client: &Client, output: Output, file: &Path) -> Result<Exit, F
         },
     )?;
     warn(output, &warnings);
-    say_pending(output, pending.as_deref());
+    print_pending(output, pending.as_deref());
     Ok(if changes.is_empty() { Exit::Ok } else { Exit::Failure })
 }
 
@@ -130,11 +130,11 @@ fn compare_texts(now: &ConfigText, new: &ClusterConfig) -> Applied {
     // The cluster's real timing is known only when the file is applied, so the defaults are used here.
     let usual = Coordination::default();
     let verdict = vips::check(&new.services, timing(usual.session_timeout, usual.tick));
-    let refusals = verdict.errors.iter().map(|error| {
+    let rejections = verdict.errors.iter().map(|error| {
         let timeout = humantime::format_duration(usual.session_timeout);
         format!("a cluster with a session timeout of {timeout} would reject this file: {error}")
     });
-    let warnings = refusals.chain(verdict.warnings.iter().cloned()).collect();
+    let warnings = rejections.chain(verdict.warnings.iter().cloned()).collect();
     // If this release cannot parse the current configuration, everything in the new one counts as added.
     let before = parse(&now.text).unwrap_or_default();
     let changes = vips::diff(&before.services, &new.services).iter().map(ToString::to_string).collect();
@@ -192,7 +192,7 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
         },
     )?;
     warn(output, &applied.warnings);
-    say_pending(output, applied.pending.as_deref());
+    print_pending(output, applied.pending.as_deref());
     let concerns =
         |section| applied.changes.iter().any(|change| ConfigSection::of_change(change) == Some(section));
     if !output.is_json() && !applied.changes.is_empty() && output::progress_is_seen() {
@@ -205,15 +205,15 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
         ];
         let lists =
             lists.iter().filter(|(section, _)| concerns(*section)).map(|(_, list)| (*list).to_owned());
-        output::say(&format!("check the result with {}", and(&lists.collect::<Vec<_>>())));
+        output::eprint_line(&format!("check the result with {}", and(&lists.collect::<Vec<_>>())));
     }
     Ok(Exit::Ok)
 }
 
 /// Prints the changes that have not taken effect yet.
-fn say_pending(output: Output, pending: Option<&str>) {
+fn print_pending(output: Output, pending: Option<&str>) {
     if let (false, Some(pending)) = (output.is_json(), pending) {
-        pending.lines().for_each(|line| output::say(&format!("taskd: {}", clean(line))));
+        pending.lines().for_each(|line| output::eprint_line(&format!("taskd: {}", clean(line))));
     }
 }
 
@@ -221,7 +221,7 @@ fn say_pending(output: Output, pending: Option<&str>) {
 fn warn(output: Output, warnings: &[String]) {
     if !output.is_json() {
         for warning in warnings {
-            output::say(&format!("taskd: warning: {}", clean(warning)));
+            output::eprint_line(&format!("taskd: warning: {}", clean(warning)));
         }
     }
 }
@@ -276,7 +276,9 @@ pub(super) async fn export(client: &Client, output: Output) -> Result<Exit, Fail
             // The list omits payloads.
             let ScheduleView { name, spec, paused, .. } = client.schedule(&view.name).await?;
             if std::str::from_utf8(&spec.task.payload).is_err() {
-                output::say(&format!("taskd: skipping schedule {name}: its payload is not valid UTF-8"));
+                output::eprint_line(&format!(
+                    "taskd: skipping schedule {name}: its payload is not valid UTF-8"
+                ));
                 continue;
             }
             sections.push(cluster_config::write_schedule(&name, &spec, paused));

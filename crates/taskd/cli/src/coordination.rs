@@ -10,7 +10,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use ensemble::{Answer, Members, Mode, Plan, Ports, Problem, Silence, Srvr, Standing, ZooCfg, judge, look};
+use ensemble::{
+    MemberResponse, Members, Mode, Plan, Ports, Problem, Silence, Srvr, Standing, ZooCfg, evaluate, look,
+};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -23,13 +25,13 @@ use super::output::{Output, Tone, table};
 use crate::exit::Exit;
 
 /// The timeout for one query to a member.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time that a newly started server may take to listen.
 const STARTS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The interval at which the members are polled.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The completed and remaining steps of a setup, each as a sentence without a final period.
 #[derive(Debug, Default)]
@@ -43,9 +45,9 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     let members = members(args)?;
     let line = line(args, &members);
     if args.check {
-        let (answers, standing) =
+        let (responses, standing) =
             wait(&members, args.ports, &line, 0..members.hosts().len(), STARTS_WITHIN, args.timeout).await;
-        print(output, &members, None, &answers, &standing, &Report::default())?;
+        print(output, &members, None, &responses, &standing, &Report::default())?;
         return Ok(if standing.is_whole() { Exit::Ok } else { Exit::Unhealthy });
     }
     if args.dir.is_none() && members.are_here() {
@@ -83,8 +85,12 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
         }
         None => zookeeper::foreign(Path::new(zookeeper::LINK), own, args.replace)?,
     };
-    let answers = look(&members, args.ports, ANSWER_WITHIN).await;
-    zookeeper::keeps_data(args.dir.as_deref().unwrap_or(Path::new(zookeeper::LINK)), &plan, &answers)?;
+    let responses = look(&members, args.ports, QUERY_TIMEOUT).await;
+    zookeeper::check_data_is_retained(
+        args.dir.as_deref().unwrap_or(Path::new(zookeeper::LINK)),
+        &plan,
+        &responses,
+    )?;
     let mut planned = zookeeper::files(args.dir.as_deref().unwrap_or(own), &plan, args.replace)?;
     if args.dir.is_none() {
         planned.push(zookeeper::unit()?);
@@ -116,14 +122,14 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
                 report.done.push(format!("{} is no longer used", former.display()));
             }
         }
-        question = apply(args, &answers, id, &mut report).await?;
+        question = apply(args, &responses, id, &mut report).await?;
     }
     let own = usize::from(id) - 1;
     let is_started = args.dir.is_none() && service::is_installed();
     let starting = if is_started { own..own + 1 } else { 0..0 };
-    let (answers, mut standing) =
+    let (responses, mut standing) =
         wait(&members, args.ports, &line, starting, args.timeout, args.timeout).await;
-    let is_silent = answers[own].srvr.is_err();
+    let is_silent = responses[own].srvr.is_err();
     if is_silent || question.is_some() {
         // Omit the hint to run the setup on this member, because it has just run.
         standing.omit_problems_of(me);
@@ -137,7 +143,7 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     standing.problems.splice(..0, question.map(Problem::new));
     let previous = node_text.as_deref().and_then(node::hosts);
     report.next.extend(next(&hosts, previous.as_deref(), trust(args).is_some()));
-    print(output, &members, Some(me), &answers, &standing, &report)?;
+    print(output, &members, Some(me), &responses, &standing, &report)?;
     Ok(exit)
 }
 
@@ -198,7 +204,7 @@ fn members(args: &SetupArgs) -> Result<Members, Failure> {
 /// restart requires the user's decision.
 async fn apply(
     args: &SetupArgs,
-    answers: &[Answer],
+    responses: &[MemberResponse],
     id: u8,
     report: &mut Report,
 ) -> Result<Option<String>, Failure> {
@@ -211,16 +217,17 @@ async fn apply(
         return Ok(None);
     }
     let own = usize::from(id) - 1;
-    let serves = |answer: &&Answer| {
-        matches!(answer.srvr, Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. }))
+    let serves = |response: &&MemberResponse| {
+        matches!(response.srvr, Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. }))
     };
-    let others = answers.iter().enumerate().filter(|(index, _)| *index != own).map(|(_, answer)| answer);
+    let others =
+        responses.iter().enumerate().filter(|(index, _)| *index != own).map(|(_, response)| response);
     let others = others.filter(serves).count();
-    let majority = answers.len() / 2 + 1;
+    let majority = responses.len() / 2 + 1;
     match service::decide(
         service::runs(),
         service::is_stale(),
-        &answers[own].srvr,
+        &responses[own].srvr,
         (others, majority),
         args.restart,
     ) {
@@ -233,7 +240,7 @@ async fn apply(
             service::restart().await?;
             report.done.push("restarted ZooKeeper".to_owned());
         }
-        Act::Ask(why) => return Ok(Some(why)),
+        Act::Confirm(why) => return Ok(Some(why)),
     }
     Ok(None)
 }
@@ -247,30 +254,30 @@ async fn wait(
     starting: Range<usize>,
     starts_within: Duration,
     timeout: Duration,
-) -> (Vec<Answer>, Standing) {
+) -> (Vec<MemberResponse>, Standing) {
     let begun = Instant::now();
     loop {
-        let answers = look(members, ports, ANSWER_WITHIN).await;
-        let standing = judge(members, ports, &answers, line);
+        let responses = look(members, ports, QUERY_TIMEOUT).await;
+        let standing = evaluate(members, ports, &responses, line);
         // A starting server binds its port before it responds.
         let starts = begun.elapsed() < starts_within
-            && answers[starting.clone()]
-                .iter()
-                .any(|answer| matches!(answer.srvr, Err(Silence::Refused | Silence::Late | Silence::Closed)));
+            && responses[starting.clone()].iter().any(|response| {
+                matches!(response.srvr, Err(Silence::NotListening | Silence::Late | Silence::Closed))
+            });
         if standing.is_whole()
-            || !(starts || is_moving(&answers, &standing))
-            || begun.elapsed() + LOOK_EVERY >= timeout
+            || !(starts || is_moving(&responses, &standing))
+            || begun.elapsed() + POLL_INTERVAL >= timeout
         {
-            return (answers, standing);
+            return (responses, standing);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns true if an election is in progress or a member is joining, so that the state may change soon.
-fn is_moving(answers: &[Answer], standing: &Standing) -> bool {
-    let waiting = answers.iter().filter(|answer| answer.srvr == Ok(Srvr::NoQuorum)).count();
-    waiting > 0 && (standing.leader.is_some() || waiting + standing.serving > answers.len() / 2)
+fn is_moving(responses: &[MemberResponse], standing: &Standing) -> bool {
+    let waiting = responses.iter().filter(|response| response.srvr == Ok(Srvr::NoQuorum)).count();
+    waiting > 0 && (standing.leader.is_some() || waiting + standing.serving > responses.len() / 2)
 }
 
 /// Returns a line for each file that was written.
@@ -324,7 +331,7 @@ fn print(
     output: Output,
     members: &Members,
     me: Option<&str>,
-    answers: &[Answer],
+    responses: &[MemberResponse],
     standing: &Standing,
     report: &Report,
 ) -> Result<(), Failure> {
@@ -332,9 +339,9 @@ fn print(
     let leader = standing.leader.map(|index| hosts[index].as_str());
     let json = || {
         let rows: Vec<_> = (1..)
-            .zip(hosts.iter().zip(answers))
-            .map(|(id, (host, answer))| {
-                let (state, version) = state(answer);
+            .zip(hosts.iter().zip(responses))
+            .map(|(id, (host, response))| {
+                let (state, version) = state(response);
                 json!({ "host": host, "id": id, "state": state, "version": version })
             })
             .collect();
@@ -347,9 +354,9 @@ fn print(
         let mut lines: Vec<String> = Vec::new();
         lines.extend(report.done.iter().cloned());
         let rows: Vec<_> = (1..)
-            .zip(hosts.iter().zip(answers))
-            .map(|(id, (host, answer))| {
-                let (state, version) = state(answer);
+            .zip(hosts.iter().zip(responses))
+            .map(|(id, (host, response))| {
+                let (state, version) = state(response);
                 let here = if me == Some(host) { "this machine" } else { "" };
                 let cells = vec![
                     id.to_string(),
@@ -382,12 +389,12 @@ fn print(
 }
 
 /// Returns a member's state, and its version if it reports one.
-fn state(answer: &Answer) -> (String, Option<&str>) {
-    match &answer.srvr {
+fn state(response: &MemberResponse) -> (String, Option<&str>) {
+    match &response.srvr {
         Ok(Srvr::Serves { mode, version, .. }) => (mode.to_string(), Some(version)),
         Ok(Srvr::NoQuorum) => ("no quorum".to_owned(), None),
         Ok(Srvr::Forbidden | Srvr::Foreign) => ("unknown".to_owned(), None),
-        Err(Silence::Refused) => ("not running".to_owned(), None),
+        Err(Silence::NotListening) => ("not running".to_owned(), None),
         Err(_) => ("silent".to_owned(), None),
     }
 }

@@ -119,7 +119,10 @@ fn stats(output: Output, found: &Found) -> Result<Exit, Failure> {
     };
     output.either(structured, text)?;
     if !output.is_json() && !survey.problems.is_empty() {
-        output::say(&format!("problems found: {}; run taskd db verify for details", survey.problems.len()));
+        output::eprint_line(&format!(
+            "problems found: {}; run taskd db verify for details",
+            survey.problems.len()
+        ));
     }
     Ok(Exit::Ok)
 }

@@ -25,8 +25,8 @@ pub(super) fn main(args: &DoctorArgs) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
     let report = examine(args)?;
-    let asked = !report.unchecked.iter().any(|unchecked| unchecked.check == CLUSTER);
-    let of = if asked { "this machine and its cluster" } else { MACHINE };
+    let cluster_checked = !report.unchecked.iter().any(|unchecked| unchecked.check == CLUSTER);
+    let of = if cluster_checked { "this machine and its cluster" } else { MACHINE };
     output.either(|| structured(&report, of), || describe(&report, of, args.all))?;
     Ok(if report.findings.is_empty() { Exit::Ok } else { Exit::Unhealthy })
 }

@@ -14,7 +14,7 @@ use super::output::{self, Output, Tone, clean, date, line, short};
 use crate::exit::Exit;
 
 /// The longest time that one request waits for events.
-const PATIENCE: Duration = Duration::from_secs(30);
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before a retry if the cluster does not respond.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The number of printed events that are retained for deduplication. A new leader starts with at most 100 from the task log.
@@ -26,11 +26,11 @@ pub(super) async fn run(client: &Client, output: Output, args: &EventsArgs) -> R
     loop {
         // A cursor from an earlier leader causes a reset, so a gap is always reported.
         let first = after.is_none();
-        let mut news = match client.changes(after.clone(), PATIENCE).await {
-            Ok(news) => news,
+        let mut batch = match client.changes(after.clone(), POLL_TIMEOUT).await {
+            Ok(batch) => batch,
             Err(error) if !first && error.is_transient() => {
                 if !std::mem::replace(&mut silent, true) {
-                    output::say("taskd: the cluster is not responding; retrying");
+                    output::eprint_line("taskd: the cluster is not responding; retrying");
                 }
                 tokio::time::sleep(PAUSE).await;
                 continue;
@@ -38,35 +38,35 @@ pub(super) async fn run(client: &Client, output: Output, args: &EventsArgs) -> R
             Err(error) => return Err(error.into()),
         };
         if std::mem::take(&mut silent) {
-            output::say("taskd: reconnected to the cluster");
+            output::eprint_line("taskd: reconnected to the cluster");
         }
         if first {
             // The response may contain only the first page of the leader's retained events.
-            while let Ok(more) = client.changes(Some(news.next.clone()), Duration::ZERO).await
+            while let Ok(more) = client.changes(Some(batch.next.clone()), Duration::ZERO).await
                 && !more.changes.is_empty()
                 && !more.reset
             {
-                (news.next, news.changes) = (more.next, [news.changes, more.changes].concat());
+                (batch.next, batch.changes) = (more.next, [batch.changes, more.changes].concat());
             }
-            news.changes.drain(..news.changes.len().saturating_sub(args.lines));
+            batch.changes.drain(..batch.changes.len().saturating_sub(args.lines));
         }
-        if news.reset {
+        if batch.reset {
             if output.is_json() {
                 line(&json!({ "reset": true }).to_string())?;
             } else {
-                output::say(
+                output::eprint_line(
                     "taskd: events may be missing because the leader changed or the event buffer \
                      overflowed",
                 );
             }
         }
-        for change in &news.changes {
-            if printed.is_new(change, news.reset) {
+        for change in &batch.changes {
+            if printed.is_new(change, batch.reset) {
                 let text = if output.is_json() { output::json(change).to_string() } else { text(change) };
                 line(&text)?;
             }
         }
-        after = Some(news.next);
+        after = Some(batch.next);
         if args.no_follow {
             return Ok(Exit::Ok);
         }

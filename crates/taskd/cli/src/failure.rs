@@ -69,7 +69,7 @@ impl Failure {
     /// Prints the message, and returns the exit code.
     pub(super) fn report(self) -> Exit {
         if !self.message.is_empty() {
-            super::output::say(&format!("taskd: {}", self.message));
+            super::output::eprint_line(&format!("taskd: {}", self.message));
         }
         self.exit
     }

@@ -84,7 +84,7 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
         });
     }
     if let Some(task) = shown.as_ref().ok().filter(|task| task.spec.rules().worker) {
-        output::say(WORKER_LOGS);
+        output::eprint_line(WORKER_LOGS);
         if !is_following {
             worker::print_logs(client, task, "").await?;
             return Ok(Exit::Ok);
@@ -151,7 +151,7 @@ pub(super) fn warn_if_truncated(before: &TaskView, number: Option<u32>, is_compl
         note_unread_rest(before, number, prefix);
     } else if attempt.is_some_and(|attempt| matches!(attempt.end, Some(AttemptEnd::Lost { .. }))) {
         let prefix = prefix.text();
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: {prefix}attempt {number} was lost; the end of its output may be missing"
         ));
     }
@@ -164,7 +164,7 @@ fn has_ended(view: &TaskView, number: u32) -> bool {
 
 fn note_unread_rest(view: &TaskView, attempt: u32, prefix: &Prefix) {
     let node = node_of(view, attempt).map(|node| format!(" from {node}")).unwrap_or_default();
-    output::say(&format!(
+    output::eprint_line(&format!(
         "taskd: {}cannot read the remaining output of attempt {attempt}{node}",
         prefix.text()
     ));
@@ -227,7 +227,7 @@ pub(super) async fn follow(
     let mut polling = POLLING;
     let mut pause = polling.next_delay();
     let mut ended_since = None;
-    let mut said = None;
+    let mut last_printed = None;
     let mut waits = Waits::default();
     loop {
         let mut view = match client.watch(vec![(task, revision)], pause).await {
@@ -247,7 +247,10 @@ pub(super) async fn follow(
                 Err(error) if !is_transient(&error) => {}
                 Err(error) if printed.attempt > 0 => return Err(error.into()),
                 Err(error) => {
-                    output::say(&format!("taskd: cannot read the output: {}", reworded(&error.to_string())));
+                    output::eprint_line(&format!(
+                        "taskd: cannot read the output: {}",
+                        reworded(&error.to_string())
+                    ));
                     return Ok(view);
                 }
             }
@@ -261,17 +264,21 @@ pub(super) async fn follow(
                 let message = format!("task {task} ({state}) was purged before all of its output was read");
                 return Err(Failure::new(Exit::NotFound, message));
             }
-            output::say(&format!(
+            output::eprint_line(&format!(
                 "taskd: the output of task {task} is no longer stored; its final state was {state}"
             ));
             return Ok(view);
         }
         revision = view.revision;
-        if output::progress_is_seen() && said != view.progress {
+        if output::progress_is_seen() && last_printed != view.progress {
             if let Some(progress) = &view.progress {
-                output::say(&format!("taskd: {}{}", prefix.text(), output::clean(&progress.to_string())));
+                output::eprint_line(&format!(
+                    "taskd: {}{}",
+                    prefix.text(),
+                    output::clean(&progress.to_string())
+                ));
             }
-            said.clone_from(&view.progress);
+            last_printed.clone_from(&view.progress);
         }
         waits.look(client, &view).await;
         if view.spec.rules().worker {
@@ -326,9 +333,9 @@ pub(super) async fn follow(
 #[derive(Default)]
 pub(super) struct Waits {
     since: Option<Instant>,
-    asked: Option<Instant>,
+    last_query: Option<Instant>,
     /// The last reported reason, without its numbers, which change constantly.
-    said: String,
+    last_printed: String,
 }
 
 impl Waits {
@@ -342,21 +349,23 @@ impl Waits {
             return;
         }
         let since = *self.since.get_or_insert_with(Instant::now);
-        if since.elapsed() < QUIET_FOR || self.asked.is_some_and(|asked| asked.elapsed() < QUIET_FOR) {
+        if since.elapsed() < QUIET_FOR
+            || self.last_query.is_some_and(|last_query| last_query.elapsed() < QUIET_FOR)
+        {
             return;
         }
-        self.asked = Some(Instant::now());
+        self.last_query = Some(Instant::now());
         // The reason is optional, so a failed query does not interrupt the wait.
         let Ok(why) = client.why(&view.id.to_string()).await else { return };
-        let said: String = why.reason.chars().filter(|c| !c.is_ascii_digit() && *c != '.').collect();
-        if said != self.said {
+        let last_printed: String = why.reason.chars().filter(|c| !c.is_ascii_digit() && *c != '.').collect();
+        if last_printed != self.last_printed {
             let step = view.spec.name.as_ref().filter(|_| view.spec.rules().step.is_some());
-            output::say(&format!(
+            output::eprint_line(&format!(
                 "taskd: task {} is waiting: {}",
                 step.map_or_else(|| output::short(view.id), |name| output::clean(name)),
                 output::clean(&why.reason)
             ));
-            self.said = said;
+            self.last_printed = last_printed;
         }
     }
 }
@@ -392,7 +401,7 @@ async fn print_more(
                 } else if (attempt.is_none() || end.is_some()) && printed.attempt < view.attempt_count {
                     // Only the newest attempt still writes. The node of an earlier one may be gone, so its output is
                     // skipped.
-                    output::say(&format!(
+                    output::eprint_line(&format!(
                         "taskd: cannot read the output of attempt {}: {}",
                         printed.attempt,
                         reworded(&error.to_string())
@@ -409,18 +418,18 @@ async fn print_more(
     Ok(wrote)
 }
 
-/// Reports how much output is missing between the requested offset `asked` and the start of `chunk`.
-fn note_gap(asked: u64, chunk: &OutputChunk, prefix: &Prefix) {
-    if chunk.offset <= asked {
+/// Reports how much output is missing between the requested offset `requested` and the start of `chunk`.
+fn note_gap(requested: u64, chunk: &OutputChunk, prefix: &Prefix) {
+    if chunk.offset <= requested {
         return;
     }
-    let (missing, prefix) = (output::bytes(chunk.offset - asked), prefix.text());
+    let (missing, prefix) = (output::bytes(chunk.offset - requested), prefix.text());
     if chunk.bytes.is_empty() {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "\ntaskd: {prefix}output truncated: the node could not write the last {missing} to disk"
         ));
     } else {
-        output::say(&format!("taskd: {prefix}{missing} of older output was discarded"));
+        output::eprint_line(&format!("taskd: {prefix}{missing} of older output was discarded"));
     }
 }
 

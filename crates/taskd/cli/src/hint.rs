@@ -74,7 +74,7 @@ pub(super) fn instead(error: &Error, typed: &[String]) -> Option<String> {
                 .chain(typed[at + 1..].to_vec());
             let whole: Vec<String> = whole.collect();
             if let Err(next) = Cli::try_parse_from(std::iter::once(&"taskd".to_owned()).chain(&whole))
-                && let Some(dashes) = behind_dashes(&next, &whole)
+                && let Some(dashes) = insert_separator(&next, &whole)
             {
                 line = dashes;
             }
@@ -99,7 +99,7 @@ pub(super) fn instead(error: &Error, typed: &[String]) -> Option<String> {
             {
                 return Some("pass the expression to --cron in quotes: --cron '30 3 * * *'".to_owned());
             }
-            behind_dashes(error, typed).map(|line| format!("put the command after `--`: `{line}`"))
+            insert_separator(error, typed).map(|line| format!("put the command after `--`: `{line}`"))
         }
         _ => None,
     }
@@ -112,7 +112,7 @@ pub(super) fn what(error: &Error) -> String {
 
 /// Inserts a missing `--` before a task's command, and returns the whole command line. Returns `None` if the rejected argument
 /// does not start such a command.
-fn behind_dashes(error: &Error, typed: &[String]) -> Option<String> {
+fn insert_separator(error: &Error, typed: &[String]) -> Option<String> {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return None };
     let takes_command = typed.starts_with(&["task".to_owned(), "submit".to_owned()])
         || typed.starts_with(&["schedule".to_owned(), "add".to_owned()]);
@@ -148,8 +148,8 @@ pub(super) fn command(before: &[String], between: Option<&str>, behind: &[String
         if plain { arg.clone() } else { format!("'{}'", arg.replace('\'', "'\\''")) }
     };
     let before = before.iter().map(quoted);
-    let words = before.chain(between.map(ToOwned::to_owned)).chain(behind.iter().map(quoted));
-    std::iter::once("taskd".to_owned()).chain(words).collect::<Vec<_>>().join(" ")
+    let tokens = before.chain(between.map(ToOwned::to_owned)).chain(behind.iter().map(quoted));
+    std::iter::once("taskd".to_owned()).chain(tokens).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -104,13 +104,13 @@ fn crontabs(args: &CrontabArgs) -> Result<Exit, Failure> {
         crontab::convert(&files, &options, &ThisMachine).map_err(|error| usage(&error.to_string()))?;
     output::raw(conversion.text.as_bytes())?;
     for finding in &conversion.findings {
-        output::say(&format!("taskd: {finding}"));
+        output::eprint_line(&format!("taskd: {finding}"));
     }
     for note in conversion.notes.iter().chain(&environment_note()) {
-        output::say(&format!("taskd: note: {}", clean(note)));
+        output::eprint_line(&format!("taskd: note: {}", clean(note)));
     }
     let rejected = conversion.findings.iter().filter(|finding| finding.is_rejection).count();
-    output::say(&format!(
+    output::eprint_line(&format!(
         "taskd: imported {} of {}; {} not imported, {}",
         conversion.imported,
         text::plural(conversion.jobs, "job"),

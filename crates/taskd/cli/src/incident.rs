@@ -14,7 +14,7 @@ pub(super) async fn kind(client: &Client, output: Output, command: &KindCommand)
     let (kind, pause) = match command {
         KindCommand::Pause { kind, pause } => {
             node::confirm_kind(client, kind, "Pause it anyway?").await?;
-            (kind, Some(node::said(pause.reason.as_ref())))
+            (kind, Some(node::annotation(pause.reason.as_ref())))
         }
         KindCommand::Resume { kind } => (kind, None),
     };

@@ -60,7 +60,7 @@ async fn start(client: &Client, output: Output, args: &RunArgs) -> Result<Exit, 
     }
     if !args.wait {
         if output::progress_is_seen() {
-            output::say(&format!(
+            output::eprint_line(&format!(
                 "to follow the run: taskd job status --wait {}",
                 output::short(accepted.id)
             ));
@@ -71,7 +71,7 @@ async fn start(client: &Client, output: Output, args: &RunArgs) -> Result<Exit, 
         // An idempotency key can refer to a run that has been purged.
         let task = retrying(|| client.watch(vec![(accepted.id, 0)], Duration::ZERO)).await?.pop();
         if let Some(task) = task.filter(TaskView::is_purged) {
-            output::say(&format!(
+            output::eprint_line(&format!(
                 "taskd: run {} is no longer stored; its final state was {}",
                 task.id, task.state
             ));
@@ -82,7 +82,7 @@ async fn start(client: &Client, output: Output, args: &RunArgs) -> Result<Exit, 
         if output.is_json() {
             output::line(&output::pretty(&json(&run)))?;
         } else {
-            output::say(&format!("\n{}", run::describe::steps(&run, false)));
+            output::eprint_line(&format!("\n{}", run::describe::steps(&run, false)));
         }
         Ok(run::wait::conclude(client, &run, true).await)
     };
@@ -140,7 +140,7 @@ async fn runs(client: &Client, output: Output, args: &RunsArgs) -> Result<Exit, 
     };
     output.either(structured, || describe::runs(runs.iter().map(|(job, run)| (job, run)), args.history))?;
     if has_more && !output.is_json() {
-        output::say(&format!("showing the latest {} runs; increase --limit for more", runs.len()));
+        output::eprint_line(&format!("showing the latest {} runs; increase --limit for more", runs.len()));
     }
     if args.history && !output.is_json() && output::progress_is_seen() {
         archive::explain_history(client).await;
@@ -165,7 +165,10 @@ async fn all_runs(client: &Client, args: &RunsArgs, period: ListFilter) -> Resul
             runs.truncate(args.limit as usize);
         }
         Err(error) => {
-            output::say(&format!("taskd: archived runs are omitted: {}", output::clean(&error.to_string())));
+            output::eprint_line(&format!(
+                "taskd: archived runs are omitted: {}",
+                output::clean(&error.to_string())
+            ));
         }
     }
     Ok((runs, has_more))
@@ -246,11 +249,11 @@ async fn resume(client: &Client, output: Output, args: &ResumeArgs) -> Result<Ex
     output.either(|| json(&plan), || describe::plan(&plan))?;
     if !output.is_json() {
         if plan.outdated {
-            output::say(
+            output::eprint_line(
                 "the job has changed since this run began; only --current-definition uses the changes",
             );
         }
-        output::say(&match dry_run {
+        output::eprint_line(&match dry_run {
             true => "the run was not resumed (--dry-run)".to_owned(),
             false => format!(
                 "the run was resumed; to follow it: taskd job status --wait {}",

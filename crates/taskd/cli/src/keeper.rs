@@ -42,7 +42,7 @@ pub(super) fn main(args: &KeeperArgs) -> Result<Exit, Failure> {
 /// Runs the keeper, which is a server compatible with ZooKeeper, until a signal stops it or it fails.
 async fn run(args: &KeeperArgs, mut signals: Signals) -> Result<Exit, Failure> {
     let data_dir = args.data_dir.clone().unwrap_or_else(|| config::data_dir().join("keeper"));
-    refuse_node_directory(&data_dir)?;
+    reject_node_directory(&data_dir)?;
     if !args.listen.ip().is_loopback() && !args.insecure {
         let why = format!(
             "--listen: {} is reachable from other machines, and keeper traffic is not encrypted; \
@@ -95,10 +95,10 @@ async fn run(args: &KeeperArgs, mut signals: Signals) -> Result<Exit, Failure> {
 /// Waits for a second stop signal and returns its name. Ignores a signal that immediately follows the first one, because
 /// `timeout` and terminals send each signal twice: to the process and to its group.
 async fn again(signals: &mut Signals) -> &'static str {
-    let told = Instant::now();
+    let first_signal = Instant::now();
     loop {
         let name = signals.next().await;
-        if told.elapsed() > SAME_REQUEST {
+        if first_signal.elapsed() > SAME_REQUEST {
             return name;
         }
     }
@@ -106,7 +106,7 @@ async fn again(signals: &mut Signals) -> &'static str {
 
 /// Fails if `data_dir` belongs to a node with an embedded keeper. That keeper's data is in a subdirectory, so a keeper that used
 /// `data_dir` itself would start with an empty state.
-fn refuse_node_directory(data_dir: &Path) -> Result<(), Failure> {
+fn reject_node_directory(data_dir: &Path) -> Result<(), Failure> {
     let inside = data_dir.join("keeper");
     if !inside.is_dir() {
         return Ok(());

@@ -75,13 +75,13 @@ pub fn main() -> Exit {
         Ok(cli) => cli,
         Err(error) => {
             // Help and version are results. A closed stdout must not cause a panic.
-            let asked = !error.use_stderr();
+            let is_help = !error.use_stderr();
             let typed: Vec<_> = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into()).collect();
             match hint::instead(&error, &typed) {
-                Some(instead) => output::say(&format!("{}\n\n  tip: {instead}", hint::what(&error))),
+                Some(instead) => output::eprint_line(&format!("{}\n\n  tip: {instead}", hint::what(&error))),
                 None => drop(error.print()),
             }
-            return if asked { Exit::Ok } else { Exit::Usage };
+            return if is_help { Exit::Ok } else { Exit::Usage };
         }
     };
     let done = match cli.command {
@@ -140,7 +140,7 @@ pub fn main() -> Exit {
             NodeCommand::Show(args) => node::show(client, output, &args.node).await,
             NodeCommand::Drain(args) => node::drain(client, output, args).await,
             NodeCommand::Undrain(args) => node::undrain(client, output, &args.node).await,
-            NodeCommand::Forget(args) => node::forget(client, output, &args.node).await,
+            NodeCommand::Forget(args) => node::remove(client, output, &args.node).await,
             NodeCommand::Release(args) => node::release(client, output, &args.nodes).await,
         }),
         Command::Worker(args) => on_client(&args.common, async |client, output| match &args.command {

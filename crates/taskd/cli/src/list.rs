@@ -37,7 +37,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
         .and_then(|()| check_period(filter.ended_since_ms, filter.ended_until_ms));
     match periods {
         // Scripts may rely on an empty list, which earlier releases print.
-        Err(problem) if !args.history => output::say(&format!("taskd: {problem}")),
+        Err(problem) if !args.history => output::eprint_line(&format!("taskd: {problem}")),
         periods => periods.map_err(|problem| Failure::new(Exit::Usage, problem))?,
     }
     let run = match &args.run {
@@ -76,7 +76,9 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
             Some(total) => format!("{} of {total} tasks", tasks.len()),
             None => format!("{} tasks", tasks.len()),
         };
-        output::say(&format!("showing {shown}; increase --limit, or use --after {next} for the next page"));
+        output::eprint_line(&format!(
+            "showing {shown}; increase --limit, or use --after {next} for the next page"
+        ));
     }
     if output.is_json() {
         return Ok(Exit::Ok);
@@ -143,7 +145,7 @@ pub(super) async fn pages(
         tasks.extend(page.tasks);
         for warning in page.warnings {
             if !warnings.contains(&warning) {
-                output::say(&format!("taskd: {}", output::clean(&warning)));
+                output::eprint_line(&format!("taskd: {}", output::clean(&warning)));
                 warnings.push(warning);
             }
         }

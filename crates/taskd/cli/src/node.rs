@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use client::Client;
 use proto::NodeId;
-use proto::operate::{Drain, NodeState, NodeView, OperateDone, OperateOrder, Operations, QuotaView, Said};
+use proto::operate::{
+    Annotation, Drain, NodeState, NodeView, OperateDone, OperateOrder, Operations, QuotaView,
+};
 use serde_json::json;
 
 use proto::millis;
@@ -20,10 +22,10 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
     let text = || {
         let rows: Vec<_> = now.nodes.iter().map(row).collect();
         let table = table(&["NODE", "STATE", "SLOTS", "RUNNING", "LAST SEEN", "LABELS", "DRAINED"], &rows);
-        let paused = now.paused.iter().map(|said| {
-            format!("the cluster was paused {}; to resume, run taskd cluster resume", words(said))
+        let paused = now.paused.iter().map(|annotation| {
+            format!("the cluster was paused {}; to resume, run taskd cluster resume", attribution(annotation))
         });
-        let unfit = now.nodes.iter().filter_map(|node| {
+        let faults = now.nodes.iter().filter_map(|node| {
             let fault = node.fault.as_ref()?;
             Some(format!(
                 "node {} is not accepting tasks because it {}; {}",
@@ -31,7 +33,7 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
             ))
         });
         let first: Vec<_> =
-            paused.chain(unfit).map(|words| Tone::Busy.paint(&output::clean(&words))).collect();
+            paused.chain(faults).map(|message| Tone::Busy.paint(&output::clean(&message))).collect();
         if first.is_empty() { table } else { format!("{}\n\n{table}", first.join("\n")) }
     };
     output.finish(|| json!({ "paused": json(&now.paused), "nodes": json(&now.nodes) }), text)
@@ -44,13 +46,13 @@ fn row(node: &NodeView) -> (Tone, Vec<String>) {
         NodeState::Drained => Tone::Plain,
         NodeState::Silent | NodeState::Gone => Tone::Bad,
     };
-    let heard = node.heard_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", span(ms)));
+    let last_seen = node.heard_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", span(ms)));
     let cells = vec![
         node.node.to_string(),
         state(node).to_owned(),
         format!("{}/{}", node.used, node.slots),
         node.attempts.to_string(),
-        heard,
+        last_seen,
         labels(node),
         node.drain.as_ref().map_or_else(|| "-".to_owned(), drained),
     ];
@@ -73,7 +75,7 @@ fn labels(node: &NodeView) -> String {
 
 /// Describes the drain of a node: who requested it, and how much time is left.
 fn drained(drain: &Drain) -> String {
-    let mut text = words(&drain.said);
+    let mut text = attribution(&drain.said);
     if let Some(deadline_ms) = drain.deadline_ms {
         let left = deadline_ms.saturating_sub(output::now_ms());
         let when = if left == 0 { "deadline passed".to_owned() } else { format!("{} left", span(left)) };
@@ -82,10 +84,10 @@ fn drained(drain: &Drain) -> String {
     text
 }
 
-pub(super) fn words(said: &Said) -> String {
-    let by = said.by.as_deref().unwrap_or("an unknown user");
-    let reason = said.reason.as_deref().map_or_else(String::new, |reason| format!(": {reason}"));
-    format!("by {by} {} ago{reason}", ago(said.at_ms))
+pub(super) fn attribution(annotation: &Annotation) -> String {
+    let by = annotation.by.as_deref().unwrap_or("an unknown user");
+    let reason = annotation.reason.as_deref().map_or_else(String::new, |reason| format!(": {reason}"));
+    format!("by {by} {} ago{reason}", ago(annotation.at_ms))
 }
 
 pub(super) async fn show(client: &Client, output: Output, name: &NodeId) -> Result<Exit, Failure> {
@@ -116,8 +118,8 @@ fn describe(now: &Operations, node: &NodeView) -> String {
             format!("{}; the node will then resume accepting tasks automatically", fault.remedy),
         ));
     }
-    if let Some(Drain { said, deadline_ms }) = &node.drain {
-        rows.push(("drained", words(said)));
+    if let Some(Drain { said: annotation, deadline_ms }) = &node.drain {
+        rows.push(("drained", attribution(annotation)));
         let deadline = match deadline_ms {
             Some(ms) => format!("{}; remaining tasks are then terminated and requeued", date(*ms)),
             None => "none; running tasks are allowed to finish".to_owned(),
@@ -125,8 +127,8 @@ fn describe(now: &Operations, node: &NodeView) -> String {
         rows.push(("deadline", deadline));
         rows.push(("hint", format!("taskd node undrain {}", node.node)));
     }
-    if let Some(said) = &now.paused {
-        rows.push(("paused", format!("{}; to resume, run taskd cluster resume", words(said))));
+    if let Some(annotation) = &now.paused {
+        rows.push(("paused", format!("{}; to resume, run taskd cluster resume", attribution(annotation))));
     }
     fields(&rows)
 }
@@ -143,7 +145,7 @@ pub(super) async fn drain(client: &Client, output: Output, args: &DrainArgs) -> 
         node: args.node.clone(),
         deadline_in_ms: deadline.map(millis),
         absent: args.absent,
-        said: said(args.reason.as_ref()),
+        said: annotation(args.reason.as_ref()),
     };
     let done = client.operate(order).await?;
     let text = || {
@@ -174,7 +176,7 @@ pub(super) async fn undrain(client: &Client, output: Output, node: &NodeId) -> R
     report(output, &done, text)
 }
 
-pub(super) async fn forget(client: &Client, output: Output, node: &NodeId) -> Result<Exit, Failure> {
+pub(super) async fn remove(client: &Client, output: Output, node: &NodeId) -> Result<Exit, Failure> {
     client.forget_node(node.clone()).await?;
     output.finish(
         || json!({ "forgotten": node }),
@@ -214,7 +216,7 @@ pub(super) async fn release(client: &Client, output: Output, nodes: &[NodeId]) -
 }
 
 pub(super) async fn pause(client: &Client, output: Output, reason: Option<&String>) -> Result<Exit, Failure> {
-    let done = client.operate(OperateOrder::Pause { said: said(reason) }).await?;
+    let done = client.operate(OperateOrder::Pause { said: annotation(reason) }).await?;
     let text = || {
         let running: u64 = done.now.nodes.iter().map(|node| node.attempts).sum();
         let before = if done.changed { "" } else { " already" };
@@ -322,7 +324,7 @@ pub(super) fn report(
 }
 
 /// Returns an operator's reason together with the operator's user name, which is read from the environment.
-pub(super) fn said(reason: Option<&String>) -> Said {
+pub(super) fn annotation(reason: Option<&String>) -> Annotation {
     let user = ["SUDO_USER", "USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
-    Said { by: user.filter(|user| !user.is_empty()), reason: reason.cloned(), at_ms: 0 }
+    Annotation { by: user.filter(|user| !user.is_empty()), reason: reason.cloned(), at_ms: 0 }
 }

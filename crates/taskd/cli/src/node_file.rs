@@ -68,7 +68,7 @@ pub(super) fn check(output: Output, path: &Path) -> Result<Exit, Failure> {
         || format!("{file}: valid node configuration file"),
     )?;
     if !output.is_json() {
-        missing.iter().for_each(|line| output::say(&format!("taskd: {line}")));
+        missing.iter().for_each(|line| output::eprint_line(&format!("taskd: {line}")));
     }
     Ok(Exit::Ok)
 }

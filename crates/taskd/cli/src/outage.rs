@@ -35,7 +35,7 @@ impl Outage {
             return Err(error);
         }
         if self.since.is_none() && !self.is_quiet {
-            output::say("taskd: the cluster is not responding; retrying");
+            output::eprint_line("taskd: the cluster is not responding; retrying");
         }
         self.since.get_or_insert_with(Instant::now);
         tokio::time::sleep(PAUSE).await;
@@ -46,7 +46,7 @@ impl Outage {
     pub(super) fn end(&mut self) -> bool {
         let had_failed = self.since.take().is_some();
         if had_failed && !self.is_quiet {
-            output::say("taskd: reconnected to the cluster");
+            output::eprint_line("taskd: reconnected to the cluster");
         }
         had_failed
     }

@@ -113,7 +113,7 @@ pub(super) fn raw(bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Prints a hint or an error to stderr. Write errors are ignored.
-pub(super) fn say(text: &str) {
+pub(super) fn eprint_line(text: &str) {
     let _ = writeln!(anstream::stderr().lock(), "{text}");
 }
 
@@ -127,22 +127,22 @@ pub(super) fn progress_is_seen() -> bool {
 /// # Errors
 /// stdin cannot be read.
 pub(super) fn confirm(odd: &str, question: &str) -> io::Result<bool> {
-    say(&format!("taskd: {odd}"));
+    eprint_line(&format!("taskd: {odd}"));
     if !(io::stdin().is_terminal() && progress_is_seen()) {
         return Ok(true);
     }
-    ask(question)
+    prompt(question)
 }
 
 /// Prompts with a yes/no question, and returns true if the user confirms.
 ///
 /// # Errors
 /// stdin cannot be read.
-pub(super) fn ask(question: &str) -> io::Result<bool> {
+pub(super) fn prompt(question: &str) -> io::Result<bool> {
     let _ = write!(anstream::stderr().lock(), "{question} [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+    let mut reply = String::new();
+    io::stdin().read_line(&mut reply)?;
+    Ok(matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Formats a table with a header. Each row has a tone, which determines its color.

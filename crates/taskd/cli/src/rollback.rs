@@ -51,12 +51,12 @@ pub(super) async fn accept(
                 || "for a leader".to_owned(),
                 |span| format!("{span} for earlier attempts to stop"),
             );
-            output::say(&format!(
+            output::eprint_line(&format!(
                 "accepted the rollback ({evidence}); waiting {wait} (the cluster resumes even if this \
                  command is interrupted)"
             ));
             if let Some(hint) = hint {
-                output::say(&hint);
+                output::eprint_line(&hint);
             }
             let within = Duration::from_millis(accepted.resumes_in_ms) + ELECTION_WITHIN;
             let LeaderStatus { node, epoch, .. } = leader.insert(resumed(client, within).await?);

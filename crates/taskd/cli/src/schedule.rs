@@ -37,7 +37,7 @@ pub(super) async fn add(client: &Client, output: Output, args: &AddArgs) -> Resu
     if args.replace
         && let Ok(before) = client.schedule(&args.schedule).await
     {
-        say_changes(&before.spec, &spec);
+        print_changes(&before.spec, &spec);
     }
     let order = ScheduleOrder::Add {
         name: args.schedule.clone(),
@@ -55,7 +55,7 @@ fn is_reboot(spec: &ScheduleSpec) -> bool {
 
 /// Prints every setting that differs between a schedule and its replacement, because an omitted flag resets its setting to the
 /// default.
-fn say_changes(before: &ScheduleSpec, after: &ScheduleSpec) {
+fn print_changes(before: &ScheduleSpec, after: &ScheduleSpec) {
     let (before, after) = (settings(before), settings(after));
     let value = |rows: &[(&'static str, String)], name: &str| {
         let values: Vec<_> = rows.iter().filter(|(of, _)| *of == name).map(|(_, value)| &**value).collect();
@@ -67,7 +67,7 @@ fn say_changes(before: &ScheduleSpec, after: &ScheduleSpec) {
     for name in names.into_iter().filter(|name| seen.insert(*name)) {
         let (was, is) = (value(&before, name), value(&after, name));
         if was != is {
-            output::say(&format!("taskd: {name}: {} -> {}", output::clean(&was), output::clean(&is)));
+            output::eprint_line(&format!("taskd: {name}: {} -> {}", output::clean(&was), output::clean(&is)));
         }
     }
 }
@@ -95,10 +95,10 @@ pub(super) async fn order(client: &Client, output: Output, order: ScheduleOrder)
     };
     output.either(|| json!({ "changed": changed, "schedule": json(&schedule) }), text)?;
     if removed && schedule.backfill.as_ref().is_some_and(|backfill| backfill.finished_ms.is_none()) {
-        output::say("taskd: the schedule's backfill starts no further runs");
+        output::eprint_line("taskd: the schedule's backfill starts no further runs");
     }
     if changed && reverts && schedule.configured && !output.is_json() {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: schedule {} is defined in the cluster configuration; update it there too, or the \
              next taskd config apply will revert this change",
             schedule.name
@@ -120,7 +120,7 @@ pub(super) async fn trigger(client: &Client, output: Output, name: &ScheduleName
         } else {
             "to follow the output: taskd task logs -f"
         };
-        output::say(&format!("{hint} {}", &task.to_string()[..8]));
+        output::eprint_line(&format!("{hint} {}", &task.to_string()[..8]));
     }
     Ok(Exit::Ok)
 }
@@ -135,8 +135,8 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
         let titles =
             ["NAME", "CRON", "ZONE", "NEXT RUN", "LAST RUN", "RESULT", "TASKS", "SKIPPED", "DURATION"];
         let mut text = table(&titles, &rows);
-        for ScheduleView { name, trouble, .. } in &schedules {
-            text.extend(trouble.as_ref().map(|trouble| format!("\n\n{name}: {}", output::clean(trouble))));
+        for ScheduleView { name, trouble: problem, .. } in &schedules {
+            text.extend(problem.as_ref().map(|problem| format!("\n\n{name}: {}", output::clean(problem))));
         }
         text
     };
@@ -226,8 +226,8 @@ fn describe(schedule: &ScheduleView) -> String {
     if schedule.configured {
         rows.push(("defined in", "the cluster configuration (see taskd config history)".to_owned()));
     }
-    if let Some(trouble) = &schedule.trouble {
-        rows.push(("error", trouble.clone()));
+    if let Some(problem) = &schedule.trouble {
+        rows.push(("error", problem.clone()));
     }
     if let Some(run) = run_since_tick(schedule).and(schedule.runs.first()) {
         rows.push(("last run", date(run.tick_ms)));

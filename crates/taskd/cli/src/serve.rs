@@ -153,7 +153,7 @@ async fn run(
     });
     let mut record = pin!(recorder.run(&data_dir));
     let mut joined = pin!(node.join());
-    let mut asked = false;
+    let mut stop_requested = false;
     let report = loop {
         tokio::select! {
             report = &mut joined => break report,
@@ -161,7 +161,7 @@ async fn run(
                 tracing::info!(signal = name, "stopping");
                 manager.stopping(stop_within);
                 // On Ctrl-C or a second signal, terminate the running tasks immediately.
-                if name == "SIGINT" || std::mem::replace(&mut asked, true) {
+                if name == "SIGINT" || std::mem::replace(&mut stop_requested, true) {
                     stop.request_as(OnStop::Kill);
                 } else {
                     stop.request();

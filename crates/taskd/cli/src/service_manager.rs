@@ -17,7 +17,7 @@ const MESSAGES_MAX: usize = 16;
 const STATUS_BYTES_MAX: usize = 500;
 
 /// The longest wait for the final message to be sent.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The number of pings per period of the manager's watchdog, which tolerates delays on a busy machine.
 const PINGS: u32 = 4;
@@ -74,10 +74,10 @@ impl ServiceManager {
 
     /// Sets the final status line, which the manager displays until the unit starts again. Waits up to 200 ms for it to be sent.
     pub(super) fn ended(&self, how: &str) {
-        let (sent, answer) = mpsc::sync_channel(1);
+        let (sent, receiver) = mpsc::sync_channel(1);
         if self.send(vec![NotifyState::Status(&one_line(how)).to_string()], Some(sent)) {
             // The process exits even if the message was not sent in time.
-            let _ = answer.recv_timeout(LAST_WORDS);
+            let _ = receiver.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 

@@ -94,13 +94,13 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
 /// Explains what happens to the archive of the cluster `old`. `default_archive` is set for an embedded node.
 fn explain_archive(old: ClusterId, default_archive: Option<&Path>) {
     if let Some(path) = default_archive.filter(|path| !path.exists()) {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "hint: unless archive.url is set, the node archives only if {} exists; before you start the node, \
              move the old data directory's archive there, or create the directory",
             path.display()
         ));
     }
-    output::say(&format!(
+    output::eprint_line(&format!(
         "hint: if the old cluster had an archive, its files stay readable; to apply the archive's limits to \
          them, run taskd archive adopt {old}"
     ));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clock::BootClock;
 use coord::{CallFailure, ClientRuntime, Layout, Link, Session};
-use ensemble::{Mode, Ports, Silence, Srvr, Word, ask};
+use ensemble::{Mode, Ports, Silence, Srvr, Word, query};
 use node::Tunnel;
 use node::config::{Config, ConfigError, Coordination, Flags};
 use tokio::runtime::Runtime;
@@ -99,9 +99,9 @@ pub(super) fn settings(args: &StoreArgs, effect: Effect) -> Result<Config, Failu
     let file = Path::new(NODE_FILE);
     if args.config.is_none() && args.coordination.is_none() && is_readable(file) {
         let response =
-            runtime()?.block_on(ask("127.0.0.1", Ports::default().client, Word::Srvr, PROBE_WITHIN));
+            runtime()?.block_on(query("127.0.0.1", Ports::default().client, Word::Srvr, PROBE_WITHIN));
         if let Some(config) = installed(file, listener(response), effect)? {
-            output::say(&format!("using {NODE_FILE}"));
+            output::eprint_line(&format!("using {NODE_FILE}"));
             return Ok(config);
         }
     }
@@ -119,7 +119,7 @@ fn is_denied(file: &Path) -> bool {
 /// Classifies the response to `srvr`.
 fn listener(response: Result<String, Silence>) -> Listener {
     match response.map(|text| Srvr::parse(&text)) {
-        Err(Silence::Refused) => Listener::Nothing,
+        Err(Silence::NotListening) => Listener::Nothing,
         Err(silence) => Listener::Silent(silence),
         Ok(Srvr::NoQuorum | Srvr::Serves { mode: Mode::Leader | Mode::Follower | Mode::Observer, .. }) => {
             Listener::Member
@@ -272,7 +272,7 @@ mod tests {
     fn the_server_at_the_default_address_is_classified() {
         let serves = |mode| Ok(format!("Zookeeper version: 3.8.0\nZxid: 0x1\nMode: {mode}\n"));
         let rows = [
-            (Err(Silence::Refused), Listener::Nothing),
+            (Err(Silence::NotListening), Listener::Nothing),
             (serves("follower"), Listener::Member),
             (serves("leader"), Listener::Member),
             (serves("standalone"), Listener::Separate),

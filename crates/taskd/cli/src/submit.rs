@@ -19,7 +19,7 @@ use super::prefix::Prefix;
 use crate::exit::Exit;
 
 /// The timeout for checking whether an interrupted submission was accepted.
-const LOOK_WITHIN: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(client: &Client, output: Output, args: &SubmitArgs) -> Result<Exit, Failure> {
     let usage = |message: String| Failure::new(Exit::Usage, message);
@@ -33,11 +33,13 @@ pub(super) async fn run(client: &Client, output: Output, args: &SubmitArgs) -> R
     let (mut spec, after) = work(&args.work).map_err(usage)?;
     wait_for(client, &mut spec, &after).await?;
     if let Some(past) = past(&spec) {
-        output::say(&format!("taskd: --at is in the past ({past}); the task will start as soon as possible"));
+        output::eprint_line(&format!(
+            "taskd: --at is in the past ({past}); the task will start as soon as possible"
+        ));
     } else if let (Some(at), true) = (spec.rules().start_at_ms, output::progress_is_seen()) {
         // Shown, because a time without an offset means UTC.
         let left = output::span(at.saturating_sub(output::now_ms()));
-        output::say(&format!("the task is scheduled for {} (in {left})", output::date(at)));
+        output::eprint_line(&format!("the task is scheduled for {} (in {left})", output::date(at)));
     }
     let outcome = submit(client, output, args, spec).await;
     if args.wait { outcome.map_err(|failure| failure.ending(Exit::Own)) } else { outcome }
@@ -53,7 +55,7 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
     }
     accepted.print(output)?;
     if output::progress_is_seen() {
-        output::say(&format!("to follow the output: taskd task logs -f {}", &id.to_string()[..8]));
+        output::eprint_line(&format!("to follow the output: taskd task logs -f {}", &id.to_string()[..8]));
     }
     Ok(Exit::Ok)
 }
@@ -71,7 +73,7 @@ async fn wait(client: &Client, id: TaskId) -> Result<Exit, Failure> {
     if task.state != TaskState::Succeeded {
         let end = task.note.clone().or_else(|| task.last_end().map(ToString::to_string));
         let end = end.map(|end| format!(" ({})", output::clean(&end)));
-        output::say(&format!("taskd: task {id} {}{}", task.state, end.unwrap_or_default()));
+        output::eprint_line(&format!("taskd: task {id} {}{}", task.state, end.unwrap_or_default()));
     }
     Ok(status(&task))
 }
@@ -113,7 +115,7 @@ pub(super) async fn wait_until(
     wait: impl Future<Output = Result<Exit, Failure>>,
 ) -> Result<Exit, Failure> {
     unless_interrupted(interrupt, wait).await.unwrap_or_else(|| {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "\ntaskd: stopped waiting; task {id} is still active\nhint: to cancel it, run taskd task cancel {id}"
         ));
         Ok(Exit::Interrupted)
@@ -129,20 +131,20 @@ pub(super) async fn send(
     let drawn = draw_id();
     let is_unique = spec.rules().keys.as_ref().is_some_and(|keys| keys.unique.is_some());
     let submission = Submission { id: drawn, spec };
-    let answer = tokio::select! {
+    let response = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => {
             interrupted(client, drawn).await;
             return Ok(None);
         }
-        answers = client.submit_all(vec![submission.clone()], within) => answers?.into_iter().next(),
+        responses = client.submit_all(vec![submission.clone()], within) => responses?.into_iter().next(),
     };
-    let results = answer.as_slice();
+    let results = response.as_slice();
     let comparison = client::compare::differences(client, vec![submission], results);
     let compared = unless_interrupted(tokio::signal::ctrl_c(), comparison).await;
     let is_interrupted = compared.is_none();
     let differs = compared.and_then(|mut differs| differs.pop()).flatten();
-    let (id, existing) = match answer {
+    let (id, existing) = match response {
         Some(Submitted::Accepted { id }) => (id, None),
         // The task was accepted by an earlier request whose response was lost.
         Some(Submitted::Existing { id, .. }) if id == drawn => (id, None),
@@ -152,10 +154,10 @@ pub(super) async fn send(
     };
     if let Some(state) = existing {
         let key = if is_unique { "unique" } else { "idempotency" };
-        output::say(&format!("taskd: the {key} key was already used for task {id} ({state})"));
+        output::eprint_line(&format!("taskd: the {key} key was already used for task {id} ({state})"));
     }
     if differs == Some(true) {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: warning: this task differs from task {id}, which has the same idempotency key, and was not queued; use a new key to run it"
         ));
     }
@@ -184,8 +186,8 @@ pub(super) fn with_differs(mut result: serde_json::Value, differs: Option<bool>)
 
 /// Reports whether a submission was accepted after the user interrupted it.
 async fn interrupted(client: &Client, id: TaskId) {
-    let seen = tokio::time::timeout(LOOK_WITHIN, client.show(&id.to_string())).await;
-    output::say(&match seen {
+    let seen = tokio::time::timeout(LOOKUP_TIMEOUT, client.show(&id.to_string())).await;
+    output::eprint_line(&match seen {
         Ok(Ok(task)) => {
             format!(
                 "\ntaskd: task {id} was submitted ({})\nhint: to cancel it, run taskd task cancel {id}",
@@ -292,7 +294,7 @@ fn directory(given: &str) -> Result<String, String> {
             let not_text = |path| format!("cannot use --cwd {given:?}: {path:?} is not valid UTF-8");
             return path.into_os_string().into_string().map_err(not_text);
         }
-        Some(Component::Normal(_)) => output::say(&format!(
+        Some(Component::Normal(_)) => output::eprint_line(&format!(
             "taskd: warning: --cwd {given:?} means {:?} on the node; for a path below the current directory, use {:?}",
             format!("/{given}"),
             format!("./{given}")

@@ -113,7 +113,7 @@ fn describe(task: &TaskView) -> String {
     if let Some(note) = &task.note {
         rows.push(("reason", output::clean(note).to_string()));
     }
-    rows.extend(task.acknowledged.as_ref().map(|said| ("acknowledged", node::words(said))));
+    rows.extend(task.acknowledged.as_ref().map(|annotation| ("acknowledged", node::attribution(annotation))));
     let waits = matches!(task.state, TaskState::Scheduled | TaskState::Retrying);
     if let Some(ms) = task.not_before_ms.filter(|_| waits) {
         rows.push(("next attempt", format!("in {}", span(ms.saturating_sub(output::now_ms())))));
@@ -229,8 +229,8 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
         let labels: Vec<_> = spec.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         rows.push(("labels", labels.join(", ")));
     }
-    if let Some(placing) = &rules.placing {
-        let Placing { require, prefer, spread, slots, user, abilities } = &**placing;
+    if let Some(placement) = &rules.placing {
+        let Placing { require, prefer, spread, slots, user, abilities: capabilities } = &**placement;
         let terms = [("requires", require), ("prefers", prefer)];
         rows.extend(
             terms
@@ -243,8 +243,8 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
             rows.push(("slots", slots.to_string()));
         }
         rows.extend(user.clone().map(|user| ("user", user)));
-        if !abilities.is_empty() {
-            rows.push(("required capabilities", joined(abilities)));
+        if !capabilities.is_empty() {
+            rows.push(("required capabilities", joined(capabilities)));
         }
     }
     rows
@@ -280,7 +280,7 @@ pub(super) fn warn_of_leftovers(task: &TaskView, number: Option<u32>) {
     let number = number.unwrap_or(task.attempt_count);
     let attempt = task.attempts.iter().find(|attempt| attempt.number == number);
     if let Some(leftovers) = attempt.and_then(|attempt| attempt.leftovers.as_ref()) {
-        output::say(&format!(
+        output::eprint_line(&format!(
             "taskd: task {}: {} after the main process had exited; make the command wait for its background processes",
             task.id,
             output::clean(&leftovers.to_string()),
@@ -311,8 +311,8 @@ pub(super) async fn why(client: &Client, output: Output, args: &TaskId) -> Resul
     let text = || {
         let mut text =
             format!("{}: {}", Tone::of(why.state).paint(why.state.as_str()), output::clean(&why.reason));
-        if let Some(remedy) = &why.remedy {
-            text.push_str(&format!("\nhint: {}", output::clean(remedy)));
+        if let Some(hint) = &why.remedy {
+            text.push_str(&format!("\nhint: {}", output::clean(hint)));
         }
         text + &steps
     };
@@ -327,7 +327,7 @@ pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -
         if args.skip_cleanup { client.cancel_without_cleanup(id).await? } else { client.cancel(id).await? };
     changed(output, &task)?;
     if task.state == TaskState::Cancelling && output::progress_is_seen() {
-        output::say(
+        output::eprint_line(
             if (task.spec.rules().job.is_some() || task.spec.rules().workflow) && !args.skip_cleanup {
                 "the run's steps are being terminated; it will be cancelled once they and any cleanup steps have finished"
             } else {
@@ -374,13 +374,16 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
     };
     changed(output, &task)?;
     if is_run(&task.spec) && output::progress_is_seen() {
-        output::say(&format!("to follow the run: taskd job status --wait {}", output::short(task.id)));
+        output::eprint_line(&format!(
+            "to follow the run: taskd job status --wait {}",
+            output::short(task.id)
+        ));
     }
     // The retry has succeeded, so an error here only suppresses the hint.
     if let Some(count) = client.why(&task.id.to_string()).await.ok().and_then(|why| why.cancelled_dependents)
     {
         let tasks = if count == 1 { "task remains" } else { "tasks remain" };
-        output::say(&format!(
+        output::eprint_line(&format!(
             "{count} dependent {tasks} cancelled; to requeue: taskd task retry --with-dependents {}",
             task.id
         ));
@@ -389,7 +392,7 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
 }
 
 pub(super) async fn acknowledge(client: &Client, output: Output, args: &AckArgs) -> Result<Exit, Failure> {
-    let task = client.acknowledge(&args.task.id, node::said(args.reason.as_ref())).await?;
+    let task = client.acknowledge(&args.task.id, node::annotation(args.reason.as_ref())).await?;
     output.finish(|| json(&task), || format!("{}  {}; acknowledged", task.id, task.state))
 }
 

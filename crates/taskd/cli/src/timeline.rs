@@ -4,7 +4,7 @@ use view::{Event, Timeline, What};
 
 use super::output::{self, Tone, date, span, table};
 
-const fn words(what: What) -> &'static str {
+const fn label(what: What) -> &'static str {
     match what {
         What::Submitted => "submitted",
         What::Scheduled => "scheduled",
@@ -20,17 +20,17 @@ const fn words(what: What) -> &'static str {
 }
 
 /// Formats a timeline as a table, followed by its gaps. `runner_column` is the heading for nodes or workers.
-pub(super) fn text(told: &Timeline, runner_column: &str) -> String {
-    let first = told.timeline.first().map_or(0, |event| event.at_ms);
-    let rows: Vec<_> = told.timeline.iter().map(|event| row(event, first, runner_column)).collect();
+pub(super) fn text(timeline: &Timeline, runner_column: &str) -> String {
+    let first = timeline.timeline.first().map_or(0, |event| event.at_ms);
+    let rows: Vec<_> = timeline.timeline.iter().map(|event| row(event, first, runner_column)).collect();
     let mut text = table(&["TIME", "ELAPSED", "ATTEMPT", runner_column, "EVENT", "DETAIL"], &rows);
-    for gap in &told.gaps {
+    for gap in &timeline.gaps {
         text.push_str(&format!("\nnot retained: {gap}"));
     }
-    if !told.state.is_final() {
+    if !timeline.state.is_final() {
         text.push_str(&format!(
             "\ncurrent state: {}; run taskd task why {} for details",
-            told.state, told.id
+            timeline.state, timeline.id
         ));
     }
     text
@@ -40,12 +40,12 @@ pub(super) fn text(told: &Timeline, runner_column: &str) -> String {
 fn caller(event: &Event) -> Option<String> {
     let by = event.by.as_ref().map(|by| format!("by {by}"));
     let through = event.through.as_ref().map(|through| format!("via {through}"));
-    let words = [by, through].into_iter().flatten().reduce(|by, through| format!("{by} {through}"))?;
+    let parts = [by, through].into_iter().flatten().reduce(|by, through| format!("{by} {through}"))?;
     Some(match (event.what, &event.detail) {
-        (What::Queued, _) => format!("retried {words}"),
-        (What::Submitted, Some(_)) => format!(", triggered {words}"),
-        (_, Some(_)) => format!(" {words}"),
-        (_, None) => words,
+        (What::Queued, _) => format!("retried {parts}"),
+        (What::Submitted, Some(_)) => format!(", triggered {parts}"),
+        (_, Some(_)) => format!(" {parts}"),
+        (_, None) => parts,
     })
 }
 
@@ -67,7 +67,7 @@ fn row(event: &Event, first_ms: u64, runner_column: &str) -> (Tone, Vec<String>)
         event.at_ms.checked_sub(first_ms).map_or_else(none, |ms| format!("+{}", span(ms))),
         event.attempt.map_or_else(none, |number| number.to_string()),
         event.node.as_ref().map_or_else(none, ToString::to_string),
-        if is_gate { "waiting" } else { words(event.what) }.to_owned(),
+        if is_gate { "waiting" } else { label(event.what) }.to_owned(),
         detail,
     ];
     let tone = match event.what {

@@ -21,7 +21,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &TrendsArgs) -> R
     output.either(|| json(&trends), || describe(&trends, is_named))?;
     if !output.is_json() {
         for note in &trends.notes {
-            output::say(&format!("note: {}", output::clean(note)));
+            output::eprint_line(&format!("note: {}", output::clean(note)));
         }
     }
     Ok(Exit::Ok)

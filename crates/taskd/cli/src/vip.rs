@@ -29,8 +29,8 @@ fn describe(page: &VipPage) -> String {
         let rows: Vec<_> = page.services.iter().map(row).collect();
         parts.push(table(&["SERVICE", "STATE", "HOLDER", "SINCE", "ADDRESSES", "NEXT"], &rows));
     }
-    let troubles: Vec<_> = page.services.iter().filter_map(trouble).collect();
-    parts.extend((!troubles.is_empty()).then(|| troubles.join("\n")));
+    let problems: Vec<_> = page.services.iter().filter_map(problem_of).collect();
+    parts.extend((!problems.is_empty()).then(|| problems.join("\n")));
     let notes: Vec<_> =
         page.notes.iter().map(|note| Tone::Busy.paint(&format!("note: {}", clean(note)))).collect();
     parts.extend((!notes.is_empty()).then(|| notes.join("\n")));
@@ -68,11 +68,11 @@ fn row(service: &ServiceView) -> (Tone, Vec<String>) {
 }
 
 /// Describes a virtual IP service's problem, with a hint. Returns `None` if the service has no problem.
-fn trouble(service: &ServiceView) -> Option<String> {
-    let trouble = service.trouble.as_ref()?;
-    let mut text = tone(service).paint(&format!("{}: {}", service.service, clean(trouble)));
-    if let Some(remedy) = &service.remedy {
-        text.push_str(&format!("\n  hint: {}", clean(remedy)));
+fn problem_of(service: &ServiceView) -> Option<String> {
+    let problem = service.trouble.as_ref()?;
+    let mut text = tone(service).paint(&format!("{}: {}", service.service, clean(problem)));
+    if let Some(hint) = &service.remedy {
+        text.push_str(&format!("\n  hint: {}", clean(hint)));
     }
     Some(text)
 }
@@ -130,7 +130,7 @@ fn details(page: &VipPage, service: &ServiceView) -> String {
     }
     rows.extend(service.vips.iter().map(|vip| ("address", format!("{} on {}", vip.address, vip.interface))));
     let mut parts = vec![fields(&rows)];
-    parts.extend(trouble(service));
+    parts.extend(problem_of(service));
     let nodes: Vec<_> = page
         .nodes
         .iter()
@@ -198,8 +198,8 @@ pub(super) async fn why(client: &Client, output: Output, service: &ServiceName) 
     let text = || {
         let reasons: Vec<_> = why.reasons.iter().map(|reason| clean(reason)).collect();
         let mut text = format!("{}: {}", state(why.state), reasons.join("\n  "));
-        if let Some(remedy) = &why.remedy {
-            text.push_str(&format!("\nhint: {}", clean(remedy)));
+        if let Some(hint) = &why.remedy {
+            text.push_str(&format!("\nhint: {}", clean(hint)));
         }
         text
     };

@@ -23,7 +23,7 @@ const POLL: Duration = Duration::from_secs(10);
 /// state changes, but not when only its progress does.
 const POLL_SEEN: Duration = Duration::from_secs(1);
 /// The time without a response after which the command fails. Long enough for several failovers.
-const PATIENCE: Duration = Duration::from_secs(120);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum number of tasks that the leader accepts in one watch.
 const WATCHED_MAX: usize = 10_000;
 /// Length to which a result is shortened in text output.
@@ -43,10 +43,10 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
         bar.set_style(style);
     }
     let poll = if output::progress_is_seen() { POLL_SEEN } else { POLL };
-    let mut told = BTreeSet::new();
-    let mut answered = Instant::now();
+    let mut printed = BTreeSet::new();
+    let mut last_response = Instant::now();
     loop {
-        tell(output, &bar, &tasks, &mut told)?;
+        print_finished(output, &bar, &tasks, &mut printed)?;
         let mut open: Vec<_> =
             tasks.values().filter(|t| !t.state.is_final()).map(|t| (t.id, t.revision)).collect();
         if open.is_empty() {
@@ -65,12 +65,15 @@ pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Res
         open.truncate(WATCHED_MAX);
         match client.watch(open, left).await {
             Ok(views) => {
-                answered = Instant::now();
+                last_response = Instant::now();
                 for view in views {
                     tasks.insert(view.id, with_result(client, view).await);
                 }
             }
-            Err(error) if is_transient(&error) && answered.elapsed() < PATIENCE + POLL + CALL_DEADLINE => {
+            Err(error)
+                if is_transient(&error)
+                    && last_response.elapsed() < OUTAGE_TIMEOUT + POLL + CALL_DEADLINE =>
+            {
                 tokio::time::sleep(PAUSE.min(left)).await;
             }
             Err(error) => {
@@ -113,18 +116,18 @@ pub(super) async fn find(client: &Client, id: &str) -> Result<TaskView, CallErro
     }
 }
 
-/// Prints the finished tasks that are not in `told` yet, and updates the progress bar.
-fn tell(
+/// Prints the finished tasks that are not in `printed` yet, and updates the progress bar.
+fn print_finished(
     output: Output,
     bar: &ProgressBar,
     tasks: &BTreeMap<TaskId, TaskView>,
-    told: &mut BTreeSet<TaskId>,
+    printed: &mut BTreeSet<TaskId>,
 ) -> std::io::Result<()> {
     let ended: Vec<_> =
-        tasks.values().filter(|task| task.state.is_final() && !told.contains(&task.id)).collect();
+        tasks.values().filter(|task| task.state.is_final() && !printed.contains(&task.id)).collect();
     for task in ended {
-        told.insert(task.id);
-        bar.set_position(told.len() as u64);
+        printed.insert(task.id);
+        bar.set_position(printed.len() as u64);
         if !output.is_json() {
             let end = task.last_end().filter(|_| task.state != TaskState::Succeeded);
             let result = || task.result.as_ref().map(|result| output::shorten(result, RESULT_CHARS_MAX));

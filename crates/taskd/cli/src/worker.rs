@@ -137,7 +137,7 @@ fn print_result_or_error(task: &TaskView, prefix: &str) -> Result<(), Failure> {
     if let Some(result) = task.result.as_ref().filter(|_| task.state == TaskState::Succeeded) {
         output::raw(format!("{prefix}{result}\n").as_bytes())?;
     } else if let Some(error) = &task.error {
-        output::say(&format!("{prefix}{}", traceback(task).unwrap_or_else(|| summary(error))));
+        output::eprint_line(&format!("{prefix}{}", traceback(task).unwrap_or_else(|| summary(error))));
     }
     Ok(())
 }

@@ -118,7 +118,7 @@ fn job(keys: &mut Keys<'_, '_, '_, '_>, inherited_bytes: &mut usize) -> Job {
     let values = defaults.iter().flat_map(|setting| &setting.values);
     let bytes = sections.len() * values.map(|(key, value)| key.len() + value.len() + 1).sum::<usize>();
     if *inherited_bytes + bytes > INHERITED_BYTES_MAX {
-        keys.refuse(format!(
+        keys.reject(format!(
             "the defaults are too large: their copies in all steps of the file must not exceed \
              {INHERITED_BYTES_MAX} bytes"
         ));
@@ -175,7 +175,7 @@ fn entries<'a, 'i>(
     let mut entries = field.table(problems, wanted).map(|table| table.entries()).unwrap_or_default();
     entries.sort_by_key(|(_, span, _)| span.start);
     if entries.len() > max {
-        field.refuse(problems, format!("too many entries ({}); the limit is {max}", entries.len()));
+        field.reject(problems, format!("too many entries ({}); the limit is {max}", entries.len()));
         entries.truncate(max);
     }
     entries

@@ -20,7 +20,7 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
     }
 
     /// Reports a problem with the whole section.
-    pub(crate) fn refuse(&mut self, what: impl Into<String>) {
+    pub(crate) fn reject(&mut self, what: impl Into<String>) {
         let (span, key) = (self.section.span.clone(), self.section.key.clone());
         self.problems.add(&span, key, what);
     }
@@ -34,9 +34,9 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
         self.take(name)?.parsed(self.problems, wanted, parse)
     }
 
-    /// Reads a key whose value is one of the keywords in `words`.
-    pub(crate) fn word<T: Copy>(&mut self, name: &'static str, words: &[(&str, T)]) -> Option<T> {
-        word(&self.take(name)?, words, self.problems)
+    /// Reads a key whose value is one of the keywords in `keywords`.
+    pub(crate) fn word<T: Copy>(&mut self, name: &'static str, keywords: &[(&str, T)]) -> Option<T> {
+        word(&self.take(name)?, keywords, self.problems)
     }
 
     /// Reads a duration, in milliseconds.
@@ -72,16 +72,16 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
     }
 }
 
-/// Reads a field whose value is one of the keywords in `words`.
+/// Reads a field whose value is one of the keywords in `keywords`.
 pub(crate) fn word<T: Copy>(
     field: &Field<'_, '_>,
-    words: &[(&str, T)],
+    keywords: &[(&str, T)],
     problems: &mut Problems<'_>,
 ) -> Option<T> {
-    let all: Vec<_> = words.iter().map(|(word, _)| format!("{word:?}")).collect();
+    let all: Vec<_> = keywords.iter().map(|(word, _)| format!("{word:?}")).collect();
     let wanted = format!("one of {}", all.join(", "));
     field.parsed(problems, &wanted, |text| {
-        let found = words.iter().find(|(word, _)| *word == text).map(|(_, value)| *value);
+        let found = keywords.iter().find(|(word, _)| *word == text).map(|(_, value)| *value);
         found.ok_or_else(|| format!("invalid value {text:?}: expected {wanted}"))
     })
 }

@@ -117,7 +117,7 @@ pub fn parse(text: &str, now_ms: u64) -> Result<ClusterConfig, ConfigErrors> {
         // An empty section would not raise the feature level, although earlier releases reject it.
         for field in ["job", "notify"].into_iter().filter_map(|name| root.take(name)) {
             if field.value.get_ref().as_table().is_some_and(|table| table.is_empty()) {
-                field.refuse(problems, format!("missing name: expected [{}.NAME]", field.key));
+                field.reject(problems, format!("missing name: expected [{}.NAME]", field.key));
             }
         }
         let jobs = jobs.into_iter().filter_map(|(name, job)| Some((name, job?))).collect();

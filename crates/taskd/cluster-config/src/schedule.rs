@@ -64,17 +64,17 @@ fn schedule(
     let expression = cron.as_ref().and_then(|field| field.text(keys.problems, CRON));
     let named = zone.as_ref().and_then(|field| field.text(keys.problems, ZONE));
     if cron.is_none() {
-        keys.refuse(format!("missing key cron: expected {CRON}"));
+        keys.reject(format!("missing key cron: expected {CRON}"));
     }
     let tz = if zone.is_some() { named } else { Some(&*defaults.zone) };
     if let (Some(expression), Some(tz), Some(cron)) = (expression, tz, &cron) {
         match Ticks::parse(expression, tz, now_ms) {
-            Ok(ticks) if ticks.is_reboot() && keys.has("job") => cron.refuse(keys.problems, REBOOT_WITH_JOB),
+            Ok(ticks) if ticks.is_reboot() && keys.has("job") => cron.reject(keys.problems, REBOOT_WITH_JOB),
             Ok(_) => {}
             Err(error @ (Invalid::Zone(_) | Invalid::ZoneCase { .. })) => {
-                zone.as_ref().unwrap_or(cron).refuse(keys.problems, error.to_string());
+                zone.as_ref().unwrap_or(cron).reject(keys.problems, error.to_string());
             }
-            Err(error) => cron.refuse(keys.problems, error.to_string()),
+            Err(error) => cron.reject(keys.problems, error.to_string()),
         }
     }
     let misfire = keys.word("misfire", &MISFIRES).unwrap_or_default();
@@ -95,7 +95,7 @@ fn schedule(
     if keys.problems.count() == before
         && let Err(error) = check(&spec)
     {
-        keys.refuse(error);
+        keys.reject(error);
     }
     check_job(&spec.task, &settings, jobs, keys.problems);
     PlannedSchedule { spec, paused }
@@ -112,18 +112,18 @@ fn check_job(
         |name| settings.iter().find(|setting| setting.option.name == name).map(|setting| &setting.field);
     let (Some(name), Some(named)) = (&task.rules().job, field("job")) else { return };
     let job = match jobs.get(name) {
-        None => return named.refuse(problems, crate::job::unknown(name.as_str(), jobs)),
+        None => return named.reject(problems, crate::job::unknown(name.as_str(), jobs)),
         Some(None) => return,
         Some(Some(job)) => job,
     };
     // A payload that is not a set of parameters has been reported already.
     let params = job::params(&task.payload).ok().map(|given| jobs::params::resolve(job, &given));
     let params = params.transpose().unwrap_or_else(|error| {
-        field("param").unwrap_or(named).refuse(problems, error.to_string());
+        field("param").unwrap_or(named).reject(problems, error.to_string());
         None
     });
     if let Err(error) = jobs::check_locks(job, &params.unwrap_or_default(), &task.rules().limits) {
-        field("lock").or(field("limit")).unwrap_or(named).refuse(problems, error.to_string());
+        field("lock").or(field("limit")).unwrap_or(named).reject(problems, error.to_string());
     }
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn settings<'a, 'i>(
                     let values = read(&mut document, option, &field, keys.problems);
                     settings.push(Setting { option, spelling, field, values });
                 }
-                Err(twice) => field.refuse(keys.problems, twice.to_string()),
+                Err(twice) => field.reject(keys.problems, twice.to_string()),
             }
         }
     }
@@ -87,8 +87,8 @@ pub(crate) fn build(keys: &mut Keys<'_, '_, '_, '_>, settings: &[Setting<'_, '_>
             _ => ("", problem.to_string()),
         };
         match settings.iter().find(|setting| setting.spelling == name) {
-            Some(setting) => setting.field.refuse(keys.problems, message),
-            None => keys.refuse(message),
+            Some(setting) => setting.field.reject(keys.problems, message),
+            None => keys.reject(message),
         }
     }
     document.into_spec()
@@ -124,7 +124,7 @@ fn read<'a>(
         let Some(text) = text(option, &field, problems) else { continue };
         match document.set(option, key, &text) {
             Ok(()) => values.push((key, text)),
-            Err(error) => field.refuse(problems, error.to_string()),
+            Err(error) => field.reject(problems, error.to_string()),
         }
     }
     values
@@ -147,7 +147,7 @@ pub(crate) fn parameter(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> O
         (value, _) => scalar(&value),
     };
     if text.is_none() {
-        field.refuse(problems, format!("invalid value: expected {}", Form::Parameter.expected()));
+        field.reject(problems, format!("invalid value: expected {}", Form::Parameter.expected()));
     }
     text
 }
@@ -183,12 +183,12 @@ fn text(option: &TaskOption, field: &Field<'_, '_>, problems: &mut Problems<'_>)
 
 fn arguments<'a, 'i>(field: &Field<'a, 'i>, problems: &mut Problems<'_>) -> Vec<Field<'a, 'i>> {
     if let Some(line) = field.value.get_ref().as_str() {
-        let words: Vec<_> = line.split_whitespace().map(|word| format!("{word:?}")).collect();
-        let (words, line) = (words.join(", "), format!("{line:?}"));
-        field.refuse(
+        let tokens: Vec<_> = line.split_whitespace().map(|word| format!("{word:?}")).collect();
+        let (tokens, line) = (tokens.join(", "), format!("{line:?}"));
+        field.reject(
             problems,
             format!(
-                "expected an array, because commands are not run by a shell: use [{words}], or [\"sh\", \
+                "expected an array, because commands are not run by a shell: use [{tokens}], or [\"sh\", \
                  \"-c\", {line}]"
             ),
         );
@@ -198,7 +198,7 @@ fn arguments<'a, 'i>(field: &Field<'a, 'i>, problems: &mut Problems<'_>) -> Vec<
     if let Some(all) = field.value.get_ref().as_array()
         && all.first().is_none_or(|program| program.get_ref().as_str().is_some_and(is_blank))
     {
-        field.refuse(problems, format!("missing program: expected {ARGV}"));
+        field.reject(problems, format!("missing program: expected {ARGV}"));
     }
     field.list(problems, ENTRIES_MAX, ARGV)
 }
@@ -222,7 +222,7 @@ pub(crate) fn json(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option
             match number.as_str().parse::<f64>().ok().filter(|number| number.is_finite()) {
                 Some(number) => number.into(),
                 None => {
-                    field.refuse(
+                    field.reject(
                         problems,
                         format!("{} is not a valid JSON number: expected {WANTED}", number.as_str()),
                     );

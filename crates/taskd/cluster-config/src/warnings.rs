@@ -46,9 +46,9 @@ fn warnings(task: &TaskSpec, scope: Scope<'_>) -> Vec<(&'static str, String)> {
         return found.into_iter().map(|text| (key, text)).collect();
     }
     let Ok(command) = serde_json::from_slice::<ExecPayload>(&task.payload) else { return Vec::new() };
-    let words = words(&command.argv);
-    let has_braces = words.iter().any(|word| has_brace_syntax(program(word)));
-    let container = container_command(&words).map(|command| {
+    let tokens = tokenize(&command.argv);
+    let has_braces = tokens.iter().any(|word| has_brace_syntax(program(word)));
+    let container = container_command(&tokens).map(|command| {
         format!(
             "{command} starts processes outside the task, so a cancellation, a timeout or the fence may not stop them, and \
              two attempts can overlap; see \"Limitations of fencing\" in the manual"
@@ -109,21 +109,21 @@ fn placeholders(text: &str) -> impl Iterator<Item = (&str, Source<'_>)> {
 }
 
 /// Splits the arguments into words, including those of inline scripts.
-fn words(argv: &[String]) -> Vec<&str> {
-    let words = argv
+fn tokenize(argv: &[String]) -> Vec<&str> {
+    let tokens = argv
         .iter()
         .flat_map(|argument| argument.split(|c: char| c.is_whitespace() || ";|&()`'\"\\".contains(c)));
-    words.filter(|word| !word.is_empty()).collect()
+    tokens.filter(|word| !word.is_empty()).collect()
 }
 
 fn program(word: &str) -> &str {
     word.rsplit('/').next().unwrap_or(word)
 }
 
-/// Returns the first command among `words` that makes a container engine start a process, such as `docker run`.
-fn container_command(words: &[&str]) -> Option<String> {
+/// Returns the first command among `tokens` that makes a container engine start a process, such as `docker run`.
+fn container_command(tokens: &[&str]) -> Option<String> {
     let (mut command, mut follows_option) = (None::<String>, false);
-    for word in words {
+    for word in tokens {
         command = match (command, *word) {
             (Some(command), "run" | "exec") => return Some(format!("{command} {word}")),
             (Some(command), "compose" | "container") if !command.contains(' ') => {

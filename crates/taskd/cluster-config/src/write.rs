@@ -77,8 +77,8 @@ impl Entries {
     }
 
     /// Adds the keyword for `value`, unless that is the default.
-    fn word<T: PartialEq + Default>(&mut self, key: &'static str, words: &[(&str, T)], value: &T) {
-        let word = words.iter().find(|(_, known)| known == value).map(|(word, _)| *word);
+    fn word<T: PartialEq + Default>(&mut self, key: &'static str, keywords: &[(&str, T)], value: &T) {
+        let word = keywords.iter().find(|(_, known)| known == value).map(|(word, _)| *word);
         self.some(key, word.filter(|_| *value != T::default()));
     }
 }

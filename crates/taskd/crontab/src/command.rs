@@ -31,12 +31,12 @@ impl Command {
     pub(crate) fn warnings(&self, shell: &str) -> Vec<&'static str> {
         let script = &self.script;
         let bare = without_quotes(script);
-        let words: Vec<_> = bare.split([' ', '\t', ';', '&', '|', '(', ')']).map(base_name).collect();
+        let tokens: Vec<_> = bare.split([' ', '\t', ';', '&', '|', '(', ')']).map(base_name).collect();
         let operators =
             ["&&", ">&", "<&", "|&", "&>"].iter().fold(bare.clone(), |text, op| text.replace(op, " "));
-        let detaches = operators.contains('&') && !words.contains(&"wait")
-            || DETACHING.iter().any(|program| words.contains(program))
-            || words.contains(&"screen") && words.iter().any(|word| word.starts_with("-d"));
+        let detaches = operators.contains('&') && !tokens.contains(&"wait")
+            || DETACHING.iter().any(|program| tokens.contains(program))
+            || tokens.contains(&"screen") && tokens.iter().any(|word| word.starts_with("-d"));
         [
             (
                 script.contains("/run/systemd/system"),

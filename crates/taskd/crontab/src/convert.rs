@@ -128,8 +128,8 @@ impl<'a> Converter<'a> {
             ));
         }
         for (mail, schedules) in &scope.targets {
-            let words = [self.node(), scope.source.stem, "mail"];
-            let name = self.names.assign(&words, &[&mail.to.join(","), &mail.from]);
+            let parts = [self.node(), scope.source.stem, "mail"];
+            let name = self.names.assign(&parts, &[&mail.to.join(","), &mail.from]);
             self.blank_line();
             self.result.text.push_str(&mail.section(&name, schedules).into_text());
             self.has_mail = true;
@@ -226,8 +226,8 @@ impl<'a> Converter<'a> {
         }
         let shell = scope.variables.get("SHELL").copied().unwrap_or(SHELL);
         scope.warnings.extend(command.warnings(shell).into_iter().map(str::to_owned));
-        let words = [self.node(), scope.source.stem, &name::program(&command.script)];
-        let name = self.names.assign(&words, &[user, text.trim_end()]);
+        let parts = [self.node(), scope.source.stem, &name::program(&command.script)];
+        let name = self.names.assign(&parts, &[user, text.trim_end()]);
 
         let mut section = Section::new("schedule", &name);
         section.text("cron", &job.cron);

@@ -27,9 +27,9 @@ const PREFIXES: [&str; 18] = [
 pub(crate) struct Names(BTreeMap<String, usize>);
 
 impl Names {
-    /// Returns an unused name that consists of `words` and a checksum of `identity`.
-    pub(crate) fn assign(&mut self, words: &[&str], identity: &[&str]) -> String {
-        let lowercase = words.join("-").to_ascii_lowercase();
+    /// Returns an unused name that consists of `tokens` and a checksum of `identity`.
+    pub(crate) fn assign(&mut self, tokens: &[&str], identity: &[&str]) -> String {
+        let lowercase = tokens.join("-").to_ascii_lowercase();
         let mut parts: Vec<&str> = Vec::new();
         for part in lowercase.split(|c: char| !c.is_ascii_alphanumeric()) {
             if !part.is_empty() && !parts.contains(&part) {
@@ -39,7 +39,7 @@ impl Names {
         let mut readable = if parts.is_empty() { "cron".to_owned() } else { parts.join("-") };
         readable.truncate(READABLE_BYTES_MAX);
         let name =
-            format!("{}-{:04x}", readable.trim_end_matches('-'), checksum(&[words, identity].concat()));
+            format!("{}-{:04x}", readable.trim_end_matches('-'), checksum(&[tokens, identity].concat()));
         let count = self.0.entry(name.clone()).or_default();
         *count += 1;
         // The letter distinguishes a number from a checksum.
@@ -56,10 +56,10 @@ pub(crate) fn program(script: &str) -> String {
             word.starts_with(|c: char| c == '-' || c == '}' || c.is_ascii_digit())
                 || word.contains(['=', '<', '>'])
         };
-        let mut words = command.split_whitespace().filter(|word| !is_argument(word)).map(base_name);
-        let program = words.find(|word| !PREFIXES.contains(word))?;
+        let mut tokens = command.split_whitespace().filter(|word| !is_argument(word)).map(base_name);
+        let program = tokens.find(|word| !PREFIXES.contains(word))?;
         // The first argument of flock is the lock file.
-        if program == "flock" { words.nth(1) } else { Some(program).filter(|word| !GUARDS.contains(word)) }
+        if program == "flock" { tokens.nth(1) } else { Some(program).filter(|word| !GUARDS.contains(word)) }
     });
     let program = program.unwrap_or_default();
     program.rsplit_once('.').map_or(program, |(stem, _)| stem).to_owned()

@@ -15,7 +15,7 @@ use text::counted;
 use crate::finding::Finding;
 use crate::input::StatusInput;
 use crate::phrases::span;
-use crate::suggestion::Remedy;
+use crate::suggestion::Suggestion;
 
 /// The duration from which a failure degrades the cluster. It is longer than a restart of a storage server.
 const FAILING_MAX: Duration = Duration::from_secs(60);
@@ -40,8 +40,8 @@ pub(crate) fn summary(input: &StatusInput) -> Option<ArchiveStatus> {
         return Some(summary);
     }
     let is_enabled = Feature::Archive.is_available_at(input.level);
-    if let Some((_, Finding { words, .. })) = difference(input).filter(|_| is_enabled) {
-        (summary.error, summary.failing_since_ms) = (Some(format!("{words}; {SHARE}")), None);
+    if let Some((_, Finding { message, .. })) = difference(input).filter(|_| is_enabled) {
+        (summary.error, summary.failing_since_ms) = (Some(format!("{message}; {SHARE}")), None);
     } else if let Some((_, first)) = first_failing(input) {
         summary.error = first.error.as_ref().map(|error| format!("on {}: {error}", failing_names(input)));
         summary.failing_since_ms = first.failing_since_ms;
@@ -108,32 +108,32 @@ fn corrupt_files(input: &StatusInput) -> BTreeSet<&String> {
 fn awaits_upgrade(input: &StatusInput) -> Finding {
     let can_finish =
         input.members.iter().all(|member| Feature::Archive.is_available_at(member.level.unwrap_or(FIRST)));
-    let remedy = if can_finish {
-        Remedy::typed("taskd cluster finish-upgrade", |finish| format!("run {finish}"))
+    let hint = if can_finish {
+        Suggestion::typed("taskd cluster finish-upgrade", |finish| format!("run {finish}"))
     } else {
         "upgrade all nodes, then run taskd cluster finish-upgrade".into()
     };
-    Finding::new("finished tasks are not archived until the upgrade is finished", remedy)
+    Finding::new("finished tasks are not archived until the upgrade is finished", hint)
 }
 
 fn failure(input: &StatusInput) -> Option<(bool, Finding)> {
     let (node, first) = first_failing(input)?;
     let duration = age(input, first.failing_since_ms.unwrap_or(input.wall_ms));
-    let mut words = format!(
+    let mut message = format!(
         "the archive has been failing on {} for {}: {}",
         failing_names(input),
         span(duration),
         first.error.as_deref().unwrap_or_default()
     );
     let backlog = reported(input).filter(|archive| archive.error.is_some() && archive.backlog_tasks > 0);
-    words.extend(backlog.map(|archive| format!("; {}", describe_backlog(archive))));
-    let remedy = format!(
+    message.extend(backlog.map(|archive| format!("; {}", describe_backlog(archive))));
+    let hint = format!(
         "check the storage at {} and the [archive] settings on {node}; archiving resumes automatically",
         first.url
     );
     // The other members cannot open a new archive until a leader has created it.
     let is_lasting = duration >= FAILING_MAX && reported(input).is_some();
-    Some((is_lasting || backlog.is_some_and(is_half_full), Finding::new(words, remedy)))
+    Some((is_lasting || backlog.is_some_and(is_half_full), Finding::new(message, hint)))
 }
 
 fn slowness(archive: &ArchiveStatus) -> Option<Finding> {
@@ -163,8 +163,8 @@ fn difference(input: &StatusInput) -> Option<(bool, Finding)> {
         input.archives.iter().filter(|(_, it)| it.is_none()).map(|(node, _)| node).collect();
     if !without.is_empty() {
         let with = names(configured(input).map(|(node, _)| node));
-        let words = format!("an archive is configured on {with}, but not on {}", names(without));
-        return Some((false, Finding::new(words, SHARE)));
+        let message = format!("an archive is configured on {with}, but not on {}", names(without));
+        return Some((false, Finding::new(message, SHARE)));
     }
     let mut groups: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
     for (node, archive) in configured(input) {
@@ -174,24 +174,24 @@ fn difference(input: &StatusInput) -> Option<(bool, Finding)> {
     }
     let groups: Vec<_> = groups.into_values().map(names).collect();
     (groups.len() > 1).then(|| {
-        let words = format!("the nodes do not share one archive: {}", groups.join(" versus "));
-        (true, Finding::new(words, SHARE))
+        let message = format!("the nodes do not share one archive: {}", groups.join(" versus "));
+        (true, Finding::new(message, SHARE))
     })
 }
 
 fn corruption(input: &StatusInput) -> Option<Finding> {
     let files = corrupt_files(input);
     let first = files.first()?;
-    let words = match files.len() {
+    let message = match files.len() {
         1 => format!("the archive file {first} is corrupt and is skipped"),
         _ => format!("several archive files are corrupt and are skipped, including {first}"),
     };
-    let remedy = Remedy::typed("taskd archive status", |status| {
+    let hint = Suggestion::typed("taskd archive status", |status| {
         format!(
             "restore the corrupt files from a backup and restart the nodes, or delete the files; {status} lists them"
         )
     });
-    Some(Finding::new(words, remedy))
+    Some(Finding::new(message, hint))
 }
 
 fn gap(input: &StatusInput, archive: &ArchiveStatus) -> Option<(bool, Finding)> {
@@ -209,13 +209,13 @@ fn gap(input: &StatusInput, archive: &ArchiveStatus) -> Option<(bool, Finding)> 
         (0, _) => "keep the storage available or raise tasks.output_retention_bytes",
         _ => "keep the storage available or raise archive.backlog_bytes",
     };
-    let words =
+    let message =
         format!("the archive is missing {missing}, most recently from {} ago", span(age(input, until_ms)));
-    let remedy = Remedy::typed("taskd archive status", |status| {
+    let hint = Suggestion::typed("taskd archive status", |status| {
         format!("{status} lists the gaps; to prevent more, {advice}")
     });
     let is_problem = recent().any(|gap| gap.tasks > 0 && age(input, gap.until_ms) <= GAP_FINDING_AGE);
-    Some((is_problem, Finding::new(words, remedy)))
+    Some((is_problem, Finding::new(message, hint)))
 }
 
 fn predecessor(archive: &ArchiveStatus) -> Option<Finding> {

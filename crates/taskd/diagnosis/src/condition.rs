@@ -9,7 +9,7 @@ use crate::input::{Link, Own, Service, StatusInput, TermState, Work};
 use crate::phrases::{name, servers, span};
 
 /// Returns advice for a coordination service that cannot be reached.
-pub(crate) fn coordination_remedy(service: &Service) -> String {
+pub(crate) fn coordination_hint(service: &Service) -> String {
     let states = || service.servers.iter().map(|server| server.state);
     if service.embedded {
         return "check this node's log; the coordination service is embedded in this node".to_owned();
@@ -57,7 +57,8 @@ pub(crate) fn coordination_remedy(service: &Service) -> String {
 /// Describes this node's current transition or problem. Returns `None` if it is running normally.
 pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     let own = &input.own;
-    let condition = |kind, words: String, remedy: Option<String>| Some(Condition { kind, words, remedy });
+    let condition =
+        |kind, message: String, hint: Option<String>| Some(Condition { kind, words: message, remedy: hint });
     if let Some(wedged) = &own.wedged {
         return condition(
             ConditionKind::Wedged,
@@ -79,7 +80,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     if let Some(ending) = &own.ending {
         let doing: Vec<_> = own.busy.iter().map(|(work, _)| work.to_string()).collect();
         let because = ending.failure.as_ref().map(|why| format!(" because {why}")).unwrap_or_default();
-        let remedy = match &ending.failure {
+        let hint = match &ending.failure {
             Some(_) => "check the node's log, then restart the node",
             None => "the shutdown was requested; restart the node if this was not intended",
         };
@@ -91,7 +92,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
                 in_parentheses(&doing.join(", ")),
                 span(ending.left)
             ),
-            Some(remedy.to_owned()),
+            Some(hint.to_owned()),
         );
     }
     if let Some(condition) = term_condition(input) {
@@ -102,11 +103,11 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     }
     let service = name(&input.service);
     // Omit a "no session" error: rejoining implies it, and the servers' states show the cause.
-    let error = own.trouble.as_deref().and_then(rejoin_error);
-    let trouble = error.map(|trouble| format!(": {trouble}")).unwrap_or_default();
+    let error = own.last_error.as_deref().and_then(rejoin_error);
+    let last_error = error.map(|last_error| format!(": {last_error}")).unwrap_or_default();
     match &input.link {
         Link::Over { why, since, tries } => {
-            if let Some((problem, remedy)) = own.barrier.as_ref().map(Advice::parts) {
+            if let Some((problem, hint)) = own.barrier.as_ref().map(Advice::parts) {
                 let since = span(*since);
                 return condition(
                     ConditionKind::Rejoining,
@@ -114,17 +115,17 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
                         "it has been trying to rejoin the cluster for {since} (attempt {tries}) because {why}: \
                          {problem}"
                     ),
-                    Some(remedy.to_owned()),
+                    Some(hint.to_owned()),
                 );
             }
             return condition(
                 ConditionKind::Rejoining,
                 format!(
-                    "it has been trying to rejoin the cluster for {} (attempt {tries}) because {why}{}{trouble}",
+                    "it has been trying to rejoin the cluster for {} (attempt {tries}) because {why}{}{last_error}",
                     span(*since),
                     in_parentheses(&servers(&input.service))
                 ),
-                Some(coordination_remedy(&input.service)),
+                Some(coordination_hint(&input.service)),
             );
         }
         Link::Lost(since) => {
@@ -135,7 +136,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
                     span(*since),
                     in_parentheses(&servers(&input.service))
                 ),
-                Some(coordination_remedy(&input.service)),
+                Some(coordination_hint(&input.service)),
             );
         }
         Link::Never | Link::Connected => {}
@@ -168,7 +169,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         );
     }
     if let Some(own) = crate::exclusion::own(input) {
-        return condition(ConditionKind::Barred, format!("it {}", own.problem), Some(own.remedy.clone()));
+        return condition(ConditionKind::Barred, format!("it {}", own.problem), Some(own.hint.clone()));
     }
     if !own.eligible {
         return condition(
@@ -177,19 +178,19 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
             Some("set node.eligible = true in the node configuration file and restart the node".to_owned()),
         );
     }
-    let trouble = own.trouble.as_ref().filter(|_| input.is_connected())?;
-    let (words, remedy) = match upgrade_error(trouble) {
-        Some(words) => (words, Some("upgrade taskd".to_owned())),
-        None => (trouble.as_str(), None),
+    let last_error = own.last_error.as_ref().filter(|_| input.is_connected())?;
+    let (message, hint) = match upgrade_error(last_error) {
+        Some(message) => (message, Some("upgrade taskd".to_owned())),
+        None => (last_error.as_str(), None),
     };
-    condition(ConditionKind::NotACandidate, words.to_owned(), remedy)
+    condition(ConditionKind::NotACandidate, message.to_owned(), hint)
 }
 
 /// Describes why this node does not serve as the leader although it was elected.
 fn term_condition(input: &StatusInput) -> Option<Condition> {
     let term = input.own.term.as_ref()?;
     let epoch = term.epoch;
-    let (kind, words, remedy) =
+    let (kind, message, hint) =
         match &term.state {
             TermState::Serving => return None,
             TermState::Recovering { left } => {
@@ -223,7 +224,7 @@ fn term_condition(input: &StatusInput) -> Option<Condition> {
                         in_parentheses(&servers(&input.service)),
                         span(*left)
                     ),
-                    Some(coordination_remedy(&input.service)),
+                    Some(coordination_hint(&input.service)),
                 )
             }
             TermState::Resigning { why, to, left, overdue } => {
@@ -232,7 +233,7 @@ fn term_condition(input: &StatusInput) -> Option<Condition> {
                 } else {
                     format!("its leader components will stop within {}", span(*left))
                 };
-                let (kind, words) = match to {
+                let (kind, message) = match to {
                     Some(to) => (
                         ConditionKind::HandingOver,
                         format!("it is transferring leadership to {to} (epoch {epoch}); {ending}"),
@@ -242,21 +243,21 @@ fn term_condition(input: &StatusInput) -> Option<Condition> {
                         format!("it is resigning as leader (epoch {epoch}) because {why}; {ending}"),
                     ),
                 };
-                let remedy = if *overdue {
+                let hint = if *overdue {
                     "restart the node; a component is hung"
                 } else {
                     "wait for automatic failover"
                 };
-                (kind, words, Some(remedy.to_owned()))
+                (kind, message, Some(hint.to_owned()))
             }
         };
-    Some(Condition { kind, words, remedy })
+    Some(Condition { kind, words: message, remedy: hint })
 }
 
 fn starting(own: &Own, input: &StatusInput) -> Option<Condition> {
     let (work, since) = own.busy.first()?;
     let since = span(*since);
-    let (words, remedy) = match work {
+    let (message, hint) = match work {
         Work::StartKeeper => (
             format!("its embedded keeper has been starting for {since}"),
             "wait, or check the node's log".to_owned(),
@@ -272,8 +273,8 @@ fn starting(own: &Own, input: &StatusInput) -> Option<Condition> {
             "wait, or check the node's log; the node joins after the addresses are removed".to_owned(),
         ),
         Work::Join if let Some(barrier) = &own.barrier => {
-            let (problem, remedy) = barrier.parts();
-            (format!("it has been joining the cluster for {since}: {problem}"), remedy.to_owned())
+            let (problem, hint) = barrier.parts();
+            (format!("it has been joining the cluster for {since}: {problem}"), hint.to_owned())
         }
         Work::Join => {
             let failed = match own.joins_failed {
@@ -283,13 +284,13 @@ fn starting(own: &Own, input: &StatusInput) -> Option<Condition> {
             };
             let servers = servers(&input.service);
             // The servers' current states are more informative than the last error.
-            let last = own.trouble.as_ref().filter(|_| servers.is_empty() && own.joins_failed > 0);
-            let failed =
-                last.map_or_else(|| failed.clone(), |trouble| format!("{failed} (last error: {trouble})"));
+            let last = own.last_error.as_ref().filter(|_| servers.is_empty() && own.joins_failed > 0);
+            let failed = last
+                .map_or_else(|| failed.clone(), |last_error| format!("{failed} (last error: {last_error})"));
             let with = if servers.is_empty() { String::new() } else { format!(": {servers}") };
             (
                 format!("it has been joining the cluster for {since}{with}{failed}"),
-                coordination_remedy(&input.service),
+                coordination_hint(&input.service),
             )
         }
         Work::Recover
@@ -299,5 +300,5 @@ fn starting(own: &Own, input: &StatusInput) -> Option<Condition> {
         | Work::LeaveQuorum
         | Work::StopKeeper => return None,
     };
-    Some(Condition { kind: ConditionKind::Starting, words, remedy: Some(remedy) })
+    Some(Condition { kind: ConditionKind::Starting, words: message, remedy: Some(hint) })
 }

@@ -15,16 +15,16 @@ use crate::phrases::span;
 /// Values of `tls.peers` as members report them, in the order in which an operator sets them.
 const STEPS: [&str; 3] = ["accept", "dial", "require"];
 
-fn answering(members: &[MemberStatus]) -> impl Iterator<Item = (&MemberStatus, &EncryptionStatus)> {
-    let answering = members.iter().filter(|member| member.phase != UNREACHABLE);
-    answering.filter_map(|member| Some((member, member.encryption.as_ref()?)))
+fn responding(members: &[MemberStatus]) -> impl Iterator<Item = (&MemberStatus, &EncryptionStatus)> {
+    let responders = members.iter().filter(|member| member.phase != UNREACHABLE);
+    responders.filter_map(|member| Some((member, member.encryption.as_ref()?)))
 }
 
 /// Reports members whose connections are not encrypted although those of others are, and certificates that expire.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let mut found = Vec::new();
     let (with, without): (Vec<_>, Vec<_>) =
-        answering(&input.members).partition(|(_, encryption)| encryption.step.is_some());
+        responding(&input.members).partition(|(_, encryption)| encryption.step.is_some());
     if !with.is_empty() && !without.is_empty() {
         let nodes = names(without.iter().map(|(member, _)| &member.node));
         let has = if without.len() == 1 { "has" } else { "have" };
@@ -52,7 +52,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
             ));
         }
         let left = encryption.expires_ms.map(|at| at.checked_sub(input.wall_ms).map(Duration::from_millis));
-        let words = match left {
+        let message = match left {
             Some(None) => format!("the certificate of {node} has expired and is rejected by other nodes"),
             Some(Some(left)) if left < input.timing.certificate_warning => {
                 format!("the certificate of {node} expires in {}", span(left))
@@ -60,7 +60,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
             _ => continue,
         };
         found.push(Finding::new(
-            words,
+            message,
             format!(
                 "run `taskd cert node {node}` on the machine that has the CA, replace the certificate \
                  file on {node}, and reload taskd"
@@ -75,7 +75,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
 pub(crate) fn next_step(input: &StatusInput) -> Option<String> {
     let mut at: BTreeMap<usize, Vec<&NodeId>> = BTreeMap::new();
     let is_member = |address: &String| input.members.iter().any(|member| member.address == *address);
-    for (member, encryption) in answering(&input.members) {
+    for (member, encryption) in responding(&input.members) {
         let step = STEPS.into_iter().position(|step| encryption.step.as_deref() == Some(step))?;
         if encryption.unencrypted.keys().any(is_member) {
             return None;
@@ -84,12 +84,12 @@ pub(crate) fn next_step(input: &StatusInput) -> Option<String> {
     }
     let (least, behind) = at.first_key_value()?;
     let next = *STEPS.get(least + 1)?;
-    let (says, also) = match next {
+    let (description, also) = match next {
         "require" => ("every connection can be encrypted", " and remove node.insecure"),
         _ => ("every node accepts encrypted connections", ""),
     };
     Some(format!(
-        "{says}; next, set tls.peers = \"{next}\"{also} on {}, then reload taskd",
+        "{description}; next, set tls.peers = \"{next}\"{also} on {}, then reload taskd",
         names(behind.iter().copied())
     ))
 }

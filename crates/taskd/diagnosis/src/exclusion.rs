@@ -7,9 +7,10 @@ use crate::input::{Excluded, StatusInput};
 
 /// Reports each excluded member.
 pub(crate) fn findings(input: &StatusInput) -> impl Iterator<Item = Finding> {
-    input.excluded.iter().map(|Excluded { node, problem, remedy, .. }| {
-        Finding::new(format!("{node} {problem}"), remedy.clone())
-    })
+    input
+        .excluded
+        .iter()
+        .map(|Excluded { node, problem, hint, .. }| Finding::new(format!("{node} {problem}"), hint.clone()))
 }
 
 /// Returns whether a member is excluded. The exclusion explains why it neither responds nor accepts tasks.
@@ -24,9 +25,9 @@ pub(crate) fn own(input: &StatusInput) -> Option<&Excluded> {
 
 /// Reports that the responding node cannot query the leader because it is excluded, or returns `None` if it is not.
 pub(crate) fn cut_off(input: &StatusInput) -> Option<Finding> {
-    let Excluded { node, problem, remedy, .. } = own(input)?;
+    let Excluded { node, problem, hint, .. } = own(input)?;
     let leader = input.leader.as_ref().filter(|leader| leader.node != *node && leader.serving)?;
-    let words =
+    let message =
         format!("{node} {problem}; {} is recorded as the leader (epoch {})", leader.node, leader.epoch);
-    Some(Finding::new(words, remedy.clone()))
+    Some(Finding::new(message, hint.clone()))
 }

@@ -10,7 +10,7 @@ use crate::finding::Finding;
 use crate::input::{Link, StatusInput};
 use crate::members::UNREACHABLE;
 use crate::phrases::span;
-use crate::suggestion::Remedy;
+use crate::suggestion::Suggestion;
 
 /// The time after which a pending node is reported. With the default fence, a sponsor that has just crashed needs half of it.
 const PENDING_MAX: Duration = Duration::from_secs(60);
@@ -33,7 +33,8 @@ pub fn failsafe_status(mut status: FailsafeStatus, present: &[&NodeId], has_lead
 /// Returns the state of failsafe mode, taking the members' responses into account.
 pub(crate) fn status(input: &StatusInput) -> Option<FailsafeStatus> {
     // Unless the members were queried, only the leader has a current list of them.
-    let is_current = input.asked || input.serving_leader().is_some_and(|(leader, _)| *leader == input.node);
+    let is_current =
+        input.members_queried || input.serving_leader().is_some_and(|(leader, _)| *leader == input.node);
     let present = input.members.iter().filter(|member| is_current && member.phase != UNREACHABLE);
     let present: Vec<_> = present.map(|member| &member.node).collect();
     Some(failsafe_status(input.failsafe.clone()?, &present, input.serving_leader().is_some()))
@@ -59,8 +60,8 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
         Some(problem) => {
             let silent = input.members.iter().filter(|member| member.phase == UNREACHABLE);
             let silent = names(silent.map(|member| &member.node));
-            if let Some(remedy) = finding.remedy.as_mut().filter(|_| !silent.is_empty()) {
-                remedy.words += &format!(
+            if let Some(hint) = finding.hint.as_mut().filter(|_| !silent.is_empty()) {
+                hint.message += &format!(
                     "; if taskd has stopped on {silent}, start it, which resumes failsafe mode unless the machine has rebooted"
                 );
             }
@@ -69,8 +70,8 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
         None => {
             // A node that cannot join may have to be stopped.
             let needs_all = status.roster.len() > 1 && input.own.barrier.is_none();
-            if let Some(remedy) = finding.remedy.as_mut().filter(|_| needs_all) {
-                remedy.words.push_str(
+            if let Some(hint) = finding.hint.as_mut().filter(|_| needs_all) {
+                hint.message.push_str(
                     "; do not stop any node in the meantime, because failsafe mode needs all of them",
                 );
             }
@@ -85,7 +86,7 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
             }
         }
     };
-    finding.words = format!("{}; {effect}", finding.words);
+    finding.message = format!("{}; {effect}", finding.message);
     finding
 }
 
@@ -109,17 +110,17 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
         let line =
             awaited.iter().fold("taskd node release".to_owned(), |line, node| format!("{line} {node}"));
         let is_replaced = awaited.iter().all(|node| is_member(&node));
-        let remedy = Remedy::typed(line, |release| match (is_replaced, awaited.len()) {
+        let hint = Suggestion::typed(line, |release| match (is_replaced, awaited.len()) {
             (true, 1) => format!("make sure that {absent} is powered off, and then run {release}"),
             (true, _) => format!("make sure that {absent} are powered off, and then run {release}"),
             (false, 1) => format!("start taskd on {absent} or, if it is powered off, run {release}"),
             (false, _) => format!("start taskd on one of {absent} or, if all are powered off, run {release}"),
         });
-        let words = format!(
+        let message = format!(
             "{waiting} {effect}: only {absent} can admit new nodes to the failsafe roster, and {} absent",
             if awaited.len() == 1 { "it is" } else { "they are" }
         );
-        return Some(Finding::new(words, remedy));
+        return Some(Finding::new(message, hint));
     }
     let waited = |node| input.pending_for.get(node).copied().filter(|waited| *waited > PENDING_MAX);
     let overdue: Vec<_> = waiting.filter_map(|node| Some((node, waited(node)?))).collect();

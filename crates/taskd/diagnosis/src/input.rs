@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::archive::ArchiveStatus;
 use proto::failsafe::FailsafeStatus;
 use proto::finding::{Advice, Finding, StalledWork};
-use proto::operate::{Drain, Said};
+use proto::operate::{Annotation, Drain};
 use proto::schedule::SchedulesAhead;
 use proto::status::{
     AbsentNode, CoordinationKind, FenceStatus, LogStatus, MemberStatus, ServerStatus, Stalls,
@@ -21,7 +21,7 @@ pub struct StatusInput {
     /// This node's wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
     /// True if the other members were also queried for their state.
-    pub asked: bool,
+    pub members_queried: bool,
     /// State of this node.
     pub own: Own,
     /// State of this node's connection to the coordination service.
@@ -43,7 +43,7 @@ pub struct StatusInput {
     /// One row for each member.
     pub members: Vec<MemberStatus>,
     /// The reasons why queries to members were rejected, by member address.
-    pub refusals: BTreeMap<String, String>,
+    pub rejections: BTreeMap<String, String>,
     /// Members that the others deny, or that lack required TLS.
     pub excluded: Vec<Excluded>,
     /// The reason why every ZooKeeper client can access the cluster's data although the nodes have credentials, with a hint.
@@ -53,9 +53,9 @@ pub struct StatusInput {
     /// Attempts on lost nodes that wait for their fence to expire.
     pub fences: Vec<FenceStatus>,
     /// Set while an operator has paused the cluster, so that no new task starts.
-    pub paused: Option<Said>,
+    pub paused: Option<Annotation>,
     /// The task kinds that an operator has paused.
-    pub paused_kinds: BTreeMap<String, Said>,
+    pub paused_kinds: BTreeMap<String, Annotation>,
     /// Nodes that get no new tasks because an operator has drained them.
     pub drained: BTreeMap<NodeId, Drain>,
     /// Schedules that wait because a former leader's clock was ahead.
@@ -111,7 +111,7 @@ pub struct Excluded {
     /// The cause, as a clause that follows the node's name.
     pub problem: String,
     /// Advice for the operator.
-    pub remedy: String,
+    pub hint: String,
 }
 
 /// A rollback of the cluster's state, from which the cluster has not resumed yet.
@@ -140,10 +140,10 @@ pub struct Vips {
 #[derive(Clone, Debug)]
 pub struct VipProblem {
     /// Description of the problem.
-    pub words: String,
+    pub message: String,
     /// Advice for the operator.
-    pub remedy: Option<String>,
-    /// The command in `remedy`, if it can be run on any machine.
+    pub hint: Option<String>,
+    /// The command in `hint`, if it can be run on any machine.
     pub command: Option<String>,
 }
 
@@ -157,7 +157,7 @@ pub struct Own {
     /// Number of failed attempts to join the cluster since this node last joined it.
     pub joins_failed: u32,
     /// Reason why this node cannot join or lead at the moment.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
     /// A problem that an operator must solve before this node can join, with a hint.
     pub barrier: Option<Advice>,
     /// The shutdown of this node, if it has started.
@@ -336,7 +336,7 @@ pub struct Timing {
     /// The granted session timeout; before a session exists, the requested one.
     pub session: Duration,
     /// The requested session timeout.
-    pub session_asked: Duration,
+    pub session_requested: Duration,
     /// `tickTime` of the coordination service, as configured on this node.
     pub tick: Duration,
     /// Time within which a new leader has to start serving.
@@ -377,8 +377,9 @@ impl StatusInput {
         }
         // If the members were not queried, fall back to the recorded leader.
         let leader = self.leader.as_ref()?;
-        let told = !self.asked && self.is_connected() && leader.serving && leader.node != self.node;
-        told.then_some((&leader.node, leader.epoch))
+        let reported =
+            !self.members_queried && self.is_connected() && leader.serving && leader.node != self.node;
+        reported.then_some((&leader.node, leader.epoch))
     }
 
     pub(crate) fn is_connected(&self) -> bool {

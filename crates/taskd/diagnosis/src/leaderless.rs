@@ -12,7 +12,7 @@ use crate::input::{Holder, InLine, Link, Rollback, StatusInput, TermState, Work}
 use crate::members::UNREACHABLE;
 use crate::message::about;
 use crate::phrases::{failed_terms, name, span};
-use crate::suggestion::Remedy;
+use crate::suggestion::Suggestion;
 
 /// Additional time, besides session timeout and tick, that it can take to replace a lost leader.
 pub(crate) const EXPIRY_SLACK: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ pub(crate) fn leaderless(input: &StatusInput) -> Finding {
     if let Some(term) = &input.own.term
         && !matches!(term.state, TermState::Serving)
     {
-        return holder_says(input, &input.node);
+        return leader_finding(input, &input.node);
     }
     if !input.is_connected() {
         return cut_off(input);
@@ -46,7 +46,7 @@ fn rolled_back(rollback: &Rollback) -> Finding {
     match *resumes_in {
         None => Finding::new(
             format!("{problem}; no tasks will start until an operator intervenes"),
-            Remedy::typed(*command, |accept| {
+            Suggestion::typed(*command, |accept| {
                 format!(
                     "restore the latest data of the coordination service, or accept the data loss: {accept}"
                 )
@@ -64,10 +64,10 @@ fn rolled_back(rollback: &Rollback) -> Finding {
 }
 
 /// Reports why the elected leader is not serving, based on the condition that it has reported.
-fn holder_says(input: &StatusInput, leader: &NodeId) -> Finding {
+fn leader_finding(input: &StatusInput, leader: &NodeId) -> Finding {
     let own = (*leader == input.node).then(|| own_condition(input)).flatten();
-    let told = input.member(leader).and_then(|member| member.condition.clone());
-    let Some(condition) = own.or(told) else {
+    let reported = input.member(leader).and_then(|member| member.condition.clone());
+    let Some(condition) = own.or(reported) else {
         return Finding::new(
             format!("former leader {leader} has lost its lease; {}", successor(input, leader)),
             "wait for automatic failover",
@@ -80,8 +80,8 @@ fn holder_says(input: &StatusInput, leader: &NodeId) -> Finding {
         }
         _ => format!("; {}", successor(input, leader)),
     };
-    let Finding { words, remedy } = of_member(leader, &condition);
-    Finding { words: format!("{words}{next}"), remedy }
+    let Finding { message, hint } = of_member(leader, &condition);
+    Finding { message: format!("{message}{next}"), hint }
 }
 
 /// Reports that this node is not connected to the cluster and therefore does not know the leader.
@@ -91,12 +91,12 @@ fn cut_off(input: &StatusInput) -> Finding {
         Some(condition) => condition.words,
         None => "it has not joined the cluster yet".to_owned(),
     };
-    let remedy = own_condition(input).and_then(|condition| condition.remedy);
+    let hint = own_condition(input).and_then(|condition| condition.remedy);
     if input.own.barrier.is_some()
-        && let Some(remedy) = &remedy
+        && let Some(hint) = &hint
     {
-        let words = format!("{}; operator action is required", about(input.node.as_str(), &what));
-        return Finding::new(words, remedy.clone());
+        let message = format!("{}; operator action is required", about(input.node.as_str(), &what));
+        return Finding::new(message, hint.clone());
     }
     let others: Vec<_> = input.members.iter().filter(|member| member.node != input.node).collect();
     let silent: Vec<_> = others.iter().filter(|member| member.phase == UNREACHABLE).collect();
@@ -109,7 +109,7 @@ fn cut_off(input: &StatusInput) -> Finding {
         .any(|(work, _)| matches!(work, Work::StartKeeper | Work::BootRunner | Work::CleanVips));
     let next = if unjoined && boots {
         "; it will then join the cluster".to_owned()
-    } else if !input.asked || unjoined {
+    } else if !input.members_queried || unjoined {
         "; it will keep retrying; the other nodes may have a leader".to_owned()
     } else if others.is_empty() {
         format!("; it will become leader again when {service} is available")
@@ -122,23 +122,23 @@ fn cut_off(input: &StatusInput) -> Finding {
     } else {
         format!("; no response from {}; the rest of the cluster may have a leader", names(&silent))
     };
-    let ask = others.first().filter(|_| !silent.is_empty()).map(|_| {
+    let query_hint = others.first().filter(|_| !silent.is_empty()).map(|_| {
         let addresses: Vec<_> = silent.iter().map(|member| member.address.clone()).collect();
-        Remedy::typed(format!("taskd cluster status --addr {}", addresses.join(",")), |ask| {
-            format!("query another node: {ask}")
+        Suggestion::typed(format!("taskd cluster status --addr {}", addresses.join(",")), |query_hint| {
+            format!("query another node: {query_hint}")
         })
     });
-    let ask = ask.or_else(|| {
+    let query_hint = query_hint.or_else(|| {
         let alone = input.service.embedded || boots || !unjoined;
         (!alone).then(|| "query another node: taskd cluster status --addr HOST:PORT".into())
     });
-    let remedy = match (ask, remedy) {
-        (Some(Remedy { words, command }), Some(remedy)) => {
-            Some(Remedy { words: format!("{words}; on this node, {remedy}"), command })
+    let hint = match (query_hint, hint) {
+        (Some(Suggestion { message, command }), Some(hint)) => {
+            Some(Suggestion { message: format!("{message}; on this node, {hint}"), command })
         }
-        (ask, remedy) => ask.or(remedy.map(Remedy::from)),
+        (query_hint, hint) => query_hint.or(hint.map(Suggestion::from)),
     };
-    Finding { words: format!("{}{next}", about(input.node.as_str(), &what)), remedy }
+    Finding { message: format!("{}{next}", about(input.node.as_str(), &what)), hint }
 }
 
 /// Reports a node that is recorded as the leader but does not serve.
@@ -146,9 +146,9 @@ fn held(input: &StatusInput, leader: &Holder) -> Finding {
     let Holder { node, epoch, .. } = leader;
     let member = input.member(node);
     if *node == input.node {
-        return holder_says(input, node);
+        return leader_finding(input, node);
     }
-    if !input.asked {
+    if !input.members_queried {
         return Finding::new(
             format!(
                 "{node} was elected (epoch {epoch}) {} ago and is not serving yet; it will resign if \
@@ -175,7 +175,7 @@ fn held(input: &StatusInput, leader: &Holder) -> Finding {
             ),
             "wait for automatic failover",
         ),
-        Some(_) => holder_says(input, node),
+        Some(_) => leader_finding(input, node),
         None if leader.known_for < input.timing.serve && !leader.serving => Finding::new(
             format!(
                 "{node} was elected (epoch {epoch}) {} ago and is not serving yet; it will resign \
@@ -200,7 +200,7 @@ fn held(input: &StatusInput, leader: &Holder) -> Finding {
 /// Reports an unresponsive leader. Another node takes over when the leader's ZooKeeper session expires.
 fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     let Holder { node, address, epoch, .. } = leader;
-    if let Some(why) = input.refusals.get(address) {
+    if let Some(why) = input.rejections.get(address) {
         return Finding::new(
             format!(
                 "{} cannot query {node} (epoch {epoch}): {why}; {node} will transfer leadership only \
@@ -212,14 +212,14 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     }
     let whole = input.timing.session + input.timing.tick + EXPIRY_SLACK;
     let silent_for = leader.silent_for.unwrap_or_default();
-    let says_nothing = match leader.silent_for {
+    let silence = match leader.silent_for {
         Some(since) => format!("{node} (epoch {epoch}) has not responded for {}", span(since)),
         None => format!("{node} (epoch {epoch}) is not responding"),
     };
     if leader.misses_members {
         return Finding::new(
             format!(
-                "{says_nothing}; it is running but reports unreachable members, and will transfer \
+                "{silence}; it is running but reports unreachable members, and will transfer \
                  leadership if another node can reach more of them"
             ),
             format!(
@@ -232,7 +232,7 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     if left.is_zero() {
         return Finding::new(
             format!(
-                "{says_nothing}, but its session is active: it is either hung, or partitioned from {} \
+                "{silence}, but its session is active: it is either hung, or partitioned from {} \
                  but not from {}; it will transfer leadership only if another node can reach more \
                  members",
                 input.node,
@@ -249,16 +249,16 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     if !input.line.iter().any(|place| place.node != *node) {
         return Finding::new(
             format!(
-                "{says_nothing}; automatic failover is not possible because no other node is ready to \
+                "{silence}; automatic failover is not possible because no other node is ready to \
                  become leader"
             ),
-            Remedy::start(node, input.unit.as_deref(), |start| {
+            Suggestion::start(node, input.unit.as_deref(), |start| {
                 format!("{start}, or check the logs of the other nodes; the address of {node} is {address}")
             }),
         );
     }
     Finding::new(
-        format!("{says_nothing}; within {}, {}", span(left), successor(input, node)),
+        format!("{silence}; within {}, {}", span(left), successor(input, node)),
         format!("wait for failover, then investigate {node} at {address}"),
     )
 }
@@ -319,12 +319,12 @@ fn no_holder(input: &StatusInput) -> Finding {
     }
     if let Some(but) = reason_not_to_claim(input, node) {
         let silent = input.member(node).is_some_and(|member| member.phase == UNREACHABLE);
-        let told = input.member(node).and_then(|member| member.condition.clone());
-        let remedy = match (silent, told.and_then(|condition| condition.remedy)) {
-            (false, Some(remedy)) => on(node, &remedy),
+        let reported = input.member(node).and_then(|member| member.condition.clone());
+        let hint = match (silent, reported.and_then(|condition| condition.remedy)) {
+            (false, Some(hint)) => on(node, &hint),
             _ => format!("if the problem persists, check the process, machine and network of {node}"),
         };
-        return Finding::new(format!("{node} is the first candidate, but {but}{next}"), remedy);
+        return Finding::new(format!("{node} is the first candidate, but {but}{next}"), hint);
     }
     Finding::new(
         format!("{node} is the first candidate and is about to claim leadership{next}"),
@@ -359,19 +359,19 @@ fn no_candidate(input: &StatusInput) -> Finding {
             }
             None | Some((ConditionKind::Starting | ConditionKind::Rejoining, _)) => None,
             Some((ConditionKind::Stopping, _)) => {
-                Some(Remedy::start(node, input.unit.as_deref(), str::to_owned))
+                Some(Suggestion::start(node, input.unit.as_deref(), str::to_owned))
             }
-            Some((_, remedy)) => remedy.map(|remedy| on(node, &remedy).into()),
+            Some((_, hint)) => hint.map(|hint| on(node, &hint).into()),
         }
     });
     let (helps, commands): (Vec<String>, Vec<_>) =
-        helps.map(|Remedy { words, command }| (words, command)).unzip();
+        helps.map(|Suggestion { message, command }| (message, command)).unzip();
     let comes_up = helps.len() < input.members.len();
-    let words = match (comes_up, helps.is_empty()) {
+    let message = match (comes_up, helps.is_empty()) {
         (true, true) => "wait for automatic failover".to_owned(),
         (true, false) => format!("wait, or {}", helps.join(", or ")),
         (false, _) => helps.join(", or "),
     };
-    let remedy = Remedy { words, command: commands.into_iter().flatten().next() };
-    Finding::new(format!("no node is ready to become leader: {}", reasons.join("; ")), remedy)
+    let hint = Suggestion { message, command: commands.into_iter().flatten().next() };
+    Finding::new(format!("no node is ready to become leader: {}", reasons.join("; ")), hint)
 }

@@ -5,7 +5,7 @@ use proto::status::{CoordinationKind, LogLimit};
 use crate::finding::Finding;
 use crate::input::StatusInput;
 use crate::phrases::name;
-use crate::suggestion::Remedy;
+use crate::suggestion::Suggestion;
 
 /// The usage of the task log's space, in percent, from which the status reports a problem.
 const BUDGET_ALARM: u64 = 80;
@@ -75,7 +75,7 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
     };
     Some(Finding::new(
         format!("the task log uses {percent}% of {of}; {next}"),
-        Remedy::typed("taskd task list --state queued,retrying", |list| {
+        Suggestion::typed("taskd task list --state queued,retrying", |list| {
             format!("wait for tasks to finish, cancel some ({list}), or {raise}")
         }),
     ))

@@ -65,12 +65,12 @@ pub fn merge_response(
     input: &mut StatusInput,
     status: &mut ClusterStatus,
     address: &str,
-    answer: Result<ClusterStatus, Option<String>>,
+    response: Result<ClusterStatus, Option<String>>,
 ) {
-    let theirs = match answer {
+    let theirs = match response {
         Ok(theirs) => theirs,
         Err(why) => {
-            input.refusals.extend(why.map(|why| (address.to_owned(), why)));
+            input.rejections.extend(why.map(|why| (address.to_owned(), why)));
             for member in input.members.iter_mut().filter(|member| member.address == address) {
                 UNREACHABLE.clone_into(&mut member.phase);
                 member.condition = None;
@@ -144,7 +144,7 @@ pub(crate) fn finish(input: &mut StatusInput) {
         // A member that does not respond may still be the leader.
         if member.role.parse() == Ok(MemberRole::Leader)
             && !serves
-            && input.asked
+            && input.members_queried
             && member.phase != UNREACHABLE
         {
             let elected = kind == Some(ConditionKind::Recovering);
@@ -152,18 +152,19 @@ pub(crate) fn finish(input: &mut StatusInput) {
         }
         let was = (member.role.parse() == Ok(MemberRole::FormerLeader)).then(|| "lease expired".to_owned());
         let silent = (member.phase == UNREACHABLE).then(|| "not responding at its address".to_owned());
-        let says = member
+        let description = member
             .condition
             .as_ref()
             .map(|condition: &Condition| about(member.node.as_str(), &condition.words));
-        let says = says.or_else(|| excluded.map(|excluded| format!("{} {}", member.node, excluded.problem)));
+        let description =
+            description.or_else(|| excluded.map(|excluded| format!("{} {}", member.node, excluded.problem)));
         let clock = member.clock_off_ms.map(|off_ms| format!("clock is {}", apart(off_ms, &service)));
         // The leader's row for the member may already have this note.
         let is_noted = MemberNote::Unhealthy.is_on(member);
-        let unfit =
+        let fault_text =
             member.fault.as_ref().filter(|_| !is_noted).map(|_| MemberNote::Unhealthy.as_str().to_owned());
         let parts: Vec<_> =
-            [member.note.take(), was, silent, says, clock, unfit].into_iter().flatten().collect();
+            [member.note.take(), was, silent, description, clock, fault_text].into_iter().flatten().collect();
         member.note = (!parts.is_empty()).then(|| parts.join("; "));
     }
 }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use proto::level::{FIRST, Levels, MemberLevel, names};
-use proto::operate::Said;
+use proto::operate::Annotation;
 
 use crate::encryption;
 use crate::finding::Finding;
 use crate::input::StatusInput;
 use crate::leaderless::EXPIRY_SLACK;
 use crate::phrases::{failed_terms, name, span};
-use crate::suggestion::Remedy;
+use crate::suggestion::Suggestion;
 
 /// Largest difference between the requested and the granted session timeout that is not reported, because servers round to
 /// milliseconds.
@@ -18,9 +18,9 @@ const TIMEOUT_SLACK: Duration = Duration::from_millis(1);
 
 /// Returns the notes for the status, starting with the operator's `settings`.
 pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> {
-    let note = |Finding { words, remedy }| match remedy {
-        Some(Remedy { words: remedy, .. }) => format!("{words}; {remedy}"),
-        None => words,
+    let note = |Finding { message, hint }| match hint {
+        Some(Suggestion { message: hint, .. }) => format!("{message}; {hint}"),
+        None => message,
     };
     let mut notes: Vec<_> = settings.into_iter().chain(crate::archive::notes(input)).map(note).collect();
     notes.extend(crate::stalls::starvation(input).map(note));
@@ -29,11 +29,11 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
     notes.extend(upgrade(input));
     notes.extend(encryption::next_step(input));
     notes.extend(input.vips.notes.iter().cloned());
-    let (granted, asked) = (input.timing.session, input.timing.session_asked);
-    let apart = granted.abs_diff(asked);
+    let (granted, requested) = (input.timing.session, input.timing.session_requested);
+    let apart = granted.abs_diff(requested);
     if apart > TIMEOUT_SLACK {
         // By default, an ensemble grants a session timeout of at least two ticks.
-        let least = if granted > asked { granted / 2 } else { Duration::ZERO };
+        let least = if granted > requested { granted / 2 } else { Duration::ZERO };
         let tick = input.timing.tick.max(least);
         notes.push(format!(
             "{} granted a session timeout of {} instead of {}, so failover takes up to {}; change its \
@@ -41,7 +41,7 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
              granted value",
             name(&input.service),
             span(granted),
-            span(asked),
+            span(requested),
             span(granted + tick + EXPIRY_SLACK)
         ));
     }
@@ -85,21 +85,24 @@ fn upgrade(input: &StatusInput) -> Option<String> {
 
 /// Describes settings that an operator has made, such as a pause, and how to undo them.
 pub(crate) fn operator_settings(input: &StatusInput) -> Vec<Finding> {
-    let said = |said: &Said| {
-        let by = said.by.as_deref().map(|by| format!(" by {by}")).unwrap_or_default();
-        let reason = said.reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    let annotation = |annotation: &Annotation| {
+        let by = annotation.by.as_deref().map(|by| format!(" by {by}")).unwrap_or_default();
+        let reason = annotation.reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default();
         by + &reason
     };
     let paused = input.paused.iter().map(|pause| {
         Finding::new(
-            format!("the cluster is paused{}: running tasks continue, but no new tasks start", said(pause)),
-            Remedy::typed("taskd cluster resume", |resume| format!("to resume, run {resume}")),
+            format!(
+                "the cluster is paused{}: running tasks continue, but no new tasks start",
+                annotation(pause)
+            ),
+            Suggestion::typed("taskd cluster resume", |resume| format!("to resume, run {resume}")),
         )
     });
     let drained = input.drained.iter().map(|(node, drain)| {
         Finding::new(
-            format!("{node} is drained{} and receives no new tasks", said(&drain.said)),
-            Remedy::typed(format!("taskd node undrain {node}"), |undrain| {
+            format!("{node} is drained{} and receives no new tasks", annotation(&drain.said)),
+            Suggestion::typed(format!("taskd node undrain {node}"), |undrain| {
                 format!(
                     "to undo the drain, run {undrain}; to see the tasks still running on the node, run \
                      taskd node list"
@@ -109,8 +112,10 @@ pub(crate) fn operator_settings(input: &StatusInput) -> Vec<Finding> {
     });
     let kinds = input.paused_kinds.iter().map(|(kind, pause)| {
         Finding::new(
-            format!("kind {kind} is paused{}: its tasks are accepted but do not start", said(pause)),
-            Remedy::typed(format!("taskd kind resume {kind}"), |resume| format!("to resume, run {resume}")),
+            format!("kind {kind} is paused{}: its tasks are accepted but do not start", annotation(pause)),
+            Suggestion::typed(format!("taskd kind resume {kind}"), |resume| {
+                format!("to resume, run {resume}")
+            }),
         )
     });
     paused.chain(kinds).chain(drained).collect()

@@ -11,7 +11,7 @@ use proto::status::ClusterStatus;
 use crate::finding::Finding;
 use crate::input::{StatusInput, TargetProblem};
 use crate::phrases::span;
-use crate::suggestion::Remedy;
+use crate::suggestion::Suggestion;
 
 /// The duration from which a failure degrades the cluster. It is longer than a restart of a receiver.
 const FAILING_MAX: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ pub fn target_problems(targets: &[TargetStatus], unmatched: Vec<String>, wall_ms
         let waiting = text::counted(target.pending, "event");
         let state = duration.map(|it| format!(" has been failing for {}, with {waiting} waiting", span(it)));
         let problem = format!("notification target {name}{}: {error}", state.unwrap_or_default());
-        let hint = Remedy::typed("taskd notify list", |list| {
+        let hint = Suggestion::typed("taskd notify list", |list| {
             format!("run {list} for the full error, correct the cause, and run taskd notify test {name}")
         });
         let degrades = target.pending > 0 && duration >= Some(FAILING_MAX);
@@ -67,7 +67,11 @@ pub(crate) fn reported_in(leader: &ClusterStatus) -> Vec<TargetProblem> {
 /// Returns either the problems that degrade the cluster, or the others.
 pub(crate) fn select(input: &StatusInput, degrades: bool) -> impl Iterator<Item = Finding> {
     input.notification_problems.iter().filter(move |it| it.degrades == degrades).map(|it| Finding {
-        words: it.finding.problem.clone(),
-        remedy: it.finding.remedy.clone().map(|words| Remedy { words, command: it.finding.command.clone() }),
+        message: it.finding.problem.clone(),
+        hint: it
+            .finding
+            .remedy
+            .clone()
+            .map(|message| Suggestion { message, command: it.finding.command.clone() }),
     })
 }

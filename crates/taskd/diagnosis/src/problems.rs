@@ -16,7 +16,7 @@ use crate::input::StatusInput;
 use crate::members::{OPEN, UNREACHABLE};
 use crate::message::{MemberNote, sessionless};
 use crate::phrases::{apart, clock_of, span};
-use crate::suggestion::Remedy;
+use crate::suggestion::Suggestion;
 use crate::{encryption, exclusion, log_space};
 
 /// The maximum spread of the nodes' clock offsets, in milliseconds, at which a common offset is attributed to the coordination
@@ -24,7 +24,7 @@ use crate::{encryption, exclusion, log_space};
 const CLOCKS_ALIKE_MS: u64 = 5_000;
 
 /// Age of a member's last heartbeat, in milliseconds, up to which the member counts as running: three default intervals.
-const HEARD_WITHIN_MS: u64 = 3_000;
+const RECENTLY_SEEN_MS: u64 = 3_000;
 
 /// Returns the problems of a cluster that has a leader, the most urgent first.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
@@ -40,15 +40,15 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     }
     for member in included().filter(|member| member.node != input.node) {
         if member.phase == UNREACHABLE {
-            let heard = member
+            let last_seen = member
                 .heard_ms
                 .map(|ms| format!(" (last heartbeat {} ago)", span(Duration::from_millis(ms))));
-            let heard = heard.unwrap_or_default();
-            let why = input.refusals.get(&member.address).map(|why| format!(": {why}")).unwrap_or_default();
+            let last_seen = last_seen.unwrap_or_default();
+            let why = input.rejections.get(&member.address).map(|why| format!(": {why}")).unwrap_or_default();
             let held = still_named(input, &member.node);
             findings.push(Finding::new(
-                format!("{} is not responding at {}{heard}{held}{why}", member.node, member.address),
-                if why.is_empty() && member.heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS) {
+                format!("{} is not responding at {}{last_seen}{held}{why}", member.node, member.address),
+                if why.is_empty() && member.heard_ms.is_some_and(|ms| ms <= RECENTLY_SEEN_MS) {
                     let (here, there) = (&input.node, &member.node);
                     format!(
                         "check firewalls, routes and MTU from {here} to {there}; if {there} has just \
@@ -80,23 +80,24 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         let hint = format!("on {node}: check the connection to ZooKeeper, and run taskd doctor");
         Finding::new(sessionless(node), hint)
     }));
-    findings.extend(included().filter_map(|member| unfit(input, member)));
+    findings.extend(included().filter_map(|member| fault_finding(input, member)));
     findings.extend(input.members.iter().filter_map(unrecorded));
     findings.extend(twins(&input.members));
     findings.extend(access_differs(&input.members));
     findings.extend(encryption::findings(input));
-    findings
-        .extend(input.exposed.as_ref().map(Advice::parts).map(|(words, remedy)| Finding::new(words, remedy)));
+    findings.extend(
+        input.exposed.as_ref().map(Advice::parts).map(|(message, advice)| Finding::new(message, advice)),
+    );
     findings.extend(clocks(input));
     let mut fences: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for fence in &input.fences {
         fences.entry(&fence.node).or_default().push(fence);
     }
     findings.extend(fences.iter().map(|(node, fences)| waiting_tasks(input, node, fences)));
-    findings.extend(input.vips.findings.iter().map(|trouble| {
-        let command = trouble.command.clone().map(|line| RemedyCommand { on: None, line });
-        let remedy = trouble.remedy.clone().map(|words| Remedy { words, command });
-        Finding { words: trouble.words.clone(), remedy }
+    findings.extend(input.vips.findings.iter().map(|problem| {
+        let command = problem.command.clone().map(|line| RemedyCommand { on: None, line });
+        let advice = problem.hint.clone().map(|message| Suggestion { message, command });
+        Finding { message: problem.message.clone(), hint: advice }
     }));
     findings.extend(input.schedules_ahead.as_ref().map(schedules));
     findings.extend(log_space::finding(input));
@@ -124,7 +125,7 @@ fn waiting_tasks(input: &StatusInput, node: &NodeId, fences: &[&FenceStatus]) ->
         Some(_) => "the first will be rescheduled",
     };
     let rest = if first == last { String::new() } else { format!(", and the last fence expires in {last}") };
-    let words = match crate::failsafe::pending_leader(input) {
+    let message = match crate::failsafe::pending_leader(input) {
         Some(leader) => format!(
             "{count} {tasks} on {node} {wait} waiting until {leader} is admitted to the failsafe roster"
         ),
@@ -134,21 +135,22 @@ fn waiting_tasks(input: &StatusInput, node: &NodeId, fences: &[&FenceStatus]) ->
     };
     // A node that is running cannot be released, and need not be started.
     let responds = |member: &&MemberStatus| {
-        exclusion::covers(input, member) || input.asked && member.phase != UNREACHABLE
+        exclusion::covers(input, member) || input.members_queried && member.phase != UNREACHABLE
     };
     let member = input.member(node).filter(responds);
-    let is_heard = member.is_some_and(|member| member.heard_ms.is_some_and(|ms| ms < HEARD_WITHIN_MS));
-    if is_heard || input.sessionless.contains(node) {
+    let is_recently_seen =
+        member.is_some_and(|member| member.heard_ms.is_some_and(|ms| ms < RECENTLY_SEEN_MS));
+    if is_recently_seen || input.sessionless.contains(node) {
         let hint = format!("wait; {node} is running, but an earlier daemon on that node started {they}");
-        return Finding::new(words, hint);
+        return Finding::new(message, hint);
     }
     if member.is_some() {
         let hint = format!("wait; {node} is running, but its heartbeats are not reaching the leader");
-        return Finding::new(words, hint);
+        return Finding::new(message, hint);
     }
     Finding::new(
-        words,
-        Remedy::start(node, input.unit.as_deref(), |start| {
+        message,
+        Suggestion::start(node, input.unit.as_deref(), |start| {
             let release = format!("if {node} is powered off, run taskd node release {node}");
             format!("wait, or {start} to release {they} sooner; {release}")
         }),
@@ -180,20 +182,24 @@ fn missing(input: &StatusInput) -> Option<Finding> {
         && let Some(successor) =
             input.members.iter().find(|it| it.address == absent.address && it.node != absent.node)
     {
-        let words =
+        let message =
             format!("{names} has been missing for {since}, and {} now has its address", successor.node);
         let is_listed = input.failsafe.as_ref().is_some_and(|it| it.roster.contains(&absent.node));
         let roster = format!(
             "; failsafe mode also needs taskd node release {names}, once the old machine is powered off"
         );
         let roster = if is_listed { roster.as_str() } else { "" };
-        let forget = |forget: &str| format!("if {names} was renamed or replaced, run {forget}{roster}");
-        return Some(Finding::new(words, Remedy::typed(format!("taskd node forget {names}"), forget)));
+        let removal_hint =
+            |removal_hint: &str| format!("if {names} was renamed or replaced, run {removal_hint}{roster}");
+        return Some(Finding::new(
+            message,
+            Suggestion::typed(format!("taskd node forget {names}"), removal_hint),
+        ));
     }
     Some(match missing.as_slice() {
         [absent] => Finding::new(
             format!("{names} has been missing for {since}"),
-            Remedy::start(&absent.node, input.unit.as_deref(), |start| {
+            Suggestion::start(&absent.node, input.unit.as_deref(), |start| {
                 format!("{start}{release}; to remove the node permanently, run taskd node forget {names}")
             }),
         ),
@@ -220,13 +226,13 @@ fn still_named(input: &StatusInput, node: &NodeId) -> String {
 /// Reports clocks that differ from the coordination service's clock. If all nodes have the same offset, reports the service's
 /// clock instead.
 fn clocks(input: &StatusInput) -> Vec<Finding> {
-    let answering = || input.members.iter().filter(|member| member.phase != UNREACHABLE);
-    let off: Vec<_> = answering().filter_map(|member| Some((&member.node, member.clock_off_ms?))).collect();
+    let responders = || input.members.iter().filter(|member| member.phase != UNREACHABLE);
+    let off: Vec<_> = responders().filter_map(|member| Some((&member.node, member.clock_off_ms?))).collect();
     let service = clock_of(&input.service);
     let offsets = || off.iter().map(|(_, off_ms)| *off_ms);
     if let (Some(least), Some(most)) = (offsets().min(), offsets().max())
         && off.len() > 1
-        && off.len() == answering().count()
+        && off.len() == responders().count()
         && most.abs_diff(least) < CLOCKS_ALIKE_MS
     {
         return vec![Finding::new(
@@ -237,12 +243,12 @@ fn clocks(input: &StatusInput) -> Vec<Finding> {
             ),
         )];
     }
-    let trouble = |(node, off_ms): &(&NodeId, i64)| {
+    let problem = |(node, off_ms): &(&NodeId, i64)| {
         let lead =
-            if answering().count() > 1 { ", so it becomes leader only if no other node can" } else { "" };
+            if responders().count() > 1 { ", so it becomes leader only if no other node can" } else { "" };
         Finding::new(
             format!("{node}'s clock is {}{lead}", apart(*off_ms, &format!("{service}'s"))),
-            Remedy::typed_on(node, "chronyc makestep", |step| {
+            Suggestion::typed_on(node, "chronyc makestep", |step| {
                 format!(
                     "on {node}: check clock synchronization with timedatectl, and correct the clock with \
                      {step}"
@@ -250,7 +256,7 @@ fn clocks(input: &StatusInput) -> Vec<Finding> {
             }),
         )
     };
-    off.iter().map(trouble).collect()
+    off.iter().map(problem).collect()
 }
 
 /// Reports schedules that are suspended because a former leader's clock was ahead.
@@ -270,14 +276,14 @@ fn schedules(ahead: &SchedulesAhead) -> Finding {
     let until = text::date_in_seconds(*until_ms);
     Finding::new(
         format!("{who} until {until} because a former leader's clock was ahead"),
-        Remedy::typed(format!("taskd schedule resume {first}"), |resume| format!("{resume}{others}")),
+        Suggestion::typed(format!("taskd schedule resume {first}"), |resume| format!("{resume}{others}")),
     )
 }
 
 /// Reports a member that runs no tasks because of a problem on its machine, or because it is quarantined. Returns `None` for a
 /// member that neither responds nor sends heartbeats.
-fn unfit(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
-    let alive = member.phase != UNREACHABLE || member.heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS);
+fn fault_finding(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
+    let alive = member.phase != UNREACHABLE || member.heard_ms.is_some_and(|ms| ms <= RECENTLY_SEEN_MS);
     let fault = member.fault.as_ref().filter(|_| alive)?;
     let since = span(Duration::from_millis(input.wall_ms.saturating_sub(fault.since_ms)));
     let node = &member.node;
@@ -289,10 +295,10 @@ fn unfit(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
 
 /// Reports a member that cannot write its audit log. Returns `None` for an unresponsive member.
 fn unrecorded(member: &MemberStatus) -> Option<Finding> {
-    let trouble = member.audit_trouble.as_ref().filter(|_| member.phase != UNREACHABLE)?;
+    let problem = member.audit_trouble.as_ref().filter(|_| member.phase != UNREACHABLE)?;
     let node = &member.node;
     Some(Finding::new(
-        format!("{node} cannot write its audit log: {trouble}"),
+        format!("{node} cannot write its audit log: {problem}"),
         format!(
             "on {node}: free up space in the data directory and check that taskd can write to it; \
              logging resumes automatically"
@@ -318,7 +324,7 @@ fn access_differs(members: &[MemberStatus]) -> Option<Finding> {
         .filter(|member| !Feature::AccessRules.is_available_at(member.level.unwrap_or(FIRST)))
         .map(|member| &member.node)
         .collect();
-    let words = match rules.remove(OPEN) {
+    let message = match rules.remove(OPEN) {
         Some(open) => {
             let closed = names(rules.into_values().flatten());
             let let_in = if open.len() == 1 { "allows" } else { "allow" };
@@ -333,7 +339,7 @@ fn access_differs(members: &[MemberStatus]) -> Option<Finding> {
         }
     };
     Some(Finding::new(
-        words,
+        message,
         if old.is_empty() {
             "copy the same access file to every node, set access.file, and restart or reload taskd".to_owned()
         } else {
@@ -359,9 +365,9 @@ fn twins(members: &[MemberStatus]) -> Option<Finding> {
             members.iter().filter(|member| member.node == *id).map(|m| m.address.clone()).collect();
         format!("duplicate node ID {id} at {}", and(&where_))
     };
-    let words: Vec<_> = ids.iter().map(|id| of(id)).collect();
+    let message: Vec<_> = ids.iter().map(|id| of(id)).collect();
     Some(Finding::new(
-        words.join("; "),
+        message.join("; "),
         "restart one of them with a unique --node-id and its own data directory; until then, one of \
          them receives no tasks",
     ))

@@ -8,21 +8,21 @@ use crate::input::StatusInput;
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let Some(work) = &input.stalled_work else { return Vec::new() };
     let described = work.first_schedules.iter().map(|(name, cause)| Finding {
-        words: format!("schedule {name} is stalled: {}", cause.problem),
-        remedy: cause.remedy.clone().map(Into::into),
+        message: format!("schedule {name} is stalled: {}", cause.problem),
+        hint: cause.remedy.clone().map(Into::into),
     });
     let mut findings: Vec<_> = described.collect();
     let others = work.schedules.saturating_sub(findings.len() as u64);
     if others > 0 {
         let schedules = if others == 1 { "schedule is" } else { "schedules are" };
-        let words = format!("{others} more {schedules} stalled");
-        findings.push(Finding::new(words, "run taskd schedule list to see the cause for each schedule"));
+        let message = format!("{others} more {schedules} stalled");
+        findings.push(Finding::new(message, "run taskd schedule list to see the cause for each schedule"));
     }
     findings.extend(
         work.lost_results
             .iter()
             .chain(&work.worker_problems)
-            .map(|it| Finding { words: it.problem.clone(), remedy: it.remedy.clone().map(Into::into) }),
+            .map(|it| Finding { message: it.problem.clone(), hint: it.remedy.clone().map(Into::into) }),
     );
     findings
 }
@@ -32,8 +32,8 @@ pub(crate) fn note(input: &StatusInput) -> Option<String> {
     let work = input.stalled_work.as_ref().filter(|work| work.tasks > 0)?;
     let tasks = if work.tasks == 1 { "task" } else { "tasks" };
     let example = work.first_task.as_ref().map_or_else(String::new, |cause| {
-        let remedy = cause.remedy.as_ref().map_or_else(String::new, |remedy| format!("; {remedy}"));
-        format!(" ({}){remedy}", cause.problem)
+        let hint = cause.remedy.as_ref().map_or_else(String::new, |hint| format!("; {hint}"));
+        format!(" ({}){hint}", cause.problem)
     });
     Some(format!("no available node can run {} queued {tasks}{example}", work.tasks))
 }

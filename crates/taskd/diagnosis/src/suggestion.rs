@@ -5,49 +5,49 @@ use proto::status::RemedyCommand;
 
 /// The text of a hint, and its command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Remedy {
-    pub(crate) words: String,
+pub(crate) struct Suggestion {
+    pub(crate) message: String,
     pub(crate) command: Option<RemedyCommand>,
 }
 
-impl<W: Into<String>> From<W> for Remedy {
-    fn from(words: W) -> Self {
-        Self { words: words.into(), command: None }
+impl<W: Into<String>> From<W> for Suggestion {
+    fn from(message: W) -> Self {
+        Self { message: message.into(), command: None }
     }
 }
 
-impl Remedy {
-    /// Creates a hint whose command works on any machine that can reach the cluster. `words` embeds the command in the text.
-    pub(crate) fn typed(line: impl Into<String>, words: impl FnOnce(&str) -> String) -> Self {
-        Self::command(None, line.into(), words)
+impl Suggestion {
+    /// Creates a hint whose command works on any machine that can reach the cluster. `message` embeds the command in the text.
+    pub(crate) fn typed(line: impl Into<String>, message: impl FnOnce(&str) -> String) -> Self {
+        Self::command(None, line.into(), message)
     }
 
     /// Creates a hint whose command must be run on the machine of `node`.
     pub(crate) fn typed_on(
         node: &NodeId,
         line: impl Into<String>,
-        words: impl FnOnce(&str) -> String,
+        message: impl FnOnce(&str) -> String,
     ) -> Self {
-        Self::command(Some(node.clone()), line.into(), words)
+        Self::command(Some(node.clone()), line.into(), message)
     }
 
-    /// Creates the hint to start taskd on `node`. `words` embeds it in the text, and `unit` is the daemon's systemd unit.
-    pub(crate) fn start(node: &NodeId, unit: Option<&str>, words: impl FnOnce(&str) -> String) -> Self {
+    /// Creates the hint to start taskd on `node`. `message` embeds it in the text, and `unit` is the daemon's systemd unit.
+    pub(crate) fn start(node: &NodeId, unit: Option<&str>, message: impl FnOnce(&str) -> String) -> Self {
         let start = format!("start taskd on {node}");
         match unit {
             Some(unit) => Self::typed_on(node, format!("systemctl start {unit}"), |line| {
-                words(&format!("{start} ({line})"))
+                message(&format!("{start} ({line})"))
             }),
-            None => words(&start).into(),
+            None => message(&start).into(),
         }
     }
 
-    fn command(on: Option<NodeId>, line: String, words: impl FnOnce(&str) -> String) -> Self {
+    fn command(on: Option<NodeId>, line: String, message: impl FnOnce(&str) -> String) -> Self {
         let is_safe = is_plain(&line);
         // A shell treats the brackets of an IPv6 address as a pattern.
         let quote = |arg: &str| if arg.contains('[') { format!("'{arg}'") } else { arg.to_owned() };
         let line = line.split(' ').map(quote).collect::<Vec<_>>().join(" ");
-        Self { words: words(&line), command: is_safe.then_some(RemedyCommand { on, line }) }
+        Self { message: message(&line), command: is_safe.then_some(RemedyCommand { on, line }) }
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn a_command_can_be_pasted_into_a_shell() {
         let command =
-            |line: &str| Remedy::command(None, line.to_owned(), str::to_owned).command.map(|it| it.line);
+            |line: &str| Suggestion::command(None, line.to_owned(), str::to_owned).command.map(|it| it.line);
         assert_eq!(command("taskd --addr [fd00::1]:7 doctor").unwrap(), "taskd --addr '[fd00::1]:7' doctor");
         assert_eq!(command("taskd --addr 10.0.0.1:7 doctor").unwrap(), "taskd --addr 10.0.0.1:7 doctor");
         assert_eq!(command("taskd --addr $(id) doctor"), None);

@@ -10,7 +10,7 @@ use crate::members;
 use crate::notes::{notes, operator_settings};
 use crate::phrases::span;
 use crate::problems::findings;
-use crate::suggestion::Remedy;
+use crate::suggestion::Suggestion;
 
 /// Diagnoses the cluster and completes the status with the result.
 pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterStatus {
@@ -27,7 +27,7 @@ pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterSta
     members::finish(&mut input);
     (status.health, status.summary) = (diagnosis.health, diagnosis.summary);
     (status.remedy, status.command) =
-        diagnosis.remedy.map_or((None, None), |remedy| (Some(remedy.words), remedy.command));
+        diagnosis.hint.map_or((None, None), |hint| (Some(hint.message), hint.command));
     status.notes = diagnosis.notes;
     if let Some(leader) = &mut status.leader {
         leader.serving = diagnosis.health != Health::NoLeader
@@ -59,7 +59,7 @@ pub fn why_no_leader(input: &StatusInput) -> String {
 pub(crate) struct Diagnosis {
     pub(crate) health: Health,
     pub(crate) summary: String,
-    pub(crate) remedy: Option<Remedy>,
+    pub(crate) hint: Option<Suggestion>,
     pub(crate) notes: Vec<String>,
 }
 
@@ -67,15 +67,15 @@ pub(crate) struct Diagnosis {
 pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
     let mut settings = operator_settings(input);
     let Some((leader, epoch)) = input.serving_leader() else {
-        let Finding { words, remedy } = crate::failsafe::during_outage(input, leaderless(input));
+        let Finding { message, hint } = crate::failsafe::during_outage(input, leaderless(input));
         let is_informed = input.is_connected() && crate::exclusion::cut_off(input).is_none();
         let known_here = if is_informed || is_own(input) { "" } else { " known to this node" };
         let span = match input.leaderless_for {
             Some(since) if input.leader.is_none() => format!(" for {}", span(since)),
             _ => String::new(),
         };
-        let summary = format!("NO LEADER{known_here}{span}: {words}");
-        return Diagnosis { health: Health::NoLeader, summary, remedy, notes: notes(input, settings) };
+        let summary = format!("NO LEADER{known_here}{span}: {message}");
+        return Diagnosis { health: Health::NoLeader, summary, hint, notes: notes(input, settings) };
     };
     let count = input.members.len();
     let base = format!("{leader} leads (epoch {epoch}), {}", text::plural(count, "member"));
@@ -83,19 +83,19 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
     let Some(first) = findings.next() else {
         // Include a pause or drain in the summary, which would otherwise not explain why no tasks start.
         let setting = (!settings.is_empty()).then(|| settings.remove(0));
-        let (but, remedy) =
-            setting.map_or_else(Default::default, |Finding { words, remedy }| (format!("; {words}"), remedy));
+        let (but, hint) =
+            setting.map_or_else(Default::default, |Finding { message, hint }| (format!("; {message}"), hint));
         let summary = format!("HEALTHY: {base}{but}");
-        return Diagnosis { health: Health::Healthy, summary, remedy, notes: notes(input, settings) };
+        return Diagnosis { health: Health::Healthy, summary, hint, notes: notes(input, settings) };
     };
-    let mut words = first.words;
-    let mut remedy = first.remedy;
-    for trouble in findings {
-        words = format!("{words}; {}", trouble.words);
-        remedy = remedy.or(trouble.remedy);
+    let mut message = first.message;
+    let mut hint = first.hint;
+    for problem in findings {
+        message = format!("{message}; {}", problem.message);
+        hint = hint.or(problem.hint);
     }
-    let summary = format!("DEGRADED: {base}; {words}");
-    Diagnosis { health: Health::Degraded, summary, remedy, notes: notes(input, settings) }
+    let summary = format!("DEGRADED: {base}; {message}");
+    Diagnosis { health: Health::Degraded, summary, hint, notes: notes(input, settings) }
 }
 
 /// Returns true if this node is the elected leader and its term is still current, which it can determine without a connection.

@@ -10,7 +10,7 @@ mod responses;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::operate::{Drain, Said};
+use proto::operate::{Annotation, Drain};
 use proto::runner::NodeFault;
 use proto::schedule::SchedulesAhead;
 use proto::status::{
@@ -26,7 +26,7 @@ use crate::input::{
     TermState, Timing, VipProblem, Vips, WedgedFor, Work,
 };
 use crate::members::{self, UNREACHABLE};
-use crate::suggestion::Remedy;
+use crate::suggestion::Suggestion;
 use crate::summary::diagnose;
 
 fn node(name: &str) -> NodeId {
@@ -70,7 +70,7 @@ fn healthy() -> StatusInput {
     StatusInput {
         node: node("n2"),
         wall_ms: 1_800_000_000_000,
-        asked: true,
+        members_queried: true,
         own: Own { eligible: true, ..Own::default() },
         link: Link::Connected,
         leader: Some(Holder {
@@ -88,7 +88,7 @@ fn healthy() -> StatusInput {
         obstacle: None,
         rollback: None,
         unrecorded: None,
-        refusals: BTreeMap::new(),
+        rejections: BTreeMap::new(),
         excluded: Vec::new(),
         members: vec![member("n1", 1), member("n2", 2), member("n3", 3)],
         exposed: None,
@@ -118,7 +118,7 @@ fn healthy() -> StatusInput {
         vips: Vips::default(),
         timing: Timing {
             session: s(4.0),
-            session_asked: s(4.0),
+            session_requested: s(4.0),
             tick: s(2.0),
             serve: s(10.0),
             certificate_warning: Duration::from_hours(14 * 24),
@@ -212,14 +212,14 @@ fn texts() {
             "{situation}"
         );
         assert!(
-            diagnosis.remedy.is_some() || diagnosis.health == Health::Healthy,
+            diagnosis.hint.is_some() || diagnosis.health == Health::Healthy,
             "{situation}: it does not say what to do"
         );
         table.push_str(&format!("# {situation}\n{}\n", diagnosis.summary));
-        if let Some(Remedy { words, command }) = diagnosis.remedy {
-            table.push_str(&format!("hint: {words}\n"));
+        if let Some(Suggestion { message, command }) = diagnosis.hint {
+            table.push_str(&format!("hint: {message}\n"));
             if let Some(RemedyCommand { on, line }) = command {
-                assert!(words.contains(&line), "{situation}: {words} is not {line}");
+                assert!(message.contains(&line), "{situation}: {message} is not {line}");
                 let on = on.map(|node| format!(", on {node}")).unwrap_or_default();
                 table.push_str(&format!("command{on}: {line}\n"));
             }

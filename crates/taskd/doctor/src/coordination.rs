@@ -99,7 +99,7 @@ async fn exposed(
 
 /// Checks the ensemble. `status` is the cluster status, if a node responded. `is_private` is true if the data directory marks the
 /// node as private.
-pub(crate) fn judge(
+pub(crate) fn evaluate(
     seen: &Seen,
     settings: &Settings,
     status: Option<&ClusterStatus>,
@@ -160,7 +160,7 @@ mod tests {
         let (leader, follower) = (serves(1, Mode::Leader, 7), serves(2, Mode::Follower, 7));
         let beside = serves(3, Mode::Standalone, 7);
         assert_eq!(open(&[leader, follower, beside.clone()]).as_deref(), Some("zk:1,zk:2"));
-        assert_eq!(open(&[beside.clone(), server(1, Err(Silence::Refused))]), None);
+        assert_eq!(open(&[beside.clone(), server(1, Err(Silence::NotListening))]), None);
         assert_eq!(open(&[beside]).as_deref(), Some("zk:3"), "one server for a few nodes");
         assert_eq!(open(&[serves(3, Mode::Standalone, 0)]), None, "nothing was ever written");
         assert_eq!(open(&[server(1, Ok(Srvr::NoQuorum))]), None);

@@ -25,7 +25,7 @@ use crate::settings::{Settings, is_denied};
 const READ_WITHIN: Duration = Duration::from_millis(1_800);
 
 /// The timeout for requesting the cluster status from a node, which in turn queries the other nodes.
-const ASK_WITHIN: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Examines this machine, without contacting a node or the coordination service.
 ///
@@ -38,7 +38,7 @@ pub async fn machine(settings: &Settings) -> Report {
 /// Examines this machine, its coordination service, and the cluster that `client` reaches.
 pub async fn everything(settings: &Settings, client: &Client) -> Report {
     let ((machine, own), archive, cluster, seen) =
-        tokio::join!(Box::pin(look(settings)), read_archive(settings), ask(client), async {
+        tokio::join!(Box::pin(look(settings)), read_archive(settings), fetch_status(client), async {
             Some(coordination::look(&settings.ensemble()?, &settings.config).await)
         });
     let status = cluster.as_ref().ok();
@@ -53,11 +53,11 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
     // The machine's report already lists this check.
     let key_stores = Report { findings: key_stores.await.unwrap_or_default().findings, ..Report::default() };
     let is_private = own.directory.as_ref().is_some_and(|found| found.is_private);
-    let coordination = seen.map(|seen| coordination::judge(&seen, settings, status, is_private));
+    let coordination = seen.map(|seen| coordination::evaluate(&seen, settings, status, is_private));
     let archive = examine_archive(archive, settings, &own, status).await;
     let owners = match &settings.config.access.file {
         Some(file) if status.is_some_and(|status| status.leader.is_some()) => {
-            tokio::time::timeout(ASK_WITHIN, Box::pin(examine_schedules(file, settings, &own, client)))
+            tokio::time::timeout(STATUS_TIMEOUT, Box::pin(examine_schedules(file, settings, &own, client)))
                 .await
                 .unwrap_or_else(|_| Err("timed out reading the schedules".to_owned()))
                 .unwrap_or_else(|reason| Report::unchecked(schedule_owners::CHECK, reason))
@@ -145,8 +145,8 @@ async fn look(settings: &Settings) -> (Report, Own) {
 }
 
 /// Requests the cluster's status from a node. The error is the reason why there is none.
-async fn ask(client: &Client) -> Result<ClusterStatus, String> {
-    match tokio::time::timeout(ASK_WITHIN, client.status()).await {
+async fn fetch_status(client: &Client) -> Result<ClusterStatus, String> {
+    match tokio::time::timeout(STATUS_TIMEOUT, client.status()).await {
         Ok(Ok(status)) => Ok(status),
         Ok(Err(CallError::Unreachable(_))) | Err(_) => {
             Err("cannot reach a node; start the local node, or specify another with --addr HOST:PORT"
@@ -249,8 +249,8 @@ async fn measure(dir: &Path) -> Report {
 }
 
 /// Runs a check on a blocking thread, and reports it as unchecked on a timeout.
-async fn within(check: &'static str, judge: impl FnOnce() -> Report + Send + 'static) -> Report {
-    read(judge).await.unwrap_or_else(|| Report::unchecked(check, timed_out()))
+async fn within(check: &'static str, evaluate: impl FnOnce() -> Report + Send + 'static) -> Report {
+    read(evaluate).await.unwrap_or_else(|| Report::unchecked(check, timed_out()))
 }
 
 /// Reads facts on a blocking thread. Returns `None` on a timeout.

@@ -28,15 +28,15 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Creates an error. `consequence` and `remedy` are clauses without a final period.
+    /// Creates an error. `consequence` and `hint` are clauses without a final period.
     pub(crate) fn error(
         id: &'static str,
         problem: impl Into<String>,
         consequence: impl Into<String>,
-        remedy: impl Into<String>,
+        hint: impl Into<String>,
     ) -> Self {
-        let (problem, consequence, remedy) = (problem.into(), consequence.into(), remedy.into());
-        Self { id, severity: Severity::Error, problem, consequence, remedy }
+        let (problem, consequence, hint) = (problem.into(), consequence.into(), hint.into());
+        Self { id, severity: Severity::Error, problem, consequence, remedy: hint }
     }
 
     /// Creates a warning, with the same arguments as `error`.
@@ -44,9 +44,9 @@ impl Finding {
         id: &'static str,
         problem: impl Into<String>,
         consequence: impl Into<String>,
-        remedy: impl Into<String>,
+        hint: impl Into<String>,
     ) -> Self {
-        Self { severity: Severity::Warning, ..Self::error(id, problem, consequence, remedy) }
+        Self { severity: Severity::Warning, ..Self::error(id, problem, consequence, hint) }
     }
 }
 

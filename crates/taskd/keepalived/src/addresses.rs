@@ -89,11 +89,11 @@ pub(crate) fn address(entry: &Statement, interface: &str, report: &mut Report) -
         return None;
     };
     let mut address = Address { at: at.clone(), network, interface: interface.to_owned(), label: None };
-    let mut words = entry.arguments.iter().map(String::as_str);
-    while let Some(option) = words.next() {
+    let mut tokens = entry.arguments.iter().map(String::as_str);
+    while let Some(option) = tokens.next() {
         let has_value =
             matches!(option, "dev" | "label" | "brd" | "broadcast" | "scope" | "peer" | "preferred_lft");
-        let value = if has_value { words.next() } else { None };
+        let value = if has_value { tokens.next() } else { None };
         match (option, value) {
             ("dev", Some(name)) => name.clone_into(&mut address.interface),
             ("label", Some(_)) if network.addr().is_ipv6() => report.warn(at, "IPv6 addresses have no label"),
@@ -121,10 +121,10 @@ pub(crate) fn route(entry: &Statement, report: &mut Report) -> Option<Route> {
 
 fn parse_route(entry: &Statement) -> Result<Route, String> {
     let (mut to, mut via, mut interface, mut source, mut metric) = (None, None, None, None, None);
-    let mut words = entry.words().filter(|word| !matches!(*word, "to" | "unicast" | "inet" | "inet6"));
-    while let Some(word) = words.next() {
+    let mut tokens = entry.tokens().filter(|word| !matches!(*word, "to" | "unicast" | "inet" | "inet6"));
+    while let Some(word) = tokens.next() {
         let invalid = || format!("the route option {word} has an invalid value");
-        let mut value = || words.next().ok_or_else(invalid);
+        let mut value = || tokens.next().ok_or_else(invalid);
         match word {
             "via" | "gw" => via = Some(value()?.parse::<IpAddr>().map_err(|_| invalid())?),
             "src" => source = Some(value()?.parse::<IpAddr>().map_err(|_| invalid())?),
@@ -139,7 +139,7 @@ fn parse_route(entry: &Statement) -> Result<Route, String> {
         }
     }
     let is_ipv6 =
-        via.or(source).is_some_and(|address| address.is_ipv6()) || entry.words().any(|word| word == "inet6");
+        via.or(source).is_some_and(|address| address.is_ipv6()) || entry.tokens().any(|word| word == "inet6");
     let to = match to {
         Some("default") if !is_ipv6 => network("0.0.0.0/0"),
         Some("default" | "default6") => network("::/0"),

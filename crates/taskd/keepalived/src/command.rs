@@ -66,9 +66,9 @@ fn built_in(command: &str) -> Option<Probe> {
         let (host, port) = target.split_once('/')?;
         return (is_plain(host) && port.parse::<u16>().is_ok()).then(|| Probe::Tcp(format!("{host}:{port}")));
     }
-    let words = syntax::words(command)?;
-    let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let (program, arguments) = words.split_first()?;
+    let tokens = syntax::tokenize(command)?;
+    let tokens: Vec<_> = tokens.iter().map(String::as_str).collect();
+    let (program, arguments) = tokens.split_first()?;
     let program = program.rsplit('/').next()?;
     if let ("sh" | "bash", ["-c", inner]) = (program, arguments) {
         return if inner.contains("-c") { None } else { built_in(inner) };
@@ -97,17 +97,17 @@ pub(crate) fn argv(at: &Place, command: &str, report: &mut Report) -> Option<Vec
         );
         return Some(["/bin/bash", "-c", command, "bash"].map(str::to_owned).to_vec());
     }
-    let Some(mut words) = syntax::words(command).filter(|words| !words.is_empty()) else {
+    let Some(mut tokens) = syntax::tokenize(command).filter(|tokens| !tokens.is_empty()) else {
         report.reject(at, "the command is empty or has an unterminated quotation");
         return None;
     };
-    if !words[0].starts_with('/') {
-        if words[0].contains('/') {
+    if !tokens[0].starts_with('/') {
+        if tokens[0].contains('/') {
             report.warn(at, "the program has a relative path, and scripts run in /; make the path absolute");
         }
-        words.insert(0, "/usr/bin/env".to_owned());
+        tokens.insert(0, "/usr/bin/env".to_owned());
     }
-    Some(words)
+    Some(tokens)
 }
 
 /// Like [`argv`], for a command that must receive the arguments that the caller appends.

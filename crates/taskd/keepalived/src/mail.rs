@@ -41,7 +41,7 @@ pub(crate) fn read(statements: &[Statement], report: &mut Report) -> Option<Targ
     let alert =
         settings.iter().find(|statement| statement.keyword.starts_with("smtp_alert") && !statement.is_off());
     let lists = settings.iter().filter(|statement| statement.keyword == "notification_email");
-    let to: Vec<_> = lists.flat_map(|statement| &statement.block).flat_map(Statement::words).collect();
+    let to: Vec<_> = lists.flat_map(|statement| &statement.block).flat_map(Statement::tokens).collect();
     let server = find("smtp_server").and_then(|statement| statement.arguments.split_first());
     let (Some(alert), Some((host, port)), false) = (alert, server, to.is_empty()) else {
         for Statement { at, keyword, .. } in &settings {

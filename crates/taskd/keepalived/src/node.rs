@@ -75,7 +75,7 @@ fn sync_group<'a>(
     for entry in
         group.block.iter().filter(|statement| statement.keyword == "group").flat_map(|list| &list.block)
     {
-        for name in entry.words() {
+        for name in entry.tokens() {
             let Some(instance) = take(name) else {
                 reader
                     .report

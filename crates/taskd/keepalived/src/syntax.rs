@@ -59,7 +59,7 @@ impl Statement {
         matches!(self.arguments.as_slice(), [value] if ["off", "false", "no"].contains(&value.as_str()))
     }
 
-    pub(crate) fn words(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = &str> {
         std::iter::once(&self.keyword).chain(&self.arguments).map(String::as_str)
     }
 }
@@ -91,14 +91,14 @@ pub(crate) fn tokens(mut line: &str) -> Option<Vec<Token>> {
 }
 
 /// Splits a command into its arguments. Returns `None` if a quotation is not terminated.
-pub(crate) fn words(mut text: &str) -> Option<Vec<String>> {
-    let mut words = Vec::new();
+pub(crate) fn tokenize(mut text: &str) -> Option<Vec<String>> {
+    let mut tokens = Vec::new();
     while !text.trim_start().is_empty() {
         let (next, rest) = word(text.trim_start())?;
-        words.push(next);
+        tokens.push(next);
         text = rest;
     }
-    Some(words)
+    Some(tokens)
 }
 
 /// Returns the first word without its quotes and escapes, and the remaining text.

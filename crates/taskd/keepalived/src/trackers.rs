@@ -125,8 +125,8 @@ impl Tracker {
 
     /// Applies the options of an entry in a `track_*` block.
     fn override_weight(&mut self, entry: &Statement, report: &mut Report) {
-        let words: Vec<_> = entry.arguments.iter().map(String::as_str).collect();
-        let (weight, is_reversed) = match words.as_slice() {
+        let tokens: Vec<_> = entry.arguments.iter().map(String::as_str).collect();
+        let (weight, is_reversed) = match tokens.as_slice() {
             [] => return,
             ["weight", weight] => (*weight, self.is_reversed),
             ["weight", weight, "reverse"] => (*weight, true),

@@ -41,7 +41,7 @@ pub(crate) fn extract_ignoring(
     let mut figment = layers.figment.clone();
     let mut config = figment.extract::<Config>();
     if config.is_err() {
-        figment = one_by_one(layers, &found, &known, &mut problems);
+        figment = check_each_value(layers, &found, &known, &mut problems);
         config = figment.extract();
     }
     if let Err(error) = config {
@@ -125,7 +125,7 @@ fn first_leaf(value: &Value) -> &Value {
 
 /// Deserializes each value separately, because figment stops at the first invalid one. Adds every invalid value to `problems`,
 /// and returns the layers with defaults in place of these values.
-fn one_by_one(layers: &Layers, found: &Dict, known: &Dict, problems: &mut Vec<Problem>) -> Figment {
+fn check_each_value(layers: &Layers, found: &Dict, known: &Dict, problems: &mut Vec<Problem>) -> Figment {
     let mut figment = layers.figment.clone();
     let mut values = Vec::new();
     leaves(&mut Vec::new(), found, known, &mut values);
@@ -141,7 +141,7 @@ fn one_by_one(layers: &Layers, found: &Dict, known: &Dict, problems: &mut Vec<Pr
             figment = figment.merge(Given::at(&path, text));
             continue;
         }
-        let message = error.into_iter().next().map(|error| said(&error.kind)).unwrap_or_default();
+        let message = error.into_iter().next().map(|error| describe(&error.kind)).unwrap_or_default();
         problems.push(Problem { origin: layers.origin_of(first_leaf(&value).tag(), &key), key, message });
         figment = figment.merge(Given::at(&path, default));
     }
@@ -182,7 +182,7 @@ fn leaves(path: &mut Vec<String>, found: &Dict, known: &Dict, leaves_found: &mut
 }
 
 /// Describes why a value is invalid and, for common mistakes, how to correct it.
-fn said(kind: &Kind) -> String {
+fn describe(kind: &Kind) -> String {
     let unit = |number: &str| format!("missing unit in duration {number}: add one, such as \"{number}s\"");
     if let Kind::InvalidValue(Actual::Str(text), expected) = kind
         && expected.contains("duration")
@@ -224,7 +224,7 @@ fn explain(layers: &Layers, errors: Error) -> ConfigError {
         let mut key = error.path.join(".");
         let Kind::MissingField(field) = &error.kind else {
             let origin = layers.origin(&key);
-            return Problem { key, origin, message: said(&error.kind) };
+            return Problem { key, origin, message: describe(&error.kind) };
         };
         if !key.is_empty() {
             key.push('.');

@@ -41,13 +41,13 @@ impl File {
     /// Reads the file at `path`.
     pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = text::read_utf8(path, BYTES_MAX).map_err(|error| {
-            let said = match error {
+            let detail = match error {
                 Unreadable::Io(error) if error.kind() == ErrorKind::NotFound => {
                     format!("file {} not found", path.display())
                 }
                 error => format!("cannot read {}: {error}", path.display()),
             };
-            ConfigError(vec![Problem::at("--config", said)])
+            ConfigError(vec![Problem::at("--config", detail)])
         })?;
         let index = Lines::of(&text);
         let problem = |at: usize, message: String| Problem {
@@ -70,7 +70,7 @@ impl File {
         // Further errors on the same line mostly follow from its first.
         errors.dedup_by_key(|(at, _)| index.number(*at));
         let described = errors.iter().take(DESCRIBED_MAX).map(|&(at, message)| {
-            let hint = text::toml_slip(index.at(at)).map(|hint| format!(" ({hint})")).unwrap_or_default();
+            let hint = text::toml_hint(index.at(at)).map(|hint| format!(" ({hint})")).unwrap_or_default();
             problem(at, format!("invalid TOML: {message}{hint}"))
         });
         let mut problems: Vec<_> = described.collect();

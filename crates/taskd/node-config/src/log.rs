@@ -42,11 +42,11 @@ pub fn directives(level: &str) -> Result<EnvFilter, String> {
         ("all", "trace"),
         ("none", "off"),
     ];
-    let words = || level.split(',').map(|word| word.trim().to_ascii_lowercase());
-    if let Some((word, here)) = ELSEWHERE.iter().find(|(word, _)| words().any(|given| given == *word)) {
+    let levels = || level.split(',').map(|word| word.trim().to_ascii_lowercase());
+    if let Some((word, here)) = ELSEWHERE.iter().find(|(word, _)| levels().any(|given| given == *word)) {
         return Err(format!("invalid log level {word:?}: use {here}"));
     }
-    EnvFilter::try_new(format!("{QUIET},{}", with_todays_crates(level))).map_err(|error| {
+    EnvFilter::try_new(format!("{QUIET},{}", expand_crate_names(level))).map_err(|error| {
         format!(
             "invalid log level {level:?} ({error}): use error, warn, info, debug, trace, or \
              directives such as info,quorum=debug"
@@ -56,7 +56,7 @@ pub fn directives(level: &str) -> Result<EnvFilter, String> {
 
 /// Extends log directives that name a crate of the first release to the crates into which it was split later. For example,
 /// `taskd::supervisor=debug` also sets `node::supervisor`.
-fn with_todays_crates(level: &str) -> String {
+fn expand_crate_names(level: &str) -> String {
     const PARTS: [(&str, &[&str]); 2] =
         [("taskd", &["node", "client", "cli", "audit"]), ("vip", &["addresses"])];
     let mut directives: Vec<String> = level.split(',').map(str::to_owned).collect();
@@ -82,7 +82,7 @@ mod tests {
             ("info,vip::net=trace", "info,vip::net=trace,addresses::net=trace"),
             ("vip[hold{of=a}]=debug", "vip[hold{of=a}]=debug,addresses[hold{of=a}]=debug"),
         ] {
-            assert_eq!(with_todays_crates(written), meant);
+            assert_eq!(expand_crate_names(written), meant);
             assert!(directives(written).is_ok());
         }
     }

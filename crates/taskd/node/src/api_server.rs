@@ -38,7 +38,7 @@ use proto::gate::{Signal, SignalReceipt};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::level::{self, Feature, FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
-use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
+use proto::operate::{Annotation, NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::permit::{Action, Permit};
 use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::runner::OutputChunk;
@@ -58,7 +58,7 @@ use self::leadership::priority_failed;
 use crate::config::Coordination;
 use crate::node_state::StateWatch;
 use crate::notifier::NotifierHandle;
-use crate::settler::SettlerHandle;
+use crate::settler::ReconcilerHandle;
 use crate::{guard, status};
 
 type Result<T> = std::result::Result<T, ApiError>;
@@ -88,7 +88,7 @@ pub(crate) struct Options {
     pub(crate) archive: Option<archive::Handle>,
     pub(crate) failsafe: failsafe::Handle,
     pub(crate) coordination: Coordination,
-    pub(crate) settler: SettlerHandle,
+    pub(crate) reconciler: ReconcilerHandle,
     pub(crate) notifier: NotifierHandle,
     /// Whether the next leader preloads the task log before this node hands over its leadership.
     pub(crate) warm_standby: bool,
@@ -112,7 +112,7 @@ impl ApiServer {
             if spec.rules().on_failure.is_some() {
                 require(Feature::FailureHooks)?;
             }
-            if dispatcher::asks_for_abilities(spec) {
+            if dispatcher::requires_capabilities(spec) {
                 require(Feature::Capabilities)?;
             }
             Ok(())
@@ -214,11 +214,11 @@ impl Api for ApiServer {
         context: Context,
         via: Via,
         tasks: Vec<(TaskId, u64)>,
-        patience_ms: u64,
+        timeout_ms: u64,
     ) -> Result<Vec<TaskView>> {
-        let patience = Duration::from_millis(patience_ms);
-        at_leader!(self, context, via, Watch, watch(tasks, patience_ms), |handle| {
-            self.history(handle).watch(tasks.clone(), patience)
+        let timeout = Duration::from_millis(timeout_ms);
+        at_leader!(self, context, via, Watch, watch(tasks, timeout_ms), |handle| {
+            self.history(handle).watch(tasks.clone(), timeout)
         })
     }
 
@@ -348,7 +348,7 @@ impl Api for ApiServer {
     async fn forget_node(self, context: Context, via: Via, node: NodeId) -> Result<()> {
         self.leader_supports(Feature::NodeDepartures, "forget nodes")?;
         // The leader removes the node itself, so that its own list is updated immediately.
-        at_leader!(self, context, via, Lead, forget_node(node), |_| self.forget(node.clone()))
+        at_leader!(self, context, via, Lead, forget_node(node), |_| self.remove_node(node.clone()))
     }
 
     async fn release_node(self, context: Context, via: Via, node: NodeId) -> Result<NodeReleased> {
@@ -369,12 +369,12 @@ impl Api for ApiServer {
         context: Context,
         via: Via,
         after: Option<String>,
-        patience_ms: u64,
+        timeout_ms: u64,
     ) -> Result<Changes> {
         self.leader_supports(Feature::ChangeFeed, "report changes")?;
-        let patience = Duration::from_millis(patience_ms);
-        at_leader!(self, context, via, Watch, changes(after, patience_ms), |handle| {
-            handle.changes(after.clone(), patience)
+        let timeout = Duration::from_millis(timeout_ms);
+        at_leader!(self, context, via, Watch, changes(after, timeout_ms), |handle| {
+            handle.changes(after.clone(), timeout)
         })
     }
 
@@ -413,7 +413,7 @@ impl Api for ApiServer {
         context: Context,
         via: Via,
         kind: String,
-        pause: Option<Said>,
+        pause: Option<Annotation>,
     ) -> Result<OperateDone> {
         self.leader_supports(Feature::PausedKinds, "pause or resume a kind")?;
         at_leader!(self, context, via, Operate, pause_kind(kind, pause))
@@ -484,9 +484,15 @@ impl Api for ApiServer {
         at_leader!(self, context, via, Write, signal(id, signal), "signalled")
     }
 
-    async fn acknowledge(self, context: Context, via: Via, id: String, said: Said) -> Result<TaskView> {
+    async fn acknowledge(
+        self,
+        context: Context,
+        via: Via,
+        id: String,
+        annotation: Annotation,
+    ) -> Result<TaskView> {
         self.require_feature(&context, via, CallKind::Write, Feature::Notifications).await?;
-        at_leader!(self, context, via, Write, acknowledge(id, said), "acknowledged")
+        at_leader!(self, context, via, Write, acknowledge(id, annotation), "acknowledged")
     }
 
     async fn notify_targets(self, context: Context, via: Via) -> Result<Vec<TargetStatus>> {

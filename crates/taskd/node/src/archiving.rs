@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use archive::{Location, S3Settings};
 use audit::Audit;
-use client::net::{Peers, forget_if_silent};
+use client::net::{Peers, evict_if_silent};
 use futures::future::BoxFuture;
 use node_config::EffectiveArchive;
 use proto::api::{ApiError, ApiErrorKind, Via};
@@ -112,7 +112,7 @@ impl archive::Sources for Sources {
                 client.status(tarpc::context::current(), Via::Peer).await.ok()?.ok()
             });
             let Ok(Some(status)) = tokio::time::timeout(LEADER_TIMEOUT, request).await else {
-                forget_if_silent(&self.peers, Service::Api, &leader.address);
+                evict_if_silent(&self.peers, Service::Api, &leader.address);
                 return None;
             };
             Some(status.archive.map(|archive| *archive).unwrap_or_default())

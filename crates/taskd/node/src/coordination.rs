@@ -18,7 +18,7 @@ const SERVER_WITHIN: Duration = Duration::from_millis(500);
 const ALL_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// The maximum size of a server's response to `srvr`, in bytes.
-const ANSWER_BYTES_MAX: u64 = 4 * 1024;
+const RESPONSE_BYTES_MAX: u64 = 4 * 1024;
 
 /// The mode that a ZooKeeper server reports when it has lost its quorum and serves only reads.
 const READ_ONLY: &str = "read-only";
@@ -29,11 +29,11 @@ const SERVERS_MAX: usize = 16;
 /// Queries the state of all servers in `hosts` concurrently.
 pub(crate) async fn servers(network: &SharedNetwork, hosts: &str) -> Vec<ServerStatus> {
     let servers = hosts.split('/').next().unwrap_or_default().split(',').map(str::trim);
-    let asked = servers.take(SERVERS_MAX).map(|address| async move {
+    let queries = servers.take(SERVERS_MAX).map(|address| async move {
         let state = state(network, address).await;
         ServerStatus { address: address.to_owned(), state }
     });
-    join_all(asked).await
+    join_all(queries).await
 }
 
 async fn state(network: &SharedNetwork, address: &str) -> ServerState {
@@ -43,7 +43,7 @@ async fn state(network: &SharedNetwork, address: &str) -> ServerState {
         Err(_) => return ServerState::NoAnswer,
     };
     let response = tokio::time::timeout(SERVER_WITHIN, srvr(stream)).await;
-    response.map_or(ServerState::Silent, |response| said(&response.unwrap_or_default()))
+    response.map_or(ServerState::Silent, |response| state_from_response(&response.unwrap_or_default()))
 }
 
 /// Returns the state of a server to which the connection failed with `error`.
@@ -59,10 +59,10 @@ fn unreachable(error: &io::Error) -> ServerState {
 }
 
 /// Derives the state of a server from its response to `srvr`.
-fn said(answer: &str) -> ServerState {
-    if answer.is_empty() {
+fn state_from_response(response: &str) -> ServerState {
+    if response.is_empty() {
         ServerState::Closes
-    } else if Srvr::parse(answer) == Srvr::NoQuorum || mode(answer) == Some(READ_ONLY) {
+    } else if Srvr::parse(response) == Srvr::NoQuorum || mode(response) == Some(READ_ONLY) {
         ServerState::NoQuorum
     } else {
         ServerState::Serves
@@ -70,17 +70,17 @@ fn said(answer: &str) -> ServerState {
 }
 
 /// Returns the mode that a server reports: `leader`, `follower`, `standalone`, ….
-fn mode(answer: &str) -> Option<&str> {
-    answer.lines().find_map(|line| line.strip_prefix("Mode: ")).map(str::trim)
+fn mode(response: &str) -> Option<&str> {
+    response.lines().find_map(|line| line.strip_prefix("Mode: ")).map(str::trim)
 }
 
 /// Queries the `hosts` sequentially until one reports its version and mode.
-pub(crate) async fn ask(network: &SharedNetwork, hosts: &str) -> Option<CoordinationService> {
+pub(crate) async fn query(network: &SharedNetwork, hosts: &str) -> Option<CoordinationService> {
     let all = async {
         for server in hosts.split(',') {
             let query = async { srvr(network.connect(server.trim()).await.ok()?).await };
-            let answer = tokio::time::timeout(SERVER_WITHIN, query).await;
-            if let Some(service) = answer.ok().flatten().as_deref().and_then(parse) {
+            let response = tokio::time::timeout(SERVER_WITHIN, query).await;
+            if let Some(service) = response.ok().flatten().as_deref().and_then(parse) {
                 return Some(service);
             }
         }
@@ -92,18 +92,18 @@ pub(crate) async fn ask(network: &SharedNetwork, hosts: &str) -> Option<Coordina
 async fn srvr(stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<String> {
     let mut response = Vec::new();
     let (reader, writer) = tokio::io::split(stream);
-    Word::Srvr.send(tokio::io::join(reader.take(ANSWER_BYTES_MAX), writer), &mut response).await.ok()?;
+    Word::Srvr.send(tokio::io::join(reader.take(RESPONSE_BYTES_MAX), writer), &mut response).await.ok()?;
     String::from_utf8(response).ok()
 }
 
 /// Parses a server's response to `srvr`. Returns `None` if it lacks the version or the mode, for example because the command is
 /// disabled.
-fn parse(answer: &str) -> Option<CoordinationService> {
-    let value = |name: &str| answer.lines().find_map(|line| line.strip_prefix(name));
+fn parse(response: &str) -> Option<CoordinationService> {
+    let value = |name: &str| response.lines().find_map(|line| line.strip_prefix(name));
     let version = value("Zookeeper version: ")?;
     let version: String =
         version.split([',', ' ']).next()?.chars().filter(|c| c.is_ascii_graphic()).take(64).collect();
-    let standalone = mode(answer)? == "standalone";
+    let standalone = mode(response)? == "standalone";
     // ZooKeeper's version is followed by its build: 3.8.0-6a76182b…
     let release = version.split('-').next()?;
     Some(match (standalone, version.contains(KEEPER)) {
@@ -129,13 +129,13 @@ mod tests {
         ] {
             assert_eq!(unreachable(&io::Error::from(kind)), state, "{kind:?}");
         }
-        assert_eq!(said(""), ServerState::Closes);
+        assert_eq!(state_from_response(""), ServerState::Closes);
         assert_eq!(
-            said("This ZooKeeper instance is not currently serving requests\n"),
+            state_from_response("This ZooKeeper instance is not currently serving requests\n"),
             ServerState::NoQuorum
         );
-        assert_eq!(said("Zookeeper version: 3.8.0\nMode: follower\n"), ServerState::Serves);
-        assert_eq!(said("Zookeeper version: 3.8.0\nMode: read-only\n"), ServerState::NoQuorum);
+        assert_eq!(state_from_response("Zookeeper version: 3.8.0\nMode: follower\n"), ServerState::Serves);
+        assert_eq!(state_from_response("Zookeeper version: 3.8.0\nMode: read-only\n"), ServerState::NoQuorum);
     }
 
     /// A read-only server still responds to `srvr`, and serves reads for clients that accept that mode.

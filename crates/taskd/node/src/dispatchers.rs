@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::net::{Peers, forget_if_silent};
+use client::net::{Peers, evict_if_silent};
 use coord::Term;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -98,6 +98,6 @@ impl dispatcher::Runners for ToRunners {
     }
 
     fn call_failed(&self, address: &str) {
-        forget_if_silent(&self.peers, Service::Runner, address);
+        evict_if_silent(&self.peers, Service::Runner, address);
     }
 }

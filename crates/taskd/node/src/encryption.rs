@@ -7,7 +7,7 @@ use std::time::Duration;
 use access::{Caller, Opener};
 use client::net::{Dialing, Duplex, Encrypted, Origin, SharedNetwork, encrypted_like};
 use clock::{LogLimiter, SharedClock};
-use listener::{Door, Visitor, first_byte};
+use listener::{Applicant, Door, first_byte};
 use node_config::{exposed_ports, http_certificate, tls_credentials, tls_name};
 use proto::NodeId;
 use proto::status::EncryptionStatus;
@@ -23,7 +23,7 @@ use crate::guard::{Mode, opener};
 use crate::tls_state;
 
 /// The interval at which the certificate files are reread.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The minimum interval between attempts to upgrade the connections to a node that did not support TLS.
 const TRY_EVERY: Duration = Duration::from_secs(10);
@@ -219,15 +219,15 @@ impl Encryption {
     /// Returns the admission check for incoming connections.
     pub(crate) fn door(&self) -> Door {
         let this = self.clone();
-        Door { tls: self.tls.clone(), admits: Arc::new(move |visitor| this.admit(visitor)) }
+        Door { tls: self.tls.clone(), admits: Arc::new(move |applicant| this.admit(applicant)) }
     }
 
-    fn admit(&self, visitor: &Visitor<'_>) -> Result<(), String> {
-        let Some(certificate) = visitor.certificate else {
-            let is_far = || is_far(visitor.origin, opener);
+    fn admit(&self, applicant: &Applicant<'_>) -> Result<(), String> {
+        let Some(certificate) = applicant.certificate else {
+            let is_far = || is_far(applicant.origin, opener);
             return if self.is_required() && is_far() { Err(ENCRYPTED_ONLY.to_owned()) } else { Ok(()) };
         };
-        match visitor.node {
+        match applicant.node {
             Some(node) if !self.is_node(certificate) => Err(format!(
                 "the certificate of {} is a client certificate, but {node} connected as a node",
                 self.caller(certificate)
@@ -242,10 +242,10 @@ impl Encryption {
 
     /// Waits until a connection is no longer acceptable, and returns the reason. An unencrypted connection is closed once
     /// `tls.peers` requires TLS.
-    pub(crate) async fn refusal(&self, visitor: Visitor<'_>) -> String {
+    pub(crate) async fn wait_for_rejection(&self, applicant: Applicant<'_>) -> String {
         let mut settings = self.settings.subscribe();
         loop {
-            if let Err(why) = self.admit(&visitor) {
+            if let Err(why) = self.admit(&applicant) {
                 return why;
             }
             // This cannot fail, because `self` holds the sender.
@@ -280,7 +280,7 @@ impl Encryption {
     pub(crate) async fn keep(self, clock: SharedClock, ending: CancellationToken) {
         let mut known = Vec::new();
         let mut log_limiter = LogLimiter::new(WARN_EVERY);
-        while ending.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+        while ending.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
             let settings = self.settings.borrow().clone();
             let read_as = settings.clone();
             // Read on a blocking thread, because the disk may hang.
@@ -360,7 +360,7 @@ impl Encryption {
     }
 
     /// Returns the addresses of unencrypted peers that are due for another TLS attempt.
-    pub(crate) fn worth_a_try(&self) -> Vec<String> {
+    pub(crate) fn due_for_tls_retry(&self) -> Vec<String> {
         self.network.unencrypted_since(TRY_EVERY)
     }
 

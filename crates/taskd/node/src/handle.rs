@@ -14,7 +14,7 @@ use crate::summary::Summaries;
 use crate::supervisor::{StopCause, StopReport, StopRequester};
 
 /// Time by which a stop may exceed its deadline, so that the watchdog can call the [`HangPolicy`](crate::HangPolicy) first.
-const WATCHDOG_ENDS_IT: Duration = Duration::from_millis(500);
+const WATCHDOG_MARGIN: Duration = Duration::from_millis(500);
 
 /// A handle to a running node. Stop the node with [`stop`](Self::stop).
 ///
@@ -100,9 +100,9 @@ impl NodeHandle {
         let drains = *self.stop.on_stop.borrow() == OnStop::Drain;
         self.stop.request_as(if drains { OnStop::Kill } else { *self.stop.on_stop.borrow() });
         let within = self.stop_within;
-        tokio::time::timeout(within + WATCHDOG_ENDS_IT, self.join()).await.unwrap_or_else(|_| StopReport {
+        tokio::time::timeout(within + WATCHDOG_MARGIN, self.join()).await.unwrap_or_else(|_| StopReport {
             cause: StopCause::Requested,
-            took: within + WATCHDOG_ENDS_IT,
+            took: within + WATCHDOG_MARGIN,
             abandoned: vec!["node"],
         })
     }

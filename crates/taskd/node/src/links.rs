@@ -20,7 +20,7 @@ use tarpc::context::Context;
 use crate::node_state::StateWatch;
 use crate::reach::MemberProbe;
 use crate::standby::{self, StandbyHandle};
-use client::net::{Peers, forget_if_silent};
+use client::net::{Peers, evict_if_silent};
 
 /// Timeout of a runner's report of finished attempts. Long enough for the leader to write to disk.
 const REPORT_WITHIN: Duration = Duration::from_secs(3);
@@ -62,14 +62,14 @@ impl ToLeader {
     async fn find(&self) -> Result<Found, LinkError> {
         if let Some(handle) = self.node_state.dispatcher().filter(|_| !self.node_state.has_leader_hint()) {
             // This node leads now, so the former leader's silence no longer matters.
-            self.node_state.peer_history().leader_answered();
+            self.node_state.peer_history().leader_responded();
             return Ok(Found::Here(handle));
         }
         match self.node_state.leader_address() {
             Some(address) if address != self.address => {
                 let begun = self.clock.now();
                 // Checked here, because the runner drops a heartbeat at its timeout.
-                forget_if_silent(&self.peers, Service::Leader, &address);
+                evict_if_silent(&self.peers, Service::Leader, &address);
                 match self.peers.leader(&address).await {
                     Ok(client) => Ok(Found::There(address, client)),
                     Err(error) => {
@@ -82,16 +82,16 @@ impl ToLeader {
         }
     }
 
-    fn answer<T>(
+    fn handle_response<T>(
         &self,
         address: &str,
         begun: clock::Instant,
-        answer: Result<Result<T, NotLeading>, RpcError>,
+        response: Result<Result<T, NotLeading>, RpcError>,
     ) -> Result<T, LinkError> {
-        match answer {
-            Ok(answer) => {
-                self.node_state.peer_history().leader_answered();
-                answer.map_err(LinkError::NotLeading)
+        match response {
+            Ok(response) => {
+                self.node_state.peer_history().leader_responded();
+                response.map_err(LinkError::NotLeading)
             }
             Err(error) => {
                 self.node_state.peer_history().leader_silent(address, begun);
@@ -111,8 +111,8 @@ impl runner::LeaderLink for ToLeader {
                     let begun = self.clock.now();
                     // Recorded in advance, because the runner abandons a heartbeat that gets no response in time.
                     self.node_state.peer_history().leader_silent(&address, begun);
-                    let answer = client.heartbeat(tarpc::context::current(), beat).await;
-                    self.answer(&address, begun, answer)
+                    let response = client.heartbeat(tarpc::context::current(), beat).await;
+                    self.handle_response(&address, begun, response)
                 }
             }?;
             let recorded = record_grant(&self.marks, &self.clock, &reply).await;
@@ -129,8 +129,8 @@ impl runner::LeaderLink for ToLeader {
                 Found::Here(handle) => handle.outcomes(report).await.map_err(LinkError::NotLeading),
                 Found::There(address, client) => {
                     let begun = self.clock.now();
-                    let answer = client.outcomes(context_for(REPORT_WITHIN), report).await;
-                    self.answer(&address, begun, answer)
+                    let response = client.outcomes(context_for(REPORT_WITHIN), report).await;
+                    self.handle_response(&address, begun, response)
                 }
             }
         })
@@ -182,8 +182,8 @@ pub(crate) fn next_leader(view: &View, to: Option<&NodeId>) -> Option<(NodeId, S
 /// Dropping the future does not cancel the request.
 pub(crate) async fn prepare(peers: &Peers, address: &str, within: Duration) -> Result<(), String> {
     let client = peers.leader(address).await.map_err(|error| error.to_string())?;
-    let answer = client.prepare(context_for(within.min(standby::READ_WITHIN))).await;
-    answer.unwrap_or_else(|error| Err(error.to_string()))
+    let response = client.prepare(context_for(within.min(standby::READ_WITHIN))).await;
+    response.unwrap_or_else(|error| Err(error.to_string()))
 }
 
 /// The server for [`ToLeader`]. It handles the heartbeats and reports of runners while this node leads.

@@ -52,7 +52,7 @@ impl Listeners {
     ) -> Result<Self, StartError> {
         let node = &mut config.node;
         let limits = Limits { connections_max: node.connections_max, ..Limits::default() };
-        let wish = Wish::of(node, Uid::effective().is_root(), Path::new(DEFAULT_SOCKET));
+        let wish = SocketPolicy::of(node, Uid::effective().is_root(), Path::new(DEFAULT_SOCKET));
         let failed = |source| StartError::Listen { address: node.listen, source };
         let port = Listener::bind(network, node.listen, identity.clone(), limits).await.map_err(failed)?;
         if node.listen.port() == 0 {
@@ -91,14 +91,14 @@ fn affordable(limits: Limits, files: Option<u64>) -> Limits {
 
 /// Whether the node should listen on a Unix socket.
 #[derive(Debug, PartialEq, Eq)]
-enum Wish {
+enum SocketPolicy {
     Without,
     /// The socket is the default one, and the node runs without it if binding fails.
     IfPossible(PathBuf),
     Required(PathBuf),
 }
 
-impl Wish {
+impl SocketPolicy {
     /// Determines the socket for `node`. Unless one is configured, only the machine's primary node uses `default`: the node that
     /// runs as root and listens on the default port.
     fn of(node: &config::Node, is_root: bool, default: &Path) -> Self {
@@ -150,18 +150,18 @@ mod tests {
             let mut node = Config::new("n1".parse().unwrap(), "zk:2181").node;
             node.socket = socket.map(PathBuf::from);
             node.listen.set_port(port);
-            Wish::of(&node, is_root, default)
+            SocketPolicy::of(&node, is_root, default)
         };
-        assert_eq!(wish(None, DEFAULT_PORT, true), Wish::IfPossible(default.to_owned()));
-        assert_eq!(wish(None, DEFAULT_PORT, false), Wish::Without);
-        assert_eq!(wish(None, 10_602, true), Wish::Without);
-        assert_eq!(wish(None, 0, true), Wish::Without);
-        assert_eq!(wish(Some(""), DEFAULT_PORT, true), Wish::Without);
-        assert_eq!(wish(Some("/a/socket"), 0, false), Wish::Required("/a/socket".into()));
+        assert_eq!(wish(None, DEFAULT_PORT, true), SocketPolicy::IfPossible(default.to_owned()));
+        assert_eq!(wish(None, DEFAULT_PORT, false), SocketPolicy::Without);
+        assert_eq!(wish(None, 10_602, true), SocketPolicy::Without);
+        assert_eq!(wish(None, 0, true), SocketPolicy::Without);
+        assert_eq!(wish(Some(""), DEFAULT_PORT, true), SocketPolicy::Without);
+        assert_eq!(wish(Some("/a/socket"), 0, false), SocketPolicy::Required("/a/socket".into()));
         let embedded = Config::new("n1".parse().unwrap(), "zk:2181").node;
         assert_eq!(
-            Wish::of(&embedded, true, default),
-            Wish::Without,
+            SocketPolicy::of(&embedded, true, default),
+            SocketPolicy::Without,
             "a program that embeds a node has to ask for it"
         );
     }
@@ -181,10 +181,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("taskd.sock");
         let (identity, limits) = (Identity::node("n1".parse().unwrap()), Limits::default());
-        let held = Wish::IfPossible(path.clone()).grant(&identity, limits).await.unwrap();
+        let held = SocketPolicy::IfPossible(path.clone()).grant(&identity, limits).await.unwrap();
         assert!(held.is_some());
-        assert!(Wish::IfPossible(path.clone()).grant(&identity, limits).await.unwrap().is_none());
-        let error = Wish::Required(path.clone()).grant(&identity, limits).await.unwrap_err();
+        assert!(SocketPolicy::IfPossible(path.clone()).grant(&identity, limits).await.unwrap().is_none());
+        let error = SocketPolicy::Required(path.clone()).grant(&identity, limits).await.unwrap_err();
         let error = text::with_causes(&error).to_string();
         assert!(error.contains(path.to_str().unwrap()) && error.contains("node.socket"), "{error}");
     }

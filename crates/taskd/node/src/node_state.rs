@@ -71,7 +71,7 @@ pub(crate) struct NodeState {
     /// The pending nodes on the roster, each with the time at which this node first saw it pending.
     pub(crate) pending_since: BTreeMap<NodeId, Instant>,
     /// Reason why the node cannot join the cluster or lead it at the moment.
-    pub(crate) trouble: Option<String>,
+    pub(crate) last_error: Option<String>,
     /// A problem that an operator must solve before this node can join the cluster, with a hint.
     pub(crate) barrier: Option<Advice>,
     /// The recorded history of the other nodes, such as how often they have joined.
@@ -93,9 +93,9 @@ impl NodeState {
     ) -> bool {
         let since = |with| self.busy.iter().find(|busy| busy.with == with).map_or(now, |busy| busy.since);
         let busy: Vec<_> = work.iter().map(|with| Busy { with: *with, since: since(*with) }).collect();
-        let news = self.stage != stage || self.busy != busy || self.ending != ending;
+        let is_changed = self.stage != stage || self.busy != busy || self.ending != ending;
         (self.stage, self.busy, self.ending) = (stage, busy, ending);
-        news
+        is_changed
     }
 }
 

@@ -24,7 +24,7 @@ use client::net::{Identity, SharedNetwork, connect_api};
 const FILE: &str = "owner.json";
 
 /// The timeout for querying the node at the recorded address. After a crash, the connection is refused immediately.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Record of the node that last used a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ impl Owner {
     /// restored nodes can start.
     pub(crate) async fn check(path: &Path, network: &SharedNetwork) -> Result<(), Copied> {
         let Some(owner) = read(path) else { return Ok(()) };
-        let lives = is_locked_elsewhere(path, &owner.directory) || owner.answers(network).await;
+        let lives = is_locked_elsewhere(path, &owner.directory) || owner.responds(network).await;
         if lives { Err(Copied { copy: path.to_owned(), owner: Box::new(owner) }) } else { Ok(()) }
     }
 
@@ -77,18 +77,18 @@ impl Owner {
 
     /// Returns true if the process that wrote this record still responds at its address. A restarted node at the same address
     /// does not count.
-    async fn answers(&self, network: &SharedNetwork) -> bool {
-        let ask = async {
+    async fn responds(&self, network: &SharedNetwork) -> bool {
+        let query = async {
             let identity = Identity::client();
             let connection =
-                connect_api(network, &self.daemon.address, &identity, ANSWERS_WITHIN).await.ok()?;
+                connect_api(network, &self.daemon.address, &identity, RESPONSE_TIMEOUT).await.ok()?;
             let context = tarpc::context::current();
             tokio::select! {
-                answer = connection.client.incarnation(context, Via::Client) => answer.ok()?.ok(),
+                response = connection.client.incarnation(context, Via::Client) => response.ok()?.ok(),
                 () = connection.dispatch => None,
             }
         };
-        tokio::time::timeout(ANSWERS_WITHIN, ask).await.ok().flatten() == Some(self.incarnation)
+        tokio::time::timeout(RESPONSE_TIMEOUT, query).await.ok().flatten() == Some(self.incarnation)
     }
 }
 

@@ -23,10 +23,10 @@ const FLAPS_FROM: usize = 4;
 
 /// The times at which other nodes joined the cluster, and since when the leader has been unresponsive. Clones share the history.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PeerHistory(Arc<Mutex<Remembered>>);
+pub(crate) struct PeerHistory(Arc<Mutex<History>>);
 
 #[derive(Debug, Default)]
-struct Remembered {
+struct History {
     /// The address of an unresponsive leader, and the start of the first call without a response. `None` if the leader responded
     /// to the last call.
     silent: Option<(String, Instant)>,
@@ -42,33 +42,33 @@ struct Joins {
 
 impl PeerHistory {
     /// Records that the leader responded to a call.
-    pub(crate) fn leader_answered(&self) {
+    pub(crate) fn leader_responded(&self) {
         self.0.lock().silent = None;
     }
 
     /// Records that a call to the leader at `address`, started at `begun`, got no response.
     pub(crate) fn leader_silent(&self, address: &str, begun: Instant) {
-        let mut remembered = self.0.lock();
-        if remembered.silent.as_ref().is_none_or(|(known, _)| known != address) {
-            remembered.silent = Some((address.to_owned(), begun));
+        let mut history = self.0.lock();
+        if history.silent.as_ref().is_none_or(|(known, _)| known != address) {
+            history.silent = Some((address.to_owned(), begun));
         }
     }
 
     /// Returns how long the leader at `address` has been unresponsive. `None` if it responded to the last call.
     pub(crate) fn silent_for(&self, address: &str, now: Instant) -> Option<Duration> {
-        let remembered = self.0.lock();
-        let (_, since) = remembered.silent.as_ref().filter(|(known, _)| known == address)?;
+        let history = self.0.lock();
+        let (_, since) = history.silent.as_ref().filter(|(known, _)| known == address)?;
         Some(now.since(*since))
     }
 
     /// Records the current members and their sequence numbers, to detect nodes that have rejoined.
     pub(crate) fn members<'a>(&self, members: impl Iterator<Item = (&'a NodeId, u64)>, now: Instant) {
-        let mut remembered = self.0.lock();
+        let mut history = self.0.lock();
         for (node, sequence) in members {
-            if remembered.joins.len() >= NODES_MAX && !remembered.joins.contains_key(node) {
-                remembered.joins.retain(|_, joins| joins.recent(now) > 0);
+            if history.joins.len() >= NODES_MAX && !history.joins.contains_key(node) {
+                history.joins.retain(|_, joins| joins.recent(now) > 0);
             }
-            let joins = remembered.joins.entry(node.clone()).or_default();
+            let joins = history.joins.entry(node.clone()).or_default();
             // Two members with the same ID alternate in the list, which does not count as flapping.
             if joins.last.is_none_or(|known| sequence > known) {
                 joins.last = Some(sequence);
@@ -81,8 +81,8 @@ impl PeerHistory {
     }
 
     pub(crate) fn flapping(&self, now: Instant) -> Vec<Flapping> {
-        let remembered = self.0.lock();
-        let flaps = remembered.joins.iter().filter_map(|(node, joins)| {
+        let history = self.0.lock();
+        let flaps = history.joins.iter().filter_map(|(node, joins)| {
             let count = joins.recent(now);
             let first = joins.at.iter().rev().nth(count.checked_sub(1)?)?;
             (count >= FLAPS_FROM).then(|| Flapping {
@@ -116,7 +116,7 @@ mod tests {
         memory.leader_silent("a:1", at(12));
         assert_eq!(memory.silent_for("a:1", at(15)), Some(Duration::from_secs(5)));
         assert_eq!(memory.silent_for("b:1", at(15)), None, "another leader is another matter");
-        memory.leader_answered();
+        memory.leader_responded();
         assert_eq!(memory.silent_for("a:1", at(15)), None);
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::net::{Peers, forget_if_silent};
+use client::net::{Peers, evict_if_silent};
 use failsafe::TransportError;
 use futures::future::BoxFuture;
 use proto::Incarnation;
@@ -13,10 +13,10 @@ use crate::config::Config;
 use crate::node_state::NodeState;
 
 /// The time for which a serving leader continues to promise. It covers the reconnection of all nodes after an outage.
-const PATIENCE_MAX: Duration = Duration::from_secs(15);
+const LEADER_PROMISE_MAX: Duration = Duration::from_secs(15);
 
 /// The lower bound of that time, for short fences. Reconnecting takes a few seconds regardless of the fence.
-const PATIENCE_MIN: Duration = Duration::from_secs(5);
+const LEADER_PROMISE_MIN: Duration = Duration::from_secs(5);
 
 /// Returns the settings for this node's promises.
 pub(crate) fn settings(config: &Config, incarnation: Incarnation) -> promises::Settings {
@@ -26,7 +26,7 @@ pub(crate) fn settings(config: &Config, incarnation: Incarnation) -> promises::S
         incarnation,
         fence,
         drift: config.tasks.drift,
-        patience: (fence / 2).clamp(PATIENCE_MIN, PATIENCE_MAX),
+        leader_promise: (fence / 2).clamp(LEADER_PROMISE_MIN, LEADER_PROMISE_MAX),
     }
 }
 
@@ -58,6 +58,6 @@ impl failsafe::Transport for ToRoster {
     }
 
     fn timed_out(&self, address: &str) {
-        forget_if_silent(&self.0, Service::Leader, address);
+        evict_if_silent(&self.0, Service::Leader, address);
     }
 }

@@ -8,7 +8,7 @@ use audit::Recorded;
 use client::net::{Duplex, Lane, Origin};
 use clock::SharedClock;
 use failpoints::Failpoints;
-use listener::{Incoming, Visitor, serve, serve_metered};
+use listener::{Applicant, Incoming, serve, serve_metered};
 use proto::api::Api;
 use proto::hello::Service as Wanted;
 use proto::leader::LeaderRpc;
@@ -25,12 +25,12 @@ use crate::http::HttpArrival;
 use crate::http_backend::{HttpConnection, NodeParts};
 use crate::links::LeaderServer;
 use crate::listeners::{Accepted, Listeners};
-use crate::metrics::{Connections, Entrance, Metrics};
+use crate::metrics::{Connections, ListenerKind, Metrics};
 use crate::node_state::StateWatch;
 use crate::notifier::Notifiers;
 use crate::outage::OutageProbe;
 use crate::reach::Prober;
-use crate::settler::Settler;
+use crate::settler::Reconciler;
 use crate::standby::Reader;
 use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::Watchdog;
@@ -38,13 +38,13 @@ use crate::supervisor::{self, Components, StopReport, StopRequester, Supervisor}
 use crate::vips::AddressAccess;
 
 /// The maximum time to wait for the background tasks, such as the standby reader, after the rest of the node has stopped.
-const READER_ENDS_WITHIN: Duration = Duration::from_millis(200);
+const BACKGROUND_STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The maximum time for notifying HTTP clients that the node is stopping.
-const VISITS_END_WITHIN: Duration = Duration::from_millis(200);
+const HTTP_STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Upper bound on writing the last entries of the audit log.
-const AUDIT_ENDS_WITHIN: Duration = Duration::from_millis(300);
+const AUDIT_STOP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A node with all its parts, ready to run.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub(crate) struct NodeTask {
     pub(crate) servers: Servers,
     pub(crate) audit: audit::Writer,
     pub(crate) reader: Reader,
-    pub(crate) settler: Settler,
+    pub(crate) reconciler: Reconciler,
     pub(crate) notifiers: Notifiers,
     pub(crate) prober: Prober,
     pub(crate) stalls: StallDetectors,
@@ -78,7 +78,7 @@ pub(crate) struct Exclusive {
 impl NodeTask {
     /// Runs the supervisor, and serves connections until it exits.
     pub(crate) async fn run(self, stop: StopRequester) -> StopReport {
-        let Self { supervisor, components, mut listeners, servers, reader, settler, prober, .. } = self;
+        let Self { supervisor, components, mut listeners, servers, reader, reconciler, prober, .. } = self;
         let Self { audit, notifiers, stalls, clock, failpoints, watchdog, exclusive, .. } = self;
         let (mut connections, mut visits) = (JoinSet::new(), JoinSet::new());
         // Leases, heartbeats and promises are served first.
@@ -87,7 +87,8 @@ impl NodeTask {
         let mut reading = JoinSet::new();
         let ending = CancellationToken::new();
         reading.spawn(stalls.dispatcher.watch("the standby reader", reader.run(ending.clone())));
-        reading.spawn(stalls.dispatcher.watch("the configuration reconciler", settler.run(ending.clone())));
+        reading
+            .spawn(stalls.dispatcher.watch("the configuration reconciler", reconciler.run(ending.clone())));
         let notifiers = notifiers.run(servers.api.options.status.clone(), ending.clone());
         reading.spawn(stalls.notifier.watch("the term monitor", notifiers));
         reading.spawn(stalls.quorum.watch("the prober", prober.run(ending.clone())));
@@ -104,7 +105,7 @@ impl NodeTask {
                     match arrival {
                         Accepted::Rpc(incoming) => {
                             let is_client = incoming.service == Wanted::Api;
-                            let served = stalls.listener.watch("a connection", servers.answer_while_accepted(*incoming));
+                            let served = stalls.listener.watch("a connection", servers.serve_while_accepted(*incoming));
                             if is_client {
                                 connections.spawn(clients.run(served));
                             } else {
@@ -112,7 +113,7 @@ impl NodeTask {
                             }
                         }
                         Accepted::Http(arrival) => {
-                            let served = servers.answer_http(arrival);
+                            let served = servers.handle_http(arrival);
                             visits.spawn(clients.run(stalls.listener.watch("an HTTP connection", served)));
                         }
                     }
@@ -125,17 +126,18 @@ impl NodeTask {
         http.end();
         // Let streamed responses finish gracefully, so that their readers can distinguish a shutdown from a lost connection.
         let _ =
-            tokio::time::timeout(VISITS_END_WITHIN, async { while visits.join_next().await.is_some() {} })
+            tokio::time::timeout(HTTP_STOP_TIMEOUT, async { while visits.join_next().await.is_some() {} })
                 .await;
         visits.shutdown().await;
         ending.cancel();
         // The standby's session fences nothing, so it may expire instead of being closed.
-        let _ =
-            tokio::time::timeout(READER_ENDS_WITHIN, async { while reading.join_next().await.is_some() {} })
-                .await;
+        let _ = tokio::time::timeout(BACKGROUND_STOP_TIMEOUT, async {
+            while reading.join_next().await.is_some() {}
+        })
+        .await;
         reading.shutdown().await;
         // Stop the audit log after the connections, whose last calls are recorded as they close.
-        audit.stop(AUDIT_ENDS_WITHIN).await;
+        audit.stop(AUDIT_STOP_TIMEOUT).await;
         drop(listeners);
         supervisor::record(&failpoints, &clock, "close", "listener");
         // The watchdog monitors the shutdown up to this point.
@@ -161,7 +163,7 @@ pub(crate) struct Servers {
 
 impl Servers {
     /// Serves one HTTP connection until its client disconnects or a new connection takes its slot.
-    async fn answer_http(self, arrival: HttpArrival) {
+    async fn handle_http(self, arrival: HttpArrival) {
         let HttpArrival { stream, origin, slot } = arrival;
         tokio::select! {
             biased;
@@ -171,7 +173,7 @@ impl Servers {
     }
 
     async fn serve_http(self, stream: Box<dyn Duplex>, origin: Origin, slot: &web::Slot) {
-        let _open = self.connections.open(Entrance::Http);
+        let _open = self.connections.open(ListenerKind::Http);
         let Some((stream, encrypted)) = self.encryption.receive_http(stream, origin).await else { return };
         let opener = self.opener(origin);
         let server = match origin {
@@ -199,19 +201,19 @@ impl Servers {
     }
 
     /// Serves one connection until its client disconnects, or until it no longer meets the encryption requirements.
-    async fn answer_while_accepted(self, incoming: Incoming) {
+    async fn serve_while_accepted(self, incoming: Incoming) {
         let (encryption, origin) = (self.encryption.clone(), incoming.origin);
         let (certificate, node) = (incoming.certificate.clone(), incoming.peer.node.clone());
-        let visitor = Visitor { origin, certificate: certificate.as_ref(), node: node.as_ref() };
+        let applicant = Applicant { origin, certificate: certificate.as_ref(), node: node.as_ref() };
         tokio::select! {
             biased;
-            why = encryption.refusal(visitor) => tracing::info!(?origin, "closed connection: {why}"),
-            () = self.answer(incoming) => {}
+            why = encryption.wait_for_rejection(applicant) => tracing::info!(?origin, "closed connection: {why}"),
+            () = self.serve_rpc(incoming) => {}
         }
     }
 
     /// Serves one connection until its client disconnects.
-    async fn answer(self, incoming: Incoming) {
+    async fn serve_rpc(self, incoming: Incoming) {
         let opener = self.opener(incoming.origin);
         let Self { api, leader, gate, encryption, node_state, connections, http, .. } = self;
         let _open = connections.open(incoming.origin.into());

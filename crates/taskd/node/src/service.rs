@@ -8,7 +8,7 @@ mod error;
 use std::fmt;
 use std::sync::Arc;
 
-use runner::{Unfit, Work, WorkError};
+use runner::{InvalidPayload, Work, WorkError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -59,10 +59,10 @@ impl<S> fmt::Debug for Typed<S> {
 }
 
 impl<S: Service> runner::TaskService for Typed<S> {
-    fn prepare(&self, mut task: runner::Task) -> Result<Work, Unfit> {
+    fn prepare(&self, mut task: runner::Task) -> Result<Work, InvalidPayload> {
         let payload = match parse::<S::Payload>(&std::mem::take(&mut task.payload)) {
             Ok(payload) => payload,
-            // Fail permanently instead of returning `Unfit`, which would try another node: no node can parse this payload.
+            // Fail permanently instead of returning `InvalidPayload`, which would try another node: no node can parse this payload.
             Err(what) => {
                 let message = format!("invalid payload for kind {:?}: {what}", self.kind);
                 return Ok(Work::InProcess(Box::pin(std::future::ready(Err(WorkError {

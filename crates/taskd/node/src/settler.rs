@@ -1,7 +1,7 @@
 //! Applies the jobs, schedules, quotas and notification targets of the cluster configuration while this node leads.
 //!
 //! ```text
-//! config in ZooKeeper ──follow──► Settler ──configure──► dispatcher, which records the revision that it has applied
+//! config in ZooKeeper ──follow──► Reconciler ──configure──► dispatcher, which records the revision that it has applied
 //!                                    ▲ └──────targets───► notifier
 //! an apply ──commit, then settle─────┘
 //! ```
@@ -31,11 +31,11 @@ use crate::node_state::StateWatch;
 /// The delay before retrying an incomplete reconciliation, for example after the task log was full.
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 
-/// Number of applies that may wait for the [`Settler`].
+/// Number of applies that may wait for the [`Reconciler`].
 const WANTED_MAX: usize = 8;
 
 /// Timeout of applying a revision's jobs, schedules, quotas and notification targets.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum number of invalid lines that an error message lists.
 const LINES_MAX: usize = 5;
@@ -48,13 +48,13 @@ struct Wanted {
     reply: oneshot::Sender<Result<Vec<String>, ApiError>>,
 }
 
-/// Sends requests to the [`Settler`]. Cheap to clone.
+/// Sends requests to the [`Reconciler`]. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct SettlerHandle(mpsc::Sender<Wanted>);
+pub(crate) struct ReconcilerHandle(mpsc::Sender<Wanted>);
 
 /// Task that follows the cluster's configuration. See [`run`](Self::run).
 #[derive(Debug)]
-pub(crate) struct Settler {
+pub(crate) struct Reconciler {
     wanted: mpsc::Receiver<Wanted>,
     node_state: StateWatch,
     layout: Layout,
@@ -63,7 +63,7 @@ pub(crate) struct Settler {
     /// Whether manual changes still have to be reverted, because no call to the dispatcher has succeeded yet.
     again: bool,
     /// The problems of the last attempt, retained so that they are logged only once.
-    trouble: Vec<String>,
+    problems: Vec<String>,
     /// The notification targets of the revision that was read last in the current term.
     targets: watch::Sender<notify::Targets>,
 }
@@ -81,13 +81,16 @@ pub(crate) fn new(
     layout: Layout,
     clock: SharedClock,
     failpoints: Failpoints,
-) -> (SettlerHandle, Settler) {
+) -> (ReconcilerHandle, Reconciler) {
     let (wants, wanted) = mpsc::channel(WANTED_MAX);
-    let (again, trouble, targets) = (false, Vec::new(), watch::Sender::default());
-    (SettlerHandle(wants), Settler { wanted, node_state, layout, clock, failpoints, again, trouble, targets })
+    let (again, problems, targets) = (false, Vec::new(), watch::Sender::default());
+    (
+        ReconcilerHandle(wants),
+        Reconciler { wanted, node_state, layout, clock, failpoints, again, problems, targets },
+    )
 }
 
-impl SettlerHandle {
+impl ReconcilerHandle {
     /// Applies the current revision, and returns one line for each change that is still pending. With `again`, also reverts
     /// manual changes.
     ///
@@ -97,12 +100,12 @@ impl SettlerHandle {
     /// # Cancel safety
     /// Dropping the future does not cancel the request.
     pub(crate) async fn settle(&self, again: bool) -> Result<Vec<String>, ApiError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         self.0
             .try_send(Wanted { again, reply })
             .map_err(|_| not_done("too many configuration changes are pending on the leader"))?;
-        match tokio::time::timeout(ANSWER_WITHIN, answer).await {
-            Ok(Ok(answer)) => answer,
+        match tokio::time::timeout(RECONCILE_TIMEOUT, receiver).await {
+            Ok(Ok(receiver)) => receiver,
             _ => Err(not_done("the leader has not finished applying the configuration")),
         }
     }
@@ -123,7 +126,7 @@ fn not_done(why: &str) -> ApiError {
     ApiError::new(ApiErrorKind::NoLeader, why)
 }
 
-impl Settler {
+impl Reconciler {
     /// Returns a receiver of the notification targets. They are known only while this node leads.
     pub(crate) fn targets(&self) -> watch::Receiver<notify::Targets> {
         self.targets.subscribe()
@@ -205,15 +208,15 @@ impl Settler {
         self.again |= again;
         let done = self.configure(term, self.again).await;
         self.again &= done.is_err();
-        let trouble = match &done {
+        let problem = match &done {
             Ok(problems) => problems.clone(),
             Err(error) => vec![error.message.clone()],
         };
-        if trouble != self.trouble {
-            for what in &trouble {
+        if problem != self.problems {
+            for what in &problem {
                 tracing::warn!(what, "the cluster configuration is not fully applied yet; retrying");
             }
-            self.trouble = trouble;
+            self.problems = problem;
         }
         done
     }

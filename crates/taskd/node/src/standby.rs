@@ -60,13 +60,13 @@ impl StandbyHandle {
     /// # Cancel safety
     /// Dropping the future does not cancel the request.
     pub(crate) async fn prepare(&self) -> Result<(), String> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let busy = |_| "too many pending standby requests on this node".to_owned();
         self.0.try_send(Wanted::Prepare(reply)).map_err(busy)?;
-        let answer = tokio::time::timeout(READ_WITHIN, answer).await;
-        answer.map_or_else(
+        let response = tokio::time::timeout(READ_WITHIN, response).await;
+        response.map_or_else(
             |_| Err(late()),
-            |answer| answer.unwrap_or_else(|_| Err("this node is shutting down".to_owned())),
+            |response| response.unwrap_or_else(|_| Err("this node is shutting down".to_owned())),
         )
     }
 
@@ -75,9 +75,9 @@ impl StandbyHandle {
     /// # Cancel safety
     /// Dropping the future discards the result.
     pub(crate) async fn take(&self) -> Option<Standby> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.0.try_send(Wanted::Take(reply)).ok()?;
-        tokio::time::timeout(TAKE_WITHIN, answer).await.ok()?.ok()?
+        tokio::time::timeout(TAKE_WITHIN, response).await.ok()?.ok()?
     }
 }
 
@@ -117,9 +117,9 @@ impl Reader {
                             read.unwrap_or_else(|_| Err(late()))
                         }
                     };
-                    let answer = read.map(|standby| known = Some((standby, clock.now())));
+                    let response = read.map(|standby| known = Some((standby, clock.now())));
                     // The requester may have timed out. The result is retained for the term regardless.
-                    let _ = reply.send(answer);
+                    let _ = reply.send(response);
                 }
             }
         }

@@ -11,7 +11,7 @@ use crate::status::Reporter;
 const HEALTHY_EVERY: Duration = Duration::from_secs(60);
 
 /// The interval between reports of an unhealthy cluster, whose summary includes the duration of the problem.
-const TROUBLED_EVERY: Duration = Duration::from_secs(10);
+const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Pause after each report, however often the node's state changes.
 const PAUSE: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ impl Summaries {
     pub async fn next(&mut self) -> String {
         loop {
             if let Some((_, health)) = &self.last {
-                let every = if *health == Health::Healthy { HEALTHY_EVERY } else { TROUBLED_EVERY };
+                let every = if *health == Health::Healthy { HEALTHY_EVERY } else { UNHEALTHY_INTERVAL };
                 tokio::time::sleep(PAUSE).await;
                 // Both a state change and a timeout can lead to a different summary.
                 let _ = tokio::time::timeout(every - PAUSE, self.node_state.changed()).await;

@@ -20,7 +20,7 @@ use crate::config::{Log, LogFormat};
 const LINES_MAX: usize = 4096;
 
 /// The timeout for flushing the queued lines before the process exits.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A queue of log lines. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -58,11 +58,11 @@ impl Queue {
 
     /// Waits up to 200 ms for the queued lines to be written.
     pub fn flush(&self) {
-        let (written, answer) = mpsc::sync_channel(1);
+        let (written, receiver) = mpsc::sync_channel(1);
         // A full queue means that the output is not being read, so waiting would be useless.
         if self.entries.try_send(Entry::Flush(written)).is_ok() {
             // Ignore a timeout, because the process must not wait any longer.
-            let _ = answer.recv_timeout(LAST_WORDS);
+            let _ = receiver.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 

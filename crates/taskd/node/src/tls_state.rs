@@ -32,7 +32,7 @@ pub(crate) fn restrict(mut heartbeat: Heartbeat, view: Option<&View>) -> Heartbe
     if let Some((own, since_ms)) = view.and_then(|view| view.exclusions.own.as_ref()) {
         let capacity = &mut heartbeat.capacity;
         (capacity.free, capacity.draining) = (0, true);
-        capacity.fault = Some(NodeFault { words: own.problem(), remedy: own.remedy(), since_ms: *since_ms });
+        capacity.fault = Some(NodeFault { words: own.problem(), remedy: own.hint(), since_ms: *since_ms });
     }
     heartbeat
 }

@@ -33,7 +33,7 @@ use crate::progress::{self, Heartbeats};
 use crate::reach::{CoordinationProbe, MemberProbe, Prober};
 use crate::reload::Reloader;
 use crate::run::{Exclusive, NodeTask, Servers};
-use crate::settler::{self, SettlerHandle};
+use crate::settler::{self, ReconcilerHandle};
 use crate::standby::{self, StandbyHandle};
 use crate::status;
 use crate::supervisor::follow::MembershipFeed;
@@ -136,11 +136,11 @@ impl Resources {
         };
         let (standby, reader) = standby::new(dispatchers.clone(), Arc::clone(clock));
         let layout = coord::Layout::new(config.coordination.root.clone());
-        let (settles, settler) =
+        let (settles, reconciler) =
             settler::new(node_state.clone(), layout, Arc::clone(clock), self.failpoints.clone());
         let (notifier, notifiers) = notifier::new(notifier::Options {
             node_state: node_state.clone(),
-            targets: settler.targets(),
+            targets: reconciler.targets(),
             secrets: config.exec.secrets.clone(),
             link: notifier::link(config),
             clock: Arc::clone(clock),
@@ -154,7 +154,7 @@ impl Resources {
         let outage = OutageProbe::new(node_state.clone(), failsafe.clone(), Arc::clone(clock));
         let prober = self.prober(&node_state, heartbeats, outage);
         let metrics =
-            self.metrics(&node_state, &prober, settler.targets(), archive_handle.clone(), &failsafe);
+            self.metrics(&node_state, &prober, reconciler.targets(), archive_handle.clone(), &failsafe);
         let handles = (standby.clone(), settles, notifier, &prober, &failsafe);
         let servers = self.servers(&node_state, &peers, handles, metrics.clone(), marks, archive_handle);
 
@@ -195,7 +195,7 @@ impl Resources {
             servers,
             audit: self.audit,
             reader,
-            settler,
+            reconciler,
             notifiers,
             prober,
             stalls: self.stalls.clone(),
@@ -218,9 +218,9 @@ impl Resources {
         &self,
         node_state: &StateWatch,
         peers: &Peers,
-        (standby, settler, notifier, prober, failsafe): (
+        (standby, reconciler, notifier, prober, failsafe): (
             StandbyHandle,
-            SettlerHandle,
+            ReconcilerHandle,
             NotifierHandle,
             &Prober,
             &failsafe::Handle,
@@ -261,7 +261,7 @@ impl Resources {
             archive,
             failsafe: failsafe.clone(),
             coordination: config.coordination.clone(),
-            settler,
+            reconciler,
             notifier,
             warm_standby: config.election.head_start,
             holds_vips: self.vips.is_some(),

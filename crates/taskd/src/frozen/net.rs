@@ -6,5 +6,5 @@ pub use ::client::net::{
     Wire, connect, connect_api, connect_leader, connect_runner, is_loopback, parse_address,
 };
 pub use ::listener::{
-    Admission, Arrival, Door, Incoming, Limits, Listener, Unread, Visitor, first_byte, serve,
+    Admission, Applicant as Visitor, Arrival, Door, Incoming, Limits, Listener, Unread, first_byte, serve,
 };

@@ -2,26 +2,27 @@
 
 pub use ::vip::{
     AnnouncePolicy, CleanFailure, Cleaning, Control, Documents, EDGES, EVENTS_MAX, Edge, Facts, GuardProgram,
-    Handle, MERMAID, Metrics, Options, OrderError, Phase, PhaseId, Releasing, Report, Serving, Stopped,
-    ThinTiming, TimingRefusal, Trouble, View, Vip, check_timing, findings, page, troubles, valid_s, why,
+    Handle, MERMAID, Metrics, Options, OrderError, Phase, PhaseId, Releasing, Report,
+    ServiceProblem as Trouble, Serving, Stopped, ThinTiming, TimingError as TimingRefusal, View, Vip,
+    check_timing, findings, page, troubles, valid_s, why,
 };
 
 pub mod announce {
     pub use ::vip::announce::{
-        AnnouncePolicy, Announcements, Announcer, DryRun, Listening, Packets, Port, ProbePolicy, Said,
-        Utterance,
+        AnnouncePolicy, Announcements, Announcer, DryRun, Listening, Packets, Port, ProbePolicy,
+        RecordedMessage as Said, Utterance,
     };
 
     pub mod packet {
         pub use ::vip::announce::packet::{
-            Arp, BROADCAST, Claim, Message, Neighbour, Operation, Says, announcements, claim, question,
-            solicited_node,
+            Arp, BROADCAST, Claim, ClaimKind as Says, Message, Neighbour, Operation, announcements, claim,
+            question, solicited_node,
         };
     }
 }
 
 pub mod checks {
-    pub use ::vip::checks::{Checks, Fitness, Fitnesses, Links};
+    pub use ::vip::checks::{Checks, Fitnesses, Links, ServiceHealth as Fitness};
 }
 
 pub mod clean {
@@ -73,6 +74,7 @@ pub mod store {
     pub use ::vip::store::{
         Apply, ApplyError, AssignError, Assignment, Change, DOCUMENT_BYTES_MAX, DRAINED_MAX, Document,
         FOLLOWED_MAX, Followers, Found, GRACE_MAX, Garbage, HISTORY_MAX, Holder, OwnedConfig, ReadError,
-        Refusal, Release, Removal, Store, StoreError, TEXT_BYTES_MAX, TakeError, TakeRequest, Taken, Term,
+        Release, Removal, Store, StoreError, TEXT_BYTES_MAX, TakeError, TakeRejection as Refusal,
+        TakeRequest, Taken, Term,
     };
 }

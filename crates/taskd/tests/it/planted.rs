@@ -11,7 +11,7 @@ use clock::{BootClock, Clock};
 use harness::until;
 use nix::sys::signal::Signal;
 use proto::FencingToken;
-use proto::runner::Refusal;
+use proto::runner::RunnerError;
 use taskd::net::{Identity, Tcp, connect_runner};
 use tokio::task::JoinSet;
 
@@ -226,7 +226,7 @@ async fn finds_planted_implied_leadership() {
 }
 
 /// Sends a request of a replaced leader to a runner that has accepted its successor, and returns the rejection, if any.
-async fn order_of_a_replaced_leader(bug: &str) -> (Option<Refusal>, Report) {
+async fn order_of_a_replaced_leader(bug: &str) -> (Option<RunnerError>, Report) {
     let buggy = BuggyCluster::start(2, bug).await.healthy().await;
     let (_, epoch) = buggy.cluster.leader(&buggy.cluster.nodes[0]).await;
     let ran = buggy.cluster.cli(&["cluster", "handover"]).await;
@@ -254,7 +254,7 @@ async fn order_of_a_replaced_leader(bug: &str) -> (Option<Refusal>, Report) {
 #[ignore = "long: checks the tests with a planted bug"]
 async fn finds_planted_no_token_check() {
     let (refusal, report) = order_of_a_replaced_leader("").await;
-    assert!(matches!(refusal, Some(Refusal::StaleToken { .. })), "{refusal:?}");
+    assert!(matches!(refusal, Some(RunnerError::StaleToken { .. })), "{refusal:?}");
     clean(&report);
     let (refusal, report) = order_of_a_replaced_leader("plant:no-token-check").await;
     assert_eq!(refusal, None, "the bug is not there");

@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 const LOG_TARGET: &str = "node::tunnel";
 
 /// Timeout for connecting to a server, including the TLS handshake.
-const REACH_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Upper bound on open connections to each server. A node has three.
 const CONNECTIONS_MAX: usize = 32;
@@ -185,6 +185,6 @@ async fn pass(mut near: Box<dyn Duplex>, server: &Server, tls: &Tls) -> io::Resu
         tls.connect_to_ensemble(stream, &server.host).await
     };
     let mut far =
-        tokio::time::timeout(REACH_WITHIN, reached).await.map_err(|_| io::ErrorKind::TimedOut)??;
+        tokio::time::timeout(CONNECT_TIMEOUT, reached).await.map_err(|_| io::ErrorKind::TimedOut)??;
     tokio::io::copy_bidirectional(&mut near, &mut far).await.map(drop)
 }

@@ -2,13 +2,13 @@
 
 use proto::audit::{AuditAnswer, AuditEntry, AuditFilter, ENTRIES_MAX};
 use proto::job::is_run;
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::task::{Attempt, AttemptEnd, TaskSpec, TaskState, TaskView};
 use proto::{NodeId, TaskId};
 use serde::Serialize;
 
 /// Maximum difference between the time of an event on the leader's clock and the time of its audit log entry.
-const CLOCKS_APART_MS: u64 = 60_000;
+const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// The events of a task in chronological order, as printed by `task show --timeline`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -184,7 +184,7 @@ impl Timeline {
     /// Returns the filter that selects a task's audit log entries, for [`add_callers`](Self::add_callers).
     pub fn callers_of(task: &TaskView) -> AuditFilter {
         AuditFilter {
-            since_ms: Some(task.submitted_ms.saturating_sub(CLOCKS_APART_MS)),
+            since_ms: Some(task.submitted_ms.saturating_sub(CLOCK_SKEW_MS)),
             on: Some(task.id.to_string()),
             limit: Some(ENTRIES_MAX),
             ..AuditFilter::default()
@@ -221,7 +221,7 @@ impl Timeline {
     fn nearest(&self, entry: &AuditEntry, fits: impl Fn(&Event) -> bool) -> Option<usize> {
         let distance = |event: &Event| event.at_ms.abs_diff(entry.at_ms);
         let events = self.timeline.iter().enumerate();
-        let fitting = events.filter(|(_, event)| fits(event) && distance(event) <= CLOCKS_APART_MS);
+        let fitting = events.filter(|(_, event)| fits(event) && distance(event) <= CLOCK_SKEW_MS);
         fitting.min_by_key(|(_, event)| distance(event)).map(|(index, _)| index)
     }
 }
@@ -232,9 +232,9 @@ pub fn outcome(spec: &TaskSpec, end: &AttemptEnd) -> String {
 }
 
 /// Describes an acknowledgment, as a suffix for the detail of a task's last event.
-fn acknowledgment(said: &Said) -> String {
-    let by = said.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
-    let reason = said.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+fn acknowledgment(annotation: &Annotation) -> String {
+    let by = annotation.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+    let reason = annotation.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
     format!("; acknowledged{by}{reason}")
 }
 

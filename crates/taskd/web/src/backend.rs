@@ -113,16 +113,16 @@ pub enum Right {
 }
 
 /// The future response to an API request.
-pub type Answered = BoxFuture<'static, Result<ApiResponse, ServerError>>;
+pub type ResponseFuture = BoxFuture<'static, Result<ApiResponse, ServerError>>;
 
 /// The node's in-process API, as a stub for [`ApiClient`]. Cheap to clone.
 #[derive(Clone)]
-pub struct Calls(Arc<dyn Fn(Context, ApiRequest) -> Answered + Send + Sync>);
+pub struct Calls(Arc<dyn Fn(Context, ApiRequest) -> ResponseFuture + Send + Sync>);
 
 impl Calls {
     /// Wraps a function that handles requests.
-    pub fn new(answer: impl Fn(Context, ApiRequest) -> Answered + Send + Sync + 'static) -> Self {
-        Self(Arc::new(answer))
+    pub fn new(handler: impl Fn(Context, ApiRequest) -> ResponseFuture + Send + Sync + 'static) -> Self {
+        Self(Arc::new(handler))
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, Method, StatusCode, header};
 
-use crate::problem::{Answer, Problem};
+use crate::problem::{ApiResult, Problem};
 
 /// Names by which browsers may reach this node, besides its addresses and `localhost`. Lower case, without a port.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +29,7 @@ impl Names {
         Self { names: names.collect(), short: false }
     }
 
-    pub(crate) fn and_short_ones(self) -> Self {
+    pub(crate) fn with_short_names(self) -> Self {
         Self { short: true, ..self }
     }
 
@@ -67,7 +67,7 @@ pub(crate) fn check(
     host: Option<&str>,
     headers: &HeaderMap,
     is_own: impl FnOnce(&str) -> bool,
-) -> Answer<()> {
+) -> ApiResult<()> {
     let text = |name: header::HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = host.or_else(|| text(header::HOST)).unwrap_or_default();
     if !is_own(&without_port(host).trim_end_matches('.').to_ascii_lowercase()) {
@@ -186,9 +186,9 @@ mod tests {
         let answers =
             |host, names: Names| check(&Method::GET, Some(host), &headers, |host| names.has(host)).is_ok();
         assert!(!answers("taskd", Names::default()));
-        assert!(answers("taskd", Names::default().and_short_ones()));
+        assert!(answers("taskd", Names::default().with_short_names()));
         assert!(
-            !answers("evil.example:10681", Names::default().and_short_ones()),
+            !answers("evil.example:10681", Names::default().with_short_names()),
             "through a forwarded port"
         );
     }

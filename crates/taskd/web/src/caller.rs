@@ -14,7 +14,7 @@ use tarpc::client::RpcError;
 use tarpc::context::Context;
 
 use crate::backend::{Calls, Session};
-use crate::problem::{Answer, Problem};
+use crate::problem::{ApiResult, Problem};
 use crate::proxy::Proxied;
 use crate::server::Site;
 
@@ -23,14 +23,14 @@ pub(crate) const COOKIE: &str = "taskd-token";
 
 /// The caller of a request, identified by its bearer token or else by the user that opened the connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Visitor(pub(crate) Session);
+pub(crate) struct Caller(pub(crate) Session);
 
-impl Visitor {
+impl Caller {
     /// Checks that the caller has at least the reader role. API calls perform their own, more specific checks.
     ///
     /// # Errors
     /// The access rules deny the caller.
-    pub(crate) fn may_look(&self) -> Answer<()> {
+    pub(crate) fn require_reader(&self) -> ApiResult<()> {
         if self.0.role >= Role::Reader {
             return Ok(());
         }
@@ -42,31 +42,31 @@ impl Visitor {
     }
 }
 
-impl Visitor {
+impl Caller {
     /// Makes an API call with the timeout `within`.
     ///
     /// # Errors
     /// The node rejects the call, or the call times out.
-    pub(crate) async fn ask<T, F>(
+    pub(crate) async fn call<T, F>(
         &self,
         within: Duration,
         call: impl FnOnce(ApiClient<Calls>, Context) -> F,
-    ) -> Answer<T>
+    ) -> ApiResult<T>
     where
         F: Future<Output = Result<Result<T, ApiError>, RpcError>>,
     {
         let mut context = tarpc::context::current();
         context.deadline = Instant::now() + within;
         // An in-process call has no transport that would enforce the deadline.
-        let answer = tokio::time::timeout(within, call(self.0.api.clone(), context)).await;
-        Ok(answer.unwrap_or(Err(RpcError::DeadlineExceeded))??)
+        let response = tokio::time::timeout(within, call(self.0.api.clone(), context)).await;
+        Ok(response.unwrap_or(Err(RpcError::DeadlineExceeded))??)
     }
 }
 
-impl FromRequestParts<()> for Visitor {
+impl FromRequestParts<()> for Caller {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, (): &()) -> Answer<Self> {
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> ApiResult<Self> {
         // The caller is cached in the request, because the body extractor needs it too.
         if let Some(known) = parts.extensions.get::<Self>() {
             return Ok(known.clone());
@@ -75,9 +75,9 @@ impl FromRequestParts<()> for Visitor {
         let proxied = Proxied::of(parts);
         let checked = backend.check_proxy(proxied, token.is_some()).await;
         checked.map_err(|error| Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", error.to_string()))?;
-        let visitor = Self(backend.enter(token, proxied).await?);
-        parts.extensions.insert(visitor.clone());
-        Ok(visitor)
+        let caller = Self(backend.enter(token, proxied).await?);
+        parts.extensions.insert(caller.clone());
+        Ok(caller)
     }
 }
 

@@ -14,18 +14,18 @@ const METHODS: [Method; 3] = [Method::GET, Method::HEAD, Method::OPTIONS];
 
 pub(crate) fn routes() -> Router {
     Router::new()
-        .route("/livez", any(|method, site| answer(method, site, Check::Live)))
-        .route("/readyz", any(|method, site| answer(method, site, Check::Ready)))
-        .route("/leader", any(|method, site| answer(method, site, Check::Leader)))
+        .route("/livez", any(|method, site| respond(method, site, Check::Live)))
+        .route("/readyz", any(|method, site| respond(method, site, Check::Ready)))
+        .route("/leader", any(|method, site| respond(method, site, Check::Leader)))
         .route(
             "/holds/{service}",
             any(|method, site, Path(service): Path<String>| async move {
-                answer(method, site, Check::Holds(&service)).await
+                respond(method, site, Check::Holds(&service)).await
             }),
         )
 }
 
-async fn answer(method: Method, Extension(site): Extension<Site>, check: Check<'_>) -> Response {
+async fn respond(method: Method, Extension(site): Extension<Site>, check: Check<'_>) -> Response {
     if !METHODS.contains(&method) {
         let allow = [(header::ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"))];
         return (StatusCode::METHOD_NOT_ALLOWED, allow).into_response();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use crate::activity::{Activity, Poller};
-use crate::problem::{Answer, Problem};
+use crate::problem::{ApiResult, Problem};
 
 /// The connection slots for long polls on all listeners of a node. Clones share them.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ impl LongPolls {
     ///
     /// # Errors
     /// All of these slots are in use.
-    pub(crate) fn admit(&self, connection: &Activity, poller: Poller) -> Answer<()> {
+    pub(crate) fn admit(&self, connection: &Activity, poller: Poller) -> ApiResult<()> {
         if connection.poller() == Some(poller) {
             return Ok(());
         }

@@ -28,11 +28,11 @@ use crate::backend::Backend;
 use crate::browser::{self, Names};
 use crate::hub::Hub;
 use crate::long_polls::LongPolls;
-use crate::problem::{Answer, Problem};
+use crate::problem::{ApiResult, Problem};
 use crate::read::Reserved;
 use crate::repoll::repoll;
 use crate::slots::Slot;
-use crate::timeout_stream::Patient;
+use crate::timeout_stream::TimeoutStream;
 use crate::{api, health, metrics, page};
 
 /// Upper bounds on the time and the bytes for discarding the rest of a rejected request.
@@ -114,7 +114,7 @@ impl Site {
     ///
     /// # Errors
     /// The request did not come through [`Server::serve`], which is a bug.
-    pub(crate) fn of(parts: &Parts) -> Answer<&Self> {
+    pub(crate) fn of(parts: &Parts) -> ApiResult<&Self> {
         parts.extensions.get().ok_or_else(|| {
             let detail = "internal error: the request has no connection; this is a bug in taskd";
             Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", detail)
@@ -125,7 +125,7 @@ impl Site {
     ///
     /// # Errors
     /// That limit has been reached.
-    pub(crate) fn admit(&self, poller: Poller) -> Answer<()> {
+    pub(crate) fn admit(&self, poller: Poller) -> ApiResult<()> {
         self.long_polls.admit(&self.activity, poller)
     }
 }
@@ -143,7 +143,7 @@ impl Streams {
     ///
     /// # Errors
     /// All slots are in use.
-    pub(crate) fn begin(&self) -> Answer<OwnedSemaphorePermit> {
+    pub(crate) fn begin(&self) -> ApiResult<OwnedSemaphorePermit> {
         Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
             let detail =
                 "too many event and output streams are open on this node: close some, or use another node";
@@ -172,7 +172,7 @@ impl Server {
     /// Accepts every `Host` without a dot, because `curl` needs an arbitrary host name for a Unix socket.
     #[must_use]
     pub fn for_unix_socket(self) -> Self {
-        Self { names: self.names.and_short_ones(), ..self }
+        Self { names: self.names.with_short_names(), ..self }
     }
 
     /// Returns the budget for large requests, which the node's RPC clients share.
@@ -231,7 +231,7 @@ impl Server {
             .header_read_timeout(None)
             .max_buf_size(self.limits.head_bytes_max)
             .serve_connection(
-                TokioIo::new(Patient::new(stream, self.limits.read_within, Arc::clone(&slot.activity))),
+                TokioIo::new(TimeoutStream::new(stream, self.limits.read_within, Arc::clone(&slot.activity))),
                 service,
             );
         tokio::pin!(connection);

@@ -16,7 +16,7 @@ use crate::activity::Activity;
 /// A client may shut down its write side after the request, as `nc -N` does, and still wait for the response. hyper would then
 /// close the connection, so the EOF is withheld until the response has started.
 #[derive(Debug)]
-pub(crate) struct Patient<S> {
+pub(crate) struct TimeoutStream<S> {
     stream: S,
     within: Duration,
     activity: Arc<Activity>,
@@ -28,7 +28,7 @@ pub(crate) struct Patient<S> {
     closed: bool,
 }
 
-impl<S> Patient<S> {
+impl<S> TimeoutStream<S> {
     pub(crate) const fn new(stream: S, within: Duration, activity: Arc<Activity>) -> Self {
         Self { stream, within, activity, waits: None, owes: false, closed: false }
     }
@@ -47,7 +47,7 @@ impl<S> Patient<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Patient<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -66,7 +66,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Patient<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Patient<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -116,7 +116,7 @@ mod tests {
     async fn only_a_client_that_takes_nothing_is_given_up() {
         let within = Duration::from_secs(30);
         let (mut client, stream) = tokio::io::duplex(10);
-        let mut server = Patient::new(stream, within, Arc::default());
+        let mut server = TimeoutStream::new(stream, within, Arc::default());
         let slow = async {
             let mut byte = [0];
             for _ in 0..20 {
@@ -132,7 +132,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_only_stops_sending_gets_its_answer() {
         let (mut client, stream) = tokio::io::duplex(10);
-        let mut server = Patient::new(stream, Duration::from_secs(30), Arc::default());
+        let mut server = TimeoutStream::new(stream, Duration::from_secs(30), Arc::default());
         client.write_all(b"ask").await.unwrap();
         client.shutdown().await.unwrap();
         let mut request = [0; 8];

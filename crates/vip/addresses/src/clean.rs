@@ -88,25 +88,25 @@ pub async fn clean(backend: &dyn Backend, db: &LocalDb, within: Duration) -> Res
         }
     }
     cleaned.took = began.elapsed();
-    say(&cleaned, db.lost().is_some() && !tags);
+    log_result(&cleaned, db.lost().is_some() && !tags);
     let dry = backend.kind() == BackendKind::DryRun;
     let still_there = |entry: &&Entry| {
         let same =
             |leftover: &Leftover| leftover.interface == entry.interface && leftover.address == entry.address;
         remains.iter().any(|(leftover, _)| same(leftover)) || (dry && cleaned.removed.iter().any(same))
     };
-    let forget = entries.iter().filter(|entry| !still_there(entry)).cloned().collect();
-    let forgotten = db.remove(forget).await;
+    let stale_entries = entries.iter().filter(|entry| !still_there(entry)).cloned().collect();
+    let purged = db.remove(stale_entries).await;
     if !remains.is_empty() {
         let name =
             |(left, error): &(Leftover, NetError)| format!("{} on {}: {error}", left.address, left.interface);
         return Err(Failure::Remains(remains.iter().map(name).collect()));
     }
-    forgotten.map_err(Failure::Forget)?;
+    purged.map_err(Failure::Forget)?;
     Ok(cleaned)
 }
 
-fn say(cleaned: &Cleaned, nothing_tells: bool) {
+fn log_result(cleaned: &Cleaned, is_unidentifiable: bool) {
     for leftover in &cleaned.removed {
         tracing::info!("{}", line(leftover));
     }
@@ -117,7 +117,7 @@ fn say(cleaned: &Cleaned, nothing_tells: bool) {
              needed"
         );
     }
-    if nothing_tells {
+    if is_unidentifiable {
         tracing::warn!(
             "the address database is missing or unreadable, and this kernel (older than 5.18) does not \
              support address tags: compare `ip address` with `taskd vip list`, and remove stale \

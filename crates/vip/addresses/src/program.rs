@@ -31,10 +31,10 @@ const CHUNK_BYTES: usize = 4096;
 const LAST_READS: usize = 2 * 64 * 1024 / CHUNK_BYTES;
 
 /// Pause between two checks for children of a killed program.
-const CHILDREN_LOOK: Duration = Duration::from_millis(5);
+const CHILDREN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Upper bound on checks for children of a killed program. Without an init process that reaps orphans, zombies remain and appear
 /// to be running.
-const CHILDREN_LOOKS: u32 = 200;
+const CHILDREN_POLLS_MAX: u32 = 200;
 
 /// Reason why a program failed. The message is a clause whose subject is the program.
 #[derive(Debug, thiserror::Error)]
@@ -147,7 +147,7 @@ async fn supervise(started: io::Result<(Group, pipe::Receiver)>, within: Duratio
         Err(error) => return Ran { result: Err(RunError::Start(error)), stuck: None },
     };
     let mut tail = Tail::default();
-    let ended = time::timeout(within, read_until_end(&mut group, &mut output, &mut tail)).await;
+    let ended = time::timeout(within, read_until_exit(&mut group, &mut output, &mut tail)).await;
     if let Ok(status) = ended {
         return Ran { result: outcome(status, &tail), stuck: None };
     }
@@ -213,7 +213,7 @@ fn drop_inheritable_capabilities() -> io::Result<()> {
 
 /// Reads the program's output until the program exits, because it would block on a full pipe. Does not wait for EOF, because the
 /// program's children may keep the pipe open.
-async fn read_until_end(
+async fn read_until_exit(
     group: &mut Group,
     output: &mut pipe::Receiver,
     tail: &mut Tail,
@@ -294,11 +294,11 @@ impl Group {
     pub async fn gone(&mut self) {
         let _ = self.child.wait().await;
         let Some(leader) = self.leader else { return };
-        for _ in 0..CHILDREN_LOOKS {
+        for _ in 0..CHILDREN_POLLS_MAX {
             if killpg(leader, None) == Err(Errno::ESRCH) {
                 return;
             }
-            time::sleep(CHILDREN_LOOK).await;
+            time::sleep(CHILDREN_POLL_INTERVAL).await;
         }
     }
 }

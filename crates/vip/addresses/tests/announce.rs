@@ -16,7 +16,7 @@ use addresses::net::{Backend as _, Foreign, Mac, NetError};
 use clock::BootClock;
 use harness::namespace::Space;
 use harness::process::run;
-use vip::checks::{Checks, Fitness};
+use vip::checks::{Checks, ServiceHealth};
 use vip::config::{Service, Vip};
 
 const NEAR: Mac = Mac([2, 0, 0, 0, 0, 0x0a]);
@@ -126,7 +126,7 @@ fn a_port_hears_no_answer_its_master_does_and_an_ipv6_address_is_refused_there()
             let mut checks = Checks::start(links, Default::default());
             checks.configure(&[service("eth1"), service("m0")].into(), &BTreeMap::new(), false);
             // Updates the interfaces as the driver does. A port that has just joined gets its carrier slightly later.
-            let mut look = async |expected: fn(&Fitness) -> bool| {
+            let mut look = async |expected: fn(&ServiceHealth) -> bool| {
                 let waiting = async {
                     loop {
                         let all = kernel.interfaces().await.unwrap();
@@ -135,7 +135,7 @@ fn a_port_hears_no_answer_its_master_does_and_an_ipv6_address_is_refused_there()
                         ));
                         tokio::time::sleep(Duration::from_millis(5)).await;
                         let fitness = checks.fitness().borrow().clone();
-                        if fitness[&"m0".parse().unwrap()] == Fitness::Fit
+                        if fitness[&"m0".parse().unwrap()] == ServiceHealth::Fit
                             && expected(&fitness[&"eth1".parse().unwrap()])
                         {
                             return;
@@ -146,7 +146,8 @@ fn a_port_hears_no_answer_its_master_does_and_an_ipv6_address_is_refused_there()
                 let reached = tokio::time::timeout(SOON, waiting).await;
                 assert!(reached.is_ok(), "{:?}", checks.fitness().borrow());
             };
-            look(|eth1| matches!(eth1, Fitness::Unfit(why) if why.contains("eth1 is a port of m0, "))).await;
+            look(|eth1| matches!(eth1, ServiceHealth::Unfit(why) if why.contains("eth1 is a port of m0, ")))
+                .await;
 
             // The reason for that rule: a probe on the port misses the response of a machine that has the address.
             let policy = ProbePolicy { count: 5, interval: Duration::from_millis(200) };

@@ -1,7 +1,7 @@
 //! Health checks: whether this node may hold a service, by the checks in its configuration and the carrier of its interfaces.
 //!
 //! ```text
-//!  configuration ──▶ Checks ── one task for each check: run, count ──▶ CheckResults ──▶ watch: each service's Fitness
+//!  configuration ──▶ Checks ── one task for each check: run, count ──▶ CheckResults ──▶ watch: each service's health
 //!  interfaces ────────────────────────────────────────────────────────▶ immediately
 //! ```
 //!
@@ -10,7 +10,7 @@
 //! becomes part of the reason.
 //!
 //! **Invariant:** a node is healthy only when every check has a result and those without a weight pass. Until then it is
-//! [`Fitness::Unknown`], except that a healthy node stays healthy while a new check has no result.
+//! [`ServiceHealth::Unknown`], except that a healthy node stays healthy while a new check has no result.
 //!
 //! **Invariant:** a check that hangs delays no other check, and its runs never overlap.
 
@@ -39,7 +39,7 @@ use results::{CheckId, CheckResults, Configured};
 pub type Links = BTreeMap<String, Interface>;
 
 /// For each enabled service, whether this node may hold it.
-pub type Fitnesses = BTreeMap<ServiceName, Fitness>;
+pub type Fitnesses = BTreeMap<ServiceName, ServiceHealth>;
 
 /// Shortest interval of a health check, even if a shorter one is configured.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ const NO_SCRIPTS: &str = "script checks are disabled on this node (vip.scripts)"
 
 /// Whether this node may hold a service, by its health checks and interfaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fitness {
+pub enum ServiceHealth {
     /// At least one health check has no result yet, so the node must not take the service. Contains a clause that names the
     /// check.
     Unknown(String),
@@ -78,7 +78,7 @@ struct Running {
     id: CheckId,
     check: Check,
     /// True if the health check is a script that this node does not allow, so that it fails without running.
-    refused: bool,
+    is_disallowed: bool,
     task: AbortHandle,
 }
 
@@ -118,7 +118,7 @@ impl Checks {
     /// Returns a receiver of this node's health for each service. It includes a service as soon as [`configure`](Self::configure)
     /// has returned.
     pub fn fitness(&self) -> watch::Receiver<Arc<Fitnesses>> {
-        self.results.fitness()
+        self.results.health()
     }
 
     /// Returns the failing weighted checks of a service with their reasons, or `None` until all checks have a result. The receiver
@@ -146,8 +146,9 @@ impl Checks {
             let mut before = old.remove(name).unwrap_or_default();
             let (mut checks, mut weighted) = (Vec::new(), BTreeMap::new());
             for check in &service.checks {
-                let refused = !scripts && matches!(check.probe, Probe::Script(_));
-                let same = |running: &Running| running.check == *check && running.refused == refused;
+                let is_disallowed = !scripts && matches!(check.probe, Probe::Script(_));
+                let same =
+                    |running: &Running| running.check == *check && running.is_disallowed == is_disallowed;
                 let id = match before.iter().position(same) {
                     Some(same) => {
                         let same = before.swap_remove(same);
@@ -157,7 +158,7 @@ impl Checks {
                     }
                     None => {
                         self.next += 1;
-                        wanted.push((name.clone(), self.next, check.clone(), refused));
+                        wanted.push((name.clone(), self.next, check.clone(), is_disallowed));
                         self.next
                     }
                 };
@@ -173,21 +174,21 @@ impl Checks {
         old.values().flatten().for_each(|running| running.task.abort());
         // Configure the services first, because a result for an unknown check is discarded.
         self.results.configure(roles, rows);
-        for (service, id, check, refused) in wanted {
+        for (service, id, check, is_disallowed) in wanted {
             let (results, links, name, looked_at) =
                 (Arc::clone(&self.results), self.links.clone(), service.clone(), check.clone());
             let runner = CheckRunner::new(name.to_string(), looked_at.timeout)
                 .with_user(self.script_user.clone())
                 .withholding(self.withheld.clone());
             let task = async move {
-                if refused {
+                if is_disallowed {
                     results.state(&name, id, State::Fails(NO_SCRIPTS.to_owned()));
                 } else {
                     run_repeatedly(results, links, name, id, looked_at, runner).await;
                 }
             };
             let task = self.tasks.spawn(self.stalls.watch("health check", task));
-            self.running.entry(service).or_default().push(Running { id, check, refused, task });
+            self.running.entry(service).or_default().push(Running { id, check, is_disallowed, task });
         }
     }
 
@@ -226,7 +227,7 @@ async fn run_repeatedly(
             results.state(&service, id, count.state().clone());
         }
         // A carrier change triggers the next run immediately.
-        let told = async {
+        let carrier_changed = async {
             match check.probe {
                 Probe::Carrier(_) if links.changed().await.is_ok() => {}
                 _ => std::future::pending().await,
@@ -234,7 +235,7 @@ async fn run_repeatedly(
         };
         tokio::select! {
             () = time::sleep_until(next) => {}
-            () = told => {}
+            () = carrier_changed => {}
         }
     }
 }
@@ -271,7 +272,7 @@ mod tests {
         checks.configure(&services.iter().map(named).collect(), &BTreeMap::new(), true);
     }
 
-    async fn becomes(checks: &Checks, service: &str, expected: fn(&Fitness) -> bool) {
+    async fn becomes(checks: &Checks, service: &str, expected: fn(&ServiceHealth) -> bool) {
         let service = service.parse().unwrap();
         let mut fitness = checks.fitness();
         let reached = fitness.wait_for(|all| all.get(&service).is_some_and(expected));
@@ -279,12 +280,12 @@ mod tests {
         assert!(reached, "{:?}", checks.fitness().borrow());
     }
 
-    fn fit(fitness: &Fitness) -> bool {
-        *fitness == Fitness::Fit
+    fn fit(fitness: &ServiceHealth) -> bool {
+        *fitness == ServiceHealth::Fit
     }
 
-    fn unfit(fitness: &Fitness) -> bool {
-        matches!(fitness, Fitness::Unfit(_))
+    fn unfit(fitness: &ServiceHealth) -> bool {
+        matches!(fitness, ServiceHealth::Unfit(_))
     }
 
     fn lines(path: &Path) -> usize {
@@ -304,11 +305,11 @@ mod tests {
         configure(&mut checks, &all);
         becomes(&checks, "iscsi", fit).await;
         let hanging = checks.fitness().borrow()[&"hangs".parse().unwrap()].clone();
-        assert_eq!(hanging, Fitness::Unknown("check \"it\" has no result yet".to_owned()));
+        assert_eq!(hanging, ServiceHealth::Unknown("check \"it\" has no result yet".to_owned()));
         fs::write(&bad, "").unwrap();
         becomes(&checks, "iscsi", unfit).await;
         let why = checks.fitness().borrow()[&"iscsi".parse().unwrap()].clone();
-        assert_eq!(why, Fitness::Unfit("check \"it\": exited with code 1: broken".to_owned()));
+        assert_eq!(why, ServiceHealth::Unfit("check \"it\": exited with code 1: broken".to_owned()));
         fs::remove_file(&bad).unwrap();
         becomes(&checks, "iscsi", fit).await;
         // An unchanged configuration does not restart the check, and removing the service stops it.
@@ -341,7 +342,7 @@ mod tests {
             let why = checks.fitness().borrow()[&"iscsi".parse().unwrap()].clone();
             assert_eq!(
                 why,
-                Fitness::Unfit(
+                ServiceHealth::Unfit(
                     "check \"it\": script checks are disabled on this node (vip.scripts)".to_owned()
                 )
             );

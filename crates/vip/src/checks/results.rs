@@ -9,7 +9,7 @@ use proto::vip::ServiceName;
 use tokio::sync::watch;
 
 use super::count::State;
-use super::{Fitness, Fitnesses, Links, probe};
+use super::{Fitnesses, Links, ServiceHealth, probe};
 
 /// ID of a health check's task, by which late results of an aborted task are recognized and ignored.
 pub(super) type CheckId = u64;
@@ -21,7 +21,7 @@ const REASON_BYTES_MAX: usize = 120;
 #[derive(Debug)]
 pub(super) struct CheckResults {
     known: Mutex<Known>,
-    fitness: watch::Sender<Arc<Fitnesses>>,
+    health: watch::Sender<Arc<Fitnesses>>,
 }
 
 #[derive(Debug)]
@@ -57,11 +57,11 @@ struct Row {
 impl CheckResults {
     pub(super) fn new(links: Arc<Links>) -> Self {
         let known = Known { links, roles: BTreeMap::new(), services: BTreeMap::new() };
-        Self { known: Mutex::new(known), fitness: watch::channel(Arc::default()).0 }
+        Self { known: Mutex::new(known), health: watch::channel(Arc::default()).0 }
     }
 
-    pub(super) fn fitness(&self) -> watch::Receiver<Arc<Fitnesses>> {
-        self.fitness.subscribe()
+    pub(super) fn health(&self) -> watch::Receiver<Arc<Fitnesses>> {
+        self.health.subscribe()
     }
 
     pub(super) fn links(&self, links: Arc<Links>) {
@@ -80,7 +80,7 @@ impl CheckResults {
             self.publish(&known);
             if is_first || known.services.get(service).is_some_and(|row| row.weighted.contains_key(&check)) {
                 // The result of `failed_checks` can change while the health does not.
-                self.fitness.send_modify(|_| {});
+                self.health.send_modify(|_| {});
             }
         }
     }
@@ -112,9 +112,9 @@ impl CheckResults {
         known.roles = roles.clone();
         let mut old = std::mem::take(&mut known.services);
         for (name, Configured { places, checks, weighted }) in services {
-            let said = old.remove(&name).map(|row| row.checks).unwrap_or_default();
+            let previous = old.remove(&name).map(|row| row.checks).unwrap_or_default();
             let checks = checks.into_iter().map(|(id, title)| {
-                let state = said.iter().find(|(known, ..)| *known == id).map(|(.., state)| state.clone());
+                let state = previous.iter().find(|(known, ..)| *known == id).map(|(.., state)| state.clone());
                 (id, title, state.unwrap_or(State::Unknown))
             });
             known.services.insert(name, Row { places, checks: checks.collect(), weighted });
@@ -130,12 +130,12 @@ impl CheckResults {
     /// Publishes for all services whether this node may hold them. Has to be called while the lock is held, so that no older
     /// value replaces a newer one.
     fn publish(&self, known: &Known) {
-        self.fitness.send_if_modified(|fitness| {
+        self.health.send_if_modified(|health| {
             let verdict =
-                |(name, row): (&ServiceName, &Row)| (name.clone(), known.verdict(row, fitness.get(name)));
+                |(name, row): (&ServiceName, &Row)| (name.clone(), known.verdict(row, health.get(name)));
             let new: Fitnesses = known.services.iter().map(verdict).collect();
-            let changed = new != **fitness;
-            *fitness = Arc::new(new);
+            let changed = new != **health;
+            *health = Arc::new(new);
             changed
         });
     }
@@ -146,27 +146,27 @@ impl Known {
         self.roles.get(name).map_or(name, String::as_str)
     }
 
-    fn verdict(&self, row: &Row, before: Option<&Fitness>) -> Fitness {
+    fn verdict(&self, row: &Row, before: Option<&ServiceHealth>) -> ServiceHealth {
         if let Some(why) = row
             .places
             .iter()
             .find_map(|(on, address)| probe::takes_address(&self.links, self.interface(on), *address).err())
         {
-            return Fitness::Unfit(why);
+            return ServiceHealth::Unfit(why);
         }
         let fails = |(id, title, state): &(CheckId, String, State)| match state {
             State::Fails(why) if !row.weighted.contains_key(id) => Some(format!("check \"{title}\": {why}")),
             _ => None,
         };
         if let Some(why) = row.checks.iter().find_map(fails) {
-            return Fitness::Unfit(why);
+            return ServiceHealth::Unfit(why);
         }
         match row.checks.iter().find(|(.., state)| *state == State::Unknown) {
             // A check that was just added does not release a held service.
-            Some((_, title, _)) if before != Some(&Fitness::Fit) => {
-                Fitness::Unknown(format!("check \"{title}\" has no result yet"))
+            Some((_, title, _)) if before != Some(&ServiceHealth::Fit) => {
+                ServiceHealth::Unknown(format!("check \"{title}\" has no result yet"))
             }
-            _ => Fitness::Fit,
+            _ => ServiceHealth::Fit,
         }
     }
 }
@@ -199,11 +199,11 @@ mod tests {
 
     #[track_caller]
     fn says(results: &CheckResults, expected: &str) {
-        let fitness = results.fitness().borrow()[&iscsi()].clone();
+        let fitness = results.health().borrow()[&iscsi()].clone();
         let said = match fitness {
-            Fitness::Unknown(why) => format!("? {why}"),
-            Fitness::Unfit(why) => format!("- {why}"),
-            Fitness::Fit => "+".to_owned(),
+            ServiceHealth::Unknown(why) => format!("? {why}"),
+            ServiceHealth::Unfit(why) => format!("- {why}"),
+            ServiceHealth::Fit => "+".to_owned(),
         };
         assert_eq!(said, expected);
     }
@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(results.failed_checks(&iscsi()), None);
         results.state(&iscsi(), WEIGHTED, State::Passes);
         assert_eq!(results.failed_checks(&iscsi()), Some(BTreeMap::new()));
-        let fitness = results.fitness();
+        let fitness = results.health();
         results.state(&iscsi(), WEIGHTED, State::Fails("high".to_owned()));
         assert!(fitness.has_changed().unwrap());
         says(&results, "+");
@@ -257,7 +257,7 @@ mod tests {
         says(&results, "? check \"disk\" has no result yet");
         results.state(&iscsi(), 3, State::Passes);
         says(&results, "+");
-        let mut fitness = results.fitness();
+        let mut fitness = results.health();
         fitness.mark_unchanged();
         results.state(&iscsi(), 3, State::Passes);
         assert!(!fitness.has_changed().unwrap(), "only changes are told");

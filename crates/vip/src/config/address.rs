@@ -15,7 +15,7 @@ pub(super) fn parse(text: &str) -> Result<IpNet, String> {
              172.0.20.241/24"
         ));
     };
-    match refusal(&net) {
+    match invalid_reason(&net) {
         Some(why) => Err(format!("{net} {why}")),
         None => Ok(net),
     }
@@ -40,7 +40,7 @@ pub(super) fn check_label(label: &str, address: Option<IpNet>) -> Result<(), Str
 }
 
 /// Returns why the address cannot belong to a single machine, for example because it is a multicast address, or `None` if it can.
-fn refusal(net: &IpNet) -> Option<&'static str> {
+fn invalid_reason(net: &IpNet) -> Option<&'static str> {
     let address = net.addr();
     if address.is_multicast() {
         return Some("is a multicast address: use a unicast address");

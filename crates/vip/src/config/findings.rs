@@ -26,7 +26,7 @@ pub fn check(config: &Config, timing: LeaseTiming) -> Findings {
         match check_timing(timing.timeout, timing.margin, service.takeover_grace) {
             Ok(None) => {}
             Ok(Some(thin)) => findings.warnings.push(format!("{key}.takeover_grace: {thin}")),
-            Err(refusal) => findings.errors.push(format!("{key}.takeover_grace: {refusal}")),
+            Err(error) => findings.errors.push(format!("{key}.takeover_grace: {error}")),
         }
         if service.failback
             && service.preferred.is_empty()
@@ -94,8 +94,8 @@ fn ranking(service: &Service) -> Vec<String> {
 
 /// Returns whether a script tests for a process with `killall -0` or `pkill -0`, directly or in a shell command.
 fn signals_process(argv: &[String]) -> bool {
-    let words: Vec<_> = argv.iter().flat_map(|argument| argument.split_whitespace()).collect();
+    let tokens: Vec<_> = argv.iter().flat_map(|argument| argument.split_whitespace()).collect();
     let is_sender = |word: &&str| matches!(word.rsplit('/').next(), Some("killall" | "pkill"));
     let is_zero = |word: &&str| matches!(*word, "-0" | "0" | "-s0" | "--signal=0");
-    words.iter().position(is_sender).is_some_and(|at| words[at..].iter().any(is_zero))
+    tokens.iter().position(is_sender).is_some_and(|at| tokens[at..].iter().any(is_zero))
 }

@@ -76,7 +76,7 @@ fn parse(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Hook> {
     let mut section = field.table(problems, EXAMPLE)?;
     let (on, command) = (section.take("on"), section.take("script"));
     if on.is_none() || command.is_none() {
-        field.refuse(problems, format!("requires the keys on and script: expected {EXAMPLE}"));
+        field.reject(problems, format!("requires the keys on and script: expected {EXAMPLE}"));
     }
     let event = |name: &str| {
         let found = HookEvent::ALL.into_iter().find(|event| event.name() == name);

@@ -59,7 +59,7 @@ fn services(field: &Field<'_, '_>, config: &mut Config, seen: &mut Seen, problem
     entries.sort_by_key(|(_, span, _)| span.start);
     if entries.len() > SERVICES_MAX {
         let count = entries.len();
-        field.refuse(problems, format!("has {count} services, but at most {SERVICES_MAX} are allowed"));
+        field.reject(problems, format!("has {count} services, but at most {SERVICES_MAX} are allowed"));
     }
     for (name, span, field) in entries.into_iter().take(SERVICES_MAX) {
         let name = name
@@ -91,7 +91,7 @@ fn service(
         Some(field) => {
             let list = field.list(problems, ADDRESSES_MAX, EXAMPLE);
             if list.is_empty() && field.value.get_ref().is_array() {
-                field.refuse(problems, format!("must contain at least one address, such as {EXAMPLE}"));
+                field.reject(problems, format!("must contain at least one address, such as {EXAMPLE}"));
             }
             service.vips = list.iter().filter_map(|field| vip(field, seen, problems)).collect();
         }
@@ -129,7 +129,7 @@ fn service(
             {
                 let title = title.unwrap_or_default();
                 field
-                    .refuse(problems, format!("duplicate check name {title:?}: remove or rename this check"));
+                    .reject(problems, format!("duplicate check name {title:?}: remove or rename this check"));
             }
         }
     }
@@ -188,7 +188,7 @@ fn priority(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap<Node
     let Some(section) = field.table(problems, WANTED) else { return BTreeMap::new() };
     let entries = section.entries();
     if entries.is_empty() || entries.len() > NAMES_MAX {
-        field.refuse(problems, format!("must have 1 to {NAMES_MAX} nodes: expected {WANTED}"));
+        field.reject(problems, format!("must have 1 to {NAMES_MAX} nodes: expected {WANTED}"));
     }
     let mut priorities = BTreeMap::new();
     for (name, span, field) in entries.into_iter().take(NAMES_MAX) {
@@ -204,7 +204,7 @@ fn priority(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap<Node
 pub(super) fn only_on(section: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> Vec<NodeId> {
     let Some(field) = section.take("nodes") else { return Vec::new() };
     if field.value.get_ref().as_array().is_some_and(|list| list.is_empty()) {
-        field.refuse(problems, "must not be empty: remove the key to select all nodes");
+        field.reject(problems, "must not be empty: remove the key to select all nodes");
     }
     nodes(&field, problems, r#"node names, such as ["n1", "n2"]"#)
 }
@@ -214,9 +214,9 @@ fn nodes(field: &Field<'_, '_>, problems: &mut Problems<'_>, wanted: &str) -> Ve
     for field in field.list(problems, NAMES_MAX, wanted) {
         let Some(text) = field.text(problems, "a node name") else { continue };
         match text.parse::<NodeId>() {
-            Err(error) => field.refuse(problems, error.to_string()),
+            Err(error) => field.reject(problems, error.to_string()),
             Ok(node) if nodes.contains(&node) => {
-                field.refuse(problems, format!("duplicate node {node}: remove one entry"))
+                field.reject(problems, format!("duplicate node {node}: remove one entry"))
             }
             Ok(node) => nodes.push(node),
         }
@@ -230,7 +230,7 @@ fn labels(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap<String
     };
     let entries = section.entries();
     if entries.len() > NAMES_MAX {
-        field.refuse(problems, format!("has {} labels, but at most {NAMES_MAX} are allowed", entries.len()));
+        field.reject(problems, format!("has {} labels, but at most {NAMES_MAX} are allowed", entries.len()));
     }
     let pairs = entries.into_iter().take(NAMES_MAX);
     pairs
@@ -277,7 +277,7 @@ fn probe(kind: &str, field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
         "process" => {
             let name = short(field, problems, "a process name as shown by ps")?;
             if name.contains('/') {
-                field.refuse(
+                field.reject(
                     problems,
                     format!("invalid process name {name:?}: use the program name without a directory"),
                 );
@@ -287,13 +287,13 @@ fn probe(kind: &str, field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
         }
         "carrier" => {
             let name = field.text(problems, "an interface name or role")?;
-            address::check_interface(name).map_err(|what| field.refuse(problems, what)).ok()?;
+            address::check_interface(name).map_err(|what| field.reject(problems, what)).ok()?;
             Some(Probe::Carrier(name.to_owned()))
         }
         _ => {
             let target = short(field, problems, "HOST:PORT, such as \"127.0.0.1:3260\"")?;
             if !address::is_target(&target) {
-                field.refuse(
+                field.reject(
                     problems,
                     format!(
                         "invalid address {target:?}: expected HOST:PORT, such as 127.0.0.1:3260 or [::1]:3260"
@@ -311,7 +311,7 @@ pub(super) fn script(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
     let list = field.list(problems, ARGUMENTS_MAX, WANTED);
     if list.is_empty() {
         if field.value.get_ref().is_array() {
-            field.refuse(problems, format!("must not be empty: expected {WANTED}"));
+            field.reject(problems, format!("must not be empty: expected {WANTED}"));
         }
         return None;
     }
@@ -325,7 +325,7 @@ pub(super) fn script(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
         if n == 0 && !word.starts_with('/') {
             let what =
                 format!("{word:?} is not an absolute path: scripts run without a shell or PATH lookup");
-            field.refuse(problems, what);
+            field.reject(problems, what);
             return None;
         }
         argv.push(word.to_owned());
@@ -337,7 +337,7 @@ pub(super) fn script(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Opti
 fn short(field: &Field<'_, '_>, problems: &mut Problems<'_>, wanted: &str) -> Option<String> {
     let text = field.text(problems, wanted)?;
     if text.chars().count() > TEXT_CHARS_MAX {
-        field.refuse(problems, format!("is longer than {TEXT_CHARS_MAX} characters"));
+        field.reject(problems, format!("is longer than {TEXT_CHARS_MAX} characters"));
         return None;
     }
     Some(text.to_owned())

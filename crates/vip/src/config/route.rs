@@ -41,7 +41,7 @@ pub(super) fn parse_all(field: &Field<'_, '_>, vips: &[Vip], problems: &mut Prob
     {
         let Some(route) = parse(&field, vips, problems) else { continue };
         if routes.iter().any(|other| (other.to, other.metric) == (route.to, route.metric)) {
-            field.refuse(
+            field.reject(
                 problems,
                 format!("duplicate route to {}: remove it or set a different metric", route.to),
             );
@@ -100,7 +100,7 @@ fn parse(field: &Field<'_, '_>, vips: &[Vip], problems: &mut Problems<'_>) -> Op
             Some(source) => format!("source {source} is not an address of this service"),
             None => format!("the service has no address of the same IP version as {to}"),
         };
-        field.refuse(problems, format!("{what}: a route moves with its source address"));
+        field.reject(problems, format!("{what}: a route moves with its source address"));
         return None;
     };
     if to.prefix_len() == 0 && source.is_none() {
@@ -110,7 +110,7 @@ fn parse(field: &Field<'_, '_>, vips: &[Vip], problems: &mut Problems<'_>) -> Op
              if more specific routes cover those hosts",
             vip.address.addr()
         );
-        field.refuse(problems, what);
+        field.reject(problems, what);
         return None;
     }
     Some(Route {

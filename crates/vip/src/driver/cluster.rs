@@ -37,13 +37,13 @@ pub(super) struct Cluster {
     pub(super) config: Arc<Config>,
     /// The revision of `config`. It is older than that of `text` if the text cannot be parsed.
     config_revision: u64,
-    pub(super) config_trouble: Option<String>,
+    pub(super) config_error: Option<String>,
     pub(super) drained: Option<BTreeMap<NodeId, Drained>>,
     /// Nodes that have written a report about themselves, or `None` until the list was read.
     pub(super) nodes: Option<BTreeSet<NodeId>>,
     pub(super) reports: BTreeMap<NodeId, NodeReport>,
     /// Nodes whose report has arrived, even if it could not be decoded.
-    heard: BTreeSet<NodeId>,
+    received_reports: BTreeSet<NodeId>,
     pub(super) services: Option<BTreeSet<ServiceName>>,
     pub(super) documents: BTreeMap<ServiceName, Seen>,
 }
@@ -57,28 +57,28 @@ impl Cluster {
             text: Arc::new(text),
             config: Arc::new(Config::default()),
             config_revision: 0,
-            config_trouble: None,
+            config_error: None,
             drained: None,
             nodes: None,
             reports: BTreeMap::new(),
-            heard: BTreeSet::new(),
+            received_reports: BTreeSet::new(),
             services: None,
             documents: BTreeMap::new(),
         }
     }
 
     /// Marks everything as not read yet, because it may change before the next session begins.
-    fn forget(&mut self) {
+    fn invalidate(&mut self) {
         self.config_seen = false;
         self.drained = None;
         self.nodes = None;
-        self.heard.clear();
+        self.received_reports.clear();
         self.services = None;
         self.documents.clear();
     }
 
     fn set_report(&mut self, node: NodeId, document: Document<NodeReport>) {
-        self.heard.insert(node.clone());
+        self.received_reports.insert(node.clone());
         match readable(document) {
             Some(found) => drop(self.reports.insert(node, found.value)),
             None => drop(self.reports.remove(&node)),
@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     pub(super) fn has_all_reports(&self) -> bool {
-        self.nodes.as_ref().is_some_and(|nodes| nodes.iter().all(|node| self.heard.contains(node)))
+        self.nodes.as_ref().is_some_and(|nodes| nodes.iter().all(|node| self.received_reports.contains(node)))
     }
 
     /// Returns whether every document was read at least once on this session.
@@ -154,17 +154,17 @@ impl Driver {
             self.feed_all(&event);
         }
         self.check_timings();
-        self.refresh_fitness();
+        self.refresh_health();
         self.take_term();
     }
 
     /// Handles the loss of the session: immediately removes all virtual IPs that no promise covers.
     fn disconnect(&mut self) {
-        self.end_placing();
+        self.stop_placer();
         self.feed_all(&Event::Session(None));
         self.connected = None;
         self.ended = None;
-        self.cluster.forget();
+        self.cluster.invalidate();
         self.written = None;
         self.dirty = true;
     }
@@ -227,7 +227,7 @@ impl Driver {
             return;
         }
         self.ended = self.connected.as_ref().map(|connected| connected.generation);
-        self.end_placing();
+        self.stop_placer();
         self.feed_all(&Event::Session(None));
     }
 
@@ -263,16 +263,16 @@ impl Driver {
                             Ok(config) => {
                                 self.cluster.config = Arc::new(config);
                                 self.cluster.config_revision = self.cluster.text.revision;
-                                self.cluster.config_trouble = None;
+                                self.cluster.config_error = None;
                             }
                             // The text comes from a newer taskd, or was edited manually.
-                            Err(errors) => self.cluster.config_trouble = Some(errors.to_string()),
+                            Err(errors) => self.cluster.config_error = Some(errors.to_string()),
                         }
                     }
-                    Err(garbage) => self.cluster.config_trouble = Some(garbage.to_string()),
+                    Err(garbage) => self.cluster.config_error = Some(garbage.to_string()),
                 }
-                if let Some(trouble) = self.cluster.config_trouble.clone() {
-                    self.note(None, format!("ignoring the applied configuration: {trouble}"));
+                if let Some(error) = self.cluster.config_error.clone() {
+                    self.note(None, format!("ignoring the applied configuration: {error}"));
                 }
                 self.take_config();
             }
@@ -332,7 +332,7 @@ impl Driver {
             }
             Change::Nodes(nodes) => {
                 self.cluster.reports.retain(|node, _| nodes.contains(node));
-                self.cluster.heard.retain(|node| nodes.contains(node));
+                self.cluster.received_reports.retain(|node| nodes.contains(node));
                 if !nodes.contains(&self.options.node) {
                     // Another client has deleted this node's report.
                     self.written = None;
@@ -380,7 +380,7 @@ impl Driver {
         }
         self.checks.configure(&services, &facts.interfaces, facts.scripts);
         self.check_timings();
-        self.refresh_fitness();
+        self.refresh_health();
         self.refresh_peers();
         self.retire();
     }
@@ -426,7 +426,7 @@ impl Driver {
             events.push(Event::Stop);
         }
         // The node is unhealthy until its checks have results.
-        events.insert(0, Event::Fitness(Some("health checks have no results yet".to_owned())));
+        events.insert(0, Event::Health(Some("health checks have no results yet".to_owned())));
         events.into_iter().map(|event| (service.clone(), event)).collect()
     }
 
@@ -434,8 +434,8 @@ impl Driver {
     fn check_timings(&mut self) {
         let Some(timing) = self.connected.as_ref().map(|connected| connected.control.timing) else { return };
         for local in self.services.values_mut() {
-            let judged = check_timing(timing.timeout, timing.margin, local.definition.takeover_grace);
-            local.timing_trouble = judged.err().map(|refusal| refusal.to_string());
+            let checked = check_timing(timing.timeout, timing.margin, local.definition.takeover_grace);
+            local.timing_error = checked.err().map(|error| error.to_string());
         }
     }
 

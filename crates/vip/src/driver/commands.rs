@@ -15,7 +15,7 @@ use crate::placer::{Assigned, ClusterState, Event, Known, Order, RunningPlacer};
 /// Placer of the current term of leadership: decides which nodes should hold each service. Exists only while this node is the
 /// leader.
 #[derive(Debug)]
-pub(super) struct Placing {
+pub(super) struct ActivePlacer {
     token: FencingToken,
     pub(super) placer: RunningPlacer,
 }
@@ -27,7 +27,7 @@ fn known(
     ledger: Option<&SharedLedger>,
     now: Instant,
 ) -> Option<BTreeMap<ServiceName, Known>> {
-    if !cluster.is_complete() || cluster.config_trouble.is_some() {
+    if !cluster.is_complete() || cluster.config_error.is_some() {
         return None;
     }
     let known = |service: &ServiceName| {
@@ -53,21 +53,24 @@ impl Driver {
     pub(super) fn take_term(&mut self) {
         let term = self.connected.as_ref().and_then(|connected| connected.control.term.clone());
         let token = term.as_ref().map(|term| term.token);
-        if self.placing.as_ref().is_some_and(|placing| Some(placing.token) != token) {
-            self.end_placing();
+        if self.active_placer.as_ref().is_some_and(|active| Some(active.token) != token) {
+            self.stop_placer();
         }
-        if let (Some(term), Some(store), None, Mode::Serving) = (term, self.store(), &self.placing, self.mode)
+        if let (Some(term), Some(store), None, Mode::Serving) =
+            (term, self.store(), &self.active_placer, self.mode)
         {
             let token = term.token;
-            self.placing =
-                Some(Placing { token, placer: RunningPlacer::new(term, store, self.options.pulse.clone()) });
+            self.active_placer = Some(ActivePlacer {
+                token,
+                placer: RunningPlacer::new(term, store, self.options.pulse.clone()),
+            });
         }
         self.dirty = true;
     }
 
-    pub(super) fn end_placing(&mut self) {
-        if let Some(placing) = self.placing.take() {
-            placing.placer.end();
+    pub(super) fn stop_placer(&mut self) {
+        if let Some(active) = self.active_placer.take() {
+            active.placer.end();
         }
     }
 
@@ -75,8 +78,8 @@ impl Driver {
     /// deadline has passed.
     pub(super) fn place(&mut self) {
         let now = self.options.clock.now();
-        let is_due = |placing: &Placing| placing.placer.wake().is_some_and(|at| at <= now);
-        if self.dirty || self.placing.as_ref().is_some_and(is_due) {
+        let is_due = |active: &ActivePlacer| active.placer.wake().is_some_and(|at| at <= now);
+        if self.dirty || self.active_placer.as_ref().is_some_and(is_due) {
             self.with_state(|placer, state| placer.look(now, state));
         }
     }
@@ -84,11 +87,11 @@ impl Driver {
     /// Processes the result of a write by which this node, as the leader, assigned a service to nodes.
     pub(super) fn placed(&mut self, event: Event) {
         let now = self.options.clock.now();
-        self.with_state(|placer, state| placer.heard(now, state, event));
+        self.with_state(|placer, state| placer.on_written(now, state, event));
     }
 
     fn with_state(&mut self, call: impl FnOnce(&mut RunningPlacer, Option<&ClusterState<'_>>)) {
-        let Some(placing) = &mut self.placing else { return };
+        let Some(active) = &mut self.active_placer else { return };
         let ledger = self.options.failsafe.as_ref().map(|access| &access.ledger);
         let (known, none) = (known(&self.cluster, ledger, self.options.clock.now()), BTreeMap::new());
         let state = known.as_ref().map(|services| ClusterState {
@@ -99,7 +102,7 @@ impl Driver {
             drained: self.cluster.drained.as_ref().unwrap_or(&none),
             services,
         });
-        call(&mut placing.placer, state.as_ref());
+        call(&mut active.placer, state.as_ref());
     }
 
     pub(super) fn request(&mut self, request: Request) {
@@ -111,7 +114,7 @@ impl Driver {
                 let drained = Drained { since_ms: self.options.clock.wall().0, why };
                 let Some(store) = self.store() else { return no_session(&self.options.node, reply) };
                 let rest = aftermath(&self.cluster, &self.options.node, &node);
-                return self.answer(reply, async move {
+                return self.respond(reply, async move {
                     match store.drain(&node, drained).await {
                         Ok(true) => Ok(format!("{node} is drained: {rest}")),
                         Ok(false) => Ok(format!("{node} is already drained: {rest}")),
@@ -121,7 +124,7 @@ impl Driver {
             }
             VipOrder::Undrain { node } => {
                 let Some(store) = self.store() else { return no_session(&self.options.node, reply) };
-                return self.answer(reply, async move {
+                return self.respond(reply, async move {
                     match store.undrain(&node).await {
                         Ok(true) => Ok(format!("{node} is eligible for services again")),
                         Ok(false) => Ok(format!("{node} was not drained")),
@@ -130,16 +133,16 @@ impl Driver {
                 });
             }
         };
-        if self.placing.is_none() {
+        if self.active_placer.is_none() {
             // The caller may be gone.
             let _ = reply.send(Err(OrderError::NotLeader));
             return;
         }
-        if let Some(trouble) = &self.cluster.config_trouble {
+        if let Some(problem) = &self.cluster.config_error {
             let (revision, node) = (self.cluster.text.revision, &self.options.node);
             let what = format!(
                 "cannot move services: leader {node} cannot parse configuration revision {revision}: \
-                 {trouble}; upgrade taskd on {node}, or apply a compatible configuration: taskd \
+                 {problem}; upgrade taskd on {node}, or apply a compatible configuration: taskd \
                  config apply FILE"
             );
             // The caller may be gone.

@@ -7,29 +7,30 @@ use proto::vip::ServiceName;
 
 use super::Driver;
 use super::jobs::Job;
-use crate::holder::{ASK_INTERVAL, Event, Ticket};
+use crate::holder::{Event, PROMISE_REQUEST_INTERVAL, Ticket};
 
 /// The maximum number of outstanding requests for promises. Each completes within two seconds, so this is normally not reached.
-const ASKS_MAX: usize = 8;
+const PROMISE_REQUESTS_MAX: usize = 8;
 
 /// The schedule of the requests for promises.
 #[derive(Debug, Default)]
-pub(super) struct Asking {
+pub(super) struct PromiseRequests {
     not_before: Instant,
     running: usize,
 }
 
 impl Driver {
     /// Returns the time of the next request for promises, if a service needs one.
-    pub(super) fn ask_due(&self) -> Option<Instant> {
+    pub(super) fn promise_request_due(&self) -> Option<Instant> {
         let is_wanted = self.services.values().any(|local| local.core.wanted_promise().is_some());
-        (is_wanted && self.asking.running < ASKS_MAX).then_some(self.asking.not_before)
+        (is_wanted && self.promise_requests.running < PROMISE_REQUESTS_MAX)
+            .then_some(self.promise_requests.not_before)
     }
 
     /// Sends one request for all services that need promises, if it is due.
-    pub(super) fn ask_if_due(&mut self) {
+    pub(super) fn request_promises_if_due(&mut self) {
         let now = self.options.clock.now();
-        let is_due = self.ask_due().is_some_and(|at| at <= now);
+        let is_due = self.promise_request_due().is_some_and(|at| at <= now);
         let Some(access) = self.options.failsafe.as_ref().filter(|_| is_due) else { return };
         let promisers = access.promisers.clone();
         let (mut tenures, mut subjects) = (Vec::new(), Vec::new());
@@ -39,18 +40,21 @@ impl Driver {
             let (name, term, revision) = (service.clone(), wanted.term_version, local.revision);
             subjects.push(Subject::Service { name, term, revision });
         }
-        self.asking = Asking { not_before: now + ASK_INTERVAL, running: self.asking.running + 1 };
+        self.promise_requests = PromiseRequests {
+            not_before: now + PROMISE_REQUEST_INTERVAL,
+            running: self.promise_requests.running + 1,
+        };
         self.spawn("request for promises", Job::Promised(Vec::new(), Vec::new()), async move {
-            Job::Promised(tenures, promisers.ask(subjects, Vec::new()).await)
+            Job::Promised(tenures, promisers.request_promises(subjects, Vec::new()).await)
         });
     }
 
     /// Passes the result of a request for promises to the services.
     pub(super) fn promised(&mut self, tenures: Vec<(ServiceName, Ticket)>, promises: Promises) {
-        self.asking.running = self.asking.running.saturating_sub(1);
-        for ((service, tenure), answer) in tenures.into_iter().zip(promises) {
-            let is_promised = answer.is_ok();
-            self.feed(&service, Event::Promised(tenure, answer));
+        self.promise_requests.running = self.promise_requests.running.saturating_sub(1);
+        for ((service, tenure), result) in tenures.into_iter().zip(promises) {
+            let is_promised = result.is_ok();
+            self.feed(&service, Event::Promised(tenure, result));
             if is_promised {
                 self.update_guard(&service);
             }

@@ -11,20 +11,20 @@ use uuid::Uuid;
 
 use super::Driver;
 use crate::handle::OrderError;
-use crate::holder::{Event, Refused, Taken, Ticket};
+use crate::holder::{Event, Taken, Ticket, WriteFailure};
 use crate::net::{Address, Interface};
 use crate::store::{Holder, Release, TakeError, TakeRequest, Taken as StoreTaken};
 
 /// Upper bound on the operator commands in progress. Further commands are rejected, so that they do not accumulate while the
 /// coordination service is unresponsive.
-const ORDERS_MAX: usize = 64;
+const COMMANDS_MAX: usize = 64;
 
 /// Result of a task that ran in the background, so that the loop did not have to wait for it.
 #[derive(Debug)]
 pub(super) enum Job {
     /// Event for the state machine of this service.
     Core(ServiceName, Event),
-    Taken(ServiceName, Ticket, Box<Result<(StoreTaken, clock::Instant), Refused>>),
+    Taken(ServiceName, Ticket, Box<Result<(StoreTaken, clock::Instant), WriteFailure>>),
     /// The result of a request for promises, with the service and the tenure of each subject.
     Promised(Vec<(ServiceName, Ticket)>, promises::Promises),
     /// The machine's addresses and interfaces, or `None` if they could not be listed. The number is the count of interface
@@ -41,7 +41,7 @@ pub(super) enum Job {
 
 /// Returns the result of an acquisition that has failed for the reason `why`.
 fn not_taken(service: &ServiceName, ticket: Ticket, why: &str) -> Job {
-    Job::Taken(service.clone(), ticket, Box::new(Err(Refused::Failed(why.to_owned()))))
+    Job::Taken(service.clone(), ticket, Box::new(Err(WriteFailure::Failed(why.to_owned()))))
 }
 
 impl Driver {
@@ -59,7 +59,7 @@ impl Driver {
         match job {
             Job::Core(service, event) => self.feed(&service, event),
             Job::Taken(service, ticket, result) => {
-                let answer = result.map(|(taken, acked)| {
+                let outcome = result.map(|(taken, acked)| {
                     let StoreTaken { take, term_version, wait, grace, sent, .. } = taken;
                     if let Some(local) = self.services.get_mut(&service)
                         && local.core.awaits(ticket)
@@ -68,7 +68,7 @@ impl Driver {
                     }
                     Taken { take, sent, acked, term_version, wait, grace }
                 });
-                self.feed(&service, Event::Taken(ticket, answer));
+                self.feed(&service, Event::Taken(ticket, outcome));
             }
             Job::Promised(tenures, promises) => self.promised(tenures, promises),
             Job::Looked(events, seen) => self.looked(events, seen),
@@ -77,13 +77,13 @@ impl Driver {
                     self.watch = watch;
                 }
                 self.looking = false;
-                let soon = if self.watch.is_some() { Duration::ZERO } else { super::LOOK_AGAIN };
+                let soon = if self.watch.is_some() { Duration::ZERO } else { super::RESCAN_DELAY };
                 self.look_at = Some(time::Instant::now() + soon);
             }
             Job::Reported(report) => self.reported(report),
             Job::Audited(generation, own) => self.audited(generation, own),
             Job::Disowned => {}
-            Job::Ordered => self.orders_running = self.orders_running.saturating_sub(1),
+            Job::Ordered => self.commands_running = self.commands_running.saturating_sub(1),
         }
     }
 
@@ -115,8 +115,8 @@ impl Driver {
                 Err(error) => {
                     tracing::info!(service = %name, %error, "cannot acquire the service");
                     Err(match error {
-                        TakeError::Refused(_) => Refused::Stale(error.to_string()),
-                        _ => Refused::Failed(error.to_string()),
+                        TakeError::Refused(_) => WriteFailure::Stale(error.to_string()),
+                        _ => WriteFailure::Failed(error.to_string()),
                     })
                 }
             };
@@ -141,9 +141,9 @@ impl Driver {
             let result = match store.zip(taken) {
                 Some((store, taken)) => store.retake(taken, take, grace).await.map_err(|error| {
                     tracing::warn!(service = %name, %error, "failed to record the configured takeover grace");
-                    Refused::Failed(error.to_string())
+                    WriteFailure::Failed(error.to_string())
                 }),
-                None => Err(Refused::Stale("no ZooKeeper session".to_owned())),
+                None => Err(WriteFailure::Stale("no ZooKeeper session".to_owned())),
             };
             Job::Taken(name, ticket, Box::new(result.map(|taken| (taken, clock.now()))))
         });
@@ -162,12 +162,12 @@ impl Driver {
             let holder = Holder { node: taken.node.clone(), incarnation, take: taken.take };
             let result = match store.resume(taken, &holder, &member, resume).await {
                 Ok(taken) => Ok((taken, clock.now())),
-                Err(TakeError::Refused(_)) => Err(Refused::Stale(
+                Err(TakeError::Refused(_)) => Err(WriteFailure::Stale(
                     "its term or holder changed while this node had no session".to_owned(),
                 )),
                 Err(error) => {
                     tracing::info!(service = %name, %error, "cannot resume the service; retrying");
-                    Err(Refused::Failed(error.to_string()))
+                    Err(WriteFailure::Failed(error.to_string()))
                 }
             };
             Job::Taken(name, ticket, Box::new(result))
@@ -177,14 +177,14 @@ impl Driver {
     pub(super) fn release(&mut self, service: &ServiceName, ticket: Ticket, term_version: i32, free: bool) {
         let name = service.clone();
         let failed = |why: &str| {
-            Job::Core(name.clone(), Event::Released(ticket, Err(Refused::Failed(why.to_owned()))))
+            Job::Core(name.clone(), Event::Released(ticket, Err(WriteFailure::Failed(why.to_owned()))))
         };
         let on_crash = failed("the operation panicked");
         let (Some(connected), Some(local)) = (&self.connected, self.services.get(service)) else {
             // Without a session, the ephemeral holder document has been deleted or soon will be.
             let job = Job::Core(
                 name,
-                Event::Released(ticket, Err(Refused::Stale("no ZooKeeper session".to_owned()))),
+                Event::Released(ticket, Err(WriteFailure::Stale("no ZooKeeper session".to_owned()))),
             );
             return self.spawn("service release", on_crash, async move { job });
         };
@@ -196,27 +196,29 @@ impl Driver {
                 Some(taken) => store.withdraw(taken).await,
                 None => store.disown(&name).await,
             };
-            let answer = match done {
+            let result = match done {
                 Ok(Release::Done) => Ok(()),
-                Ok(Release::NotOurs) => Err(Refused::Stale("this node is no longer the holder".to_owned())),
+                Ok(Release::NotOurs) => {
+                    Err(WriteFailure::Stale("this node is no longer the holder".to_owned()))
+                }
                 Err(error) => {
                     tracing::warn!(service = %name, %error, "cannot release the service; retrying");
-                    Err(Refused::Failed(error.to_string()))
+                    Err(WriteFailure::Failed(error.to_string()))
                 }
             };
-            Job::Core(name, Event::Released(ticket, answer))
+            Job::Core(name, Event::Released(ticket, result))
         });
     }
 
     /// Responds to an operator command with the result of `call`, which runs in the background.
-    pub(super) fn answer(
+    pub(super) fn respond(
         &mut self,
         reply: oneshot::Sender<Result<String, OrderError>>,
         call: impl Future<Output = Result<String, OrderError>> + Send + 'static,
     ) {
-        if self.orders_running >= ORDERS_MAX {
+        if self.commands_running >= COMMANDS_MAX {
             let what = format!(
-                "nothing was changed: {} already has {ORDERS_MAX} commands in progress, and the \
+                "nothing was changed: {} already has {COMMANDS_MAX} commands in progress, and the \
                  coordination service is not responding; check taskd cluster status",
                 self.options.node
             );
@@ -224,7 +226,7 @@ impl Driver {
             let _ = reply.send(Err(OrderError::NotDone(what)));
             return;
         }
-        self.orders_running += 1;
+        self.commands_running += 1;
         self.spawn("operator command", Job::Ordered, async move {
             // The caller may be gone.
             let _ = reply.send(call.await);

@@ -33,11 +33,11 @@ impl Driver {
         };
         let Some(store_taken) = local.taken.as_ref().filter(|known| known.take == taken.take) else { return };
         let hold = connected.lease.hold(store_taken.authority(&connected.control.layout), taken.sent);
-        let (mut states, said, name) = (hold.states.clone(), self.notices.0.clone(), service.clone());
+        let (mut states, sender, name) = (hold.states.clone(), self.notices.0.clone(), service.clone());
         let watching = async move {
             loop {
                 let state = states.borrow_and_update().clone();
-                if said.send(Notice::Lease(name.clone(), id, state)).await.is_err()
+                if sender.send(Notice::Lease(name.clone(), id, state)).await.is_err()
                     || states.changed().await.is_err()
                 {
                     return;

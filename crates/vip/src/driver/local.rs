@@ -44,7 +44,7 @@ pub(super) struct Local {
     /// The service's entries that are, or may be, in the database on disk.
     pub(super) recorded: BTreeSet<Entry>,
     pub(super) since: (LocalPhase, u64),
-    pub(super) timing_trouble: Option<String>,
+    pub(super) timing_error: Option<String>,
     /// The failing weighted checks, as they appear in the node's report.
     pub(super) failed_checks: Option<BTreeMap<String, String>>,
     /// The last event for the service's hooks.
@@ -74,7 +74,7 @@ impl Local {
             put: Vec::new(),
             recorded: BTreeSet::new(),
             since: (LocalPhase::Idle, wall),
-            timing_trouble: None,
+            timing_error: None,
             failed_checks: None,
             state: HookEvent::Stop,
             route_error: None,
@@ -160,7 +160,7 @@ impl Driver {
     pub(super) fn feed(&mut self, service: &ServiceName, event: Event) {
         let mut events = VecDeque::from([event]);
         let Some(local) = self.services.get(service) else { return };
-        let (before, was_unfit) = (local.core.conflict(), local.core.unfit().is_some());
+        let (before, was_unhealthy) = (local.core.conflict(), local.core.unhealthy().is_some());
         let note = local.core.note().map(str::to_owned);
         while let Some(event) = events.pop_front() {
             let now = self.options.clock.now();
@@ -176,7 +176,8 @@ impl Driver {
             self.options.metrics.conflict(service);
         }
         // Timers and lease renewals can change these too.
-        self.dirty |= local.core.unfit().is_some() != was_unfit || local.core.note() != note.as_deref();
+        self.dirty |=
+            local.core.unhealthy().is_some() != was_unhealthy || local.core.note() != note.as_deref();
         let phase = local.core.phase(now);
         if local.since.0 != phase {
             local.since = (phase, wall);
@@ -201,7 +202,7 @@ impl Driver {
                 }
             }
             Effect::Record(ticket) => self.record(service, ticket),
-            Effect::Forget(ticket) => {
+            Effect::Unrecord(ticket) => {
                 let local = self.services.get_mut(service)?;
                 // The addresses are gone from the kernel by now.
                 self.guard.handle().forget(service);
@@ -209,13 +210,13 @@ impl Driver {
                 let name = service.clone();
                 // Called outside of the job, because the database applies changes in call order and a `Record` may follow.
                 let removed = self.db.remove(entries);
-                let on_crash = Job::Core(name.clone(), Event::Forgotten(ticket));
+                let on_crash = Job::Core(name.clone(), Event::Unrecorded(ticket));
                 self.spawn("address record removal", on_crash, async move {
                     if let Err(error) = removed.await {
                         // A stale entry costs only a check at the next start.
                         tracing::warn!(%error, "cannot update the address database");
                     }
-                    Job::Core(name, Event::Forgotten(ticket))
+                    Job::Core(name, Event::Unrecorded(ticket))
                 });
             }
             Effect::Probe(ticket) => self.probe(service, ticket),
@@ -308,19 +309,19 @@ impl Driver {
         let until = now + local.remaining(now).longest();
         let name = service.clone();
         // Called outside of the job, because the database and the guard apply changes in call order.
-        let (added, told) = (self.db.add(entries), self.guard.handle().hold(&name, guarded, until));
+        let (added, guard_ack) = (self.db.add(entries), self.guard.handle().hold(&name, guarded, until));
         let on_crash =
             Job::Core(name.clone(), Event::Recorded(ticket, Err("the operation panicked".to_owned())));
         self.spawn("address recording", on_crash, async move {
-            let (written, told) = futures::future::join(added, told).await;
-            if let Err(unguarded) = told {
+            let (written, guard_ack) = futures::future::join(added, guard_ack).await;
+            if let Err(unguarded) = guard_ack {
                 tracing::warn!(service = %name, "{unguarded}");
             }
-            let answer = written.map_err(|error| {
+            let result = written.map_err(|error| {
                 let why = std::error::Error::source(&error).map(|source| format!(": {source}"));
                 format!("{error}{}", why.unwrap_or_default())
             });
-            Job::Core(name, Event::Recorded(ticket, answer))
+            Job::Core(name, Event::Recorded(ticket, result))
         });
     }
 
@@ -334,12 +335,12 @@ impl Driver {
             "address conflict probe",
             Job::Core(name.clone(), Event::Probed(ticket, crashed)),
             async move {
-                let asked = ports.iter().map(|(port, addresses)| announcer.probe(port, addresses, policy));
-                let answers = futures::future::try_join_all(asked).await;
-                let answer = answers
-                    .map(|answers| answers.into_iter().flatten().next())
+                let probes = ports.iter().map(|(port, addresses)| announcer.probe(port, addresses, policy));
+                let results = futures::future::try_join_all(probes).await;
+                let result = results
+                    .map(|results| results.into_iter().flatten().next())
                     .map_err(|error| error.to_string());
-                Job::Core(name, Event::Probed(ticket, answer))
+                Job::Core(name, Event::Probed(ticket, result))
             },
         );
     }
@@ -371,17 +372,17 @@ impl Driver {
                     if !local.put.contains(&(link, *address)) {
                         local.put.push((link, *address));
                     }
-                    let answer = match local.definition.vips.get(index).and_then(|vip| vip.label.as_deref()) {
+                    let result = match local.definition.vips.get(index).and_then(|vip| vip.label.as_deref()) {
                         Some(label) => backend.put_labeled(link, *address, valid_s, label),
                         None => backend.put(link, *address, valid_s),
                     };
-                    if matches!(answer, Err(crate::net::NetError::Foreign { .. })) {
+                    if matches!(result, Err(crate::net::NetError::Foreign { .. })) {
                         // The address belongs to another program, which has to remove it itself.
                         local.put.retain(|put| *put != (link, *address));
                     }
-                    let answer = answer.map_err(|error| error.to_string());
+                    let result = result.map_err(|error| error.to_string());
                     let now = clock.now();
-                    if writer.after_write(answer, now, local.remaining(now)) == AfterWrite::Remove
+                    if writer.after_write(result, now, local.remaining(now)) == AfterWrite::Remove
                         && let Err(error) = backend.remove(link, *address)
                     {
                         // The core retries the removal.
@@ -435,12 +436,12 @@ impl Driver {
                     continue;
                 }
             };
-            let (said, name) = (self.notices.0.clone(), service.clone());
+            let (sender, name) = (self.notices.0.clone(), service.clone());
             let pass_on = async move {
                 // Captures the whole value; capturing only `conflicts` would drop the listener's task.
                 let listening = &mut listening;
                 while let Some(foreign) = listening.conflicts.recv().await {
-                    if said.send(Notice::Conflict(name.clone(), foreign)).await.is_err() {
+                    if sender.send(Notice::Conflict(name.clone(), foreign)).await.is_err() {
                         return;
                     }
                 }

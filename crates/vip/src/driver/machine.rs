@@ -8,8 +8,8 @@ use tokio::time;
 
 use super::jobs::Job;
 use super::local::Local;
-use super::{Driver, LOOK_AGAIN};
-use crate::checks::{Fitness, Links};
+use super::{Driver, RESCAN_DELAY};
+use crate::checks::{Links, ServiceHealth};
 use crate::config::Service;
 use crate::holder::Event;
 use crate::net::{Address, BackendKind, Interface, NetEvent};
@@ -128,7 +128,7 @@ impl Driver {
     pub(super) fn looked(&mut self, events: u64, seen: Option<(Vec<Address>, Vec<Interface>)>) {
         self.looking = false;
         let Some((addresses, interfaces)) = seen else {
-            self.look_at = Some(time::Instant::now() + LOOK_AGAIN);
+            self.look_at = Some(time::Instant::now() + RESCAN_DELAY);
             return;
         };
         if events != self.link_events {
@@ -158,7 +158,7 @@ impl Driver {
         self.take_config();
     }
 
-    pub(super) fn refresh_fitness(&mut self) {
+    pub(super) fn refresh_health(&mut self) {
         let services: Vec<_> = self.services.keys().cloned().collect();
         for service in services {
             // Read before the health, so that a report never combines final results with an outdated health.
@@ -167,16 +167,16 @@ impl Driver {
             if let Some(local) = self.services.get_mut(&service) {
                 local.failed_checks = failed_checks;
             }
-            let unfit = self.unfit(&service);
-            self.feed(&service, Event::Fitness(unfit));
+            let unhealthy = self.unhealthy(&service);
+            self.feed(&service, Event::Health(unhealthy));
         }
     }
 
     /// Returns why this node cannot hold the service, or `None` if it can.
-    fn unfit(&self, service: &ServiceName) -> Option<String> {
+    fn unhealthy(&self, service: &ServiceName) -> Option<String> {
         let local = self.services.get(service)?;
-        if let Some(trouble) = &local.timing_trouble {
-            return Some(trouble.clone());
+        if let Some(error) = &local.timing_error {
+            return Some(error.clone());
         }
         if self.options.backend.kind() == BackendKind::DryRun
             && let Some(node) = self.real_node()
@@ -184,12 +184,12 @@ impl Driver {
             return Some(format!("this node is in dry-run mode and {node} is not"));
         }
         let holds = local.since.0 != LocalPhase::Idle;
-        match self.fitness.borrow().get(service) {
-            Some(Fitness::Fit) | None => None,
-            Some(Fitness::Unfit(why)) => Some(why.clone()),
+        match self.health.borrow().get(service) {
+            Some(ServiceHealth::Fit) | None => None,
+            Some(ServiceHealth::Unfit(why)) => Some(why.clone()),
             // A check that was just added does not release a held service.
-            Some(Fitness::Unknown(_)) if holds => None,
-            Some(Fitness::Unknown(why)) => Some(why.clone()),
+            Some(ServiceHealth::Unknown(_)) if holds => None,
+            Some(ServiceHealth::Unknown(why)) => Some(why.clone()),
         }
     }
 
@@ -228,7 +228,7 @@ impl Driver {
             self.feed(&service, Event::Peers { present: present.clone(), able, drained: me_drained });
         }
         if self.options.backend.kind() == BackendKind::DryRun {
-            self.refresh_fitness();
+            self.refresh_health();
         }
     }
 }

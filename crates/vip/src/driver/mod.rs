@@ -45,8 +45,8 @@ use crate::store::{Change, Followers, Store};
 use crate::view::{EVENTS_MAX, View};
 
 use cluster::Cluster;
-use commands::Placing;
-use failsafe::Asking;
+use commands::ActivePlacer;
+use failsafe::PromiseRequests;
 use futures::future::OptionFuture;
 use jobs::Job;
 use local::Local;
@@ -57,14 +57,14 @@ const NOTICES_MAX: usize = 64;
 
 /// Interval at which a stop checks the connection to the coordination service. If it is lost, the stop does not wait for services
 /// to be released.
-const STOP_LOOK: Duration = Duration::from_millis(50);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Shortest time that running hooks get to finish during a stop, even after its deadline. The longest time is `HOOKS_MOST`.
-const HOOKS_LEAST: Duration = Duration::from_millis(50);
-const HOOKS_MOST: Duration = Duration::from_secs(1);
+/// Shortest time that running hooks get to finish during a stop, even after its deadline. The longest time is `HOOKS_WAIT_MAX`.
+const HOOKS_WAIT_MIN: Duration = Duration::from_millis(50);
+const HOOKS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Pause before the machine's addresses and interfaces are listed again after a failure.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RESCAN_DELAY: Duration = Duration::from_secs(1);
 
 /// The loop's mode: holding services, or releasing them before a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ enum Event {
     Connection,
     Notice(Notice),
     Net(Option<NetEvent>),
-    Fitness,
+    Health,
     Guard,
     Hook(hooks::Failure),
     Job(Result<(Id, Job), JoinError>),
@@ -134,7 +134,7 @@ pub(crate) struct Driver {
     /// Number of changes of interfaces so far. A list of interfaces that was requested before the latest change is discarded.
     link_events: u64,
     checks: Checks,
-    fitness: watch::Receiver<Arc<Fitnesses>>,
+    health: watch::Receiver<Arc<Fitnesses>>,
     hooks: HookRunner,
     hook_failures: mpsc::Receiver<hooks::Failure>,
     connected: Option<Connected>,
@@ -143,11 +143,11 @@ pub(crate) struct Driver {
     cluster: Cluster,
     services: BTreeMap<ServiceName, Local>,
     tickets: Tickets,
-    asking: Asking,
-    placing: Option<Placing>,
+    promise_requests: PromiseRequests,
+    active_placer: Option<ActivePlacer>,
     jobs: JoinSet<Job>,
     /// Number of operator commands in progress.
-    orders_running: usize,
+    commands_running: usize,
     /// Result to assume for each background task if it crashes.
     on_crash: HashMap<Id, Job>,
     passing_on: JoinSet<()>,
@@ -179,7 +179,7 @@ impl Driver {
         let checks = Checks::start(links_seen, options.pulse.clone())
             .with_script_user(options.script_user.clone())
             .withholding(options.withheld_variables.clone());
-        let fitness = checks.fitness();
+        let health = checks.fitness();
         let (hooks, hook_failures) = HookRunner::new(options.facts.hooks.clone(), options.pulse.clone());
         let cluster = Cluster::new();
         let (view, view_seen) = watch::channel(Arc::new(publish::first_view(&options, &cluster)));
@@ -196,7 +196,7 @@ impl Driver {
             looking: false,
             link_events: 0,
             checks,
-            fitness,
+            health,
             hooks,
             hook_failures,
             connected: None,
@@ -204,10 +204,10 @@ impl Driver {
             cluster,
             services: BTreeMap::new(),
             tickets: Tickets::default(),
-            asking: Asking::default(),
-            placing: None,
+            promise_requests: PromiseRequests::default(),
+            active_placer: None,
             jobs: JoinSet::new(),
-            orders_running: 0,
+            commands_running: 0,
             on_crash: HashMap::new(),
             passing_on: JoinSet::new(),
             notices: mpsc::channel(NOTICES_MAX),
@@ -243,13 +243,13 @@ impl Driver {
         tracing::info!(node = %self.options.node, backend = ?self.options.backend.kind(), "virtual IP manager started");
         loop {
             self.options.drill.hold("vip.run").await;
-            self.ask_if_due();
+            self.request_promises_if_due();
             self.announce_due();
             self.write_report();
             self.look_again();
             self.publish();
             if self.is_finished() {
-                return self.wind_up().await;
+                return self.shut_down().await;
             }
             let event = self.next().await;
             self.handle(event);
@@ -274,18 +274,18 @@ impl Driver {
                 else => std::future::pending().await,
             }
         };
-        let placed = OptionFuture::from(self.placing.as_mut().map(|placing| placing.placer.written()));
+        let placed = OptionFuture::from(self.active_placer.as_mut().map(|active| active.placer.written()));
         // Kernel and lease events come first, since addresses may have to be removed because of them.
         tokio::select! {
             biased;
             Ok(()) = self.mode_seen.changed() => Event::Mode(*self.mode_seen.borrow_and_update()),
-            Some(said) = self.notices.1.recv() => Event::Notice(said),
+            Some(notice) = self.notices.1.recv() => Event::Notice(notice),
             Some(event) = watch => Event::Net(event),
             Some(job) = self.jobs.join_next_with_id() => Event::Job(job),
             event = coordination => event,
             Some(event) = placed => Event::Placed(event),
             Ok(()) = self.control.changed() => Event::Control,
-            Ok(()) = self.fitness.changed() => Event::Fitness,
+            Ok(()) = self.health.changed() => Event::Health,
             Ok(()) = self.facts.changed() => Event::Facts,
             Some(request) = self.requests.recv() => Event::Request(request),
             Ok(()) = self.guard_status.changed() => Event::Guard,
@@ -302,7 +302,7 @@ impl Driver {
             Event::Mode(mode) => {
                 self.mode = mode;
                 if let Mode::Stopping { .. } = mode {
-                    self.end_placing();
+                    self.stop_placer();
                     self.report_at = time::Instant::now();
                     // The report is written before the releases, so that a node that sees them does not wait for this node's
                     // turn.
@@ -322,7 +322,7 @@ impl Driver {
                 self.feed(&service, HolderEvent::Conflict(foreign))
             }
             Event::Net(event) => self.net(event),
-            Event::Fitness => self.refresh_fitness(),
+            Event::Health => self.refresh_health(),
             Event::Guard => self.guard_changed(),
             Event::Hook(failure) => {
                 let service = failure.service.clone();
@@ -349,16 +349,16 @@ impl Driver {
         let (now, clock_now) = (time::Instant::now(), self.options.clock.now());
         let cores =
             self.services.values().flat_map(|local| [local.core.wake(), local.announcements.deadline()]);
-        let placer = self.placing.as_ref().and_then(|placing| placing.placer.wake());
+        let placer = self.active_placer.as_ref().and_then(|active| active.placer.wake());
         // The minimum keeps the loop from spinning on a past deadline while a response is outstanding.
         let by_clock = cores
-            .chain([placer, self.ask_due()])
+            .chain([placer, self.promise_request_due()])
             .flatten()
             .map(|at| now + at.since(clock_now).max(Duration::from_millis(1)));
         let stop = match self.mode {
             Mode::Serving => None,
             // The connection may be lost in the meantime.
-            Mode::Stopping { deadline } => Some(deadline.min(now + STOP_LOOK)),
+            Mode::Stopping { deadline } => Some(deadline.min(now + STOP_POLL_INTERVAL)),
         };
         let others = [self.look_at, self.report_due(), stop].into_iter().flatten();
         by_clock.chain(others).fold(now + Duration::from_secs(60), time::Instant::min)
@@ -392,19 +392,19 @@ impl Driver {
         }
         // Without a connection, no release can be written. The addresses are still removed, and the next holder waits for the
         // takeover grace.
-        let tells = self
+        let is_connected = self
             .connected
             .as_ref()
             .filter(|_| self.ended.is_none())
             .is_some_and(|connected| connected.control.link.state().borrow().connection().is_some());
-        let done = |local: &Local| local.core.is_finished() || (!tells && local.put.is_empty());
+        let done = |local: &Local| local.core.is_finished() || (!is_connected && local.put.is_empty());
         self.services.values().all(done)
     }
 
     /// Completes a stop: aborts all tasks, and removes the remaining addresses. The report names those that could not be removed.
-    async fn wind_up(mut self) -> Report {
+    async fn shut_down(mut self) -> Report {
         self.requests.close();
-        self.end_placing();
+        self.stop_placer();
         let mut abandoned = Vec::new();
         for (service, local) in &mut self.services {
             for (link, address) in local.put.drain(..) {
@@ -424,7 +424,7 @@ impl Driver {
             Mode::Serving => Duration::ZERO,
             Mode::Stopping { deadline } => deadline.saturating_duration_since(time::Instant::now()),
         };
-        if !self.hooks.finish(left.clamp(HOOKS_LEAST, HOOKS_MOST)).await {
+        if !self.hooks.finish(left.clamp(HOOKS_WAIT_MIN, HOOKS_WAIT_MAX)).await {
             tracing::warn!("killed hooks that were still running at shutdown");
         }
         self.guard.finish(Duration::from_millis(100)).await;

@@ -77,15 +77,15 @@ impl Driver {
                 let interface = on.map(|(interface, _)| interface.clone()).unwrap_or_default();
                 Conflict { address: foreign.address, mac: foreign.mac.to_string(), interface }
             });
-            let says = LocalService {
-                unfit: local.core.unfit().map(str::to_owned),
+            let status = LocalService {
+                unfit: local.core.unhealthy().map(str::to_owned),
                 phase: local.since.0,
                 since_ms: local.since.1,
                 note: local.core.note().map(str::to_owned).or_else(|| local.route_error.clone()),
                 conflict,
                 failed_checks: local.failed_checks.clone(),
             };
-            (service.clone(), says)
+            (service.clone(), status)
         };
         NodeReport {
             stopping: self.mode != Mode::Serving,
@@ -151,19 +151,19 @@ impl Driver {
         if !std::mem::take(&mut self.dirty) {
             return;
         }
-        let Cluster { text, config, config_trouble, drained, reports, documents: seen, .. } = &self.cluster;
-        let troubles = self.services.iter();
+        let Cluster { text, config, config_error, drained, reports, documents: seen, .. } = &self.cluster;
+        let services = self.services.iter();
         let view = View {
             node: self.options.node.clone(),
             as_of_ms: self.options.clock.wall().0,
             connected: self.connected.is_some() && self.ended.is_none(),
             known: self.cluster.config_known,
-            leads: self.placing.is_some(),
+            leads: self.active_placer.is_some(),
             text: Arc::clone(text),
             config: Arc::clone(config),
-            config_trouble: config_trouble.clone(),
-            timing_trouble: troubles
-                .filter_map(|(service, local)| Some((service.clone(), local.timing_trouble.clone()?)))
+            config_trouble: config_error.clone(),
+            timing_trouble: services
+                .filter_map(|(service, local)| Some((service.clone(), local.timing_error.clone()?)))
                 .collect(),
             drained: drained.clone().unwrap_or_else(|| self.view.borrow().drained.clone()),
             reports: reports.clone(),

@@ -8,7 +8,7 @@
 use proto::vip::ServiceName;
 
 use super::{Driver, Mode};
-use crate::checks::Fitness;
+use crate::checks::ServiceHealth;
 use crate::config::HookEvent;
 use crate::hooks::shown;
 
@@ -19,11 +19,11 @@ impl Driver {
             return;
         };
         let is_configured = self.cluster.config.services.contains_key(service) && local.definition.enabled;
-        let state = match self.fitness.borrow().get(service) {
+        let state = match self.health.borrow().get(service) {
             _ if !is_configured || self.mode != Mode::Serving => HookEvent::Stop,
-            Some(Fitness::Fit) => HookEvent::Standby,
-            Some(Fitness::Unfit(_)) => HookEvent::Fault,
-            Some(Fitness::Unknown(_)) | None => return,
+            Some(ServiceHealth::Fit) => HookEvent::Standby,
+            Some(ServiceHealth::Unfit(_)) => HookEvent::Fault,
+            Some(ServiceHealth::Unknown(_)) | None => return,
         };
         self.enter_state(service, state);
     }

@@ -35,7 +35,7 @@ use crate::net::Foreign;
 use crate::store::Term;
 
 /// The interval between requests for promises. Several requests may fail before a promise expires.
-pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(300);
+pub(crate) const PROMISE_REQUEST_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Number of a session with the coordination service. State that was read in an earlier session is invalid.
 pub(crate) type Session = u64;
@@ -94,7 +94,7 @@ pub(crate) struct PromiseWanted {
 
 /// Error of a write to the coordination service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub(crate) enum WriteFailure {
     /// A precondition no longer holds: nothing was written, and a retry would not help.
     Stale(String),
     /// The outcome is unknown, or the coordination service did not respond: a retry may help.
@@ -117,7 +117,7 @@ pub(crate) enum PutEnd {
     /// The lease and the promise have expired, or expire too soon for the shortest address lifetime, one second.
     OutsideLease,
     /// The kernel rejected an address.
-    Refused(String),
+    Rejected(String),
 }
 
 /// Event for the state machine of a service, [`Core`].
@@ -141,11 +141,11 @@ pub(crate) enum Event {
     /// this node is drained.
     Peers { present: BTreeSet<NodeId>, able: BTreeSet<NodeId>, drained: bool },
     /// The node's health changed. Contains the reason why it cannot hold the service, if any.
-    Fitness(Option<String>),
+    Health(Option<String>),
     /// The configured takeover grace changed: the time that a new holder waits if the previous one did not release the service.
     Grace(Duration),
     /// The result of [`Effect::Take`], [`Effect::Retake`] or [`Effect::Resume`]: whether this node has the service now.
-    Taken(Ticket, Result<Taken, Refused>),
+    Taken(Ticket, Result<Taken, WriteFailure>),
     /// The state of the lease on the service changed.
     Lease(LeaseState),
     /// The coordination service confirmed the lease, which now expires `remaining` from now. The confirming request was sent at
@@ -155,8 +155,8 @@ pub(crate) enum Event {
     Promised(Ticket, Result<Instant, Denial>),
     /// The result of [`Effect::Record`]: the addresses are in the database on disk, and the guard process watches them.
     Recorded(Ticket, Result<(), String>),
-    /// The result of [`Effect::Forget`]: the database on disk contains no address of the service any more.
-    Forgotten(Ticket),
+    /// The result of [`Effect::Unrecord`]: the database on disk contains no address of the service any more.
+    Unrecorded(Ticket),
     /// The result of [`Effect::Probe`]: another machine that has one of the service's addresses, if there is one.
     Probed(Ticket, Result<Option<Foreign>, String>),
     /// The result of [`Effect::Put`]: whether the addresses are in the kernel now.
@@ -176,7 +176,7 @@ pub(crate) enum Event {
     /// The configuration changed the service's addresses or interfaces.
     Redefined,
     /// The result of [`Effect::Release`]: whether the release was written to the coordination service.
-    Released(Ticket, Result<(), Refused>),
+    Released(Ticket, Result<(), WriteFailure>),
     /// The node is stopping: release the service and do not take it again.
     Stop,
     /// The deadline of [`Core::wake`] has passed.
@@ -203,7 +203,7 @@ pub(crate) enum Effect {
     /// Write the service's addresses to the database on disk, and make the guard process watch them.
     Record(Ticket),
     /// Remove the service's addresses from the database on disk, and from those that the guard process watches.
-    Forget(Ticket),
+    Unrecord(Ticket),
     /// Probe whether another machine has one of the service's addresses.
     Probe(Ticket),
     /// Add the service's addresses to the kernel, or renew their lifetimes. The lifetimes expire before another node, which waits

@@ -40,7 +40,7 @@ fn first_in_line(settings: Settings) -> Core {
         Event::Session(Some(1)),
         Event::Assigned(Some(Assigned { version: 0, mark: 7, order: vec![node("n1"), node("n2")] })),
         Event::Peers { present: present.clone(), able: present, drained: false },
-        Event::Fitness(None),
+        Event::Health(None),
     ] {
         assert_eq!(core.step(event, at(0)), []);
     }
@@ -52,7 +52,7 @@ fn ticket(effects: &[Effect]) -> Ticket {
         Effect::Take { ticket, .. }
         | Effect::Record(ticket)
         | Effect::Probe(ticket)
-        | Effect::Forget(ticket)
+        | Effect::Unrecord(ticket)
         | Effect::Resume(ticket)
         | Effect::Release { ticket, .. } => Some(*ticket),
         _ => None,
@@ -96,21 +96,21 @@ fn whoever_waits_for_the_service_does_not_wait_for_the_disk() {
     assert!(effects.contains(&Effect::Remove), "{effects:?}");
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Release { .. })), "{effects:?}");
     let effects = core.step(Event::Removed(Ok(())), at(11_000));
-    let steps = only(&effects, |effect| matches!(effect, Effect::Forget(_) | Effect::Release { .. }));
-    let [Effect::Forget(forget), Effect::Release { ticket, free: true, .. }] = steps[..] else {
+    let steps = only(&effects, |effect| matches!(effect, Effect::Unrecord(_) | Effect::Release { .. }));
+    let [Effect::Unrecord(forget), Effect::Release { ticket, free: true, .. }] = steps[..] else {
         panic!("{effects:?}")
     };
     // The core is finished only when both have completed.
     core.step(Event::Released(ticket, Ok(())), at(11_020));
     assert!(!core.is_finished(), "its disk still names the address");
-    core.step(Event::Forgotten(forget), at(11_060));
+    core.step(Event::Unrecorded(forget), at(11_060));
     assert!(core.is_finished());
 }
 
 #[test]
 fn a_take_that_was_refused_under_an_older_assignment_is_tried_again_at_once() {
     let newer = || Event::Assigned(Some(Assigned { version: 1, mark: 8, order: vec![node("n1")] }));
-    let stale = || Err(Refused::Stale("the service was assigned anew".to_owned()));
+    let stale = || Err(WriteFailure::Stale("the service was assigned anew".to_owned()));
     let is_take = |effects: &[Effect]| matches!(effects, [Effect::Take { version: 1, .. }]);
 
     let mut core = first_in_line(settings());
@@ -155,7 +155,7 @@ fn whoever_has_just_released_it_is_not_waited_for() {
         let mut core = Core::new(n2.clone(), GRACE);
         let both: BTreeSet<_> = [node("n1"), node("n2")].into();
         core.step(Event::Session(Some(1)), at(0));
-        core.step(Event::Fitness(None), at(0));
+        core.step(Event::Health(None), at(0));
         core.step(Event::Peers { present: both.clone(), able: both, drained: false }, at(0));
         core.step(assigned(7), at(0));
         core.step(Event::Holder(Some((node("n1"), false))), at(0));
@@ -170,17 +170,17 @@ fn whoever_has_just_released_it_is_not_waited_for() {
     assert!(!takes_at_once(Term::Held { node: node("n1"), take: Uuid::nil(), grace: GRACE }));
 
     // A newer assignment may return the service to the node that released it last.
-    let unfit = |core: &mut Core| core.step(Event::Fitness(Some("a check fails".into())), at(9_000));
+    let unfit = |core: &mut Core| core.step(Event::Health(Some("a check fails".into())), at(9_000));
     let mut core = follower(by("n1"));
     unfit(&mut core);
     core.step(Event::Holder(None), at(10_000));
-    core.step(Event::Fitness(None), at(10_100));
+    core.step(Event::Health(None), at(10_100));
     assert!(!takes(&core.step(assigned(8), at(10_100))), "it is assigned anew: n1 has its turn first");
     let mut core = follower(by("n1"));
     unfit(&mut core);
     core.step(Event::Holder(None), at(10_000));
     core.step(assigned(8), at(40_000));
-    assert!(!takes(&core.step(Event::Fitness(None), at(40_000))), "n1 has its turn first");
+    assert!(!takes(&core.step(Event::Health(None), at(40_000))), "n1 has its turn first");
 }
 
 #[test]

@@ -125,7 +125,7 @@ pub struct ThinTiming {
      address lifetime of less than one second: set takeover_grace to at least {least:?}, or increase \
      the session timeout"
 )]
-pub struct TimingRefusal {
+pub struct TimingError {
     /// Session timeout: time after which the coordination service expires the session of an unresponsive node.
     pub timeout: Duration,
     /// Time by which a lease expires before its session can time out.
@@ -146,14 +146,14 @@ pub fn check_timing(
     timeout: Duration,
     margin: Duration,
     grace: Duration,
-) -> Result<Option<ThinTiming>, TimingRefusal> {
+) -> Result<Option<ThinTiming>, TimingError> {
     let remaining = timeout.saturating_sub(margin).saturating_sub(RTT_MAX);
     match valid_s(remaining, grace) {
         Some(valid_s) if valid_s < 2 => Ok(Some(ThinTiming { valid_s })),
         Some(_) => Ok(None),
         None => {
             let needed = Duration::from_secs(1) + KERNEL_SLACK;
-            Err(TimingRefusal { timeout, margin, grace, least: needed.saturating_sub(remaining) })
+            Err(TimingError { timeout, margin, grace, least: needed.saturating_sub(remaining) })
         }
     }
 }

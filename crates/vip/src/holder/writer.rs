@@ -83,15 +83,15 @@ impl AddressWriter {
     /// Processes the kernel's response to the write of an address. `now` and `remaining` have to be read just after the response.
     pub(crate) fn after_write(
         &mut self,
-        answer: Result<(), String>,
+        result: Result<(), String>,
         now: Instant,
         remaining: Remaining,
     ) -> AfterWrite {
         if let Some((at, _)) = &mut self.written {
             *at = now;
         }
-        if let Err(why) = answer {
-            self.end = Some(PutEnd::Refused(why));
+        if let Err(why) = result {
+            self.end = Some(PutEnd::Rejected(why));
             return AfterWrite::Continue;
         }
         match check_write(now.since(self.before), remaining.longest()) {

@@ -32,21 +32,21 @@ pub(super) struct StatusInput<'a> {
 pub(super) struct Diagnosis {
     pub(super) state: ServiceState,
     /// The explanation: one sentence, without a final period.
-    pub(super) words: String,
+    pub(super) message: String,
     /// True if the service needs an operator's attention.
-    pub(super) is_trouble: bool,
-    pub(super) remedy: Option<String>,
+    pub(super) is_problem: bool,
+    pub(super) hint: Option<String>,
     /// The command in the hint, if the hint has one.
     pub(super) command: Option<String>,
 }
 
 impl Diagnosis {
-    fn fine(state: ServiceState, words: String) -> Self {
-        Self { state, words, is_trouble: false, remedy: None, command: None }
+    fn fine(state: ServiceState, message: String) -> Self {
+        Self { state, message, is_problem: false, hint: None, command: None }
     }
 
-    pub(super) fn trouble(state: ServiceState, words: String, remedy: impl Into<String>) -> Self {
-        Self { state, words, is_trouble: true, remedy: Some(remedy.into()), command: None }
+    pub(super) fn problem(state: ServiceState, message: String, hint: impl Into<String>) -> Self {
+        Self { state, message, is_problem: true, hint: Some(hint.into()), command: None }
     }
 }
 
@@ -92,9 +92,9 @@ impl<'a> StatusInput<'a> {
     }
 
     /// Returns why `node` cannot hold the service, as a clause that names the node, or `None` if it can.
-    fn unfit(&self, node: &NodeId) -> Option<String> {
+    fn unhealthy(&self, node: &NodeId) -> Option<String> {
         let (obstacle, drained) = (self.obstacle(node)?, &self.view.drained);
-        let words = || format!("{node} {}", obstacle.clause_for(self.config, node));
+        let message = || format!("{node} {}", obstacle.clause_for(self.config, node));
         Some(match obstacle {
             Obstacle::Absent => format!("{node} is down or does not manage virtual IPs"),
             Obstacle::Unreadable => {
@@ -104,9 +104,9 @@ impl<'a> StatusInput<'a> {
             Obstacle::Drained => {
                 let why =
                     drained.get(node).map(|drained| text::in_parentheses(&drained.why)).unwrap_or_default();
-                format!("{}{why}", words())
+                format!("{}{why}", message())
             }
-            Obstacle::Unlabelled if self.config.is_some_and(|config| !config.admits(node)) => words(),
+            Obstacle::Unlabelled if self.config.is_some_and(|config| !config.admits(node)) => message(),
             Obstacle::Unlabelled => {
                 let has = |key| self.reports.get(node).and_then(|report| report.labels.get(key));
                 let labels = self.config.iter().flat_map(|config| &config.labels);
@@ -118,10 +118,10 @@ impl<'a> StatusInput<'a> {
             }
             Obstacle::Unfit => match self.local(node).map(|local| &local.unfit) {
                 Some(Some(why)) => on(&[node], why),
-                Some(None) => words(),
+                Some(None) => message(),
                 None => format!("{node} has not evaluated the service yet"),
             },
-            Obstacle::Stopping | Obstacle::KeptOff | Obstacle::DryRun => words(),
+            Obstacle::Stopping | Obstacle::KeptOff | Obstacle::DryRun => message(),
         })
     }
 
@@ -131,10 +131,10 @@ impl<'a> StatusInput<'a> {
         let mut alike: Vec<(&str, Vec<&NodeId>)> = Vec::new();
         let mut others = Vec::new();
         for node in self.reports.keys() {
-            let Some(words) = self.unfit(node) else { continue };
+            let Some(message) = self.unhealthy(node) else { continue };
             let own = self.local(node).and_then(|local| local.unfit.as_deref());
             let Some(own) = own.filter(|_| self.obstacle(node) == Some(Obstacle::Unfit)) else {
-                others.push(words);
+                others.push(message);
                 continue;
             };
             match alike.iter_mut().find(|(known, _)| *known == own) {
@@ -147,7 +147,7 @@ impl<'a> StatusInput<'a> {
 
     /// Returns the nodes that could take the service now, best first.
     fn takers(&self) -> Vec<&NodeId> {
-        self.order().iter().filter(|node| self.unfit(node).is_none()).collect()
+        self.order().iter().filter(|node| self.unhealthy(node).is_none()).collect()
     }
 
     fn ranking(&self) -> Option<Ranking<'a>> {
@@ -218,13 +218,13 @@ impl<'a> StatusInput<'a> {
             ));
         }
         for (node, report) in self.reports {
-            if let Some(why) = self.unfit(node)
-                && !diagnosis.words.contains(&why)
+            if let Some(why) = self.unhealthy(node)
+                && !diagnosis.message.contains(&why)
             {
                 more.push(why);
             }
             if let Some(note) = report.services.get(self.name).and_then(|local| local.note.as_ref())
-                && !diagnosis.words.contains(note.as_str())
+                && !diagnosis.message.contains(note.as_str())
             {
                 more.push(format!("{node} reports: {note}"));
             }
@@ -243,13 +243,11 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
     match (input.config, holder) {
         (None, holder) => {
             let releasing = holder.map(|holder| format!("; {holder} is releasing it")).unwrap_or_default();
-            let words = format!("removed from the configuration{releasing}");
-            Diagnosis::fine(ServiceState::Disabled, words)
+            let message = format!("removed from the configuration{releasing}");
+            Diagnosis::fine(ServiceState::Disabled, message)
         }
         (Some(config), _) if !config.enabled => Diagnosis {
-            remedy: Some(
-                "set enabled = true and apply the configuration: taskd config apply FILE".to_owned(),
-            ),
+            hint: Some("set enabled = true and apply the configuration: taskd config apply FILE".to_owned()),
             ..Diagnosis::fine(ServiceState::Disabled, "the configuration says enabled = false".to_owned())
         },
         (Some(_), Some(holder)) if !input.view.connected && *holder != input.view.node => {
@@ -272,7 +270,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
 
 /// Explains the state of a service while this node has no session with the coordination service, and only knows the last state.
 pub(super) fn unknown(input: &StatusInput<'_>, last: &str) -> Diagnosis {
-    Diagnosis::trouble(
+    Diagnosis::problem(
         ServiceState::Unknown,
         format!(
             "state unknown because {} has no session with the coordination service: {last}",
@@ -286,7 +284,7 @@ pub(super) fn unknown(input: &StatusInput<'_>, last: &str) -> Diagnosis {
 fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
     let Some(local) = input.local(holder) else {
         if let Some(why) = input.reports.get(holder).and_then(|report| report.unreadable.as_ref()) {
-            return Diagnosis::trouble(
+            return Diagnosis::problem(
                 ServiceState::Unknown,
                 format!("acquired by {holder}, but its state is unknown: {why}"),
                 format!(
@@ -295,13 +293,13 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
                 ),
             );
         }
-        let words = format!("acquired by {holder}, which has not reported its state yet");
-        return Diagnosis::fine(ServiceState::Taking, words);
+        let message = format!("acquired by {holder}, which has not reported its state yet");
+        return Diagnosis::fine(ServiceState::Taking, message);
     };
     let dry = input.reports.get(holder).is_some_and(|report| report.backend == Backend::DryRun);
     match local.phase {
         LocalPhase::Held => match &local.conflict {
-            Some(conflict) => Diagnosis::trouble(
+            Some(conflict) => Diagnosis::problem(
                 ServiceState::Held,
                 format!(
                     "held by {holder}, but {} is also using {} on {}: clients may reach either machine",
@@ -317,18 +315,18 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
                 Some(Term::Held { grace, .. }) => format!(" {}", seconds(*grace)),
                 _ => String::new(),
             };
-            let words = format!(
+            let message = format!(
                 "acquired by {holder}, which is waiting{grace} for the addresses to expire on the \
                  previous holder, because that node did not release the service"
             );
-            Diagnosis::fine(ServiceState::Taking, words)
+            Diagnosis::fine(ServiceState::Taking, message)
         }
         LocalPhase::Probing => {
-            let words = format!("acquired by {holder}, which is probing for address conflicts");
-            Diagnosis::fine(ServiceState::Taking, words)
+            let message = format!("acquired by {holder}, which is probing for address conflicts");
+            Diagnosis::fine(ServiceState::Taking, message)
         }
         LocalPhase::Blocked => {
-            let (who, remedy) = match &local.conflict {
+            let (who, hint) = match &local.conflict {
                 Some(conflict) => (
                     format!("{} is using {} on {}", conflict.mac, conflict.address, conflict.interface),
                     evict(&conflict.mac, &format!("{holder} retries every second until the address is free")),
@@ -337,15 +335,15 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
                     ("another machine is using one of them".to_owned(), "check the holder's log".to_owned())
                 }
             };
-            let words = format!("{holder} cannot add the addresses because {who}");
-            Diagnosis::trouble(ServiceState::Blocked, words, remedy)
+            let message = format!("{holder} cannot add the addresses because {who}");
+            Diagnosis::problem(ServiceState::Blocked, message, hint)
         }
         LocalPhase::Releasing => Diagnosis::fine(
             ServiceState::Taking,
             format!("{holder} is removing the addresses and releasing the service"),
         ),
         LocalPhase::Idle | LocalPhase::Waiting if !input.view.connected && *holder == input.view.node => {
-            Diagnosis::trouble(
+            Diagnosis::problem(
                 ServiceState::Down,
                 format!(
                     "{holder} removed the addresses because its lease expired while the coordination \
@@ -369,8 +367,8 @@ fn dry_run(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
     let wished = |report: &NodeReport| {
         report.backend == Backend::DryRun && report.why_dry.is_none() && report.unreadable.is_none()
     };
-    let is_trouble = !input.reports.values().any(wished);
-    let (why, remedy) = match input.reports.get(holder).and_then(|report| report.why_dry.as_ref()) {
+    let is_problem = !input.reports.values().any(wished);
+    let (why, hint) = match input.reports.get(holder).and_then(|report| report.why_dry.as_ref()) {
         Some(why) => (why.clone(), format!("fix the problem on {holder} and restart taskd there")),
         None => (
             "vip.backend is \"dry-run\" on that node".to_owned(),
@@ -379,26 +377,27 @@ fn dry_run(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
             ),
         ),
     };
-    let words = format!("held by {holder} in dry-run mode, so the addresses are not on any interface: {why}");
-    Diagnosis { state: ServiceState::DryRun, words, is_trouble, remedy: Some(remedy), command: None }
+    let message =
+        format!("held by {holder} in dry-run mode, so the addresses are not on any interface: {why}");
+    Diagnosis { state: ServiceState::DryRun, message, is_problem, hint: Some(hint), command: None }
 }
 
 /// Explains the state of a service that no node holds.
 fn vacant(input: &StatusInput<'_>, config: &Service) -> Diagnosis {
-    if let Some(trouble) = input.view.timing_trouble.get(input.name) {
-        return Diagnosis::trouble(
+    if let Some(problem) = input.view.timing_trouble.get(input.name) {
+        return Diagnosis::problem(
             ServiceState::Down,
-            format!("no holder; {} cannot hold the service: {trouble}", input.view.node),
+            format!("no holder; {} cannot hold the service: {problem}", input.view.node),
             "increase takeover_grace for the service or coordination.session_timeout on the nodes",
         );
     }
-    let fit: Vec<_> = input.reports.keys().filter(|node| input.unfit(node).is_none()).collect();
+    let fit: Vec<_> = input.reports.keys().filter(|node| input.unhealthy(node).is_none()).collect();
     let takers = input.takers();
     if let Some(first) = takers.first() {
         return Diagnosis::fine(ServiceState::Taking, succession(input, first, &takers[1..]));
     }
     if let (Some(first), Some(Reason::NoEligibleNode(why))) = (fit.first(), input.reason()) {
-        return Diagnosis::trouble(
+        return Diagnosis::problem(
             ServiceState::Down,
             format!("no holder, and the leader has not assigned one{why}"),
             format!("taskd vip move {} --to {first}", input.name),
@@ -408,7 +407,7 @@ fn vacant(input: &StatusInput<'_>, config: &Service) -> Diagnosis {
         let fit: Vec<_> = fit.iter().map(ToString::to_string).collect();
         let eligible = format!("eligible nodes: {}", and(&fit));
         return match input.leader {
-            None => Diagnosis::trouble(
+            None => Diagnosis::problem(
                 ServiceState::Down,
                 format!("no holder, and no leader to reassign the service; {eligible}"),
                 "find out why there is no leader: taskd cluster status",
@@ -425,17 +424,17 @@ fn vacant(input: &StatusInput<'_>, config: &Service) -> Diagnosis {
             .order()
             .iter()
             .filter(|node| !input.reports.contains_key(node))
-            .filter_map(|node| input.unfit(node)),
+            .filter_map(|node| input.unhealthy(node)),
     );
-    let words = format!("{NO_ELIGIBLE_NODE}: {}", obstacles.join("; "));
+    let message = format!("{NO_ELIGIBLE_NODE}: {}", obstacles.join("; "));
     if let Some(node) = input.view.drained.keys().find(|node| input.reports.contains_key(node)) {
         let undrain = format!("taskd vip undrain {node}");
         return Diagnosis {
             command: Some(undrain.clone()),
-            ..Diagnosis::trouble(ServiceState::Down, words, undrain)
+            ..Diagnosis::problem(ServiceState::Down, message, undrain)
         };
     }
-    Diagnosis::trouble(ServiceState::Down, words, remedy(input, config))
+    Diagnosis::problem(ServiceState::Down, message, hint_for(input, config))
 }
 
 /// Describes which nodes are about to take a service without a holder, and when.
@@ -464,7 +463,7 @@ fn succession(input: &StatusInput<'_>, first: &NodeId, others: &[&NodeId]) -> St
 }
 
 /// Returns the easiest step by which an operator lets a node hold the service, if no node is drained.
-fn remedy(input: &StatusInput<'_>, config: &Service) -> String {
+fn hint_for(input: &StatusInput<'_>, config: &Service) -> String {
     if !input.reports.keys().any(|node| config.admits(node)) {
         return "list the names of running nodes in the service's priority: taskd config apply FILE"
             .to_owned();

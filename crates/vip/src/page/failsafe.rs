@@ -43,7 +43,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Option<Diagnosis> {
     let me = &input.view.node;
     if holder(input).is_some() {
         let is_dry = input.view.own.backend == Backend::DryRun;
-        return Some(Diagnosis::trouble(
+        return Some(Diagnosis::problem(
             if is_dry { ServiceState::DryRun } else { ServiceState::Held },
             format!("{me} is {}", Note::Holding),
             "restore access to the coordination service, and keep all nodes running until then; check taskd \
@@ -54,7 +54,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Option<Diagnosis> {
         return Some(unknown(input, &format!("{me} held the service, but {SUPERSEDED}")));
     }
     if let Some(denied @ Note::Denied(_)) = note(me) {
-        return Some(Diagnosis::trouble(
+        return Some(Diagnosis::problem(
             ServiceState::Down,
             format!("{me} is not renewing its lease and {denied}"),
             "the addresses will be restored automatically when the cause is fixed or the coordination service \
@@ -67,12 +67,12 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Option<Diagnosis> {
         && input.reports.keys().any(|node| note(node) == Some(Note::Promised));
     is_promised.then(|| Diagnosis {
         state: ServiceState::Taking,
-        words: format!(
+        message: format!(
             "{node} has lost its session and may be holding the service in failsafe mode; a successor \
              acquires it unless {node} reconnects before the promises expire"
         ),
-        is_trouble: false,
-        remedy: None,
+        is_problem: false,
+        hint: None,
         command: None,
     })
 }

@@ -36,14 +36,14 @@ pub fn why(view: &View, leader: Option<&NodeId>, service: &ServiceName) -> Optio
     let reports = reports(view);
     let input = StatusInput::of(view, &reports, leader, service);
     let diagnosis = diagnose(&input);
-    let mut reasons = vec![diagnosis.words.clone()];
+    let mut reasons = vec![diagnosis.message.clone()];
     reasons.extend(input.background(&diagnosis));
-    Some(VipWhy { service: service.clone(), state: diagnosis.state, reasons, remedy: diagnosis.remedy })
+    Some(VipWhy { service: service.clone(), state: diagnosis.state, reasons, remedy: diagnosis.hint })
 }
 
 /// A problem of a service, as `cluster status` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct ServiceProblem {
     /// A description of the problem.
     pub words: String,
     /// A hint that describes how an operator can fix the problem.
@@ -55,11 +55,11 @@ pub struct Trouble {
 /// Returns the problems of virtual IPs, each with its hint, and notes. [`findings`] also returns the commands in the hints.
 pub fn troubles(view: &View, leader: Option<&NodeId>) -> (Vec<(String, Option<String>)>, Vec<String>) {
     let (found, notes) = findings(view, leader);
-    (found.into_iter().map(|trouble| (trouble.words, trouble.remedy)).collect(), notes)
+    (found.into_iter().map(|problem| (problem.words, problem.remedy)).collect(), notes)
 }
 
 /// Returns the virtual IP part of `cluster status`: problems, each with its hint, and notes.
-pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<Trouble>, Vec<String>) {
+pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<ServiceProblem>, Vec<String>) {
     let reports = reports(view);
     let down = services(view).filter_map(|service| {
         let diagnosis = diagnose(&StatusInput::of(view, &reports, leader, service));
@@ -69,19 +69,23 @@ pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<Trouble>, Vec<Stri
             ServiceState::DryRun => "DRY RUN",
             _ => return None,
         };
-        let words = format!("service {service}: {word}: {}", diagnosis.words);
-        let trouble = Trouble { words, remedy: diagnosis.remedy, command: diagnosis.command };
-        diagnosis.is_trouble.then_some(trouble)
+        let message = format!("service {service}: {word}: {}", diagnosis.message);
+        let problem = ServiceProblem { words: message, remedy: diagnosis.hint, command: diagnosis.command };
+        diagnosis.is_problem.then_some(problem)
     });
-    let remedy = format!(
+    let hint = format!(
         "upgrade taskd on {}, or apply a compatible configuration: taskd config check FILE, then \
          taskd config apply FILE",
         view.node
     );
-    let not_followed = not_followed(view).map(|words| Trouble { words, remedy: Some(remedy), command: None });
-    let troubles = not_followed.into_iter().chain(down).collect();
+    let not_followed = not_followed(view).map(|message| ServiceProblem {
+        words: message,
+        remedy: Some(hint),
+        command: None,
+    });
+    let problems = not_followed.into_iter().chain(down).collect();
     if view.config.services.is_empty() {
-        return (troubles, Vec::new());
+        return (problems, Vec::new());
     }
     let drained = view.drained.iter().map(|(node, drained)| {
         let why = text::in_parentheses(&drained.why);
@@ -90,7 +94,7 @@ pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<Trouble>, Vec<Stri
              {node}"
         )
     });
-    (troubles, dry_run(&reports).into_iter().chain(drained).collect())
+    (problems, dry_run(&reports).into_iter().chain(drained).collect())
 }
 
 /// Explains the state of a service in one sentence.
@@ -138,8 +142,8 @@ fn describe(
         since_ms: input.held_by().filter(|_| !is_superseded).map(|(_, local)| local.since_ms),
         order: input.order().to_vec(),
         why: input.reason().map(|reason| reason.to_string()).unwrap_or_default(),
-        trouble: diagnosis.is_trouble.then_some(diagnosis.words),
-        remedy: diagnosis.remedy,
+        trouble: diagnosis.is_problem.then_some(diagnosis.message),
+        remedy: diagnosis.hint,
         nodes: reports
             .iter()
             .filter_map(|(node, report)| Some((node.clone(), report.services.get(service)?.clone())))
@@ -186,7 +190,7 @@ fn not_followed(view: &View) -> Option<String> {
     let (node, revision) = (&view.node, view.text.revision);
     view.config_trouble
         .as_ref()
-        .map(|trouble| format!("{node} is ignoring configuration revision {revision}: {trouble}"))
+        .map(|problem| format!("{node} is ignoring configuration revision {revision}: {problem}"))
 }
 
 /// Returns a note that names the nodes in dry-run mode, with the reasons, if there are any.

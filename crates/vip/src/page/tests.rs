@@ -12,7 +12,7 @@ use proto::vip::{
 use proto::{Epoch, Incarnation, NodeId};
 use uuid::Uuid;
 
-use super::{Trouble, findings, page, why};
+use super::{ServiceProblem, findings, page, why};
 use crate::config::{Config, Service, Vip};
 use crate::holder::{FAILSAFE_HOLDING, FAILSAFE_PROMISED, Note, SUPERSEDED};
 use crate::store::{Assignment, Holder, Term};
@@ -366,7 +366,7 @@ fn a_revision_that_is_not_understood_is_trouble_and_a_drained_node_a_note() {
          config apply FILE";
     let trouble = "n2 is ignoring configuration revision 4: line 3: there is no such key: vip";
     let (words, remedy) = (trouble.to_owned(), Some(remedy.to_owned()));
-    assert_eq!(said, [Trouble { words, remedy, command: None }]);
+    assert_eq!(said, [ServiceProblem { words, remedy, command: None }]);
     assert_eq!(
         notes,
         ["n3 is drained (kernel update) and is not eligible for virtual IPs; to undo, run: taskd vip \

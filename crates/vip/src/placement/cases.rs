@@ -106,10 +106,10 @@ pub(crate) fn report(name: &str) -> NodeReport {
     }
 }
 
-pub(crate) fn local(unfit: bool) -> LocalService {
-    let unfit = unfit.then(|| "eth1 has no carrier".to_owned());
+pub(crate) fn local(unhealthy: bool) -> LocalService {
+    let unhealthy = unhealthy.then(|| "eth1 has no carrier".to_owned());
     LocalService {
-        unfit,
+        unfit: unhealthy,
         phase: LocalPhase::Idle,
         since_ms: 0,
         note: None,
@@ -203,10 +203,10 @@ impl TestCluster {
         let mut parts = text.split(':');
         let name = parts.next().unwrap();
         let mut new = report(name);
-        let mut unfit = String::new();
+        let mut unhealthy = String::new();
         for part in parts {
             match part.split_once('=').unwrap_or((part, "abc")) {
-                ("unfit", services) => unfit = services.to_owned(),
+                ("unfit", services) => unhealthy = services.to_owned(),
                 ("stopping", _) => new.stopping = true,
                 ("unreadable", _) => new.unreadable = Some("it cannot be read".to_owned()),
                 ("dry", _) => new.backend = Backend::DryRun,
@@ -214,7 +214,7 @@ impl TestCluster {
                 _ => new.labels.extend([label(part)]),
             }
         }
-        let local = |name: &ServiceName| (name.clone(), local(unfit.contains(name.as_str())));
+        let local = |name: &ServiceName| (name.clone(), local(unhealthy.contains(name.as_str())));
         new.services = self.config.services.keys().map(local).collect();
         self.nodes.insert(node(name), new);
     }
@@ -229,8 +229,8 @@ impl TestCluster {
                 (standing.holder, standing.order, standing.moving) = (Some(node(from)), vec![node(to)], true);
             }
             "@" if at.contains('<') => {
-                let (has, said) = at.split_once('<').unwrap();
-                (standing.holder, standing.order) = (Some(node(has)), vec![node(said)]);
+                let (has, reported) = at.split_once('<').unwrap();
+                (standing.holder, standing.order) = (Some(node(has)), vec![node(reported)]);
             }
             "@" => (standing.holder, standing.order) = (Some(node(at)), vec![node(at)]),
             "~" => standing.order = vec![node(at)],

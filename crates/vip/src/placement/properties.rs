@@ -206,8 +206,8 @@ proptest! {
     #[test]
     fn a_second_look_changes_nothing(cluster in any_cluster()) {
         let after = carried_out(&cluster);
-        let orders = |cluster: &TestCluster| cluster.place().into_iter().map(|(name, at)| (name, at.order)).collect::<Vec<_>>();
-        prop_assert_eq!(orders(&cluster), orders(&after));
+        let preferences = |cluster: &TestCluster| cluster.place().into_iter().map(|(name, at)| (name, at.order)).collect::<Vec<_>>();
+        prop_assert_eq!(preferences(&cluster), preferences(&after));
     }
 
     /// If one node changes, only the services that this node held move, and services with failback.

@@ -1,9 +1,9 @@
 //! The stored reason for an assignment. Only this module parses its text.
 
 /// Prefix of the leader's reason if no node can hold a service. It is stored, and nodes of every release match on it.
-pub(super) const NOBODY: &str = "nobody can have it";
+pub(super) const STORED_NO_ELIGIBLE_NODE: &str = "nobody can have it";
 
-/// Displayed in place of [`NOBODY`].
+/// Displayed in place of [`STORED_NO_ELIGIBLE_NODE`].
 pub(crate) const NO_ELIGIBLE_NODE: &str = "no eligible node";
 
 /// The leader's stored reason for an assignment. `Display` prints it for operators.
@@ -16,7 +16,7 @@ pub(crate) enum Reason<'a> {
 
 impl<'a> Reason<'a> {
     pub(crate) fn parse(stored: &'a str) -> Self {
-        stored.strip_prefix(NOBODY).map_or(Self::Other(stored), Self::NoEligibleNode)
+        stored.strip_prefix(STORED_NO_ELIGIBLE_NODE).map_or(Self::Other(stored), Self::NoEligibleNode)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::NodeId;
 
-use super::reason::NOBODY;
+use super::reason::STORED_NO_ELIGIBLE_NODE;
 use super::table::{Origin, PlacementTable, Row};
 use super::{Obstacle, obstacle};
 use crate::config::Service;
@@ -44,7 +44,7 @@ pub(super) fn sentence(table: &PlacementTable<'_>, at: usize, order: &[NodeId]) 
     if !row.service.enabled {
         return "the configuration says enabled = false".to_owned();
     }
-    let Some(head) = row.head else { return nobody(table, row, order) };
+    let Some(head) = row.head else { return no_eligible_node(table, row, order) };
     let mut clauses = vec![match row.origin {
         Origin::Ordered => format!("moved to {head} by an operator"),
         Origin::Stays => stays(row, head),
@@ -113,7 +113,7 @@ fn stays(row: &Row<'_>, head: &NodeId) -> String {
     }
 }
 
-fn nobody(table: &PlacementTable<'_>, row: &Row<'_>, order: &[NodeId]) -> String {
+fn no_eligible_node(table: &PlacementTable<'_>, row: &Row<'_>, order: &[NodeId]) -> String {
     let state = |node: &NodeId| obstacle(table.input, row.name, node);
     let known =
         table.input.nodes.keys().chain(order.iter().filter(|node| !table.input.nodes.contains_key(*node)));
@@ -125,5 +125,5 @@ fn nobody(table: &PlacementTable<'_>, row: &Row<'_>, order: &[NodeId]) -> String
     if clauses.is_empty() {
         return "no nodes are available".to_owned();
     }
-    format!("{NOBODY}: {}", clauses.join(", "))
+    format!("{STORED_NO_ELIGIBLE_NODE}: {}", clauses.join(", "))
 }

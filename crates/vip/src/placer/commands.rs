@@ -5,12 +5,13 @@ use proto::NodeId;
 use proto::vip::ServiceName;
 
 use super::{
-    ClusterState, Effect, Goal, Known, ORDER_MAX, ORDERS_MAX, OpenOrder, Order, OrderId, Placer, SETTLE,
+    COMMANDS_MAX, ClusterState, Effect, Goal, Known, ORDER_MAX, Order, OrderId, PendingCommand, Placer,
+    SETTLE,
 };
 use crate::handle::OrderError;
 use crate::placement::{Obstacle, Standing, obstacle, place};
 
-impl OpenOrder {
+impl PendingCommand {
     /// Returns the node to which the command moves the service, or `None` for a release.
     pub(super) fn target(&self) -> Option<&NodeId> {
         match &self.goal {
@@ -23,9 +24,9 @@ impl OpenOrder {
 impl Placer {
     /// Queues an operator command until the cluster's state has been read.
     pub(super) fn ordered(&mut self, now: Instant, id: OrderId, order: Order, effects: &mut Vec<Effect>) {
-        if self.early.len() >= ORDERS_MAX {
+        if self.early.len() >= COMMANDS_MAX {
             let busy = OrderError::NotDone("too many pending commands".to_owned());
-            effects.push(Effect::Answer(id, Err(busy)));
+            effects.push(Effect::Respond(id, Err(busy)));
             return;
         }
         self.early.push((id, order, now + ORDER_MAX));
@@ -36,7 +37,7 @@ impl Placer {
         let (late, early): (Vec<_>, Vec<_>) = self.early.drain(..).partition(|(_, _, until)| now >= *until);
         for (id, ..) in late {
             let what = "the leader has not loaded the virtual IP state yet";
-            effects.push(Effect::Answer(id, Err(OrderError::NotDone(what.to_owned()))));
+            effects.push(Effect::Respond(id, Err(OrderError::NotDone(what.to_owned()))));
         }
         for until in early.iter().map(|(_, _, until)| *until) {
             self.wake_at(until);
@@ -45,12 +46,12 @@ impl Placer {
     }
 
     /// Fails the operator commands that have reached their deadline while the cluster's state is unknown.
-    pub(super) fn expire_open_orders(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    pub(super) fn expire_pending_commands(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let mut wake = None;
         for (name, memory) in &mut self.memories {
             if let Some(late) = memory.open_order.take_if(|open_order| now >= open_order.until) {
                 let what = format!("the outcome of the command is unknown: see taskd vip why {name}");
-                effects.push(Effect::Answer(late.id, Err(OrderError::Unknown(what))));
+                effects.push(Effect::Respond(late.id, Err(OrderError::Unknown(what))));
             }
             wake =
                 wake.into_iter().chain(memory.open_order.as_ref().map(|open_order| open_order.until)).min();
@@ -61,7 +62,12 @@ impl Placer {
     }
 
     /// Starts the queued operator commands, and responds to those that have reached their goal or their deadline.
-    pub(super) fn take_orders(&mut self, now: Instant, state: &ClusterState<'_>, effects: &mut Vec<Effect>) {
+    pub(super) fn start_commands(
+        &mut self,
+        now: Instant,
+        state: &ClusterState<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
         for (id, order, _) in std::mem::take(&mut self.early) {
             let accepted = match order {
                 Order::Move(service, to) => {
@@ -72,14 +78,14 @@ impl Placer {
                 }
             };
             match accepted {
-                Err(error) => effects.push(Effect::Answer(id, Err(OrderError::Refused(error)))),
-                Ok((_, Err(done))) => effects.push(Effect::Answer(id, Ok(done))),
+                Err(error) => effects.push(Effect::Respond(id, Err(OrderError::Refused(error)))),
+                Ok((_, Err(done))) => effects.push(Effect::Respond(id, Ok(done))),
                 Ok((service, Ok(goal))) => {
                     let until = now + ORDER_MAX;
                     let memory = self.memories.entry(service).or_default();
-                    if let Some(older) = memory.open_order.replace(OpenOrder { id, until, goal }) {
+                    if let Some(older) = memory.open_order.replace(PendingCommand { id, until, goal }) {
                         let what = "superseded by a later command for the same service".to_owned();
-                        effects.push(Effect::Answer(older.id, Err(OrderError::Refused(what))));
+                        effects.push(Effect::Respond(older.id, Err(OrderError::Refused(what))));
                     }
                     self.wake_at(until);
                 }
@@ -145,7 +151,7 @@ impl Placer {
                 let input = state.input(&standings);
                 let placement = place(&input).remove(service).unwrap_or_default();
                 let fit = placement.order.into_iter().find(|node| obstacle(&input, service, node).is_none());
-                let nobody = || {
+                let no_eligible_node = || {
                     let others = state.nodes.keys().filter(|node| leaving.as_ref() != Some(*node));
                     let why = others.filter_map(|node| {
                         let obstacle = obstacle(&input, service, node)?;
@@ -160,7 +166,7 @@ impl Placer {
                     let but = leaving.as_ref().map(|node| format!(" other than {node}")).unwrap_or_default();
                     format!("no node{but} is eligible for {service}: {why}")
                 };
-                fit.ok_or_else(nobody)?
+                fit.ok_or_else(no_eligible_node)?
             }
         };
         let input = state.input(&standings);
@@ -211,7 +217,7 @@ impl Placer {
         let holder = state.services.get(name).and_then(Known::holder);
         let input = state.input(&standings);
         let late = now >= open_order.until;
-        let answer = match &open_order.goal {
+        let result = match &open_order.goal {
             _ if !state.config.services.get(name).is_some_and(|service| service.enabled) => {
                 Some(Err(OrderError::Refused(format!("service {name} was removed or disabled"))))
             }
@@ -246,10 +252,10 @@ impl Placer {
             }
             Goal::Gone(_) => None,
         };
-        if let Some(answer) = answer
+        if let Some(result) = result
             && let Some(open_order) = memory.open_order.take()
         {
-            effects.push(Effect::Answer(open_order.id, answer));
+            effects.push(Effect::Respond(open_order.id, result));
         }
     }
 }
@@ -257,8 +263,8 @@ impl Placer {
 /// Explains to operators why a node cannot have a service: the reason from the node's own report, or a hint.
 fn details(state: &ClusterState<'_>, service: &ServiceName, node: &NodeId, obstacle: Obstacle) -> String {
     let clause = obstacle.clause_for(state.config.services.get(service), node);
-    let says = state.nodes.get(node).map(|report| report.services.get(service));
-    match (obstacle, says) {
+    let reported = state.nodes.get(node).map(|report| report.services.get(service));
+    match (obstacle, reported) {
         (Obstacle::Unfit, Some(Some(local))) => match &local.unfit {
             Some(why) => format!("{clause}: {why}"),
             None => clause.to_owned(),

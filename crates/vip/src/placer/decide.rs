@@ -4,7 +4,7 @@ use clock::Instant;
 use proto::Epoch;
 use proto::vip::ServiceName;
 
-use super::{ClusterState, Effect, Known, Pending, Placer, RETURNING, SETTLE, ServiceMemory};
+use super::{ClusterState, Effect, Known, Pending, Placer, RETURNING, SETTLE, TrackedService};
 use crate::placement::priority::Ranking;
 use crate::placement::{Input, Obstacle, Placement, obstacle, place};
 use crate::store::{Assignment, GRACE_MAX, Term};
@@ -68,7 +68,7 @@ impl Placer {
     }
 }
 
-impl ServiceMemory {
+impl TrackedService {
     fn assign(&mut self, name: &ServiceName, placement: Placement, decisions: &mut Decisions<'_>) {
         let Placement { order, why } = placement;
         let Decisions { now, revision, epoch, .. } = *decisions;
@@ -132,7 +132,7 @@ impl ServiceMemory {
             // Only the successors or the reason differ: do not write in the middle of a takeover.
             return Some(When::Since(self.unsure_since.map_or(since, |unsure| unsure.max(since))));
         }
-        if self.open_order.as_ref().and_then(super::OpenOrder::target) == first {
+        if self.open_order.as_ref().and_then(super::PendingCommand::target) == first {
             return Some(When::Now);
         }
         let holder = known.holder();

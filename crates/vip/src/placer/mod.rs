@@ -72,7 +72,7 @@ const WRITE_MAX: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Upper bound on the operator commands that wait until a new leader has read the cluster's state.
-const ORDERS_MAX: usize = 64;
+const COMMANDS_MAX: usize = 64;
 
 /// Number of an operator command, which identifies its response.
 pub(crate) type OrderId = u64;
@@ -193,12 +193,12 @@ pub(crate) enum Effect {
         waited: bool,
     },
     /// Respond to an operator command.
-    Answer(OrderId, Result<String, OrderError>),
+    Respond(OrderId, Result<String, OrderError>),
 }
 
 /// The leader's in-memory state for one service.
 #[derive(Debug, Default)]
-struct ServiceMemory {
+struct TrackedService {
     /// Node that held the service at the last evaluation.
     holder: Option<NodeId>,
     /// True if the service has had no holder since this leader first saw it.
@@ -232,7 +232,7 @@ struct ServiceMemory {
     /// Earliest time for the leader's next write about the service.
     not_before: Option<Instant>,
     /// The operator command for the service that has no response yet.
-    open_order: Option<OpenOrder>,
+    open_order: Option<PendingCommand>,
 }
 
 #[derive(Debug)]
@@ -243,7 +243,7 @@ struct Pending {
 }
 
 #[derive(Debug)]
-struct OpenOrder {
+struct PendingCommand {
     id: OrderId,
     until: Instant,
     goal: Goal,
@@ -261,7 +261,7 @@ enum Goal {
 #[derive(Debug)]
 pub(crate) struct Placer {
     epoch: Epoch,
-    memories: BTreeMap<ServiceName, ServiceMemory>,
+    memories: BTreeMap<ServiceName, TrackedService>,
     /// Operator commands that wait until the cluster's state has been read, each with its deadline.
     early: Vec<(OrderId, Order, Instant)>,
     /// Time at which this leader had first read the cluster's state completely.
@@ -298,11 +298,11 @@ impl Placer {
         }
         self.expire_early(now, &mut effects);
         let Some(state) = state else {
-            self.expire_open_orders(now, &mut effects);
+            self.expire_pending_commands(now, &mut effects);
             return effects;
         };
         self.watch(now, state);
-        self.take_orders(now, state, &mut effects);
+        self.start_commands(now, state, &mut effects);
         // A configuration that was never applied, or was deleted manually, must not remove every service.
         if state.revision > 0 {
             self.decide(now, state, &mut effects);
@@ -317,7 +317,7 @@ impl Placer {
             .memories
             .into_values()
             .filter_map(|memory| memory.open_order.map(|open_order| open_order.id));
-        early.chain(wishes).map(|id| Effect::Answer(id, Err(OrderError::NotLeader))).collect()
+        early.chain(wishes).map(|id| Effect::Respond(id, Err(OrderError::NotLeader))).collect()
     }
 
     fn wake_at(&mut self, at: Instant) {

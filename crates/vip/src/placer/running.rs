@@ -62,7 +62,7 @@ impl RunningPlacer {
         self.step(now, state, Event::Order(self.next, order));
     }
 
-    /// Waits for a write to complete; pass the result to [`heard`](Self::heard). Stays pending while there is no write.
+    /// Waits for a write to complete; pass the result to [`on_written`](Self::on_written). Stays pending while there is no write.
     ///
     /// # Cancel safety
     /// Safe: no result is lost.
@@ -78,7 +78,7 @@ impl RunningPlacer {
     }
 
     /// Processes the result of a write by the leader.
-    pub(crate) fn heard(&mut self, now: Instant, state: Option<&ClusterState<'_>>, event: Event) {
+    pub(crate) fn on_written(&mut self, now: Instant, state: Option<&ClusterState<'_>>, event: Event) {
         self.step(now, state, event);
     }
 
@@ -87,8 +87,8 @@ impl RunningPlacer {
     pub(crate) fn end(mut self) {
         let effects = self.placer.end();
         for effect in effects {
-            if let Effect::Answer(id, answer) = effect {
-                tell(&mut self.replies, id, answer);
+            if let Effect::Respond(id, result) = effect {
+                send_response(&mut self.replies, id, result);
             }
         }
     }
@@ -96,7 +96,7 @@ impl RunningPlacer {
     fn step(&mut self, now: Instant, state: Option<&ClusterState<'_>>, event: Event) {
         for effect in self.placer.step(now, state, event) {
             match effect {
-                Effect::Answer(id, answer) => tell(&mut self.replies, id, answer),
+                Effect::Respond(id, result) => send_response(&mut self.replies, id, result),
                 Effect::Assign(assignment) => {
                     let (store, leading) = (self.store.clone(), self.leading.clone());
                     let write = async move {
@@ -141,9 +141,9 @@ fn complain(service: &proto::vip::ServiceName, error: &AssignError) {
     }
 }
 
-fn tell(replies: &mut BTreeMap<OrderId, Reply>, id: OrderId, answer: Result<String, OrderError>) {
+fn send_response(replies: &mut BTreeMap<OrderId, Reply>, id: OrderId, result: Result<String, OrderError>) {
     if let Some(reply) = replies.remove(&id) {
         // The caller may be gone.
-        let _ = reply.send(answer);
+        let _ = reply.send(result);
     }
 }

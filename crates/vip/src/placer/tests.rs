@@ -130,8 +130,8 @@ fn said(effects: &[Effect]) -> String {
         Effect::Remove { service, waited } => {
             format!("remove {service}{}", if *waited { " after its grace" } else { "" })
         }
-        Effect::Answer(id, Ok(what)) => format!("{id}: {what}"),
-        Effect::Answer(id, Err(why)) => format!("{id} refused: {why}"),
+        Effect::Respond(id, Ok(what)) => format!("{id}: {what}"),
+        Effect::Respond(id, Err(why)) => format!("{id} refused: {why}"),
     };
     effects.iter().map(line).collect::<Vec<_>>().join("; ")
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clock::Instant;
 use proto::vip::{LocalPhase, ServiceName};
 
-use super::{ClusterState, Known, MOVE_MAX, Pending, Placer, RETRY, SETTLE, ServiceMemory, WRITE_MAX};
+use super::{ClusterState, Known, MOVE_MAX, Pending, Placer, RETRY, SETTLE, TrackedService, WRITE_MAX};
 use crate::placement::priority::Ranking;
 use crate::placement::{self, Input, Obstacle, Standing};
 use crate::store::Removal;
@@ -32,7 +32,7 @@ impl Placer {
         for (name, memory) in &mut self.memories {
             let known = state.services.get(name).unwrap_or(&nothing);
             memory.note_holder(now, state, name, known);
-            let ailing = known.holder().is_none_or(|holder| leaves_by_itself(&input, name, holder));
+            let ailing = known.holder().is_none_or(|holder| releases_automatically(&input, name, holder));
             // The successors' time to take the service begins when the promise expires.
             let since = memory.unsure_since.unwrap_or(now).max(known.promised_until.unwrap_or_default());
             memory.unsure_since = ailing.then_some(since);
@@ -106,7 +106,7 @@ impl Placer {
         state: &ClusterState<'_>,
     ) -> std::collections::BTreeMap<ServiceName, Standing> {
         let nothing = Known::default();
-        let standing = |(name, memory): (&ServiceName, &ServiceMemory)| {
+        let standing = |(name, memory): (&ServiceName, &TrackedService)| {
             let known = state.services.get(name).unwrap_or(&nothing);
             let standing = Standing {
                 holder: known.holder().cloned(),
@@ -115,7 +115,7 @@ impl Placer {
                 passed_over: super::nodes_of(&memory.passed_over),
                 put_last: super::nodes_of(&memory.put_last),
                 kept_off: super::nodes_of(&memory.kept_off),
-                move_to: memory.open_order.as_ref().and_then(super::OpenOrder::target).cloned(),
+                move_to: memory.open_order.as_ref().and_then(super::PendingCommand::target).cloned(),
                 delayed: memory.delayed.clone(),
             };
             (name.clone(), standing)
@@ -124,7 +124,7 @@ impl Placer {
     }
 }
 
-impl ServiceMemory {
+impl TrackedService {
     /// Notes a change of the service's holder. A node that lost or released the service is passed over for a while.
     fn note_holder(&mut self, now: Instant, state: &ClusterState<'_>, name: &ServiceName, known: &Known) {
         if self.holder.as_ref() == known.holder() {
@@ -209,7 +209,7 @@ impl ServiceMemory {
 }
 
 /// Returns whether the holder will release the service without a new assignment, so that its successors take it.
-fn leaves_by_itself(input: &Input<'_>, name: &ServiceName, holder: &proto::NodeId) -> bool {
+fn releases_automatically(input: &Input<'_>, name: &ServiceName, holder: &proto::NodeId) -> bool {
     let obstacle = placement::obstacle(input, name, holder);
     matches!(obstacle, Some(Obstacle::Absent | Obstacle::Unreadable | Obstacle::Stopping | Obstacle::Unfit))
 }

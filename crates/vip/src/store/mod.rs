@@ -29,7 +29,7 @@ pub use drained::DRAINED_MAX;
 mod report;
 
 mod tenure;
-pub use tenure::{Refusal, Release, TakeError, TakeRequest, Taken};
+pub use tenure::{Release, TakeError, TakeRejection, TakeRequest, Taken};
 
 mod resume;
 

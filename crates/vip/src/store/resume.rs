@@ -5,7 +5,7 @@ use coord::{Mode, Op, ReadBack, Undo, Write, WriteError};
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{Holder, ReadError, Refusal, Store, TakeError, Taken, Term, document};
+use super::{Holder, ReadError, Store, TakeError, TakeRejection, Taken, Term, document};
 
 /// The content of `term` after a tenure was resumed. It keeps the ID of the take, so that the holder recognizes its term even if
 /// it never learned the outcome of an earlier attempt. Readers ignore `resume`, which makes the content unique to each write.
@@ -50,7 +50,7 @@ impl Store {
                 {
                     ops.push(Op::Delete { path: holder_path.clone(), version: Some(old.version) });
                 }
-                Ok(Some(_)) | Err(_) => return Err(TakeError::Refused(Refusal::Held)),
+                Ok(Some(_)) | Err(_) => return Err(TakeError::Refused(TakeRejection::Held)),
             }
             ops.extend([
                 Op::Create {
@@ -80,9 +80,9 @@ impl Store {
     /// the response to an earlier attempt to resume was lost.
     async fn own_term_version(&self, taken: &Taken) -> Result<i32, TakeError> {
         let node = self.link.get(&self.layout.vip_term(&taken.service)).await.map_err(ReadError::from)?;
-        let term = document::term(node.as_ref()).ok_or(TakeError::Refused(Refusal::NoTerm))?;
+        let term = document::term(node.as_ref()).ok_or(TakeError::Refused(TakeRejection::NoTerm))?;
         let is_own = matches!(term.value, Term::Held { take, .. } if take == taken.take)
             && term.version.wrapping_sub(taken.term_version) >= 0;
-        if is_own { Ok(term.version) } else { Err(TakeError::Refused(Refusal::Overtaken)) }
+        if is_own { Ok(term.version) } else { Err(TakeError::Refused(TakeRejection::Overtaken)) }
     }
 }

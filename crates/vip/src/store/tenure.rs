@@ -76,7 +76,7 @@ pub struct Taken {
 pub enum TakeError {
     /// A condition for taking the service is not met. Nothing was written.
     #[error("{0}")]
-    Refused(Refusal),
+    Refused(TakeRejection),
     /// There was no response in time. If the node has taken the service, that is undone in the background, but the next holder
     /// has to wait as after a crash.
     #[error("timed out waiting for the coordination service")]
@@ -94,7 +94,7 @@ pub enum TakeError {
 
 /// Condition for taking a service that is not met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum TakeRejection {
     /// The list of nodes that should hold the service was changed or deleted.
     #[error("the service was reassigned")]
     Reassigned,
@@ -152,7 +152,7 @@ impl Store {
         let [assignment_path, member_path, holder_path, term_path] = paths;
         let before = self.link.get(&term_path).await.map_err(ReadError::from)?;
         let Some(before) = document::term(before.as_ref()) else {
-            return Err(TakeError::Refused(Refusal::NoTerm));
+            return Err(TakeError::Refused(TakeRejection::NoTerm));
         };
         let wait = before.value.wait();
         let grace = grace.max(wait);
@@ -176,7 +176,7 @@ impl Store {
                 grace,
                 sent,
             }),
-            Err(WriteError::Rejected { op, reason }) => Err(refusal(op, reason)),
+            Err(WriteError::Rejected { op, reason }) => Err(take_error(op, reason)),
             Err(WriteError::Unknown) => Err(TakeError::Unknown),
             Err(WriteError::Ended(ended)) => Err(TakeError::Ended(ended)),
         }
@@ -310,7 +310,7 @@ impl Store {
                 Ok(Release::NotOurs)
             }
             Err(source) => {
-                let on = refused(&ops, &source).map(|path| format!(" ({path})")).unwrap_or_default();
+                let on = rejected_path(&ops, &source).map(|path| format!(" ({path})")).unwrap_or_default();
                 Err(StoreError::Write { what: format!("release {service}{on}"), source })
             }
         }
@@ -318,21 +318,21 @@ impl Store {
 }
 
 /// Returns why a service could not be taken, given the number `op` of the operation that the coordination service rejected.
-fn refusal(op: usize, reason: Rejection) -> TakeError {
+fn take_error(op: usize, reason: Rejection) -> TakeError {
     use Rejection::{BadVersion, NoNode, NodeExists};
-    let refusal = match (op, &reason) {
-        (0, NoNode | BadVersion) => Refusal::Reassigned,
-        (1, NoNode | BadVersion) => Refusal::NotMember,
-        (2, NodeExists) => Refusal::Held,
-        (2, NoNode) => Refusal::Reassigned,
-        (3, NoNode | BadVersion) => Refusal::Overtaken,
+    let error = match (op, &reason) {
+        (0, NoNode | BadVersion) => TakeRejection::Reassigned,
+        (1, NoNode | BadVersion) => TakeRejection::NotMember,
+        (2, NodeExists) => TakeRejection::Held,
+        (2, NoNode) => TakeRejection::Reassigned,
+        (3, NoNode | BadVersion) => TakeRejection::Overtaken,
         _ => return TakeError::Failed(reason),
     };
-    TakeError::Refused(refusal)
+    TakeError::Refused(error)
 }
 
 /// Returns the path of the operation for which a write was rejected.
-fn refused<'a>(ops: &'a [Op], error: &WriteError) -> Option<&'a str> {
+fn rejected_path<'a>(ops: &'a [Op], error: &WriteError) -> Option<&'a str> {
     match error {
         WriteError::Rejected { op, .. } => ops.get(*op).map(Op::path),
         WriteError::Unknown | WriteError::Ended(_) => None,

@@ -165,7 +165,7 @@ impl Sim {
     fn carry_out(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Answer(id, _) => assert!(self.orders.remove(&id), "order {id} was answered twice"),
+                Effect::Respond(id, _) => assert!(self.orders.remove(&id), "order {id} was answered twice"),
                 Effect::Assign(assignment) => {
                     self.writes += 1;
                     let name = assignment.service.clone();

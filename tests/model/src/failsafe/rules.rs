@@ -196,7 +196,7 @@ impl Rules {
             Edit::Depart { name, has_copy, bound_for } => {
                 roster.depart(&names[name], has_copy, self.span(bound_for))
             }
-            Edit::Forget { witness, name } => roster.forget(&names[witness], &names[name]),
+            Edit::Forget { witness, name } => roster.remove(&names[witness], &names[name]),
             Edit::Release(name) => roster.release(&names[name]),
         }
         let edited = std::array::from_fn(|index| roster.nodes.get(index).map(|entry| self.row(entry)));
@@ -255,7 +255,7 @@ impl Rules {
             incarnation: Incarnation::from_u128(node.identity.into()),
             fence: FENCE,
             drift: Duration::ZERO,
-            patience: Duration::MAX,
+            leader_promise: Duration::MAX,
         });
         if let Some(age) = history.assumed {
             ledger.assume_promises(FENCE, NOW - self.span(age));

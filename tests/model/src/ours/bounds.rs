@@ -216,7 +216,7 @@ impl Bounds {
             hysteresis: units(1),
             suspend_max: units(EXPIRES_MAX),
             give_up: units(6),
-            answer: units(CALL + 1),
+            response_timeout: units(CALL + 1),
             join: units(JOIN + 1),
             retry: units(1),
             refresh: units(3),

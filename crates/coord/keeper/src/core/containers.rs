@@ -8,7 +8,7 @@ use super::{Core, Now, Output, Settings};
 use crate::state::Search;
 
 /// Upper bound on the empty containers examined in one call, because examining millions in one call would delay requests.
-const LOOKED_AT_MAX: usize = 1_000;
+const EXAMINED_MAX: usize = 1_000;
 
 /// Schedule for deleting empty containers. As in ZooKeeper's `ContainerManager`, a round begins at a fixed interval and
 /// deletes the containers one by one, with a pause after each.
@@ -65,7 +65,7 @@ impl Core {
             .settings
             .container_unused_max
             .map(|max| now.wall_ms.saturating_sub(i64::try_from(max.as_millis()).unwrap_or(i64::MAX)));
-        match self.state.search_containers(&self.containers.behind, unused_since_ms, LOOKED_AT_MAX) {
+        match self.state.search_containers(&self.containers.behind, unused_since_ms, EXAMINED_MAX) {
             Search::Found(path) => {
                 if let Some(written) = self.state.delete_container(&path, now.wall_ms) {
                     debug!(path, "deleted an empty container znode");

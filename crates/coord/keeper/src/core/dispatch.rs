@@ -16,7 +16,7 @@ pub(super) struct RequestInfo {
 }
 
 /// Outcome of a request: a reply, an error code for the reply's header, or a closed connection that gets no reply.
-pub(super) enum Answer {
+pub(super) enum Outcome {
     Reply(Result<Reply, Code>),
     Closed,
 }
@@ -32,7 +32,7 @@ impl Core {
         out: &mut Output,
     ) {
         let Ok((RequestHeader { xid, op }, body)) = RequestHeader::split(frame) else {
-            return self.refuse(conn, out);
+            return self.reject(conn, out);
         };
         // Authentication applies to the connection: it needs no open session, and does not extend the session.
         let op = match OpCode::try_from(op) {
@@ -48,14 +48,14 @@ impl Core {
         self.expiry.update(session, now.ms(), timeout_ms);
         let Ok(op) = op else { return self.unimplemented(conn, xid, out) };
         let info = RequestInfo { conn, session, xid, op, now };
-        let answer = match op {
+        let outcome = match op {
             OpCode::Notification | OpCode::Error | OpCode::CreateSession | OpCode::Auth | OpCode::Sasl => {
                 return self.unimplemented(conn, xid, out);
             }
-            OpCode::Ping => Answer::Reply(Ok(Reply::Empty)),
+            OpCode::Ping => Outcome::Reply(Ok(Reply::Empty)),
             OpCode::CloseSession => {
                 self.end_session(session, now, out);
-                Answer::Reply(Ok(Reply::Empty))
+                Outcome::Reply(Ok(Reply::Empty))
             }
             OpCode::Create
             | OpCode::Create2
@@ -67,12 +67,12 @@ impl Core {
             | OpCode::SetAcl
             | OpCode::Check
             | OpCode::Multi
-            | OpCode::Reconfig => Answer::Reply(self.write(info, &body, out)),
+            | OpCode::Reconfig => Outcome::Reply(self.write(info, &body, out)),
             _ => self.read(info, &body, out),
         };
-        match answer {
-            Answer::Reply(result) => self.answer(info, result, out),
-            Answer::Closed => return,
+        match outcome {
+            Outcome::Reply(result) => self.execute(info, result, out),
+            Outcome::Closed => return,
         }
         if op == OpCode::CloseSession {
             self.close(conn, out);
@@ -80,7 +80,7 @@ impl Core {
     }
 
     /// Sends the reply to a request, or its error code. The header carries the zxid of the last transaction.
-    fn answer(&mut self, info: RequestInfo, result: Result<Reply, Code>, out: &mut Output) {
+    fn execute(&mut self, info: RequestInfo, result: Result<Reply, Code>, out: &mut Output) {
         let RequestInfo { conn, xid, op, now, .. } = info;
         let (reply, err) = match result {
             Ok(reply) => (reply, Code::Ok),
@@ -105,12 +105,12 @@ impl Core {
     /// Handles an unknown operation as ZooKeeper does: with an error, then by closing the connection.
     fn unimplemented(&mut self, conn: ConnId, xid: i32, out: &mut Output) {
         self.send_header(conn, ReplyHeader { xid, zxid: -1, err: Code::Unimplemented.number() }, out);
-        self.refuse(conn, out);
+        self.reject(conn, out);
     }
 
     fn authenticate(&mut self, conn: ConnId, xid: i32, body: &Bytes, out: &mut Output) {
         let Ok(Request::Auth { scheme, auth, .. }) = Request::decode(OpCode::Auth, body) else {
-            return self.refuse(conn, out);
+            return self.reject(conn, out);
         };
         let Some(connection) = self.connections.get_mut(&conn) else { return };
         let max = self.settings.identities_per_connection_max;
@@ -131,7 +131,7 @@ impl Core {
                 let header = ReplyHeader { xid, zxid: 0, err: Code::Ok.number() };
                 self.send(conn, reply_frame(header, &Reply::Sasl(None)), out);
             }
-            _ => self.refuse(conn, out),
+            _ => self.reject(conn, out),
         }
     }
 

@@ -125,7 +125,7 @@ impl Core {
         self.stats.packets_received += 1;
         connection.stats.packets_received += 1;
         if frame.len() > self.settings.frame_bytes_max {
-            return self.refuse(conn, out);
+            return self.reject(conn, out);
         }
         match connection.attached {
             None => self.greet(conn, frame, now, out),
@@ -137,7 +137,7 @@ impl Core {
     ///
     /// Does nothing if the core has closed the connection itself.
     pub fn closed(&mut self, conn: ConnId, _now: Now) {
-        self.forget(conn);
+        self.remove_connection(conn);
     }
 
     /// Extends the session of a connection that the server is currently not reading, because pings from its client may be waiting
@@ -206,7 +206,7 @@ impl Core {
 
     /// Records the latency of a reply that was sent. The caller measures it, because it includes the time that the reply
     /// waited for the disk.
-    pub fn answered(&mut self, conn: ConnId, latency: Duration) {
+    pub fn record_latency(&mut self, conn: ConnId, latency: Duration) {
         self.stats.latency.record(latency);
         if let Some(connection) = self.connections.get_mut(&conn) {
             connection.stats.record_latency(latency);
@@ -234,20 +234,20 @@ impl Core {
     }
 
     /// Closes a connection whose client violated the protocol or exceeded a limit, and counts it in the statistics.
-    fn refuse(&mut self, conn: ConnId, out: &mut Output) {
-        self.stats.connections_refused += 1;
+    fn reject(&mut self, conn: ConnId, out: &mut Output) {
+        self.stats.connections_rejected += 1;
         self.close(conn, out);
     }
 
     fn close(&mut self, conn: ConnId, out: &mut Output) {
-        if self.forget(conn) {
+        if self.remove_connection(conn) {
             out.effects.push(Effect::Close { conn });
         }
     }
 
-    fn forget(&mut self, conn: ConnId) -> bool {
+    fn remove_connection(&mut self, conn: ConnId) -> bool {
         let Some(connection) = self.connections.remove(&conn) else { return false };
-        self.watches.forget(conn);
+        self.watches.remove_connection(conn);
         // A session that moves to another connection is removed from its old one first, so this entry belongs to this
         // connection.
         if let Some(attached) = connection.attached {

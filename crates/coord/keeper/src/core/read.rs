@@ -1,6 +1,6 @@
 use bytes::Bytes;
 
-use super::dispatch::{Answer, RequestInfo};
+use super::dispatch::{Outcome, RequestInfo};
 use super::watch::Mode;
 use super::{ConnId, Core, Output};
 use crate::wire::{
@@ -14,15 +14,15 @@ const MULTI_READ_BYTES_MAX: usize = 16 << 20;
 
 impl Core {
     /// Handles a request that changes no znode, and sets the requested watches.
-    pub(super) fn read(&mut self, info: RequestInfo, body: &Bytes, out: &mut Output) -> Answer {
+    pub(super) fn read(&mut self, info: RequestInfo, body: &Bytes, out: &mut Output) -> Outcome {
         let conn = info.conn;
         let result = match Request::decode(info.op, body) {
             Err(_) => Err(Code::MarshallingError),
             Ok(Request::MultiRead(ops)) => match self.multi_read(conn, &ops) {
                 Some(results) => Ok(Reply::Multi(results)),
                 None => {
-                    self.refuse(conn, out);
-                    return Answer::Closed;
+                    self.reject(conn, out);
+                    return Outcome::Closed;
                 }
             },
             Ok(Request::SetWatches { relative_zxid, watches }) => {
@@ -42,16 +42,16 @@ impl Core {
             Ok(request) => self.read_znode(info, &request),
         };
         if self.watches.exceeds(conn, &self.settings) {
-            self.refuse(conn, out);
-            return Answer::Closed;
+            self.reject(conn, out);
+            return Outcome::Closed;
         }
         while let Some(most) = self.watches.over_total_limit(&self.settings) {
-            self.refuse(most, out);
+            self.reject(most, out);
             if most == conn {
-                return Answer::Closed;
+                return Outcome::Closed;
             }
         }
-        Answer::Reply(result)
+        Outcome::Reply(result)
     }
 
     fn read_znode(&mut self, info: RequestInfo, request: &Request) -> Result<Reply, Code> {

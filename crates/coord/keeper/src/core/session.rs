@@ -21,7 +21,7 @@ impl Core {
     /// Handles the first frame of a connection, which opens or resumes a session.
     pub(super) fn greet(&mut self, conn: ConnId, frame: &Bytes, now: Now, out: &mut Output) {
         let Ok(request) = ConnectRequest::decode(frame) else {
-            return self.refuse(conn, out);
+            return self.reject(conn, out);
         };
         // The client has seen transactions that this server does not have: it comes from another server, or this one has
         // lost data. Serving it would show it an older state.
@@ -31,7 +31,7 @@ impl Core {
                 ours = self.state.last_zxid(),
                 "rejected a client that has seen a newer zxid than this server"
             );
-            return self.refuse(conn, out);
+            return self.reject(conn, out);
         }
         let timeout_ms = self.settings.session_timeout_ms(request.timeout_ms);
         if request.session_id == 0 {
@@ -50,7 +50,7 @@ impl Core {
         out: &mut Output,
     ) {
         if self.session_count() >= self.settings.sessions_max {
-            return self.refuse(conn, out);
+            return self.reject(conn, out);
         }
         let session = self.next_session;
         self.next_session += 1;

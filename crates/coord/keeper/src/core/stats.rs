@@ -17,7 +17,7 @@ pub struct Stats {
     /// Number of sessions that timed out.
     pub sessions_expired: u64,
     /// Number of connections closed for exceeding a limit, a malformed request or an unknown operation.
-    pub connections_refused: u64,
+    pub connections_rejected: u64,
 }
 
 /// Smallest, largest and mean latency in whole milliseconds.

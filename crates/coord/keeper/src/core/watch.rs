@@ -63,7 +63,7 @@ impl WatchTable {
             *self.recursive.entry(path.len()).or_default() += 1;
         }
         if former == Some(Mode::Recursive) {
-            self.forget_recursive(path.len());
+            self.release_recursive(path.len());
         }
         if former.is_none() {
             self.watches += 1;
@@ -80,7 +80,7 @@ impl WatchTable {
     }
 
     /// Removes all watches of a connection, in time proportional to their number.
-    pub(super) fn forget(&mut self, conn: ConnId) {
+    pub(super) fn remove_connection(&mut self, conn: ConnId) {
         for path in self.held.remove(&conn).map(|held| held.paths).into_iter().flatten() {
             self.remove_from_path(&path, conn);
         }
@@ -91,19 +91,19 @@ impl WatchTable {
     /// `children_changed` is set if the event reports a changed list of children. Recursive watches do not fire for such
     /// events.
     pub(super) fn trigger(&mut self, path: &str, children_changed: bool) -> Vec<ConnId> {
-        let mut heard = self.trigger_at(path, children_changed);
+        let mut notified = self.trigger_at(path, children_changed);
         if !self.recursive.is_empty() && !children_changed {
-            let own = heard.len();
+            let own = notified.len();
             for ancestor in ancestors(path).filter(|ancestor| self.recursive.contains_key(&ancestor.len())) {
                 let recursive = self.paths.get(ancestor).into_iter().flat_map(Watchers::iter);
-                heard.extend(recursive.filter(|(_, mode)| *mode == Mode::Recursive).map(|(conn, _)| conn));
+                notified.extend(recursive.filter(|(_, mode)| *mode == Mode::Recursive).map(|(conn, _)| conn));
             }
-            if heard.len() > own {
-                heard.sort_unstable();
-                heard.dedup();
+            if notified.len() > own {
+                notified.sort_unstable();
+                notified.dedup();
             }
         }
-        heard
+        notified
     }
 
     /// Returns whether any connection watches `path`. This suffices for `checkWatches`, because ZooKeeper 3.8 does not check the
@@ -154,7 +154,7 @@ impl WatchTable {
 
     fn trigger_at(&mut self, path: &str, children_changed: bool) -> Vec<ConnId> {
         let Some(watchers) = self.paths.get_mut(path) else { return Vec::new() };
-        let heard = watchers
+        let notified = watchers
             .iter()
             .filter(|(_, mode)| *mode != Mode::Recursive || !children_changed)
             .map(|(conn, _)| conn)
@@ -183,7 +183,7 @@ impl WatchTable {
         for conn in spent {
             self.remove_from_held(path, conn);
         }
-        heard
+        notified
     }
 
     fn remove_from_path(&mut self, path: &str, conn: ConnId) -> bool {
@@ -201,12 +201,12 @@ impl WatchTable {
             self.bytes -= path.len();
         }
         if removed == Some(Mode::Recursive) {
-            self.forget_recursive(path.len());
+            self.release_recursive(path.len());
         }
         removed.is_some()
     }
 
-    fn forget_recursive(&mut self, path_len: usize) {
+    fn release_recursive(&mut self, path_len: usize) {
         if let Some(count) = self.recursive.get_mut(&path_len) {
             *count -= 1;
             if *count == 0 {
@@ -365,7 +365,7 @@ mod tests {
         assert!(!table.remove("/p3", ConnId(3)));
         assert!(!table.remove("/p4", ConnId(3)));
         for n in 0..100 {
-            table.forget(ConnId(n));
+            table.remove_connection(ConnId(n));
         }
         assert_eq!((table.watches(), table.bytes(), table.paths(), table.connections()), (0, 0, 0, 0));
         assert_eq!(table.recursive, BTreeMap::new());

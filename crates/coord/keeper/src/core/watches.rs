@@ -38,9 +38,9 @@ impl Watches {
         if child || data { Ok(()) } else { Err(Code::NoWatcher) }
     }
 
-    pub(super) fn forget(&mut self, conn: ConnId) {
-        self.data.forget(conn);
-        self.child.forget(conn);
+    pub(super) fn remove_connection(&mut self, conn: ConnId) {
+        self.data.remove_connection(conn);
+        self.child.remove_connection(conn);
     }
 
     /// Returns whether a connection exceeds the limits on its watches or on the bytes of their paths.
@@ -84,11 +84,11 @@ impl Watches {
             ChangeKind::ChildrenChanged => (EventKind::NodeChildrenChanged, self.child.trigger(path, true)),
             ChangeKind::Deleted => {
                 // A connection that watches both data and children gets one event.
-                let mut heard = self.data.trigger(path, false);
-                heard.extend(self.child.trigger(path, false));
-                heard.sort_unstable();
-                heard.dedup();
-                (EventKind::NodeDeleted, heard)
+                let mut notified = self.data.trigger(path, false);
+                notified.extend(self.child.trigger(path, false));
+                notified.sort_unstable();
+                notified.dedup();
+                (EventKind::NodeDeleted, notified)
             }
         }
     }
@@ -100,12 +100,12 @@ impl Core {
     /// A client that may not read the znode gets no event, but its one-time watch is still removed.
     pub(super) fn fire(&mut self, changes: &[Change], out: &mut Output) {
         for change in changes {
-            let (kind, heard) = self.watches.trigger(change);
-            if heard.is_empty() {
+            let (kind, notified) = self.watches.trigger(change);
+            if notified.is_empty() {
                 continue;
             }
             let frame = event_frame(&WatchedEvent::new(kind, &change.path));
-            for conn in heard {
+            for conn in notified {
                 let may_read = |ids| permitted(&change.acl, Perms::READ, ids);
                 if self.connections.get(&conn).is_some_and(|known| may_read(known.identities.as_slice())) {
                     self.send(conn, frame.clone(), out);

@@ -16,8 +16,8 @@ impl Core {
             // `Reconfig` is the only write that ZooKeeper parses before it assigns a zxid.
             _ if info.op == OpCode::Reconfig => return Err(Code::MarshallingError),
             // ZooKeeper parses the header as part of the path here, so the path is always invalid.
-            _ if info.op == OpCode::DeleteContainer => self.state.refuse(&caller, Code::BadArguments),
-            _ => self.state.refuse(&caller, Code::MarshallingError),
+            _ if info.op == OpCode::DeleteContainer => self.state.reject(&caller, Code::BadArguments),
+            _ => self.state.reject(&caller, Code::MarshallingError),
         };
         self.fire(&written.changes, out);
         out.txns.push(written.txn);

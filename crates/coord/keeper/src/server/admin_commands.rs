@@ -82,7 +82,7 @@ impl AdminCommand {
 }
 
 /// Executes a command received on the connection `asker`, and returns the response.
-pub(super) fn answer(server: &mut Connections, asker: ConnId, command: AdminCommand) -> String {
+pub(super) fn respond(server: &mut Connections, asker: ConnId, command: AdminCommand) -> String {
     let mut text = String::new();
     let peer = server.core.connections().find(|info| info.conn == asker).map(|info| info.peer.ip());
     // Writing to a string cannot fail.
@@ -228,8 +228,8 @@ fn describe_connection(
 ) -> fmt::Result {
     let stats = info.stats;
     // The requesting connection has sent one command and is no longer read.
-    let asks = info.conn == asker;
-    let (interest, received) = if asks { (0, 1) } else { (1, stats.packets_received) };
+    let is_requester = info.conn == asker;
+    let (interest, received) = if is_requester { (0, 1) } else { (1, stats.packets_received) };
     let queued = server.outstanding_of(info.conn);
     write!(
         text,

@@ -14,7 +14,7 @@ use super::LOG_PERIOD;
 use super::net::Stream;
 
 /// Upper bound on concurrent user lookups. At the bound, no further connection is accepted.
-const ASKED_MAX: usize = 16;
+const LOOKUPS_MAX: usize = 16;
 
 /// A function that looks up the user who opened the connection from an address.
 type Question = fn(&Stream, SocketAddr) -> io::Result<Opener>;
@@ -24,14 +24,14 @@ type Question = fn(&Stream, SocketAddr) -> io::Result<Opener>;
 pub(super) struct Admission {
     own_user: Option<u32>,
     question: Question,
-    asked: JoinSet<Answered>,
-    refused: LogLimiter,
+    lookups: JoinSet<Lookup>,
+    rejection_log: LogLimiter,
     gone: LogLimiter,
 }
 
 /// A connection and the result of its user lookup.
 #[derive(Debug)]
-pub(super) struct Answered {
+pub(super) struct Lookup {
     stream: Stream,
     peer: SocketAddr,
     opener: io::Result<Opener>,
@@ -43,23 +43,23 @@ impl Admission {
         Self {
             own_user,
             question,
-            asked: JoinSet::new(),
-            refused: LogLimiter::new(LOG_PERIOD),
+            lookups: JoinSet::new(),
+            rejection_log: LogLimiter::new(LOG_PERIOD),
             gone: LogLimiter::new(LOG_PERIOD),
         }
     }
 
     /// Returns whether another connection may be accepted.
     pub(super) fn has_room(&self) -> bool {
-        self.asked.len() < ASKED_MAX
+        self.lookups.len() < LOOKUPS_MAX
     }
 
     /// Starts the user lookup for a connection.
-    pub(super) fn ask(&mut self, stream: Stream, peer: SocketAddr) {
+    pub(super) fn start_lookup(&mut self, stream: Stream, peer: SocketAddr) {
         let question = self.question;
-        self.asked.spawn_blocking(move || {
+        self.lookups.spawn_blocking(move || {
             let opener = question(&stream, peer);
-            Answered { stream, peer, opener }
+            Lookup { stream, peer, opener }
         });
     }
 
@@ -67,19 +67,19 @@ impl Admission {
     ///
     /// # Cancel safety
     /// Cancel safe: no connection is lost.
-    pub(super) async fn answered(&mut self) -> Option<Result<Answered, JoinError>> {
-        self.asked.join_next().await
+    pub(super) async fn finished_lookup(&mut self) -> Option<Result<Lookup, JoinError>> {
+        self.lookups.join_next().await
     }
 
     /// Returns the connection if it may be served. Otherwise closes and logs it.
-    pub(super) fn admit(&mut self, answered: Answered, now: Instant) -> Option<(Stream, SocketAddr)> {
-        let Answered { stream, peer, opener } = answered;
+    pub(super) fn admit(&mut self, lookup: Lookup, now: Instant) -> Option<(Stream, SocketAddr)> {
+        let Lookup { stream, peer, opener } = lookup;
         match opener {
             Ok(Opener::User(user)) if user == 0 || Some(user) == self.own_user => Some((stream, peer)),
             // Reachable only if the operator trusts the network; see `Options::private`.
             Ok(Opener::Elsewhere) => Some((stream, peer)),
             Ok(Opener::User(user)) => {
-                if let Some(suppressed) = self.refused.due(now) {
+                if let Some(suppressed) = self.rejection_log.due(now) {
                     warn!(user, %peer, suppressed, "rejected a connection: only root and the keeper's user may connect");
                 }
                 None
@@ -92,7 +92,7 @@ impl Admission {
                 None
             }
             Err(error) => {
-                if let Some(suppressed) = self.refused.due(now) {
+                if let Some(suppressed) = self.rejection_log.due(now) {
                     warn!(%error, %peer, suppressed, "rejected a connection: cannot identify the connecting user");
                 }
                 None
@@ -137,7 +137,7 @@ mod tests {
         ] {
             let mut admission = Admission::new(own_user, |_, _| Ok(Opener::Unknown));
             let case = format!("{own_user:?} {opener:?}");
-            let answered = Answered { stream: stream().await, peer: peer(1), opener };
+            let answered = Lookup { stream: stream().await, peer: peer(1), opener };
             assert_eq!(admission.admit(answered, now).is_some(), admitted, "{case}");
         }
     }
@@ -152,17 +152,17 @@ mod tests {
             Ok(Opener::User(0))
         });
         for port in [SLOW, 2, 3] {
-            admission.ask(stream().await, peer(port));
+            admission.start_lookup(stream().await, peer(port));
         }
         let mut order = Vec::new();
-        while let Some(answered) = admission.answered().await {
+        while let Some(answered) = admission.finished_lookup().await {
             order.push(answered.unwrap().peer.port());
         }
         assert_eq!((order.len(), order.last()), (3, Some(&SLOW)), "{order:?}");
 
-        for _ in 0..ASKED_MAX {
+        for _ in 0..LOOKUPS_MAX {
             assert!(admission.has_room());
-            admission.ask(stream().await, peer(2));
+            admission.start_lookup(stream().await, peer(2));
         }
         assert!(!admission.has_room());
     }

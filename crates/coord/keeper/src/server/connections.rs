@@ -59,7 +59,7 @@ pub(super) struct Connections {
     /// Number of connections rejected because `connections_max` were open.
     rejected: u64,
     snapshots: u64,
-    refused: LogLimiter,
+    rejection_log: LogLimiter,
     cut: LogLimiter,
 }
 
@@ -114,7 +114,7 @@ impl Connections {
             started,
             rejected: 0,
             snapshots: 0,
-            refused: LogLimiter::new(LOG_PERIOD),
+            rejection_log: LogLimiter::new(LOG_PERIOD),
             cut: LogLimiter::new(LOG_PERIOD),
         }
     }
@@ -173,7 +173,7 @@ impl Connections {
         let now = self.now();
         if self.by_id.len() >= self.options.connections_max {
             self.rejected += 1;
-            if let Some(suppressed) = self.refused.due(now.monotonic) {
+            if let Some(suppressed) = self.rejection_log.due(now.monotonic) {
                 let max = self.options.connections_max;
                 warn!(%peer, max, suppressed, "rejected a connection: connections_max reached");
             }
@@ -268,7 +268,7 @@ impl Connections {
             && let Some(first) = input.first_chunk::<4>()
             && let Some(command) = AdminCommand::parse(*first)
         {
-            self.answer_command(conn, command);
+            self.run_command(conn, command);
             input.clear();
             return Progress::Blocked;
         }
@@ -419,7 +419,7 @@ impl Connections {
                 connection.outstanding -= requests.count;
                 connection.wake();
                 for _ in 0..requests.count {
-                    self.core.answered(requests.conn, latency);
+                    self.core.record_latency(requests.conn, latency);
                 }
             }
         }
@@ -552,14 +552,14 @@ impl Connections {
         }
     }
 
-    fn answer_command(&mut self, conn: ConnId, command: AdminCommand) {
-        let answer = admin_commands::answer(self, conn, command);
+    fn run_command(&mut self, conn: ConnId, command: AdminCommand) {
+        let response = admin_commands::respond(self, conn, command);
         let Some(connection) = self.by_id.get_mut(&conn) else { return };
         debug!(peer = %connection.peer, ?command, "responding to a four-letter word");
         connection.greeted = true;
         connection.phase = Phase::Closing;
-        connection.outbox.push(answer.as_bytes());
-        self.buffered_bytes += answer.len();
+        connection.outbox.push(response.as_bytes());
+        self.buffered_bytes += response.len();
         self.core.count_packets(1, 0);
     }
 

@@ -15,7 +15,7 @@ use tokio::task::{JoinError, JoinSet, LocalSet};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{error, info, warn};
 
-use super::admission::{Admission, Answered};
+use super::admission::{Admission, Lookup};
 use super::connection::Connection;
 use super::connections::{self, Connections};
 use super::control::{Control, Ending};
@@ -127,7 +127,7 @@ type Ready = oneshot::Sender<Result<SocketAddr, StartError>>;
 
 /// Reason for leaving the main loop.
 enum LoopEnd {
-    Asked(Ending),
+    Requested(Ending),
     Failed(Failure),
 }
 
@@ -230,8 +230,8 @@ impl Engine {
 
     async fn run(mut self) -> Ended {
         match self.serve().await {
-            LoopEnd::Asked(Ending::Stop) => self.stop().await,
-            LoopEnd::Asked(Ending::Abort) => self.abort().await,
+            LoopEnd::Requested(Ending::Stop) => self.stop().await,
+            LoopEnd::Requested(Ending::Abort) => self.abort().await,
             LoopEnd::Failed(failure) => {
                 self.abort().await;
                 Ended::Failed(failure)
@@ -244,7 +244,7 @@ impl Engine {
         loop {
             self.control.hold_while_paused();
             if let Some(ending) = self.control.ending() {
-                return LoopEnd::Asked(ending);
+                return LoopEnd::Requested(ending);
             }
             let wait = self.wait();
             let wake_at = Instant::now() + wait;
@@ -270,8 +270,8 @@ impl Engine {
                 accepted = accept(&self.listener, self.accept_again), if self.admission.has_room() => {
                     self.accepted(accepted);
                 }
-                Some(answered) = self.admission.answered() => {
-                    if let Err(failure) = self.admit(answered) {
+                Some(lookup) = self.admission.finished_lookup() => {
+                    if let Err(failure) = self.admit(lookup) {
                         return LoopEnd::Failed(failure);
                     }
                 }
@@ -293,7 +293,7 @@ impl Engine {
         self.accept_again = None;
         match accepted {
             Ok((stream, peer)) if self.connections.borrow().options.private => {
-                self.admission.ask(stream, peer)
+                self.admission.start_lookup(stream, peer)
             }
             Ok((stream, peer)) => self.open(stream, peer),
             Err(error) => {
@@ -306,12 +306,12 @@ impl Engine {
     }
 
     /// Serves or closes a connection of a private server, now that its user is known.
-    fn admit(&mut self, answered: Result<Answered, JoinError>) -> Result<(), Failure> {
-        let answered = match answered {
-            Ok(answered) => answered,
+    fn admit(&mut self, lookup: Result<Lookup, JoinError>) -> Result<(), Failure> {
+        let lookup = match lookup {
+            Ok(lookup) => lookup,
             Err(error) => return task_ended(Err(error)),
         };
-        if let Some((stream, peer)) = self.admission.admit(answered, self.clock.now()) {
+        if let Some((stream, peer)) = self.admission.admit(lookup, self.clock.now()) {
             self.open(stream, peer);
         }
         Ok(())
@@ -368,7 +368,7 @@ impl Engine {
             }
         }
         self.connections.borrow_mut().close_all();
-        let patience = self.connections.borrow().options.stop_timeout / 2;
+        let close_timeout = self.connections.borrow().options.stop_timeout / 2;
         let closed = async {
             while let Some(ended) = self.connection_tasks.join_next().await {
                 task_ended(ended)?;
@@ -376,7 +376,7 @@ impl Engine {
             Ok(())
         };
         // A client that does not accept its replies must not turn the stop into an abort.
-        timeout(patience, closed).await.unwrap_or(Ok(()))?;
+        timeout(close_timeout, closed).await.unwrap_or(Ok(()))?;
         self.connection_tasks.shutdown().await;
         self.log.close();
         match self.disk.join_next().await {

@@ -151,7 +151,7 @@ impl Writer {
         let last = self.serve(queue);
         if let Some(snapshot) = self.snapshot.take() {
             // A snapshot may take longer than the shutdown timeout.
-            self.store.give_up_snapshots();
+            self.store.cancel_snapshots();
             // The result no longer matters.
             let _ = snapshot.join();
         }

@@ -24,7 +24,7 @@ use crate::state::State;
 use crate::wire::{ConnectRequest, ConnectResponse, ReplyHeader, connect_request_frame, take_frame};
 
 /// Upper bound on a response, in bytes. The longest ones list children or the results of a multi, which the input has to create.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Runs one input. Its first byte selects the meaning of the rest: the client's whole byte stream (0), its first frame (1), or,
 /// after a valid connect request, the next frame (2) or the remaining stream (3). If the highest bit is set, the bytes arrive in
@@ -38,37 +38,37 @@ pub fn check(input: &[u8]) {
     let frame =
         |bytes: &[u8]| [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes()[..], bytes].concat();
     let connect = connect_request_frame(&ConnectRequest { timeout_ms: 5_000, ..ConnectRequest::default() });
-    let said = match form % 4 {
+    let sent = match form % 4 {
         0 => bytes.to_vec(),
         1 => frame(bytes),
         2 => [&connect[..], &frame(bytes)].concat(),
         _ => [&connect[..], bytes].concat(),
     };
-    let heard = converse(&said, if form & 0x80 == 0 { 1 << 16 } else { 7 });
-    let is_command = said.first_chunk().is_some_and(|first| AdminCommand::parse(*first).is_some());
+    let received = converse(&sent, if form & 0x80 == 0 { 1 << 16 } else { 7 });
+    let is_command = sent.first_chunk().is_some_and(|first| AdminCommand::parse(*first).is_some());
     if is_command {
-        assert!(std::str::from_utf8(&heard).is_ok_and(|text| !text.is_empty()), "{heard:?}");
+        assert!(std::str::from_utf8(&received).is_ok_and(|text| !text.is_empty()), "{received:?}");
     } else {
-        are_answers(&heard);
+        assert_valid_frames(&received);
     }
 }
 
-/// Checks that `heard` consists of valid frames. The last may be truncated, because the server does not flush after a protocol
+/// Checks that `received` consists of valid frames. The last may be truncated, because the server does not flush after a protocol
 /// violation.
-fn are_answers(heard: &[u8]) {
-    let mut rest = BytesMut::from(heard);
+fn assert_valid_frames(received: &[u8]) {
+    let mut rest = BytesMut::from(received);
     let mut next =
-        || -> Option<Bytes> { take_frame(&mut rest, ANSWER_BYTES_MAX).expect("a possible length") };
+        || -> Option<Bytes> { take_frame(&mut rest, RESPONSE_BYTES_MAX).expect("a possible length") };
     if let Some(greeting) = next() {
         ConnectResponse::decode(&greeting).expect("the first frame answers the connect request");
     }
-    while let Some(answer) = next() {
-        ReplyHeader::split(&answer).expect("a reply or an event");
+    while let Some(response) = next() {
+        ReplyHeader::split(&response).expect("a reply or an event");
     }
 }
 
-/// Sends `said`, closes the connection once the server is idle, and returns the bytes that the server sent.
-fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
+/// Sends `sent`, closes the connection once the server is idle, and returns the bytes that the server sent.
+fn converse(sent: &[u8], pipe_bytes: usize) -> Vec<u8> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 2181));
     let options = Options::new("/dev/null", address);
     let clock: SharedClock = Arc::new(ManualClock::default());
@@ -90,18 +90,18 @@ fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
         }
     };
     let leaves = Cell::new(false);
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     let talking = async {
         let (mut ear, mut mouth) = tokio::io::split(client);
-        let say = async {
+        let send = async {
             // An error means that the server has closed the connection.
-            if mouth.write_all(said).await.is_ok() {
+            if mouth.write_all(sent).await.is_ok() {
                 poll_fn(|_| if leaves.get() { Poll::Ready(()) } else { Poll::Pending }).await;
                 let _ = mouth.shutdown().await;
             }
         };
-        let (hearing, ()) = tokio::join!(ear.read_to_end(&mut heard), say);
-        hearing.expect("an end without an error");
+        let (read_result, ()) = tokio::join!(ear.read_to_end(&mut received), send);
+        read_result.expect("an end without an error");
     };
     let server = async {
         tokio::select! {
@@ -122,7 +122,7 @@ fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
     }
     assert_eq!(connections.borrow().count(), 0);
     assert_eq!(connections.borrow().core.connection_count(), 0);
-    heard
+    received
 }
 
 /// Polls a future until it completes or is pending without a wakeup.
@@ -198,7 +198,7 @@ mod tests {
         for pipe_bytes in [7, 1 << 16] {
             let mut heard =
                 BytesMut::from(&converse(&[&connect[..], &session[1..]].concat(), pipe_bytes)[..]);
-            let answers = std::iter::from_fn(|| take_frame(&mut heard, ANSWER_BYTES_MAX).unwrap()).skip(1);
+            let answers = std::iter::from_fn(|| take_frame(&mut heard, RESPONSE_BYTES_MAX).unwrap()).skip(1);
             let errors: Vec<_> = answers
                 .map(|answer| ReplyHeader::split(&answer).unwrap().0)
                 .map(|reply| (reply.xid, reply.err))

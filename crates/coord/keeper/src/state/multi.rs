@@ -84,7 +84,7 @@ impl State {
             self.tree.undo(at, edit.path(), undo);
         }
         if code == Code::MarshallingError {
-            return self.refuse(caller, code);
+            return self.reject(caller, code);
         }
         let before = done.results.len();
         let result = |index: usize| match index.cmp(&before) {

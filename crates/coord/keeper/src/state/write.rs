@@ -46,7 +46,7 @@ impl State {
         let (at, edit) = match checked {
             Ok(Checked::Edit(at, edit)) => (at, edit),
             Ok(Checked::Nothing) => return self.spend(caller, TxnBody::Edits(Vec::new()), Ok(Reply::Empty)),
-            Err(code) => return self.refuse(caller, code),
+            Err(code) => return self.reject(caller, code),
         };
         let origin = self.origin(caller);
         let undo = self.apply(origin, at, &edit);
@@ -66,7 +66,7 @@ impl State {
 
     /// Rejects a write with the error `code`. The rejection uses a zxid and has to be logged. Also used for writes whose body is
     /// malformed, with [`Code::MarshallingError`].
-    pub fn refuse(&mut self, caller: &Caller<'_>, code: Code) -> Written {
+    pub fn reject(&mut self, caller: &Caller<'_>, code: Code) -> Written {
         self.spend(caller, TxnBody::Error { code }, Err(code))
     }
 
@@ -93,7 +93,7 @@ impl State {
         kind: CreateKind,
     ) -> Result<Checked, Code> {
         let mode = create.mode().ok_or(Code::BadArguments)?;
-        refuse_ttl(mode, kind)?;
+        reject_ttl(mode, kind)?;
         self.check_session(caller)?;
         let Create { mut path, data, acl, .. } = create;
         let (parent_path, _) = path::split(&path).ok_or(Code::BadArguments)?;
@@ -207,7 +207,7 @@ impl State {
 }
 
 /// Rejects a create request with a time to live, like a ZooKeeper without extended types. This comes before all other checks.
-const fn refuse_ttl(mode: CreateMode, kind: CreateKind) -> Result<(), Code> {
+const fn reject_ttl(mode: CreateMode, kind: CreateKind) -> Result<(), Code> {
     match kind {
         _ if mode.is_ttl() => Err(Code::Unimplemented),
         CreateKind::Ttl(ttl) if ttl >= 0 => Err(Code::BadArguments),

@@ -32,7 +32,7 @@ pub enum OpenError {
     },
 
     /// The content of a file was changed after it had been written.
-    #[error("{} is corrupt at offset {offset}: {problem}; {remedy}", path.display())]
+    #[error("{} is corrupt at offset {offset}: {problem}; {hint}", path.display())]
     Damaged {
         /// The damaged file.
         path: PathBuf,
@@ -41,7 +41,7 @@ pub enum OpenError {
         /// Description of the damage.
         problem: String,
         /// Advice for the operator.
-        remedy: String,
+        hint: String,
     },
 
     /// A file does not exist, although other files show that it must have existed.
@@ -83,7 +83,7 @@ impl OpenError {
 
     /// Creates the error for damage that only a backup can repair.
     pub(super) fn damaged(path: &Path, offset: u64, problem: impl Into<String>) -> Self {
-        let remedy = "restore the data directory from a backup (and check the disk)".to_owned();
-        Self::Damaged { path: path.to_owned(), offset, problem: problem.into(), remedy }
+        let hint = "restore the data directory from a backup (and check the disk)".to_owned();
+        Self::Damaged { path: path.to_owned(), offset, problem: problem.into(), hint }
     }
 }

@@ -31,7 +31,7 @@ impl SnapshotJob {
     #[must_use]
     pub fn run(self) -> SnapshotDone {
         let written = snapshot::write(&*self.disk, self.file, self.zxid, |out| {
-            self.image.write_to(UnlessGivenUp { out, given_up: &self.given_up })
+            self.image.write_to(CancelableWriter { out, given_up: &self.given_up })
         });
         let pruned = match &written {
             Ok(_) => prune::keep(&*self.disk, self.kept),
@@ -45,13 +45,13 @@ impl SnapshotJob {
     }
 }
 
-/// Writer that fails once the running snapshot is canceled; see [`Store::give_up_snapshots`](super::Store::give_up_snapshots).
-struct UnlessGivenUp<'a> {
+/// Writer that fails once the running snapshot is canceled; see [`Store::cancel_snapshots`](super::Store::cancel_snapshots).
+struct CancelableWriter<'a> {
     out: &'a mut dyn Write,
     given_up: &'a AtomicBool,
 }
 
-impl Write for UnlessGivenUp<'_> {
+impl Write for CancelableWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.given_up.load(Ordering::Relaxed) {
             return Err(io::Error::other("the server is shutting down"));

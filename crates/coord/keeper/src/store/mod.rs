@@ -465,7 +465,7 @@ impl Store {
     }
 
     /// Cancels the running [`SnapshotJob`] and all later jobs, so that the server can shut down.
-    pub fn give_up_snapshots(&self) {
+    pub fn cancel_snapshots(&self) {
         self.given_up.store(true, Ordering::Relaxed);
     }
 

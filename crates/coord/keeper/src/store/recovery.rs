@@ -112,11 +112,11 @@ fn newest_usable(
     }
     match (segments.first(), first_damage) {
         (Some(0), _) => Ok((State::new(), segments.to_vec())),
-        (_, Some(OpenError::Damaged { path, offset, problem, remedy })) => Err(OpenError::Damaged {
+        (_, Some(OpenError::Damaged { path, offset, problem, hint })) => Err(OpenError::Damaged {
             path,
             offset,
             problem: format!("{problem}, and the log does not go back to the first transaction"),
-            remedy,
+            hint,
         }),
         (_, Some(error)) => Err(error),
         (first, None) => {

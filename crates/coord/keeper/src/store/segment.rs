@@ -252,12 +252,12 @@ fn torn_bytes(
                  the damage was not caused by an interrupted write"
             );
             let mut error = OpenError::damaged(path, end, problem);
-            if let OpenError::Damaged { remedy, .. } = &mut error
+            if let OpenError::Damaged { hint, .. } = &mut error
                 && is_last
                 && !scanned.sealed
             {
-                *remedy = format!(
-                    "{remedy}; alternatively, discard every transaction after {last:#x}: truncate -s \
+                *hint = format!(
+                    "{hint}; alternatively, discard every transaction after {last:#x}: truncate -s \
                      {end} '{}'",
                     path.display()
                 );

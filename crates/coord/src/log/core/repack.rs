@@ -84,7 +84,7 @@ struct Packer<'a, T> {
 
 impl<'a, T> Packer<'a, T> {
     fn new(core: &'a mut Core<T>, first: &Sealed, maybe: bool) -> Self {
-        core.index.forget_from(first.sequence);
+        core.index.remove_from(first.sequence);
         let due = first.deletes.start..first.deletes.start;
         Self { core, part: Part::new(), due, maybe }
     }

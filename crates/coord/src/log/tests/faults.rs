@@ -1,7 +1,7 @@
 //! Scenarios with lost connections, competing terms and corruption.
 
 use super::*;
-use crate::log::{AppendRefused, LogFailure, StopError};
+use crate::log::{AppendError, LogFailure, StopError};
 
 #[tokio::test(start_paused = true)]
 async fn what_was_confirmed_is_replayed() {
@@ -13,7 +13,7 @@ async fn what_was_confirmed_is_replayed() {
     let last = handle.append([put(1, 2, "b"), put(2, 1, "c"), gone(3, 1)].concat()).unwrap();
     log.stop(Duration::from_secs(1)).await.unwrap();
     assert_eq!(last.await, Ok(()), "stop writes what is queued");
-    assert_eq!(handle.append(put(1, 3, "d")).unwrap_err(), AppendRefused::Stopped);
+    assert_eq!(handle.append(put(1, 3, "d")).unwrap_err(), AppendError::Stopped);
     let (_, _log, live) = term(&service).await;
     assert_eq!(states(&live), [(1, 2), (2, 1)]);
     assert_eq!(live[0].body, "b");
@@ -157,7 +157,7 @@ async fn a_term_that_has_passed_writes_nothing() {
     assert_eq!(told(&mut refused), Some(Err(CommitError::Deposed)));
     assert_eq!(told(&mut queued), Some(Err(CommitError::Deposed)));
     assert_eq!(*old.handle().failure().borrow(), Some(LogFailure::Deposed));
-    assert_eq!(old.handle().append(put(4, 1, "x")).unwrap_err(), AppendRefused::Stopped);
+    assert_eq!(old.handle().append(put(4, 1, "x")).unwrap_err(), AppendError::Stopped);
 }
 
 #[tokio::test(start_paused = true)]

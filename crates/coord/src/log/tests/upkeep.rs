@@ -1,7 +1,7 @@
 //! Compaction, the budget and bodies.
 
 use super::*;
-use crate::log::{AppendRefused, BodyError};
+use crate::log::{AppendError, BodyError};
 
 #[tokio::test(start_paused = true)]
 async fn garbage_is_cleaned_and_the_bytes_stay_bounded() {
@@ -97,7 +97,7 @@ async fn at_the_budget_only_what_is_urgent_is_taken() {
         }
         key += 1;
     };
-    assert!(matches!(refusal, AppendRefused::Full { .. }), "{refusal:?}");
+    assert!(matches!(refusal, AppendError::Full { .. }), "{refusal:?}");
     assert!(handle.stats().alarm());
     assert!(handle.stats().live_bytes > options().budget_bytes / 10 * 8, "garbage was not what filled it");
     assert!(matches!(handle.put_body(1, Bytes::from(vec![0; 4096])).await, Err(BodyError::Full { .. })));
@@ -192,14 +192,11 @@ async fn what_does_not_fit_is_refused() {
     let (session, log, _) = term(&service).await;
     session.automatic(false);
     let handle = log.handle();
-    assert!(matches!(handle.append(put(1, 1, &"x".repeat(1000))), Err(AppendRefused::TooLarge { .. })));
+    assert!(matches!(handle.append(put(1, 1, &"x".repeat(1000))), Err(AppendError::TooLarge { .. })));
     let refusal = (0..1000).find_map(|key| {
         handle.append(gone(key, 1)).and_then(|_| handle.append(put(key, 2, &"x".repeat(900)))).err()
     });
-    assert!(
-        matches!(refusal, Some(AppendRefused::QueueFull { .. } | AppendRefused::Full { .. })),
-        "{refusal:?}"
-    );
+    assert!(matches!(refusal, Some(AppendError::QueueFull { .. } | AppendError::Full { .. })), "{refusal:?}");
 }
 
 #[tokio::test(start_paused = true)]

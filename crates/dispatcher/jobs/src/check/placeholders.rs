@@ -74,9 +74,9 @@ pub(super) fn check(job: &Job, step: &JobStep, report: &mut Report) {
     }
     scope.reject("fair", keys.and_then(|keys| keys.fair.as_ref()), report);
     scope.reject("rate_key", keys.and_then(|keys| keys.rate_key.as_ref()), report);
-    if let Some(placing) = &rules.placing {
-        scope.reject("spread", &placing.spread, report);
-        for (key, terms) in [("require", &placing.require), ("prefer", &placing.prefer)] {
+    if let Some(placement) = &rules.placing {
+        scope.reject("spread", &placement.spread, report);
+        for (key, terms) in [("require", &placement.require), ("prefer", &placement.prefer)] {
             scope.reject(key, &terms.iter().map(ToString::to_string).collect::<Vec<_>>(), report);
         }
     }

@@ -27,11 +27,11 @@ pub(crate) fn create_callback(engine: &mut Control<'_>, now: Now, failed: TaskId
     }
     let mut spec = TaskSpec::new(kind, Vec::new());
     (spec.owner, spec.labels) = (task.spec.owner.clone(), task.spec.labels.clone());
-    let placing = task.spec.rules().placing.as_deref().filter(|it| !it.require.is_empty());
+    let placement = task.spec.rules().placing.as_deref().filter(|it| !it.require.is_empty());
     spec.rules = Some(Box::new(Rules {
         worker: true,
         after: vec![Dependency { task: failed, on: Condition::Failure }],
-        placing: placing.map(|it| Box::new(Placing { require: it.require.clone(), ..Placing::default() })),
+        placing: placement.map(|it| Box::new(Placing { require: it.require.clone(), ..Placing::default() })),
         ..Rules::default()
     }));
     create_follow_up(engine, now, id, spec);

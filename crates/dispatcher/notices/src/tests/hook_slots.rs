@@ -2,7 +2,7 @@
 
 use placement::Runner;
 use proto::api::{Submission, Submitted};
-use proto::operate::{OperateOrder, Quota, Said};
+use proto::operate::{Annotation, OperateOrder, Quota};
 use proto::placement::Placing;
 use proto::runner::Capacity;
 use proto::task::{Limit, Rules, TaskSpec, TaskState};
@@ -16,7 +16,7 @@ type Cluster = testing::Cluster<EngineWithHooks>;
 
 fn node(slots: u32) -> Capacity {
     Capacity {
-        abilities: [(hook::ABILITY.to_owned(), String::new())].into(),
+        abilities: [(hook::CAPABILITY.to_owned(), String::new())].into(),
         ..capacity(slots, &["exec"], &[])
     }
 }
@@ -157,7 +157,7 @@ fn a_full_queue_admits_a_bounded_number_of_hooks() {
 #[test]
 fn a_drain_and_a_pause_apply_to_hook_slots() {
     let mut cluster = full([node(1), node(0)]);
-    let (node, said) = (cluster.nodes[0].id.clone(), Said::default());
+    let (node, said) = (cluster.nodes[0].id.clone(), Annotation::default());
     let drain =
         OperateOrder::Drain { node: node.clone(), deadline_in_ms: None, absent: false, said: said.clone() };
     operate(&mut cluster, drain);

@@ -9,7 +9,7 @@ use crate::queue::Need;
 impl Runner {
     /// Returns true if the runner accepts hooks in addition to its slots.
     pub fn has_hook_slots(&self) -> bool {
-        self.lacks(hook::ABILITY).is_none()
+        self.lacks(hook::CAPABILITY).is_none()
     }
 }
 

@@ -161,10 +161,10 @@ impl Fleet {
 
     /// Removes and returns attempts whose output the node has to delete, as many as one response may contain.
     pub fn take_purged(&mut self, node: &NodeId, now: Instant) -> Vec<AttemptId> {
-        let forgotten = self.change(node, now, |runner| {
-            let count = runner.forgotten.len().min(PURGED_PER_RESPONSE_MAX);
-            runner.forgotten.drain(..count).collect()
+        let purged = self.change(node, now, |runner| {
+            let count = runner.purged.len().min(PURGED_PER_RESPONSE_MAX);
+            runner.purged.drain(..count).collect()
         });
-        forgotten.unwrap_or_default()
+        purged.unwrap_or_default()
     }
 }

@@ -18,9 +18,9 @@ pub struct Revocation {
 }
 
 impl Revocation {
-    /// Returns the revoked attempts if no heartbeat has confirmed the new grant within `patience`.
-    pub fn overdue(&self, patience: Duration, now: Instant) -> impl Iterator<Item = &AttemptId> {
-        let is_overdue = self.confirmed_at.is_none() && now.since(self.begun_at) >= patience;
+    /// Returns the revoked attempts if no heartbeat has confirmed the new grant within `timeout`.
+    pub fn overdue(&self, timeout: Duration, now: Instant) -> impl Iterator<Item = &AttemptId> {
+        let is_overdue = self.confirmed_at.is_none() && now.since(self.begun_at) >= timeout;
         is_overdue.then_some(&self.attempts).into_iter().flatten()
     }
 }

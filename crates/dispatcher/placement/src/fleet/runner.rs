@@ -63,7 +63,7 @@ pub struct Runner {
     /// Time before which no further query is sent to the runner.
     pub(crate) query_at: Instant,
     /// Attempts whose output the node has yet to delete, because their tasks have been purged.
-    pub(crate) forgotten: VecDeque<AttemptId>,
+    pub(crate) purged: VecDeque<AttemptId>,
     /// The runner's key in the index of free nodes: its number of free slots. `None` if it is not in the index.
     pub(super) listed: Option<u32>,
     /// Time at which the runner starts or stops accepting work because a hold or a heartbeat expires.
@@ -79,7 +79,7 @@ impl Runner {
             && need.terms.iter().all(|term| term.is_met_by(&self.capacity.labels))
             && need.slots <= self.capacity.slots.max(1)
             && self.allows_user(need.user.as_deref())
-            && need.abilities.iter().all(|capability| self.lacks(capability).is_none())
+            && need.capabilities.iter().all(|capability| self.lacks(capability).is_none())
     }
 
     /// Returns the runner's labels, sorted, with [`ANY`](crate::queue::ANY) in front.
@@ -157,7 +157,7 @@ impl Runner {
     }
 
     /// Returns the capabilities that a runner offers.
-    pub fn abilities(capacity: &Capacity) -> impl Iterator<Item = &String> {
+    pub fn capabilities(capacity: &Capacity) -> impl Iterator<Item = &String> {
         capacity.abilities.iter().filter_map(|(capability, why)| why.is_empty().then_some(capability))
     }
 }

@@ -94,12 +94,12 @@ impl Fleet {
     /// Returns the best node for a task, or `None` if no node has room. Without `preferences`, this is the node with the most
     /// free slots. Otherwise, the task's spread key and preferred labels take precedence.
     pub fn best(&self, need: &Need, preferences: Option<&Placing>) -> Option<&NodeId> {
-        let spread = preferences.and_then(|placing| self.spread.get(placing.spread.as_ref()?));
+        let spread = preferences.and_then(|placement| self.spread.get(placement.spread.as_ref()?));
         let rank = |node: &&NodeId| {
             let beside = spread.and_then(|on| on.get(*node)).copied().unwrap_or(0);
             let runner = self.list.get(*node);
-            let met = preferences.zip(runner).map_or(0, |(placing, runner)| {
-                placing.prefer.iter().filter(|term| term.is_met_by(&runner.capacity.labels)).count()
+            let met = preferences.zip(runner).map_or(0, |(placement, runner)| {
+                placement.prefer.iter().filter(|term| term.is_met_by(&runner.capacity.labels)).count()
             });
             (beside, Reverse(met), Reverse(runner.map_or(0, Runner::room)))
         };

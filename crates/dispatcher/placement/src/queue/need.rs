@@ -30,7 +30,7 @@ pub struct Need {
     /// User as whom the command has to run; none for the user of the daemon.
     pub user: Option<String>,
     /// Capabilities that the node must have, for example to limit the memory of a command.
-    pub abilities: Vec<String>,
+    pub capabilities: Vec<String>,
     /// The [`worker_label`] of the kind, if the task runs on a worker instead of a node.
     pub worker: Option<Label>,
 }
@@ -38,10 +38,10 @@ pub struct Need {
 impl Need {
     /// Returns the requirements of a task.
     pub fn of(spec: &TaskSpec) -> Self {
-        let placing = spec.rules().placing.as_deref();
+        let placement = spec.rules().placing.as_deref();
         let mut labels: Vec<Label> = spec.labels.clone().into_iter().collect();
         let mut terms = Vec::new();
-        for term in placing.into_iter().flat_map(|placing| &placing.require) {
+        for term in placement.into_iter().flat_map(|placement| &placement.require) {
             match term.label() {
                 Some((key, value)) => labels.push((key.to_owned(), value.to_owned())),
                 None => terms.push(term.clone()),
@@ -51,11 +51,11 @@ impl Need {
         labels.dedup();
         terms.sort_unstable();
         terms.dedup();
-        let slots = placing.map_or(1, |placing| placing.slots);
-        let user = placing.and_then(|placing| placing.user.clone());
-        let abilities = placing.map_or_else(Vec::new, |placing| placing.abilities.clone());
+        let slots = placement.map_or(1, |placement| placement.slots);
+        let user = placement.and_then(|placement| placement.user.clone());
+        let capabilities = placement.map_or_else(Vec::new, |placement| placement.abilities.clone());
         let worker = spec.rules().worker.then(|| worker_label(&spec.kind));
-        Self { kind: spec.kind.clone(), labels, terms, slots, user, abilities, worker }
+        Self { kind: spec.kind.clone(), labels, terms, slots, user, capabilities, worker }
     }
 }
 

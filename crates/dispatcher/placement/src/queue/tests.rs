@@ -31,7 +31,7 @@ fn need(kind: &str) -> Need {
         terms: Vec::new(),
         slots: 1,
         user: None,
-        abilities: Vec::new(),
+        capabilities: Vec::new(),
         worker: None,
     }
 }

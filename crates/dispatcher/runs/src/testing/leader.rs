@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::api::{ApiError, Submission, Submitted};
 use proto::config::Workload;
 use proto::job::{Job, JobStep, Resume, ResumePlan, RunQuery, RunView};
-use proto::operate::{OperateOrder, Said};
+use proto::operate::{Annotation, OperateOrder};
 use proto::runner::Outcome;
 use proto::task::{AttemptEnd, TaskSpec, TaskState, TaskView};
 use proto::{AttemptId, TaskId, level};
@@ -177,9 +177,12 @@ impl<C: RunsCore> Leader<C> {
     pub fn set_drained(&mut self, node: &str, is_drained: bool) {
         let node = node.parse().expect("valid");
         let order = match is_drained {
-            true => {
-                OperateOrder::Drain { node, said: Said::default(), deadline_in_ms: Some(0), absent: false }
-            }
+            true => OperateOrder::Drain {
+                node,
+                said: Annotation::default(),
+                deadline_in_ms: Some(0),
+                absent: false,
+            },
             false => OperateOrder::Undrain { node },
         };
         let now = self.cluster.now();

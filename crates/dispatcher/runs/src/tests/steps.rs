@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::api::Submitted;
 use proto::job::{Job, JobStep};
-use proto::operate::{OperateOrder, Said};
+use proto::operate::{Annotation, OperateOrder};
 use proto::task::Condition::{Failure, Success};
 use proto::task::{AttemptEnd, ExecPayload, TaskSpec, TaskState};
 use task_engine::testing::{LeaderCore, set_budget};
@@ -148,7 +148,7 @@ fn a_pause_delays_the_timeout_and_waiting_runs_start_by_priority() {
         Job { steps: vec![step("a", &[])], timeout_ms: Some(3_000), concurrency: Some(1), ..Job::default() };
     let mut leader = Leader::new(workload(job));
     let now = leader.cluster.now();
-    leader.core().engine.operate(now, OperateOrder::Pause { said: Said::default() }).unwrap();
+    leader.core().engine.operate(now, OperateOrder::Pause { said: Annotation::default() }).unwrap();
     let runs = [0, -5, 100].map(|priority| leader.submit(TaskSpec { priority, ..call() }));
     leader.pass(5_000);
     leader.core().engine.operate(now, OperateOrder::Resume).unwrap();

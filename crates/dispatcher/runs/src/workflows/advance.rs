@@ -256,10 +256,10 @@ fn task_bytes(spec: &TaskSpec) -> u64 {
 }
 
 fn finish(engine: &mut Control<'_>, now: Now, id: TaskId, workflow: Workflow, conclusion: Conclusion) {
-    let Conclusion { state, note, result, error, retry_refusal } = conclusion;
+    let Conclusion { state, note, result, error, retry_blocker } = conclusion;
     let record = engine.db().get(id).and_then(|run| run.run.as_deref());
-    if let Some(record) = record.filter(|_| retry_refusal.is_some()).cloned() {
-        engine.annotate(id, Annotation::Round(RunRecord { retry_refusal, ..record }));
+    if let Some(record) = record.filter(|_| retry_blocker.is_some()).cloned() {
+        engine.annotate(id, Annotation::Round(RunRecord { retry_refusal: retry_blocker, ..record }));
     }
     engine.annotate(id, if result.is_some() { Annotation::Result(result) } else { Annotation::Error(error) });
     engine.annotate(id, Annotation::Progress(Progress::default()));

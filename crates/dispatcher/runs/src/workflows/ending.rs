@@ -31,7 +31,7 @@ pub(super) struct Conclusion {
     pub(super) note: Option<String>,
     pub(super) result: Option<String>,
     pub(super) error: Option<TaskError>,
-    pub(super) retry_refusal: Option<String>,
+    pub(super) retry_blocker: Option<String>,
 }
 
 /// Returns the reason why a workflow creates no further steps, if any. It can change only while a step or a decision is
@@ -103,7 +103,7 @@ pub(super) fn conclude(
         note = Some(cleanup_notes(pending).chain(note).collect::<Vec<_>>().join("; "));
         (result, error) = (None, error.filter(|_| state == TaskState::Failed));
     }
-    let retry_refusal = match failed_step(history).filter(|step| history.has_successor(step)) {
+    let retry_blocker = match failed_step(history).filter(|step| history.has_successor(step)) {
         _ if state == TaskState::Succeeded => None,
         _ if !history.cleanups.is_empty() => pending.is_empty().then(|| "its cleanups have run".to_owned()),
         Some(step) => Some(format!(
@@ -114,7 +114,7 @@ pub(super) fn conclude(
         None => (record.replaced.len() + record.revived.len() + affected_steps(history).count() > STEPS_MAX)
             .then(|| format!("its retries would repeat more than {STEPS_MAX} steps in total")),
     };
-    Conclusion { state, note, result, error, retry_refusal }
+    Conclusion { state, note, result, error, retry_blocker }
 }
 
 fn failure_note(history: &History<'_>, error: &TaskError) -> String {

@@ -29,8 +29,8 @@ pub(super) fn decision(history: &History<'_>) -> TaskSpec {
         keys.fair = Some(fair);
         keys
     });
-    let placing = run.rules().placing.clone();
-    spec.rules = Some(Box::new(Rules { worker: true, keys, placing, ..Rules::default() }));
+    let placement = run.rules().placing.clone();
+    spec.rules = Some(Box::new(Rules { worker: true, keys, placing: placement, ..Rules::default() }));
     adopt(history, &mut spec, "");
     spec
 }

@@ -15,9 +15,16 @@ use crate::core::Core;
 impl Core {
     /// Formats an entry. `leader` is this node.
     pub(crate) fn change(&self, id: String, entry: &Entry, leader: &NodeId) -> Change {
-        let new =
-            |what, words| Change { id, at_ms: entry.at_ms, what, task: None, node: None, state: None, words };
-        match &entry.news {
+        let new = |what, message| Change {
+            id,
+            at_ms: entry.at_ms,
+            what,
+            task: None,
+            node: None,
+            state: None,
+            words: message,
+        };
+        match &entry.event {
             FeedEvent::Leads => Change {
                 node: Some(leader.clone()),
                 ..new(
@@ -33,26 +40,26 @@ impl Core {
                 let attempt = task.and_then(|task| task.attempt(moved.attempt));
                 let node = attempt.map(|attempt| attempt.node.clone()).filter(|_| moved.from.is_some());
                 let end = attempt.and_then(|attempt| attempt.end.as_ref());
-                let words = one(moved, task, node.as_ref(), end);
+                let message = one(moved, task, node.as_ref(), end);
                 Change {
                     task: Some(moved.task),
                     node,
                     state: Some(moved.to.to_string()),
-                    ..new(Subject::Task, words)
+                    ..new(Subject::Task, message)
                 }
             }
             FeedEvent::ScheduleFailed(schedule, task) => Change {
                 task: Some(*task),
                 ..new(Subject::Schedule, format!("the last run of schedule {schedule} failed"))
             },
-            FeedEvent::Node(node, state, words) => Change {
+            FeedEvent::Node(node, state, message) => Change {
                 node: Some(node.clone()),
                 state: Some((*state).to_owned()),
-                ..new(Subject::Node, format!("{node} {words}"))
+                ..new(Subject::Node, format!("{node} {message}"))
             },
-            FeedEvent::Cluster(words) => new(Subject::Cluster, words.clone()),
-            FeedEvent::Vip(node, words) => {
-                Change { node: Some(node.clone()), ..new(Subject::Vip, words.clone()) }
+            FeedEvent::Cluster(message) => new(Subject::Cluster, message.clone()),
+            FeedEvent::Vip(node, message) => {
+                Change { node: Some(node.clone()), ..new(Subject::Vip, message.clone()) }
             }
         }
     }

@@ -39,7 +39,7 @@ impl Core {
         self.nodes_seen.next = now.at + PERIOD;
         let first = std::mem::replace(&mut self.nodes_seen.first, false);
         let before = std::mem::take(&mut self.nodes_seen.states);
-        let (mut states, mut news) = (BTreeMap::new(), Vec::new());
+        let (mut states, mut events) = (BTreeMap::new(), Vec::new());
         for (node, runner) in self.engine.fleet().iter() {
             let was = before.get(node).copied();
             let is = self.engine.node_state(now, node, Some(runner));
@@ -49,18 +49,18 @@ impl Core {
             let Some(is) = is else { continue };
             states.insert(node.clone(), is);
             if was != Some(is)
-                && let Some(words) = self.node_message(node, was, is, first)
+                && let Some(message) = self.node_message(node, was, is, first)
             {
-                news.push(FeedEvent::Node(node.clone(), is.as_str(), words));
+                events.push(FeedEvent::Node(node.clone(), is.as_str(), message));
             }
         }
         let left =
             before.iter().filter(|(node, state)| **state != NodeState::Gone && !states.contains_key(*node));
-        news.extend(left.map(|(node, _)| {
+        events.extend(left.map(|(node, _)| {
             FeedEvent::Node(node.clone(), NodeState::Gone.as_str(), "left the cluster".to_owned())
         }));
         self.nodes_seen.states = states;
-        news
+        events
     }
 
     /// Describes a node's new state, as the end of a sentence that begins with its name. `None` if it is not worth reporting.
@@ -71,7 +71,7 @@ impl Core {
         is: NodeState,
         first: bool,
     ) -> Option<String> {
-        let words = match (was, is) {
+        let message = match (was, is) {
             // Nodes that were already running before this term are not reported.
             (None, NodeState::Ready | NodeState::Draining | NodeState::Drained | NodeState::Stopping)
                 if first =>
@@ -80,8 +80,8 @@ impl Core {
             }
             (Some(NodeState::Draining), NodeState::Drained) => "is drained and has no running tasks",
             (_, NodeState::Draining | NodeState::Drained) => {
-                let said = self.db().settings().drain(node).map(|drain| &drain.said);
-                return Some(format!("is drained{}", said.map(by_clause).unwrap_or_default()));
+                let annotation = self.db().settings().drain(node).map(|drain| &drain.said);
+                return Some(format!("is drained{}", annotation.map(by_clause).unwrap_or_default()));
             }
             (None | Some(NodeState::Gone), NodeState::Ready) => "joined the cluster",
             (Some(NodeState::Silent), NodeState::Ready) => "is sending heartbeats again",
@@ -96,6 +96,6 @@ impl Core {
             (_, NodeState::Silent) => "is not sending heartbeats",
             (_, NodeState::Gone) => "left the cluster",
         };
-        Some(words.to_owned())
+        Some(message.to_owned())
     }
 }

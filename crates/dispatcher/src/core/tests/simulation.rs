@@ -33,7 +33,7 @@ use placement::{Batch, MemberInfo, Query, QueryResponse, StartResult};
 use proto::api::{Submission, Submitted};
 use proto::leader::{Heartbeat, HeartbeatReply, OutcomeReport};
 use proto::level::Levels;
-use proto::runner::{Capacity, Inventory, NODE_STOPPED, Outcome, Presence, Refusal, StartReply};
+use proto::runner::{Capacity, Inventory, NODE_STOPPED, Outcome, Presence, RunnerError, StartReply};
 use proto::schedule::ScheduleName;
 use proto::task::{AttemptEnd, Condition, Dependency, Limit, LostPolicy, Rules, TaskSpec, TaskState};
 use proto::{AttemptId, ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId, TaskId};

@@ -1,7 +1,7 @@
 //! Schedules whose runs do not start are reported with their cause, and normal delays are not.
 
 use proto::ScheduleId;
-use proto::operate::{OperateOrder, Said};
+use proto::operate::{Annotation, OperateOrder};
 use proto::placement::Placing;
 use proto::runner::{Capacity, NodeFault};
 use proto::schedule::{Overlap, ScheduleName, ScheduleOrder, ScheduleSpec};
@@ -125,7 +125,7 @@ fn an_unavailable_node_is_reported_unless_it_returns_soon() {
         ),
         (
             |cluster, on| {
-                let (node, said) = (cluster.nodes[0].id.clone(), Said::default());
+                let (node, said) = (cluster.nodes[0].id.clone(), Annotation::default());
                 let drain =
                     OperateOrder::Drain { node: node.clone(), deadline_in_ms: None, absent: false, said };
                 operate(cluster, if on { drain } else { OperateOrder::Undrain { node } });
@@ -182,7 +182,7 @@ fn a_pause_a_new_leader_and_a_schedule_that_is_not_due_are_not_reported() {
             order(cluster, ScheduleOrder::Resume(name()));
         },
         |cluster| {
-            operate(cluster, OperateOrder::Pause { said: Said::default() });
+            operate(cluster, OperateOrder::Pause { said: Annotation::default() });
             cluster.pass(20_000);
             assert_eq!(stall(cluster), None);
             operate(cluster, OperateOrder::Resume);

@@ -7,7 +7,7 @@ use proto::status::LogStatus;
 use tokio::sync::watch;
 
 use crate::fenced_log::Fenced;
-use crate::storage::{BodyFailure, BodyRef, Change, Commit, Failure, Log, Refused};
+use crate::storage::{BodyFailure, BodyRef, Change, Commit, Failure, Log, Rejected};
 
 /// A log that counts outdated records, and rejects every change beyond its budget and reserve. It hides its budget from the
 /// dispatcher, which therefore neither trims records nor holds tasks back.
@@ -18,11 +18,11 @@ pub(super) struct Release3Log {
 }
 
 impl Log for Release3Log {
-    fn append(&self, changes: Vec<Change>) -> Result<Commit, Refused> {
+    fn append(&self, changes: Vec<Change>) -> Result<Commit, Rejected> {
         let stats = self.handle.stats();
         let bytes: usize = changes.iter().filter_map(|change| change.body.as_ref()).map(Bytes::len).sum();
         if stats.bytes + stats.queued_bytes + bytes as u64 > stats.budget_bytes + stats.reserve_bytes {
-            return Err(Refused::Busy);
+            return Err(Rejected::Busy);
         }
         self.log.append(changes)
     }

@@ -164,15 +164,15 @@ impl Engine {
         let mut known: BTreeMap<TaskId, TaskId> = BTreeMap::new();
         let mut responses = Vec::with_capacity(submissions.len());
         for (mut submission, body) in submissions {
-            let asked = submission.id;
+            let requested_id = submission.id;
             for dependency in submission.spec.rules.iter_mut().flat_map(|rules| &mut rules.after) {
                 dependency.task = known.get(&dependency.task).copied().unwrap_or(dependency.task);
             }
             let response = self.submit_one(now, submission, body, room);
             if let Submitted::Existing { id, .. } = response
-                && id != asked
+                && id != requested_id
             {
-                known.insert(asked, id);
+                known.insert(requested_id, id);
             }
             responses.push(response);
         }

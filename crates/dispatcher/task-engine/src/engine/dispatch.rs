@@ -140,8 +140,9 @@ impl Engine {
             self.fleet.reserve(&node, place, class);
             return self.queue.gather(class);
         }
-        let placing = rules.and_then(|rules| rules.placing.as_deref());
-        let preferences = placing.filter(|placing| placing.spread.is_some() || !placing.prefer.is_empty());
+        let placement = rules.and_then(|rules| rules.placing.as_deref());
+        let preferences =
+            placement.filter(|placement| placement.spread.is_some() || !placement.prefer.is_empty());
         let declined = stored.filter(|it| it.is_for_worker() && it.never_started(it.attempt_count));
         let node = if let Some(task) = declined.filter(|task| task.attempt_count > 0) {
             // Workers that have not declined such a task come first. Ties are random, because that record is bounded.

@@ -31,13 +31,13 @@ impl Engine {
         let grant = grant.map(|grant| self.revoke_unconfirmed(now, &beat).unwrap_or(grant));
         let Heartbeat { node, incarnation, ended_incarnations, capacity, running, reports, leave_ms, .. } =
             beat;
-        let farewell = beat.farewell;
+        let shutdown_report = beat.farewell;
         let Some(grant) = grant else {
             tracing::warn!(target: "dispatcher::heartbeats", %node, %incarnation, "ignoring heartbeat: another process with this node ID is an active member");
             return None;
         };
         let mut offered = capacity.users.clone().unwrap_or_default();
-        offered.extend(Runner::abilities(&capacity).cloned());
+        offered.extend(Runner::capabilities(&capacity).cloned());
         self.db.allowed(&offered, now.wall_ms);
         self.fleet.offer(&node, now.at, capacity);
         self.adopted(now, &node, incarnation, &ended_incarnations, &running);
@@ -50,7 +50,7 @@ impl Engine {
         self.reconciled(&node);
         self.reports(now, &node, incarnation, &running, reports);
         self.query_predecessors(now, &node, &ended_incarnations);
-        if let Some(ended) = farewell
+        if let Some(ended) = shutdown_report
             && !self.handle_shutdown(now, &node, incarnation, &ended_incarnations, running, ended)
         {
             return None;

@@ -5,7 +5,7 @@
 
 use placement::Now;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::operate::{Said, check_kind};
+use proto::operate::{Annotation, check_kind};
 
 use super::Engine;
 use super::operations::stamp;
@@ -13,7 +13,12 @@ use crate::describe::by_clause;
 
 impl Engine {
     /// Pauses a kind, or resumes it if `pause` is `None`. Returns false if the kind was already in that state.
-    pub fn set_kind_pause(&mut self, now: Now, kind: &str, pause: Option<Said>) -> Result<bool, ApiError> {
+    pub fn set_kind_pause(
+        &mut self,
+        now: Now,
+        kind: &str,
+        pause: Option<Annotation>,
+    ) -> Result<bool, ApiError> {
         if self.db.settings().kind_pause(kind).is_some() == pause.is_some() {
             return Ok(false);
         }
@@ -23,9 +28,9 @@ impl Engine {
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         }
         self.check_quota_count(kind)?;
-        let pause = pause.map(|said| stamp(now, said)).transpose()?;
+        let pause = pause.map(|annotation| stamp(now, annotation)).transpose()?;
         self.announcements.push(match &pause {
-            Some(said) => format!("kind {kind} was paused{}", by_clause(said)),
+            Some(annotation) => format!("kind {kind} was paused{}", by_clause(annotation)),
             None => format!("kind {kind} was resumed"),
         });
         self.change_quotas(&[kind], |settings| settings.set_kind_pause(kind, pause));

@@ -9,7 +9,9 @@ use attempts::Open;
 use placement::{Now, Runner};
 use proto::api::{ApiError, ApiErrorKind};
 use proto::config::ConfigRevision;
-use proto::operate::{DEADLINE_MS_MAX, Drain, NodeState, OperateOrder, REASON_BYTES_MAX, SETTINGS_MAX, Said};
+use proto::operate::{
+    Annotation, DEADLINE_MS_MAX, Drain, NodeState, OperateOrder, REASON_BYTES_MAX, SETTINGS_MAX,
+};
 use proto::task::AttemptEnd;
 use proto::{AttemptId, NodeId};
 use task_store::node_key;
@@ -23,17 +25,17 @@ impl Engine {
     /// Applies an operator's command. Returns false if it was already in effect.
     pub fn operate(&mut self, now: Now, order: OperateOrder) -> Result<bool, ApiError> {
         let changed = match order {
-            OperateOrder::Drain { node, deadline_in_ms, absent, said } => {
-                self.drain(now, &node, deadline_in_ms, absent, said)?
+            OperateOrder::Drain { node, deadline_in_ms, absent, said: annotation } => {
+                self.drain(now, &node, deadline_in_ms, absent, annotation)?
             }
             OperateOrder::Undrain { node } => self.undrain(now, &node),
-            OperateOrder::Pause { said } => {
-                let said = stamp(now, said)?;
+            OperateOrder::Pause { said: annotation } => {
+                let annotation = stamp(now, annotation)?;
                 let changed = self.db.settings().paused().is_none();
                 if changed {
-                    self.announcements.push(format!("the cluster was paused{}", by_clause(&said)));
+                    self.announcements.push(format!("the cluster was paused{}", by_clause(&annotation)));
                 }
-                self.db.change_settings(|settings| settings.set_pause(Some(said)));
+                self.db.change_settings(|settings| settings.set_pause(Some(annotation)));
                 changed
             }
             OperateOrder::Resume => {
@@ -68,9 +70,9 @@ impl Engine {
         node: &NodeId,
         deadline_in_ms: Option<u64>,
         absent: bool,
-        said: Said,
+        annotation: Annotation,
     ) -> Result<bool, ApiError> {
-        let said = stamp(now, said)?;
+        let annotation = stamp(now, annotation)?;
         if deadline_in_ms.is_some_and(|ms| ms > DEADLINE_MS_MAX) {
             return Err(invalid(
                 "the deadline is more than a year away; omit it to drain without a deadline",
@@ -99,7 +101,7 @@ impl Engine {
         }
         let deadline_ms = deadline_in_ms.map(|ms| now.wall_ms.saturating_add(ms));
         let changed = self.db.settings().drain(node).is_none();
-        let drain = Drain { said, deadline_ms };
+        let drain = Drain { said: annotation, deadline_ms };
         self.db.change_settings(|settings| settings.set_drain(node, Some(drain)));
         self.fleet.set_drained(node, true, now.at);
         // Attempts that are still in the outbox go back to the queue.
@@ -185,11 +187,11 @@ impl Engine {
 }
 
 /// Checks the lengths of an operator's name and reason, and adds the current time.
-pub fn stamp(now: Now, said: Said) -> Result<Said, ApiError> {
-    for (what, text) in [("reason", &said.reason), ("name", &said.by)] {
+pub fn stamp(now: Now, annotation: Annotation) -> Result<Annotation, ApiError> {
+    for (what, text) in [("reason", &annotation.reason), ("name", &annotation.by)] {
         if text.as_ref().is_some_and(|text| text.len() > REASON_BYTES_MAX) {
             return Err(invalid(format!("the {what} exceeds {REASON_BYTES_MAX} bytes")));
         }
     }
-    Ok(Said { at_ms: now.wall_ms, ..said })
+    Ok(Annotation { at_ms: now.wall_ms, ..annotation })
 }

@@ -2,7 +2,7 @@
 
 use placement::Now;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::operate::{Quota, SETTINGS_MAX, Said, check_kind};
+use proto::operate::{Annotation, Quota, SETTINGS_MAX, check_kind};
 use proto::task::Limit;
 use proto::{AttemptId, NodeId};
 use task_store::Settings;
@@ -23,7 +23,7 @@ impl Engine {
         self.check_quota_count(kind)?;
         let mut changed = false;
         if quota.running.is_some() {
-            let pause = quota.running.take_if(|max| *max == 0).map(|_| Said::default());
+            let pause = quota.running.take_if(|max| *max == 0).map(|_| Annotation::default());
             changed = self.set_kind_pause(now, kind, pause)?;
         }
         let before = self.db.settings().unpaused_quota(kind).unwrap_or_default();

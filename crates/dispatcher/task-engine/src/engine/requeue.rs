@@ -76,7 +76,7 @@ impl Engine {
                 ),
             ));
         }
-        if let Some(reason) = task.retry_refusal() {
+        if let Some(reason) = task.retry_blocker() {
             let message = format!("cannot retry workflow {id}: {reason}; submit a new workflow");
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
@@ -226,7 +226,7 @@ impl Engine {
         let can_run = |task: &&Task| {
             task.is_for_worker()
                 && task.spec.owner == root.spec.owner
-                && task.retry_refusal().is_none()
+                && task.retry_blocker().is_none()
                 && self.unmet_dependency(task).is_none()
         };
         failed.filter(can_run).filter(needs_root).map(Task::id).collect()

@@ -9,7 +9,7 @@ use placement::Now;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::level::Feature;
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::runner::TAIL_BYTES_MAX;
 use proto::schedule::Origin;
 use proto::task::{AttemptEnd, TaskState, TaskView};
@@ -197,9 +197,14 @@ impl Engine {
     ///
     /// # Errors
     /// The task does not exist or has not finished unsuccessfully, or the cluster's level is too low.
-    pub fn acknowledge(&mut self, now: Now, prefix: &str, said: Said) -> Result<TaskView, ApiError> {
+    pub fn acknowledge(
+        &mut self,
+        now: Now,
+        prefix: &str,
+        annotation: Annotation,
+    ) -> Result<TaskView, ApiError> {
         self.require(Feature::Notifications)?;
-        let (task, said) = (self.db.find(prefix)?, stamp(now, said)?);
+        let (task, annotation) = (self.db.find(prefix)?, stamp(now, annotation)?);
         let id = task.id();
         if !task.can_be_retried() {
             let message = format!(
@@ -209,14 +214,14 @@ impl Engine {
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
         if task.acknowledged.is_none() {
-            self.set_acknowledged(id, said);
+            self.set_acknowledged(id, annotation);
         }
         self.view(id)
     }
 
     /// Records the acknowledgment of a failure without further checks.
-    pub fn set_acknowledged(&mut self, id: TaskId, said: Said) {
-        self.db.change(id, |task| task.acknowledged = Some(Box::new(said)));
+    pub fn set_acknowledged(&mut self, id: TaskId, annotation: Annotation) {
+        self.db.change(id, |task| task.acknowledged = Some(Box::new(annotation)));
     }
 
     /// Protects a task from purging for `span`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use attempts::{Budget, Sent};
 use coord::log::BodyRef;
 use placement::{Batch, CallEnd, Now, StartResult};
-use proto::runner::{Refusal, Start, StartReply};
+use proto::runner::{RunnerError, Start, StartReply};
 use proto::task::{AttemptEnd, TaskState};
 use proto::{AttemptId, Epoch, NodeId};
 use task_store::{EndCause, Task};
@@ -126,16 +126,18 @@ impl Engine {
                     }
                 }
             }
-            StartResult::Refused(refusal) => {
-                match &refusal {
-                    Refusal::StaleToken { seen } => stale = Some(*seen),
-                    Refusal::Draining => end.draining = true,
+            StartResult::Rejected(rejection) => {
+                match &rejection {
+                    RunnerError::StaleToken { seen } => stale = Some(*seen),
+                    RunnerError::Draining => end.draining = true,
                     // The runner has to report its current incarnation and grant first.
-                    Refusal::WrongIncarnation { .. } | Refusal::WrongGrant { .. } => end.regrant = true,
+                    RunnerError::WrongIncarnation { .. } | RunnerError::WrongGrant { .. } => {
+                        end.regrant = true
+                    }
                     _ => end.hold = Some(HOLD_FAILED),
                 }
                 for attempt in attempts {
-                    self.never_started(now, attempt, &refusal.to_string());
+                    self.never_started(now, attempt, &rejection.to_string());
                 }
             }
             StartResult::NotSent(reason) => {

@@ -72,8 +72,8 @@ impl Engine {
         let replaced = self.db.change(id, |task| {
             task.spec.payload = if body.is_some() { Vec::new() } else { std::mem::take(&mut spec.payload) };
             if has_new_requirements {
-                let placing = task.spec.rules.get_or_insert_default().placing.get_or_insert_default();
-                (placing.user, placing.abilities) = (new.user, new.abilities);
+                let placement = task.spec.rules.get_or_insert_default().placing.get_or_insert_default();
+                (placement.user, placement.abilities) = (new.user, new.abilities);
             }
             if waits_anew {
                 task.transition(if until_ms.is_some() { Transition::Delay } else { Transition::Queue });

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use placement::{Need, Now, Runner, asks_for_abilities};
+use placement::{Need, Now, Runner, requires_capabilities};
 use proto::api::ApiError;
 use proto::level::{self, Feature};
 use proto::operate::NodeState;
@@ -30,7 +30,7 @@ impl Engine {
     /// # Errors
     /// Not all members of the cluster support this, so the task could be assigned to a node that rejects it.
     pub fn check_capabilities(&self, spec: &TaskSpec) -> Result<(), ApiError> {
-        if !asks_for_abilities(spec) {
+        if !requires_capabilities(spec) {
             return Ok(());
         }
         self.require(Feature::Capabilities)
@@ -38,14 +38,14 @@ impl Engine {
 
     /// Schedules another check of a task if no node appears to offer the user or the capabilities that its command requests.
     pub(super) fn check_placement(&mut self, now: Now, id: TaskId) {
-        let Some(placing) = self.db.get(id).and_then(|task| task.spec.rules().placing.as_deref()) else {
+        let Some(placement) = self.db.get(id).and_then(|task| task.spec.rules().placing.as_deref()) else {
             return;
         };
         let seen =
             || self.fleet.iter().map(|(_, runner)| runner).filter(|runner| runner.acknowledged.is_some());
-        let by_user = seen().any(|runner| runner.allows_user(placing.user.as_deref()));
+        let by_user = seen().any(|runner| runner.allows_user(placement.user.as_deref()));
         let can = |capability: &String| seen().any(|runner| runner.lacks(capability).is_none());
-        if !by_user || !placing.abilities.iter().all(can) {
+        if !by_user || !placement.abilities.iter().all(can) {
             self.waiting.recheck_placement(id, now.at + JOINING);
         }
     }
@@ -56,14 +56,14 @@ impl Engine {
             let Some(task) = self.db.get(id).filter(|task| task.state() == TaskState::Queued) else {
                 continue;
             };
-            let Some(placing) = task.spec.rules().placing.as_deref() else { continue };
+            let Some(placement) = task.spec.rules().placing.as_deref() else { continue };
             let members = || self.fleet.iter().filter(|(_, runner)| runner.member.is_some());
             if members().next().is_none() || members().any(|(_, runner)| runner.acknowledged.is_none()) {
                 // Some members have yet to report their users and capabilities.
                 self.waiting.recheck_placement(id, now.at + JOINING);
                 continue;
             }
-            let Some(mut note) = self.why_unplaceable(now, placing) else { continue };
+            let Some(mut note) = self.why_unplaceable(now, placement) else { continue };
             note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
             self.abort(now, id, TaskState::Failed, &note);
         }
@@ -71,10 +71,10 @@ impl Engine {
 
     /// Explains why no node of the cluster can run the command. Returns `None` if a node can, or if a node that is absent now could
     /// do so within the last week.
-    fn why_unplaceable(&self, now: Now, placing: &Placing) -> Option<String> {
+    fn why_unplaceable(&self, now: Now, placement: &Placing) -> Option<String> {
         let was_offered = |what: &str| self.db.meta().was_offered(what, now.wall_ms);
         let members = || self.fleet.iter().filter(|(_, runner)| runner.member.is_some());
-        let user = placing.user.as_deref().filter(|user| {
+        let user = placement.user.as_deref().filter(|user| {
             !was_offered(user) && !self.fleet.iter().any(|(_, runner)| runner.allows_user(Some(user)))
         });
         if let Some(user) = user {
@@ -84,7 +84,7 @@ impl Engine {
                 level::names(members().map(|(node, _)| node))
             ));
         }
-        let capability = placing.abilities.iter().find(|capability| {
+        let capability = placement.abilities.iter().find(|capability| {
             !was_offered(capability)
                 && !self.fleet.iter().any(|(_, runner)| runner.lacks(capability).is_none())
         })?;

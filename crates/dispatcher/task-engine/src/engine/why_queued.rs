@@ -21,9 +21,9 @@ impl Engine {
     /// Explains why a task with this specification gets no node. `task` is the queued task, if there is one.
     pub fn why_unassigned(&self, now: Now, spec: &TaskSpec, task: Option<&Task>) -> Explanation {
         let need = Need::of(spec);
-        if let Some(said) = self.db.settings().paused() {
+        if let Some(annotation) = self.db.settings().paused() {
             return Explanation::new(
-                format!("the cluster was paused {}; no new tasks start", attribution(now, said)),
+                format!("the cluster was paused {}; no new tasks start", attribution(now, annotation)),
                 Hint::ResumeCluster,
             );
         }
@@ -51,7 +51,7 @@ impl Engine {
             );
         }
         let able = |capability: &String| seen.iter().any(|(_, runner)| runner.lacks(capability).is_none());
-        if let Some(capability) = need.abilities.iter().find(|capability| !able(capability)) {
+        if let Some(capability) = need.capabilities.iter().find(|capability| !able(capability)) {
             return Explanation::new(
                 why_unsupported(capability, seen.iter().map(|(node, runner)| (*node, *runner))),
                 Hint::StartNodeWithCapability(capability.clone()),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use proto::TaskId;
-use proto::operate::{OperateOrder, Quota, Said};
+use proto::operate::{Annotation, OperateOrder, Quota};
 use proto::placement::Placing;
 use proto::task::{Limit, Rules, TaskSpec};
 
@@ -64,7 +64,7 @@ impl RandomCluster {
 
     fn operate(&mut self, index: usize, choice: u8) {
         let node = self.cluster.nodes[index].id.clone();
-        let said = Said::default();
+        let said = Annotation::default();
         let kind = KINDS[index % 2].to_owned();
         let at_most = |choice: u8| (choice > 0).then_some(u32::from(choice));
         let order = match choice % 8 {

@@ -290,7 +290,7 @@ impl Database {
                 self.aliases.page_of.remove(id.as_u128());
             }
         }
-        self.purged.forgotten_ms = self.purged.forgotten_ms.max(page.submitted_ms);
+        self.purged.discarded_ms = self.purged.discarded_ms.max(page.submitted_ms);
         self.remove_entry(Owner::Aliases, &entry_name(number));
     }
 }

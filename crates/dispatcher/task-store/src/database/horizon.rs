@@ -14,18 +14,18 @@ impl Database {
     /// Returns a duration such that every task that has finished within it, and every alias that was added within it, is still
     /// known, in milliseconds. The first call starts the tracking, which requires level 4.
     pub fn ids_retained_ms(&mut self, now_ms: u64) -> u64 {
-        let forgotten_ms = self.entry(Owner::Retention, ENTRY).unwrap_or_else(|| {
+        let discarded_ms = self.entry(Owner::Retention, ENTRY).unwrap_or_else(|| {
             self.put_entry(Owner::Retention, ENTRY, &now_ms);
             now_ms
         });
-        now_ms.saturating_sub(forgotten_ms)
+        now_ms.saturating_sub(discarded_ms)
     }
 
     /// Stores the latest finish time of any task whose ID has been discarded.
     pub(super) fn save_horizon(&mut self) {
-        let forgotten_ms = std::mem::take(&mut self.purged.forgotten_ms);
-        if self.entry::<u64>(Owner::Retention, ENTRY).is_some_and(|stored| stored < forgotten_ms) {
-            self.put_entry(Owner::Retention, ENTRY, &forgotten_ms.next_multiple_of(STEP_MS));
+        let discarded_ms = std::mem::take(&mut self.purged.discarded_ms);
+        if self.entry::<u64>(Owner::Retention, ENTRY).is_some_and(|stored| stored < discarded_ms) {
+            self.put_entry(Owner::Retention, ENTRY, &discarded_ms.next_multiple_of(STEP_MS));
         }
     }
 }

@@ -45,9 +45,9 @@ impl Database {
         Ok(())
     }
 
-    fn learn(&mut self, news: impl IntoIterator<Item = RecordUpdate>) {
+    fn learn(&mut self, updates: impl IntoIterator<Item = RecordUpdate>) {
         let (mut accepted, mut succeeded) = (Vec::new(), Vec::new());
-        for (key, state) in news {
+        for (key, state) in updates {
             let Some((record, body)) = state else {
                 // Any other state may have changed between two reads of the log.
                 let task = self

@@ -185,8 +185,8 @@ impl Database {
         let indices = self.by_state.iter().filter(|(state, _)| states.is_empty() || states.contains(state));
         let mut heads: Vec<_> = indices.map(|(_, ids)| ids.range(range).rev().peekable()).collect();
         Box::new(std::iter::from_fn(move || {
-            let orders = heads.iter_mut().enumerate().filter_map(|(at, ids)| Some((*ids.peek()?.0, at)));
-            let (_, newest) = orders.max()?;
+            let positions = heads.iter_mut().enumerate().filter_map(|(at, ids)| Some((*ids.peek()?.0, at)));
+            let (_, newest) = positions.max()?;
             heads.get_mut(newest)?.next().map(|(order, id)| (Cursor::Order(*order), *id))
         }))
     }

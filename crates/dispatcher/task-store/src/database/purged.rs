@@ -63,7 +63,7 @@ pub(super) struct Purged {
     /// Changed or deleted pages, with their revisions.
     dirty: BTreeMap<u64, u64>,
     /// The latest finish time of the tasks whose IDs were recently discarded, in Unix milliseconds.
-    pub(super) forgotten_ms: u64,
+    pub(super) discarded_ms: u64,
 }
 
 impl Purged {
@@ -214,9 +214,9 @@ impl Purged {
     /// Expires a page, and removes the states from it that are not needed.
     fn shrink(&mut self, number: u64) {
         self.unindex(number);
-        let Self { pages, states, needed, forgotten_ms, .. } = self;
+        let Self { pages, states, needed, discarded_ms, .. } = self;
         let Some(page) = pages.get_mut(&number) else { return };
-        *forgotten_ms = page.finished_ms.max(*forgotten_ms);
+        *discarded_ms = page.finished_ms.max(*discarded_ms);
         let before = page.tasks.len();
         page.tasks.retain(|id| {
             let key = id.as_u128();

@@ -109,9 +109,9 @@ impl Database {
     pub fn views(&self, tasks: &[(TaskId, u64)]) -> Vec<TaskView> {
         let mut page = Page::default();
         let mut chosen = BTreeMap::new();
-        for news in [true, false] {
+        for wants_changed in [true, false] {
             for (at, (id, known)) in tasks.iter().enumerate() {
-                if self.has_changed(*id, *known) != news {
+                if self.has_changed(*id, *known) != wants_changed {
                     continue;
                 }
                 let view = match self.get(*id) {

@@ -171,7 +171,7 @@ impl Database {
         if is_within(retention.state_age) || self.purged.is_needed(id) || self.purged.get(id).is_some() {
             self.purged.add(id, account, task.state(), at);
         } else {
-            self.purged.forgotten_ms = self.purged.forgotten_ms.max(at);
+            self.purged.discarded_ms = self.purged.discarded_ms.max(at);
         }
         if let Some(key) = &task.spec.idempotency_key
             && self.keys.get(key) == Some(&id)

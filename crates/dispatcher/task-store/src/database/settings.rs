@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use coord::log::Change;
 use proto::config::ConfigRevision;
-use proto::operate::{Drain, Quota, Said};
+use proto::operate::{Annotation, Drain, Quota};
 use proto::{Epoch, NodeId};
 
 use crate::record::{self, Configured, DrainedNode, KindPause, KindQuota, Pause};
@@ -88,7 +88,7 @@ impl Settings {
     }
 
     /// Returns the author and reason of the cluster's pause, or `None` if it is not paused.
-    pub fn paused(&self) -> Option<&Said> {
+    pub fn paused(&self) -> Option<&Annotation> {
         self.pause.as_ref().map(|pause| &pause.said)
     }
 
@@ -109,7 +109,7 @@ impl Settings {
 
     /// Returns the author, reason and time of a kind's pause, or `None` if the kind is not paused. The details are empty if an
     /// older leader has rewritten the quota.
-    pub fn kind_pause(&self, kind: &str) -> Option<Said> {
+    pub fn kind_pause(&self, kind: &str) -> Option<Annotation> {
         let kept = self.quotas.get(kind).filter(|kept| kept.quota.running == Some(0))?;
         Some(kept.pause.as_ref().map(|pause| pause.said.clone()).unwrap_or_default())
     }
@@ -158,10 +158,10 @@ impl Settings {
         self.unwritten.insert(key, Change { key, revision, body, urgent: true });
     }
 
-    /// Pauses the start of all waiting tasks, or resumes it if `said` is `None`.
-    pub fn set_pause(&mut self, said: Option<Said>) {
+    /// Pauses the start of all waiting tasks, or resumes it if `annotation` is `None`.
+    pub fn set_pause(&mut self, annotation: Option<Annotation>) {
         let (key, revision) = (record::pause_key(), self.revision());
-        self.pause = said.map(|said| Pause { revision, said });
+        self.pause = annotation.map(|annotation| Pause { revision, said: annotation });
         let body = self.pause.as_ref().map(|pause| record::encode_kind(record::PAUSE, pause));
         self.unwritten.insert(key, Change { key, revision, body, urgent: true });
     }
@@ -173,7 +173,7 @@ impl Settings {
     }
 
     /// Pauses a kind, or resumes it if `pause` is `None`.
-    pub fn set_kind_pause(&mut self, kind: &str, pause: Option<Said>) {
+    pub fn set_kind_pause(&mut self, kind: &str, pause: Option<Annotation>) {
         self.put_quota(kind, self.unpaused_quota(kind), self.is_configured(kind), pause);
     }
 
@@ -182,9 +182,10 @@ impl Settings {
         self.put_quota(kind, Some(quota), true, self.kind_pause(kind));
     }
 
-    fn put_quota(&mut self, kind: &str, quota: Option<Quota>, configured: bool, pause: Option<Said>) {
+    fn put_quota(&mut self, kind: &str, quota: Option<Quota>, configured: bool, pause: Option<Annotation>) {
         let configured = configured && quota.is_some();
-        let pause = pause.map(|said| KindPause { said, running: quota.and_then(|quota| quota.running) });
+        let pause = pause
+            .map(|annotation| KindPause { said: annotation, running: quota.and_then(|quota| quota.running) });
         let quota = pause.as_ref().map(|_| Quota { running: Some(0), ..quota.unwrap_or_default() }).or(quota);
         let (key, revision) = (record::quota_key(kind), self.revision());
         let body = match quota {

@@ -56,9 +56,9 @@ fn retries<S: Serializer>(retries: &Retries, to: S) -> Result<S::Ok, S::Error> {
 /// Encodes each step as a list without field names, which saves space in the many records that have steps.
 pub(super) fn steps<S: Serializer>(history: &Option<Box<Steps>>, to: S) -> Result<S::Ok, S::Error> {
     let steps = history.as_deref().map_or(&[][..], |history| &history.steps);
-    let forgotten = history.as_deref().map_or(0, |history| history.forgotten);
+    let dropped = history.as_deref().map_or(0, |history| history.forgotten);
     let steps: Vec<_> = steps.iter().map(|step| (step.at_ms, step.state, step.until_ms)).collect();
-    (steps, forgotten).serialize(to)
+    (steps, dropped).serialize(to)
 }
 
 /// The serialized form of [`Attempt`]. Tests derive `Deserialize` so that the compiler reports a missing field.

@@ -70,8 +70,8 @@ fn options(spec: &TaskSpec) -> u32 {
     rules.after.sort_by_key(|dependency| (dependency.task, dependency.on as u8));
     rules.placing = rules
         .placing
-        .map(|placing| Box::new(Placing { user: None, abilities: Vec::new(), ..*placing }))
-        .filter(|placing| **placing != Placing::default());
+        .map(|placement| Box::new(Placing { user: None, abilities: Vec::new(), ..*placement }))
+        .filter(|placement| **placement != Placing::default());
     rules.keys.take_if(|keys| **keys == QueueKeys::default());
     let rules = (rules != Rules::default()).then(|| Box::new(rules));
     // The leader names an unnamed run after its job.

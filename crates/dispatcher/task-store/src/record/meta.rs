@@ -7,7 +7,7 @@ use proto::{ClusterId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// Time for which a user or capability is retained after a node last offered it, in milliseconds.
-const REMEMBERED_MS: u64 = 7 * 24 * 3_600_000;
+const OFFER_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Interval at which the timestamp of a user or capability that is still offered is rewritten, in milliseconds.
 const REFRESHED_MS: u64 = 24 * 3_600_000;
@@ -37,7 +37,7 @@ pub struct Meta {
     pub(crate) revoked: Vec<Revocation>,
     /// Users and capabilities that nodes have recently offered to the commands that they run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    users: Remembered,
+    users: OfferTimes,
 }
 
 /// A runner whose right to run attempts no leader renews while the log contains this entry.
@@ -81,12 +81,12 @@ impl Meta {
 
     /// Returns true if a node has offered this user or capability within the week before `wall_ms`.
     pub fn was_offered(&self, name: &str, wall_ms: u64) -> bool {
-        self.users.get(name).is_some_and(|at_ms| wall_ms.saturating_sub(*at_ms) < REMEMBERED_MS)
+        self.users.get(name).is_some_and(|at_ms| wall_ms.saturating_sub(*at_ms) < OFFER_RETENTION_MS)
     }
 
     /// Records the users and capabilities that a node offers. Returns true if the record has changed.
     pub(crate) fn offer(&mut self, offered: &[String], wall_ms: u64) -> bool {
-        let changed = remember(&mut self.users, offered, wall_ms);
+        let changed = record_offers(&mut self.users, offered, wall_ms);
         self.revision += u64::from(changed);
         changed
     }
@@ -103,18 +103,18 @@ impl Meta {
 }
 
 /// Users and capabilities that nodes have recently offered, each with the time at which it was recorded, in Unix milliseconds.
-type Remembered = BTreeMap<String, u64>;
+type OfferTimes = BTreeMap<String, u64>;
 
 /// Records the users and capabilities that a node offers. Returns true if `known` has changed and must be written to the log.
-fn remember(known: &mut Remembered, users: &[String], wall_ms: u64) -> bool {
+fn record_offers(known: &mut OfferTimes, users: &[String], wall_ms: u64) -> bool {
     let is_old = |at_ms: &u64| wall_ms.saturating_sub(*at_ms) >= REFRESHED_MS;
-    let news: Vec<_> = users.iter().filter(|user| known.get(*user).is_none_or(is_old)).cloned().collect();
-    if news.is_empty() {
+    let stale: Vec<_> = users.iter().filter(|user| known.get(*user).is_none_or(is_old)).cloned().collect();
+    if stale.is_empty() {
         return false;
     }
-    known.retain(|_, at_ms| wall_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
+    known.retain(|_, at_ms| wall_ms.saturating_sub(*at_ms) < OFFER_RETENTION_MS);
     let mut written = false;
-    for user in news {
+    for user in stale {
         if known.len() < USERS_MAX || known.contains_key(&user) {
             known.insert(user, wall_ms);
             written = true;
@@ -155,19 +155,19 @@ mod tests {
     #[test]
     fn users_are_remembered_for_a_week_and_written_down_daily() {
         let day = REFRESHED_MS;
-        let mut known = Remembered::new();
+        let mut known = OfferTimes::new();
         let [backup, nobody] = [["backup".to_owned()], ["nobody".to_owned()]];
-        assert!(remember(&mut known, &backup, 0));
-        assert!(!remember(&mut known, &backup, day - 1));
-        assert!(remember(&mut known, &backup, day));
-        assert!(remember(&mut known, &nobody, 8 * day));
+        assert!(record_offers(&mut known, &backup, 0));
+        assert!(!record_offers(&mut known, &backup, day - 1));
+        assert!(record_offers(&mut known, &backup, day));
+        assert!(record_offers(&mut known, &nobody, 8 * day));
         assert_eq!(known.into_keys().collect::<Vec<_>>(), nobody, "a week has passed");
-        let mut known = Remembered::new();
+        let mut known = OfferTimes::new();
         let many: Vec<_> = (0..1_000).map(|n| n.to_string()).collect();
-        assert!(remember(&mut known, &many, 0));
+        assert!(record_offers(&mut known, &many, 0));
         assert_eq!(known.len(), USERS_MAX);
-        assert!(!remember(&mut known, &many, 1), "for those without room nothing is written again");
-        assert!(remember(&mut known, &many, day));
+        assert!(!record_offers(&mut known, &many, 1), "for those without room nothing is written again");
+        assert!(record_offers(&mut known, &many, day));
         assert_eq!(known.values().filter(|at_ms| **at_ms == day).count(), USERS_MAX);
     }
 }

@@ -92,14 +92,14 @@ const DEPENDENCY: usize = 80;
 pub fn rules_bytes(spec: &TaskSpec) -> usize {
     let Some(rules) = spec.rules.as_deref() else { return 0 };
     let limits = rules.limits.iter().map(|limit| 32 + limit.key.len()).sum::<usize>();
-    let placing = rules.placing.as_deref().map_or(0, placing_bytes);
+    let placement = rules.placing.as_deref().map_or(0, placement_bytes);
     let on_failure = rules.on_failure.as_deref().map_or(0, str::len)
         + rules.on_failure_kind.as_deref().map_or(0, str::len);
     160 + on_failure
         + limits
         + rules.after.len() * DEPENDENCY
         + rules.permanent_exit_codes.len() * 12
-        + placing
+        + placement
         + rules.keys.as_deref().map_or(0, keys_bytes)
         + RUN * usize::from(rules.job.is_some() || rules.step.is_some() || rules.fan_out.is_some())
 }
@@ -116,9 +116,9 @@ fn keys_bytes(keys: &QueueKeys) -> usize {
     128 + [&keys.rate_key, &keys.fair, &keys.unique].into_iter().flatten().map(String::len).sum::<usize>()
 }
 
-fn placing_bytes(placing: &Placing) -> usize {
-    let terms = placing.require.iter().chain(&placing.prefer);
+fn placement_bytes(placement: &Placing) -> usize {
+    let terms = placement.require.iter().chain(&placement.prefer);
     let terms = terms.map(|term| 8 + term.to_string().len()).sum::<usize>();
-    let texts = [&placing.spread, &placing.user].into_iter().flatten().chain(&placing.abilities);
+    let texts = [&placement.spread, &placement.user].into_iter().flatten().chain(&placement.abilities);
     64 + terms + texts.map(String::len).sum::<usize>()
 }

@@ -70,12 +70,12 @@ impl Task {
 
     /// Returns the number of slots that the task occupies on its node.
     pub fn slots(&self) -> u32 {
-        self.spec.rules().placing.as_deref().map_or(1, |placing| placing.slots)
+        self.spec.rules().placing.as_deref().map_or(1, |placement| placement.slots)
     }
 
     /// Returns the task's spread key. Tasks with the same key are placed on different nodes if possible.
     pub fn spread(&self) -> Option<&str> {
-        self.spec.rules().placing.as_deref().and_then(|placing| placing.spread.as_deref())
+        self.spec.rules().placing.as_deref().and_then(|placement| placement.spread.as_deref())
     }
 
     /// Returns when the task began to wait for a slot, in milliseconds since 1970. This does not change while it waits.

@@ -123,7 +123,7 @@ impl Task {
     }
 
     /// Returns the reason why a finished workflow cannot be retried, if there is one.
-    pub fn retry_refusal(&self) -> Option<&str> {
+    pub fn retry_blocker(&self) -> Option<&str> {
         self.run.as_ref()?.retry_refusal.as_deref()
     }
 

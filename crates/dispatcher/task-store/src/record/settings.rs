@@ -2,7 +2,7 @@
 
 use proto::NodeId;
 use proto::config::ConfigRevision;
-use proto::operate::{Drain, Quota, Said};
+use proto::operate::{Annotation, Drain, Quota};
 use serde::{Deserialize, Serialize};
 
 /// A drained node as it is stored in the log.
@@ -19,7 +19,7 @@ pub(crate) struct DrainedNode {
 pub(crate) struct Pause {
     /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
-    pub(crate) said: Said,
+    pub(crate) said: Annotation,
 }
 
 /// The quota for a kind of task as it is stored in the log.
@@ -40,7 +40,7 @@ pub(crate) struct KindQuota {
 /// The details of a kind's pause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KindPause {
-    pub(crate) said: Said,
+    pub(crate) said: Annotation,
     /// The limit on running tasks that applies when the kind is resumed.
     pub(crate) running: Option<u32>,
 }

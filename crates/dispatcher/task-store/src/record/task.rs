@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use coord::log::BodyRef;
 use proto::TaskId;
 use proto::history::Steps;
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::progress::{self, Checkpoint};
 use proto::task::{Attempt, AttemptEnd, Dependency, TaskSpec, TaskState, TaskView};
 use serde::{Deserialize, Serialize};
@@ -90,7 +90,7 @@ pub struct Task {
     pub run: Option<Box<RunRecord>>,
     /// The acknowledgment of the task's failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acknowledged: Option<Box<Said>>,
+    pub acknowledged: Option<Box<Annotation>>,
     /// Description of the attempt's processes that its node lacks permission to terminate, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left: Option<Box<str>>,

@@ -29,7 +29,7 @@ pub struct Settings {
     /// The allowance for clock drift during such a promise.
     pub drift: Duration,
     /// The time for which a serving leader continues to promise, so that all nodes can reconnect after an outage.
-    pub patience: Duration,
+    pub leader_promise: Duration,
 }
 
 /// The local node's membership in the roster, as confirmed in the current ZooKeeper session.
@@ -224,6 +224,6 @@ impl Ledger {
         let fence = self.settings.fence;
         self.episodes
             .retain(|key, it| now < it.until + SERVICE_GRACE || now.since(it.last) < key.episode_gap(fence));
-        self.given_up.retain(|_, it| now.since(it.at) < taking::GIVEN_UP_RETENTION);
+        self.given_up.retain(|_, it| now.since(it.at) < taking::ABANDONED_RETENTION);
     }
 }

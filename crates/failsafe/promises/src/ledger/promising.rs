@@ -43,20 +43,20 @@ impl Ledger {
             Some(_) if !unasked.is_empty() => Some("has a different roster"),
             Some(_) => None,
         };
-        let answers = request.subjects.iter().map(|subject| match obstacle {
+        let responses = request.subjects.iter().map(|subject| match obstacle {
             Some(obstacle) => Err(self.denial(obstacle)),
-            None => self.answer(subject, request, is_own, now),
+            None => self.decide(subject, request, is_own, now),
         });
-        let answers = answers.collect();
+        let responses = responses.collect();
         PromiseResponse {
             node: self.settings.node.clone(),
             is_serving: self.serving_since.is_some(),
             unasked,
-            answers,
+            answers: responses,
         }
     }
 
-    fn answer(
+    fn decide(
         &mut self,
         subject: &Subject,
         request: &PromiseRequest,
@@ -87,7 +87,8 @@ impl Ledger {
             return Err(self.denial("has too many promises in force"));
         }
         let first = self.episode(key.clone(), now).first;
-        if self.serving_since.is_some_and(|since| now.since(since.max(first)) >= self.settings.patience) {
+        if self.serving_since.is_some_and(|since| now.since(since.max(first)) >= self.settings.leader_promise)
+        {
             return Err(self.denial("is the leader and can reach ZooKeeper"));
         }
         let duration = if request.is_binding { self.bind(key, now) } else { self.duration(&key) };

@@ -12,7 +12,7 @@ use crate::SERVICE_GRACE;
 
 /// The time for which a node denies promises for attempts that it has abandoned. A holder requests them only if its clock stopped
 /// while its machine was paused.
-pub(super) const GIVEN_UP_RETENTION: Duration = Duration::from_secs(3_600);
+pub(super) const ABANDONED_RETENTION: Duration = Duration::from_secs(3_600);
 
 /// The reason why a node may not take over yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -225,7 +225,7 @@ pub(super) async fn connect_over<C: Rpc>(
                 let source = io::Error::new(io::ErrorKind::ConnectionReset, CLOSED);
                 Err(ConnectError::Unreachable { address, source })
             }
-            Err(HandshakeError::Refused(reason)) => Err(ConnectError::Refused { address, reason }),
+            Err(HandshakeError::Rejected(reason)) => Err(ConnectError::Refused { address, reason }),
             Err(HandshakeError::Foreign { theirs, ours }) => {
                 Err(ConnectError::ForeignCluster { address, theirs, ours })
             }

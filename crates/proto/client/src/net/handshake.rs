@@ -92,7 +92,7 @@ pub(super) enum HandshakeError {
     /// The peer closed the connection without a response.
     Closed,
     /// The node rejected the connection.
-    Refused(String),
+    Rejected(String),
     /// The node belongs to another cluster.
     Foreign { theirs: ClusterId, ours: ClusterId },
 }
@@ -104,7 +104,7 @@ pub(super) async fn introduce(
     service: Service,
 ) -> Result<Peer, HandshakeError> {
     let failed = |error| match tls::objection(&error) {
-        Some(objection) => HandshakeError::Refused(objection),
+        Some(objection) => HandshakeError::Rejected(objection),
         None if is_oversized(&error) => not_taskd(),
         None => HandshakeError::NotTaskd(error),
     };
@@ -128,7 +128,7 @@ pub(super) async fn introduce(
             }
         }
         Welcome::Refused { magic, reason } if magic == MAGIC => {
-            Err(HandshakeError::Refused(printable(&reason)))
+            Err(HandshakeError::Rejected(printable(&reason)))
         }
         _ => Err(not_taskd()),
     }

@@ -12,7 +12,7 @@ use super::OVERFLOW_USER;
 use super::unix::{self, SCHEME};
 
 /// The timeout for connecting to the socket.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Flags of a listening socket in `/proc/net/unix`.
 const LISTENS: &str = "00010000";
@@ -20,7 +20,7 @@ const LISTENS: &str = "00010000";
 /// Returns the address of the local node: the Unix socket `socket` if a trusted process listens on it, otherwise the default port
 /// on loopback.
 pub(crate) async fn own_node(socket: &Path) -> String {
-    match tokio::time::timeout(ANSWERS_WITHIN, is_ours(socket)).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, is_ours(socket)).await {
         Ok(Ok(true)) => format!("{SCHEME}{}", socket.display()),
         other => {
             tracing::debug!(socket = %socket.display(), ?other, "not using the default socket");

@@ -96,21 +96,21 @@ impl Peers {
     /// Removes the connections to `address` from the pool, so that the next request opens a new connection. Requests in progress
     /// continue.
     pub fn forget(&self, address: &str) {
-        self.0.api.forget(address);
-        self.0.syncs.forget(address);
-        self.0.waits.forget(address);
-        self.0.runner.forget(address);
-        self.0.leader.forget(address);
+        self.0.api.evict(address);
+        self.0.syncs.evict(address);
+        self.0.waits.evict(address);
+        self.0.runner.evict(address);
+        self.0.leader.evict(address);
     }
 
     /// Removes all connections from the pool, so that the next requests open new ones, for example encrypted ones. Requests in progress
     /// continue.
     pub fn forget_all(&self) {
-        self.0.api.forget_all();
-        self.0.syncs.forget_all();
-        self.0.waits.forget_all();
-        self.0.runner.forget_all();
-        self.0.leader.forget_all();
+        self.0.api.evict_all();
+        self.0.syncs.evict_all();
+        self.0.waits.evict_all();
+        self.0.runner.evict_all();
+        self.0.leader.evict_all();
     }
 
     /// Closes all connections and waits until they are closed. After that, the pool opens no new connections and returns
@@ -139,15 +139,15 @@ impl Peers {
 ///
 /// A connection is retained if its responses are merely late. The kernel detects a broken path; this function detects a proxy
 /// that accepts data without forwarding it.
-pub fn forget_if_silent(peers: &Peers, service: Service, address: &str) {
+pub fn evict_if_silent(peers: &Peers, service: Service, address: &str) {
     match service {
         Service::Api => {
-            peers.0.api.forget_if_silent(address);
-            peers.0.syncs.forget_if_silent(address);
-            peers.0.waits.forget_if_silent(address);
+            peers.0.api.evict_if_silent(address);
+            peers.0.syncs.evict_if_silent(address);
+            peers.0.waits.evict_if_silent(address);
         }
-        Service::Runner => peers.0.runner.forget_if_silent(address),
-        Service::Leader => peers.0.leader.forget_if_silent(address),
+        Service::Runner => peers.0.runner.evict_if_silent(address),
+        Service::Leader => peers.0.leader.evict_if_silent(address),
     }
 }
 

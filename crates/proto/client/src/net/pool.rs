@@ -91,16 +91,16 @@ impl<C: Rpc> Pool<C> {
         }
     }
 
-    pub(super) fn forget(&self, address: &str) {
+    pub(super) fn evict(&self, address: &str) {
         lock(&self.entries).remove(address);
     }
 
-    pub(super) fn forget_all(&self) {
+    pub(super) fn evict_all(&self) {
         lock(&self.entries).clear();
     }
 
     /// Removes the connection to `address` if nothing has arrived for [`SLOW_PEER_MAX`] since a request was sent.
-    pub(super) fn forget_if_silent(&self, address: &str) {
+    pub(super) fn evict_if_silent(&self, address: &str) {
         let mut entries = lock(&self.entries);
         if entries.get(address).is_some_and(|entry| entry.traffic.silence() >= SLOW_PEER_MAX) {
             entries.remove(address);

@@ -93,7 +93,7 @@ async fn a_refusal_is_read_even_if_the_node_has_not_waited_for_the_hello() {
         encode(&Welcome::Refused { magic: MAGIC.to_owned(), reason: "it is full".to_owned() }).unwrap();
     let length = u32::try_from(refusal.len()).unwrap().to_be_bytes();
     let refused = introduced(&[&length[..], &refusal].concat()).await;
-    assert!(matches!(&refused, Err(HandshakeError::Refused(why)) if why == "it is full"), "{refused:?}");
+    assert!(matches!(&refused, Err(HandshakeError::Rejected(why)) if why == "it is full"), "{refused:?}");
     let closed = introduced(b"").await;
     assert!(matches!(closed, Err(HandshakeError::Closed)), "{closed:?}");
     let stranger = introduced(b"SSH-2.0-OpenSSH_9.2\r\n").await;

@@ -19,12 +19,12 @@ pub(super) struct Traffic(Arc<Mutex<Times>>);
 struct Times {
     used_at: Instant,
     /// The first write after the last read.
-    unanswered_since: Option<Instant>,
+    awaiting_since: Option<Instant>,
 }
 
 impl Traffic {
     pub(super) fn new() -> Self {
-        Self(Arc::new(Mutex::new(Times { used_at: Instant::now(), unanswered_since: None })))
+        Self(Arc::new(Mutex::new(Times { used_at: Instant::now(), awaiting_since: None })))
     }
 
     /// Returns `stream`, whose reads and writes are recorded here.
@@ -42,7 +42,7 @@ impl Traffic {
 
     /// Returns the time for which nothing has arrived although something was sent.
     pub(super) fn silence(&self) -> Duration {
-        self.times().unanswered_since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.times().awaiting_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn times(&self) -> MutexGuard<'_, Times> {
@@ -63,7 +63,7 @@ impl AsyncRead for Observed {
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if read.is_ready() {
-            self.traffic.times().unanswered_since = None;
+            self.traffic.times().awaiting_since = None;
         }
         read
     }
@@ -78,7 +78,7 @@ impl AsyncWrite for Observed {
         let now = Instant::now();
         let mut times = self.traffic.times();
         times.used_at = now;
-        times.unanswered_since.get_or_insert(now);
+        times.awaiting_since.get_or_insert(now);
         drop(times);
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }

@@ -119,7 +119,7 @@ async fn open_connections_end_when_a_name_is_denied_or_a_ca_is_gone() {
     let denied = timeout(SOON, far.read_u8()).await.unwrap().unwrap_err();
     assert_eq!(denied.to_string(), "the certificate of n2 is denied");
     let (_, refused) = meet(&caller, &node).await;
-    assert_eq!(refused.unwrap().refusal(), Some("the certificate of n2 is denied"));
+    assert_eq!(refused.unwrap().rejection(), Some("the certificate of n2 is denied"));
     let (refused, _) = meet(&node, &{
         caller.deny(BTreeSet::new());
         caller.clone()

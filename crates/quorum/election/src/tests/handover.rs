@@ -13,7 +13,7 @@ fn a_handover_goes_to_a_live_candidate_which_claims_first() {
     let mut bench = Bench::serving();
     bench.event(ask(None));
     let effects = bench.surveyed(survey(1, &["me"]));
-    assert!(effects.contains(&done(Err(HandoverError::NobodyReady))), "{effects:?}");
+    assert!(effects.contains(&done(Err(HandoverError::NoCandidateReady))), "{effects:?}");
     bench.event(ask(Some("absent")));
     let effects = bench.surveyed(survey(1, &["me", "other"]));
     assert!(matches!(&effects[..], [Effect::HandoverDone { outcome: Err(_), .. }, ..]), "{effects:?}");

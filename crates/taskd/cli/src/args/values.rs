@@ -14,7 +14,7 @@ use super::super::output;
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let duration = task_spec::parse_duration(text).map_err(|error| error.to_string())?;
     if let Some(warning) = task_spec::months_warning(text) {
-        output::say(&format!("taskd: {warning}"));
+        output::eprint_line(&format!("taskd: {warning}"));
     }
     Ok(duration)
 }

@@ -98,7 +98,7 @@ fn parser(option: &'static TaskOption) -> ValueParser {
     let plain = |text: String| Value::Text(String::new(), text);
     match (option.shape, option.form) {
         (Shape::One, Form::Content) => path().map(Value::File).into(),
-        (Shape::One, Form::Word(words)) => PossibleValuesParser::new(words).map(plain).into(),
+        (Shape::One, Form::Word(keywords)) => PossibleValuesParser::new(keywords).map(plain).into(),
         (Shape::One, Form::Range(min, max)) => {
             clap::value_parser!(i64).range(min..=max).map(move |number| plain(number.to_string())).into()
         }

@@ -43,7 +43,7 @@ fn entry(piece: &Piece) -> Result<Entry, String> {
     if let Some((name, _)) = entries.iter().find(|(name, _)| !seen.insert(name)) {
         return Err(format!("line {}: duplicate field `{name}`", piece.line));
     }
-    let warn = |warning: &str| output::say(&format!("taskd: {warning}"));
+    let warn = |warning: &str| output::eprint_line(&format!("taskd: {warning}"));
     let (mut document, name) = released::read_batch(entries.iter().cloned().collect(), warn)
         .map_err(|error| locate(piece, &entries, &error))?;
     let after = document.take_after();

@@ -61,14 +61,14 @@ impl<'a> Batch<'a> {
         let waited = crate::submit::unless_interrupted(tokio::signal::ctrl_c(), self.poll(client)).await;
         if waited.transpose()?.is_none() {
             let open = self.tasks().filter(|(_, id)| self.state(*id).is_none()).count();
-            output::say(&format!(
+            output::eprint_line(&format!(
                 "\ntaskd: stopped waiting; {} may still be active",
                 output::tasks(open as u64)
             ));
             return Ok(Exit::Interrupted);
         }
         let (summary, exit) = self.summary();
-        output::say(&summary);
+        output::eprint_line(&summary);
         Ok(exit)
     }
 
@@ -110,7 +110,7 @@ impl<'a> Batch<'a> {
             if !output::progress_is_seen() && reported != Some(done) && reported_at.elapsed() >= REPORT_EVERY
             {
                 let (tasks, failed) = (output::tasks(total), count(failed));
-                output::say(&format!("taskd: {} of {tasks} finished, {failed} failed", count(done)));
+                output::eprint_line(&format!("taskd: {} of {tasks} finished, {failed} failed", count(done)));
                 (reported_at, reported) = (Instant::now(), Some(done));
             }
             tokio::time::sleep(pause).await;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use certificates::{Authority, Facts, MakeError, Participant, day};
 use serde_json::{Value, json};
 
-use super::directory::{Folder, Issued, no_authority};
-use super::present::{Present, judge};
+use super::directory::{CaDirectory, Issued, no_authority};
+use super::present::{Present, inspect};
 use super::{files, not_made, own_bundle};
 use crate::args::{ClientCertArgs, MakeArgs, NodeCertArgs};
 use crate::exit::Exit;
@@ -42,11 +42,11 @@ pub(crate) fn nodes(output: Output, args: &NodeCertArgs) -> Result<Exit, Failure
     let mut ids = args.nodes.clone();
     ids.sort();
     ids.dedup();
-    let orders = ids.into_iter().map(|id| order(Participant::Node(id), args.out.as_deref())).collect();
-    let done = fill(output, orders, &args.make)?;
+    let requests = ids.into_iter().map(|id| order(Participant::Node(id), args.out.as_deref())).collect();
+    let done = fill(output, requests, &args.make)?;
     if let Some(Done { order, .. }) = done.first().filter(|_| !output.is_json()) {
         let (path, id) = (order.path.display(), order.to.name());
-        output::say(&format!(
+        output::eprint_line(&format!(
             "Copy each bundle to its node, for example: scp {path} root@{id}:/etc/taskd/node.pem\n\
              Then set its path in /etc/taskd/taskd.toml on that node: [tls] cert = \"/etc/taskd/node.pem\""
         ));
@@ -72,7 +72,9 @@ pub(crate) fn client(output: Output, args: &ClientCertArgs) -> Result<Exit, Fail
                 )
             }
         };
-        output::say(&format!("{place}.\nTo grant a role, add \"cert:{name}\" to access.toml on the nodes."));
+        output::eprint_line(&format!(
+            "{place}.\nTo grant a role, add \"cert:{name}\" to access.toml on the nodes."
+        ));
     }
     Ok(Exit::Ok)
 }
@@ -86,21 +88,21 @@ fn order(to: Participant, out: Option<&Path>) -> Order {
 fn own_name() -> Result<Participant, Failure> {
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
     let name = user.map(|user| user.name).unwrap_or_default();
-    let unfit = |error| {
+    let invalid = |error| {
         Failure::new(Exit::Usage, format!("cannot use your user name: {error}; specify a client name"))
     };
-    name.parse().map(Participant::Client).map_err(unfit)
+    name.parse().map(Participant::Client).map_err(invalid)
 }
 
 /// Issues the bundles that are missing or outdated. Writes nothing if any destination contains an unrelated file.
-fn fill(output: Output, orders: Vec<Order>, make: &MakeArgs) -> Result<Vec<Done>, Failure> {
-    let folder = Folder::open(make.dir.path.as_deref(), false)?;
+fn fill(output: Output, requests: Vec<Order>, make: &MakeArgs) -> Result<Vec<Done>, Failure> {
+    let folder = CaDirectory::open(make.dir.path.as_deref(), false)?;
     let ca = folder.authority()?.ok_or_else(|| no_authority(folder.path()))?;
     let issued = folder.issued()?;
     let places: Vec<_> =
-        orders.iter().map(|order| look(order, &ca, &issued, make.new)).collect::<Result<_, _>>()?;
+        requests.iter().map(|order| look(order, &ca, &issued, make.new)).collect::<Result<_, _>>()?;
     let mut done = Vec::new();
-    for (order, place) in orders.into_iter().zip(places) {
+    for (order, place) in requests.into_iter().zip(places) {
         let facts = match &place {
             Place::Good(facts) => facts.clone(),
             Place::Empty | Place::Earlier => write(&order, &folder, &ca, make.days)?,
@@ -127,7 +129,7 @@ fn look(order: &Order, ca: &Authority, issued: &[Issued], new: bool) -> Result<P
         return Err(Failure::new(Exit::Failure, message));
     }
     let Some(file) = files::read(path)? else { return Ok(Place::Empty) };
-    match judge(&file, to, ca, last.map(|last| &last.facts), now_ms()) {
+    match inspect(&file, to, ca, last.map(|last| &last.facts), now_ms()) {
         Present::Good(facts) if !new => Ok(Place::Good(*facts)),
         Present::Good(_) | Present::Outdated => Ok(Place::Earlier),
         Present::Foreign(why) => Err(Failure::new(
@@ -140,7 +142,7 @@ fn look(order: &Order, ca: &Authority, issued: &[Issued], new: bool) -> Result<P
     }
 }
 
-fn write(order: &Order, folder: &Folder, ca: &Authority, days: u32) -> Result<Facts, Failure> {
+fn write(order: &Order, folder: &CaDirectory, ca: &Authority, days: u32) -> Result<Facts, Failure> {
     let issued = ca.issue(&order.to, days, now_ms()).map_err(|error| match error {
         MakeError::Ended(_) => {
             Failure::new(Exit::Failure, format!("{error}; renew it with taskd cert ca --renew"))
@@ -151,7 +153,7 @@ fn write(order: &Order, folder: &Folder, ca: &Authority, days: u32) -> Result<Fa
         files::create_dir(parent)?;
     }
     files::write(&order.path, &issued.bundle)?;
-    folder.remember(&order.to, &issued.facts)?;
+    folder.record(&order.to, &issued.facts)?;
     Ok(issued.facts)
 }
 

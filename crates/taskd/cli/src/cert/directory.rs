@@ -19,7 +19,7 @@ const LOCK_WITHIN: Duration = Duration::from_secs(5);
 
 /// A CA directory that is locked exclusively until this value is dropped.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct CaDirectory {
     path: PathBuf,
     /// The `--dir` option to append to suggested commands, or an empty string for the default directory.
     pub(super) flag: String,
@@ -48,7 +48,7 @@ pub(super) fn path(dir: Option<&Path>) -> PathBuf {
     }
 }
 
-impl Folder {
+impl CaDirectory {
     /// Opens and locks the directory, and creates it first if `create` is set.
     pub(super) fn open(dir: Option<&Path>, create: bool) -> Result<Self, Failure> {
         let path = path(dir);
@@ -90,7 +90,7 @@ impl Folder {
         let file = self.path.join("ca.pem");
         if fs::metadata(&file).is_ok_and(|file| file.mode() & 0o077 != 0) {
             let file = file.display();
-            output::say(&format!(
+            output::eprint_line(&format!(
                 "taskd: warning: other users can read {file} and impersonate nodes; run chmod 600 {file}"
             ));
         }
@@ -108,13 +108,13 @@ impl Folder {
     }
 
     /// Stores a copy of the latest certificate of a node or client.
-    pub(super) fn remember(&self, to: &Participant, facts: &Facts) -> Result<(), Failure> {
+    pub(super) fn record(&self, to: &Participant, facts: &Facts) -> Result<(), Failure> {
         files::create_dir(&self.path.join("issued"))?;
         files::write(&self.copy_of(to.name()), &facts.to_pem())
     }
 
     /// Deletes the stored certificate of a decommissioned node or client.
-    pub(super) fn forget(&self, name: &str) -> Result<(), Failure> {
+    pub(super) fn remove_record(&self, name: &str) -> Result<(), Failure> {
         let copy = self.copy_of(name);
         fs::remove_file(&copy).map_err(|error| files::failure("remove", &copy, &error))
     }

@@ -15,7 +15,7 @@ pub(super) enum Present {
 }
 
 /// Classifies the contents of a file. `last` is the latest certificate that the CA issued for `to`.
-pub(super) fn judge(
+pub(super) fn inspect(
     file: &[u8],
     to: &Participant,
     ca: &Authority,

@@ -7,7 +7,7 @@ use certificates::{Authority, Bundle, Facts, Participant};
 use clap::Parser as _;
 
 use super::files;
-use super::present::{Present, judge};
+use super::present::{Present, inspect};
 use crate::args::{CertCommand, Cli, Command};
 use crate::failure::Failure;
 use crate::output::now_ms;
@@ -139,7 +139,7 @@ fn an_earlier_bundle_is_replaced_when_half_of_its_time_is_over() {
     let n1 = Participant::Node("n1".parse().unwrap());
     let issued = ca.issue(&n1, 100, now).unwrap();
     let verdict = |to: &Participant, ca: &Authority, after_days: u64| {
-        judge(issued.bundle.as_bytes(), to, ca, None, now + after_days * DAY_MS)
+        inspect(issued.bundle.as_bytes(), to, ca, None, now + after_days * DAY_MS)
     };
     assert_eq!(verdict(&n1, &ca, 49), Present::Good(Box::new(issued.facts.clone())));
     assert_eq!(verdict(&n1, &ca, 51), Present::Outdated);
@@ -151,6 +151,6 @@ fn an_earlier_bundle_is_replaced_when_half_of_its_time_is_over() {
     // The issuing CA has been retired, so only the stored copy identifies the certificate.
     let next = next.retired();
     assert!(matches!(verdict(&n1, &next, 0), Present::Foreign(_)));
-    let known = judge(issued.bundle.as_bytes(), &n1, &next, Some(&issued.facts), now);
+    let known = inspect(issued.bundle.as_bytes(), &n1, &next, Some(&issued.facts), now);
     assert_eq!(known, Present::Outdated);
 }

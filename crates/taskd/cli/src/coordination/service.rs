@@ -97,7 +97,7 @@ pub(super) enum Act {
     /// Restart the server, because it is not in use or the user passed `--restart`.
     Restart,
     /// Leave the decision to the user, for this reason.
-    Ask(String),
+    Confirm(String),
 }
 
 /// Decides how to apply the files. `srvr` is the server's response to the `srvr` command, `others` the number of other serving
@@ -118,20 +118,20 @@ pub(super) fn decide(
     match srvr {
         // A zxid of 0 means that the server, typically started by the package, has never processed a write.
         Ok(Srvr::Serves { mode: Mode::Standalone, zxid: 0, .. }) => Act::Restart,
-        Ok(Srvr::Serves { mode: Mode::Standalone, .. }) if !may_restart => Act::Ask(
+        Ok(Srvr::Serves { mode: Mode::Standalone, .. }) if !may_restart => Act::Confirm(
             "ZooKeeper is in use as a standalone server on this machine, and its data may be lost \
              when it joins the ensemble: back up any data that you need, and add --restart"
                 .to_owned(),
         ),
         Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. }) if others < majority => {
-            Act::Ask(format!(
+            Act::Confirm(format!(
                 "ZooKeeper must be restarted to apply the changes, but that requires {majority} other \
              members to be serving (currently {others}): start the other members first. If they are \
              permanently lost, run `sudo systemctl restart zookeeper`, which interrupts the ensemble \
              for a few seconds"
             ))
         }
-        Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. }) if !may_restart => Act::Ask(
+        Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. }) if !may_restart => Act::Confirm(
             "ZooKeeper is in use and must be restarted to apply the changes: add --restart, on one \
              machine at a time"
                 .to_owned(),
@@ -140,7 +140,7 @@ pub(super) fn decide(
         Ok(Srvr::Forbidden | Srvr::Foreign) | Err(Silence::Late | Silence::Closed | Silence::NoRoute)
             if !may_restart =>
         {
-            Act::Ask(
+            Act::Confirm(
                 "ZooKeeper must be restarted to apply the changes, and may be in use: add --restart, \
                  on one machine at a time"
                     .to_owned(),
@@ -159,7 +159,7 @@ mod tests {
     fn a_server_in_use_is_restarted_on_demand_and_while_others_serve() {
         let serves = |mode, zxid| Ok(Srvr::Serves { version: "3.8.0".to_owned(), mode, zxid });
         let act = |srvr, others, may| match decide(true, true, &srvr, (others, 2), may) {
-            Act::Ask(_) => "ask",
+            Act::Confirm(_) => "ask",
             Act::Restart => "restart",
             _ => "other",
         };
@@ -171,7 +171,7 @@ mod tests {
             (serves(Mode::Follower, 7), 2, true, "restart"),
             (serves(Mode::Leader, 7), 1, true, "ask"),
             (Ok(Srvr::NoQuorum), 0, false, "restart"),
-            (Err(Silence::Refused), 0, false, "restart"),
+            (Err(Silence::NotListening), 0, false, "restart"),
             (Ok(Srvr::Forbidden), 2, false, "ask"),
             (Err(Silence::Late), 2, false, "ask"),
             (Err(Silence::Late), 2, true, "restart"),
@@ -181,6 +181,6 @@ mod tests {
         }
         let follower = serves(Mode::Follower, 7);
         assert_eq!(decide(true, false, &follower, (2, 2), true), Act::Leave);
-        assert_eq!(decide(false, true, &Err(Silence::Refused), (0, 2), false), Act::Start);
+        assert_eq!(decide(false, true, &Err(Silence::NotListening), (0, 2), false), Act::Start);
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use ensemble::{Answer, Environment, Paths, Peer, Plan, ZooCfg, parse_id};
+use ensemble::{Environment, MemberResponse, Paths, Peer, Plan, ZooCfg, parse_id};
 
 use super::files::{Planned, read, without_passwords};
 use crate::exit::Exit;
@@ -114,9 +114,13 @@ pub(super) fn hosts(file: &ZooCfg) -> Vec<String> {
     file.peers().into_iter().filter_map(|peer| Some(peer.ok()?.1.host)).collect()
 }
 
-/// Checks that the new member list cannot form a quorum without the servers that have the data. `answers` are the responses of
+/// Checks that the new member list cannot form a quorum without the servers that have the data. `responses` are the responses of
 /// the planned members, in order, and include the member list that each server is using.
-pub(super) fn keeps_data(effective: &Path, plan: &Plan, answers: &[Answer]) -> Result<(), Failure> {
+pub(super) fn check_data_is_retained(
+    effective: &Path,
+    plan: &Plan,
+    responses: &[MemberResponse],
+) -> Result<(), Failure> {
     let data = plan.paths.data.join("version-2");
     let configured = read(&effective.join("zoo.cfg"))?.map(|text| ZooCfg::parse(&text)).unwrap_or_default();
     let configured: Vec<_> = configured.peers().into_iter().flatten().collect();
@@ -128,7 +132,8 @@ pub(super) fn keeps_data(effective: &Path, plan: &Plan, answers: &[Answer]) -> R
         }
         epoch => epoch.ok().and_then(|epoch| epoch.trim().parse::<u64>().ok()),
     };
-    let running = (1..).zip(answers).filter_map(|(id, answer)| Some((id, &answer.conf.as_ref()?.peers)));
+    let running =
+        (1..).zip(responses).filter_map(|(id, response)| Some((id, &response.conf.as_ref()?.peers)));
     let (own, others): (Vec<_>, Vec<_>) = running.partition(|(id, _)| *id == plan.id);
     let own = own.into_iter().chain(epoch.filter(|epoch| *epoch > 0).map(|_| (plan.id, &configured)));
     let agreeing = others.iter().filter(|(_, peers)| is_list(plan.members.hosts(), peers)).count();
@@ -141,7 +146,7 @@ pub(super) fn keeps_data(effective: &Path, plan: &Plan, answers: &[Answer]) -> R
         plan.members.can_follow(&present).map_err(|error| {
             let hosts: Vec<_> = present.iter().map(|(_, host)| host.clone()).collect();
             let erase = format!("`sudo systemctl stop zookeeper; sudo rm -r {}`", data.display());
-            let message = if id == plan.id && agreeing > answers.len() / 2 {
+            let message = if id == plan.id && agreeing > responses.len() / 2 {
                 format!(
                     "this server has data from the ensemble {}, so nothing was changed. {agreeing} other members are serving with \
                      the requested list and have the current data. To resynchronize this server from them, run {erase}, and repeat \
@@ -329,9 +334,10 @@ mod tests {
             // The local server is stopped. The others are running with the member list `running`, unless it is empty.
             let peers: Vec<_> = ZooCfg::parse(running).peers().into_iter().flatten().collect();
             let conf = Conf { id: 2, tick: plan.tick, peers };
-            let silent = Answer { srvr: Err(Silence::Refused), conf: None };
-            let other = Answer { conf: Some(conf), ..silent.clone() };
-            keeps_data(path, &plan, &[silent, other.clone(), other]).map_err(|failure| format!("{failure:?}"))
+            let silent = MemberResponse { srvr: Err(Silence::NotListening), conf: None };
+            let other = MemberResponse { conf: Some(conf), ..silent.clone() };
+            check_data_is_retained(path, &plan, &[silent, other.clone(), other])
+                .map_err(|failure| format!("{failure:?}"))
         };
         let members = "server.1=a:2888:3888\nserver.2=b:2888:3888\nserver.3=c:2888:3888\n";
         fs::write(path.join("zoo.cfg"), members).unwrap();

@@ -13,7 +13,7 @@ use crate::output::{self, Output};
 use crate::store::{Effect, on_store_with};
 
 /// The interval between progress lines.
-const TOLD_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) fn main(store: &StoreArgs, args: &ProtectArgs) -> Result<Exit, Failure> {
     let effect = if args.open { Effect::Destructive } else { Effect::Ordinary };
@@ -23,11 +23,11 @@ pub(super) fn main(store: &StoreArgs, args: &ProtectArgs) -> Result<Exit, Failur
                  that sets coordination.auth_file";
             return Err(Failure::new(Exit::Usage, message));
         }
-        let mut told = Instant::now();
+        let mut last_report = Instant::now();
         let progress = |Changed { seen, changed }| {
-            if told.elapsed() >= TOLD_EVERY && output::progress_is_seen() {
-                output::say(&format!("checked {seen} znodes, changed {changed}"));
-                told = Instant::now();
+            if last_report.elapsed() >= PROGRESS_INTERVAL && output::progress_is_seen() {
+                output::eprint_line(&format!("checked {seen} znodes, changed {changed}"));
+                last_report = Instant::now();
             }
         };
         let done = match args.open {

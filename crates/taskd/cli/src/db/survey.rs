@@ -9,7 +9,7 @@ use proto::task::TaskState;
 use task_store::{Inspected, Unreadable, inspect};
 
 /// The maximum number of problems of one kind that are listed individually. The others are only counted.
-const TOLD_MAX: usize = 100;
+const REPORTED_MAX: usize = 100;
 
 /// Data of a cluster as read from the coordination service: the task log, and what is needed to check it.
 #[derive(Debug, Default)]
@@ -141,8 +141,8 @@ impl Survey {
             _ => None,
         });
         let unreadable: Vec<_> = unreadable.collect();
-        self.tell(back);
-        self.tell(unreadable);
+        self.report(back);
+        self.report(unreadable);
     }
 
     /// Reports large payloads of which parts are missing, and notes parts that belong to no task.
@@ -177,12 +177,12 @@ impl Survey {
                 self.unreferenced_bytes
             ));
         }
-        self.tell(missing);
+        self.report(missing);
     }
 
-    fn tell(&mut self, mut problems: Vec<String>) {
-        let more = problems.len().saturating_sub(TOLD_MAX);
-        problems.truncate(TOLD_MAX);
+    fn report(&mut self, mut problems: Vec<String>) {
+        let more = problems.len().saturating_sub(REPORTED_MAX);
+        problems.truncate(REPORTED_MAX);
         self.problems.append(&mut problems);
         if more > 0 {
             self.problems.push(format!("and {more} more similar problems"));

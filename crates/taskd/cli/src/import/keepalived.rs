@@ -49,13 +49,13 @@ pub(super) fn run(args: &KeepalivedArgs) -> Result<Exit, Failure> {
     let conversion = keepalived::convert(&files, &FileSystem).map_err(|error| usage(&error.to_string()))?;
     output::raw(conversion.text.as_bytes())?;
     for finding in &conversion.findings {
-        output::say(&format!("taskd: {finding}"));
+        output::eprint_line(&format!("taskd: {finding}"));
     }
     for note in &conversion.notes {
-        output::say(&format!("taskd: note: {note}"));
+        output::eprint_line(&format!("taskd: note: {note}"));
     }
     let count = |severity| conversion.findings.iter().filter(|finding| finding.severity == severity).count();
-    output::say(&format!(
+    output::eprint_line(&format!(
         "taskd: imported {} from {}; {} not imported, {}",
         text::plural(conversion.services, "service"),
         text::plural(files.len(), "file"),

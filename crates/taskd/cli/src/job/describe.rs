@@ -47,10 +47,10 @@ pub(super) fn job(job: &JobView) -> String {
     parts.push(table(&["STEP", "KIND", "RUNS", "AFTER"], &steps));
     let commands = job.steps.iter().filter_map(|step| {
         let argv = job.commands.get(&step.name)?;
-        let words = argv.iter().map(|word| {
+        let tokens = argv.iter().map(|word| {
             if word.is_empty() || word.contains(' ') { format!("{word:?}") } else { word.clone() }
         });
-        Some((Tone::Plain, vec![step.name.clone(), words.collect::<Vec<_>>().join(" ")]))
+        Some((Tone::Plain, vec![step.name.clone(), tokens.collect::<Vec<_>>().join(" ")]))
     });
     if !job.commands.is_empty() {
         parts.push(table(&["STEP", "COMMAND"], &commands.collect::<Vec<_>>()));

@@ -33,7 +33,9 @@ pub(crate) fn run(run: &RunView, all_items: bool) -> String {
     rows.push(("duration", output::duration(task)));
     rows.extend(crate::task::archived(task));
     rows.extend((run.round > 0).then(|| ("retries", run.round.to_string())));
-    rows.extend(task.acknowledged.as_ref().map(|said| ("acknowledged", crate::node::words(said))));
+    rows.extend(
+        task.acknowledged.as_ref().map(|annotation| ("acknowledged", crate::node::attribution(annotation))),
+    );
     format!("{}\n\n{}", fields(&rows), steps(run, all_items))
 }
 

@@ -87,7 +87,7 @@ async fn print_task(
         if follow { follow::follow(client, task, from, prefix).await? } else { client.show(&id).await? };
     if task.spec.rules().worker {
         if prefix.text().is_empty() {
-            output::say(follow::WORKER_LOGS);
+            output::eprint_line(follow::WORKER_LOGS);
         }
         return crate::worker::print_logs(client, &task, prefix.text()).await;
     }
@@ -95,7 +95,7 @@ async fn print_task(
         if task.attempt_count == 0 {
             let reason = task.note.as_ref().map(|note| format!(": {}", output::clean(note)));
             let (prefix, reason) = (prefix.text(), reason.unwrap_or_default());
-            output::say(&format!(
+            output::eprint_line(&format!(
                 "taskd: {prefix}no output; the task did not start ({}{reason})",
                 task.state
             ));

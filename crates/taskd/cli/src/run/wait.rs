@@ -35,7 +35,7 @@ pub(crate) async fn as_task(client: &Client, task: &TaskView) -> Result<Exit, Fa
     if !is_all_nodes(task) && run.task.state == TaskState::Succeeded {
         worker::print_outcome(client, task, "").await?;
     }
-    output::say(&format!("\n{}", describe::steps(&run, false)));
+    output::eprint_line(&format!("\n{}", describe::steps(&run, false)));
     Ok(conclude(client, &run, !is_all_nodes(task)).await)
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
     if state == TaskState::Succeeded {
         let note =
             run.task.note.as_ref().map(|note| format!("; {}", output::clean(note))).unwrap_or_default();
-        output::say(&format!("taskd: run {id} succeeded in {}{note}", output::duration(&run.task)));
+        output::eprint_line(&format!("taskd: run {id} succeeded in {}{note}", output::duration(&run.task)));
         return Exit::Ok;
     }
     let steps = run.steps.iter().filter(|step| !step.failure_allowed);
@@ -84,14 +84,14 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
             exit = shown.as_ref().map(submit::status).filter(|exit| *exit != Exit::Ok).unwrap_or(Exit::Own);
         }
         if with_output {
-            output::say(&failure(client, &label(run, step, task), task, shown.as_ref()).await);
+            output::eprint_line(&failure(client, &label(run, step, task), task, shown.as_ref()).await);
         }
     }
     let reason = run.task.note.as_ref().map(|note| format!(": {}", output::clean(note)));
-    output::say(&format!("\ntaskd: run {id} {state}{}", reason.unwrap_or_default()));
+    output::eprint_line(&format!("\ntaskd: run {id} {state}{}", reason.unwrap_or_default()));
     // A plain retry does not help if the reason recommends an option.
     if !run.task.archived && !run.task.note.as_deref().is_some_and(ResumeAdvice::is_in) {
-        output::say(&format!("hint: to resume it, run {}", Hint::Retry(id)));
+        output::eprint_line(&format!("hint: to resume it, run {}", Hint::Retry(id)));
     }
     exit
 }
@@ -135,7 +135,8 @@ impl Progress {
         changed.retain(|step| self.states.insert(step.step.name.clone(), step.state) != Some(step.state));
         changed.sort_by_key(|step| (!is_finished(step), step.finished_ms.unwrap_or(u64::MAX)));
         for step in changed {
-            self.status.suspend(|| output::say(&describe::tone(step).paint(&output::clean(&change(step)))));
+            self.status
+                .suspend(|| output::eprint_line(&describe::tone(step).paint(&output::clean(&change(step)))));
         }
         let running: Vec<_> = run.steps.iter().filter(|step| step.state == StepState::Running).collect();
         if running.is_empty() {

@@ -67,7 +67,7 @@ pub(super) async fn restore(
     link.sync("/").await.map_err(|error| unread(&error))?;
     let there = children(link, root).await?;
     if !there.is_empty() {
-        refuse_the_living(link, layout).await?;
+        reject_running_nodes(link, layout).await?;
         if !over.replaces {
             let message = format!(
                 "{root} is not empty (it contains {}): restore into another root, or add --force to \
@@ -82,7 +82,7 @@ pub(super) async fn restore(
         if over.waits {
             let granted = now.map_or(Duration::ZERO, |found| Survey::of(&found).fence());
             wait(over.fence.max(granted)).await;
-            refuse_the_living(link, layout).await?;
+            reject_running_nodes(link, layout).await?;
         }
         wipe(link, layout).await?;
     }
@@ -110,7 +110,7 @@ pub(super) async fn restore(
     // Last, because nodes join as soon as this record exists.
     batch.create(link, layout.cluster(), record).await?;
     batch.flush(link).await?;
-    refuse_the_living(link, layout).await?;
+    reject_running_nodes(link, layout).await?;
     Ok(Restored { cluster, epoch, nodes: nodes + 1 })
 }
 
@@ -121,7 +121,7 @@ async fn wait(fence: Duration) {
         return;
     }
     let span = fence + DRIFT;
-    output::say(&format!(
+    output::eprint_line(&format!(
         "waiting {:.0}s for any tasks of the old cluster to terminate; use --stopped to skip this wait",
         span.as_secs_f64()
     ));
@@ -151,22 +151,22 @@ fn reborn(cluster: ClusterId, snapshot: &Snapshot) -> Result<Vec<u8>, Failure> {
 }
 
 /// Fails if a node of the existing cluster is still connected to the coordination service.
-async fn refuse_the_living(link: &Link, layout: &Layout) -> Result<(), Failure> {
-    let mut living = children(link, &layout.members()).await?;
-    living.extend(children(link, &layout.candidates()).await?);
+async fn reject_running_nodes(link: &Link, layout: &Layout) -> Result<(), Failure> {
+    let mut running = children(link, &layout.members()).await?;
+    running.extend(children(link, &layout.candidates()).await?);
     // A persistent `leader` is the placeholder of an unresolved rollback, which a restore may replace.
     let leader = link.exists(&layout.leader()).await.map_err(|error| unread(&error))?;
     if leader.is_some_and(|stat| stat.ephemeral_owner.is_some()) {
-        living.push("a leader".to_owned());
+        running.push("a leader".to_owned());
     }
-    if living.is_empty() {
+    if running.is_empty() {
         return Ok(());
     }
     let message = format!(
         "{} has live members ({} ephemeral nodes): stop every node first. If a node was killed, wait \
          a few seconds for its session to expire, and try again",
         layout.root(),
-        living.len()
+        running.len()
     );
     Err(Failure::new(Exit::Failure, message))
 }

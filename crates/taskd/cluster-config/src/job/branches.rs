@@ -38,7 +38,7 @@ pub(super) fn one_or_more<'a, 'i>(
 ) -> Vec<Field<'a, 'i>> {
     let Some(array) = field.value.get_ref().as_array() else { return vec![field.clone()] };
     if array.is_empty() {
-        field.refuse(problems, "the array is empty");
+        field.reject(problems, "the array is empty");
     }
     field.list(problems, max, "an array")
 }
@@ -66,7 +66,7 @@ fn comparison(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Comp
     if found.is_none() {
         let message = "a comparison needs either value or exit_code, and one of equals, not_equals, greater_than and \
                        less_than; for several comparisons, use an array";
-        field.refuse(problems, message);
+        field.reject(problems, message);
     }
     found
 }

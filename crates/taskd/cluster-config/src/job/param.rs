@@ -57,7 +57,7 @@ pub(super) fn read<'a, 'i>(
 
 fn choices<'a, 'i>(field: &Field<'a, 'i>, problems: &mut Problems<'_>) -> Vec<Field<'a, 'i>> {
     if field.value.get_ref().as_array().is_some_and(|choices| choices.is_empty()) {
-        field.refuse(problems, "must not be empty: list the permitted values, or remove the key");
+        field.reject(problems, "must not be empty: list the permitted values, or remove the key");
     }
     field.list(problems, usize::MAX, "an array of the permitted values")
 }

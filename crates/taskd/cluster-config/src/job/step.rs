@@ -100,7 +100,7 @@ pub(super) fn reject(keys: &mut Keys<'_, '_, '_, '_>, names: &[&'static str], me
     let present = keys.section.entries();
     // Taking an absent key would make it a suggestion for unknown keys.
     for name in names.iter().copied().filter(|name| present.iter().any(|(key, ..)| key == name)) {
-        keys.take(name).iter().for_each(|field| field.refuse(keys.problems, message));
+        keys.take(name).iter().for_each(|field| field.reject(keys.problems, message));
     }
 }
 

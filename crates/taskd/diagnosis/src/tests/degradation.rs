@@ -70,14 +70,14 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     }
     row("certificates expire", &expired);
     silent(&mut input.members[2]);
-    input.refusals = [(input.members[2].address.clone(), reason)].into();
+    input.rejections = [(input.members[2].address.clone(), reason)].into();
     row("a member that requires encryption has the certificate of another CA", &input);
     let denied = |input: &StatusInput, index: usize| Excluded {
         node: input.members[index].node.clone(),
         address: input.members[index].address.clone(),
         is_own: input.members[index].node == input.node,
         problem: "is excluded from leadership and tasks because the others deny its certificate".to_owned(),
-        remedy: "block its access to ZooKeeper".to_owned(),
+        hint: "block its access to ZooKeeper".to_owned(),
     };
     input.excluded = vec![denied(&input, 2)];
     row("a member is denied", &input);
@@ -159,7 +159,7 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
         row(what, &input);
     }
     let mut input = healthy();
-    (input.timing.session, input.timing.session_asked) = (s(10.0), s(4.0));
+    (input.timing.session, input.timing.session_requested) = (s(10.0), s(4.0));
     input.flapping = vec![Flapping { node: node("n3"), again: 4, span: s(290.0) }];
     input.line[2].held_down = Some(s(12.3));
     input.line[2].failed = Some((1, "it did not come to serve by its deadline".to_owned()));

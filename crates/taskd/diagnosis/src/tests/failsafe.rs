@@ -41,7 +41,7 @@ fn an_outage_reports_what_happens_to_addresses_and_tasks() {
     for (input, expected, ready) in rows {
         let diagnosis = diagnose(&input);
         assert!(diagnosis.summary.contains(expected), "{}", diagnosis.summary);
-        assert_eq!(diagnosis.remedy.unwrap().words.contains("do not stop any node"), ready, "{expected}");
+        assert_eq!(diagnosis.hint.unwrap().message.contains("do not stop any node"), ready, "{expected}");
         assert_eq!(is_ready(&input).is_ok(), ready, "{expected}");
     }
 }
@@ -79,7 +79,7 @@ fn a_pending_node_is_reported_after_a_minute_or_without_a_sponsor() {
         it.roster.extend(it.awaited.clone());
     }));
     assert_eq!(diagnosis.health, Health::Degraded);
-    assert_eq!(diagnosis.remedy.unwrap().command.unwrap().line, "taskd node release old1 old2");
+    assert_eq!(diagnosis.hint.unwrap().command.unwrap().line, "taskd node release old1 old2");
 }
 
 #[test]
@@ -87,14 +87,14 @@ fn a_node_that_waits_for_its_namesake_is_not_told_to_start_it() {
     let diagnosis = diagnose(&with_roster(healthy(), |it| it.awaited = vec![node("n2")]));
     assert!(diagnosis.summary.contains("n2 cannot take over"), "{}", diagnosis.summary);
     let expected = "make sure that the previous n2 is powered off, and then run taskd node release n2";
-    assert_eq!(diagnosis.remedy.unwrap().words, expected);
+    assert_eq!(diagnosis.hint.unwrap().message, expected);
 }
 
 #[test]
 fn a_node_that_cannot_join_is_not_told_to_keep_running() {
     let mut input = outage(|it| it.active = true);
     input.own.barrier = Some(Advice::new("ZooKeeper contains a different cluster", "stop this node"));
-    assert!(!diagnose(&input).remedy.unwrap().words.contains("do not stop any node"));
+    assert!(!diagnose(&input).hint.unwrap().message.contains("do not stop any node"));
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn an_absent_node_that_sends_heartbeats_is_not_missing() {
         diagnosis.summary.ends_with("members; n3 is running but has no ZooKeeper session"),
         "{diagnosis:?}"
     );
-    assert!(diagnosis.remedy.unwrap().words.starts_with("on n3: check the connection"));
+    assert!(diagnosis.hint.unwrap().message.starts_with("on n3: check the connection"));
 }
 
 #[test]
@@ -118,14 +118,14 @@ fn a_renamed_node_is_to_be_forgotten_instead_of_started() {
     input.absent = vec![AbsentNode { node: node("old"), address, since_ms: 0, stopped: false }];
     let diagnosis = diagnose(&input);
     assert!(diagnosis.summary.ends_with("and n3 now has its address"), "{diagnosis:?}");
-    assert_eq!(diagnosis.remedy.unwrap().command.unwrap().line, "taskd node forget old");
+    assert_eq!(diagnosis.hint.unwrap().command.unwrap().line, "taskd node forget old");
 }
 
 #[test]
 fn an_outage_names_the_node_that_failsafe_mode_needs() {
     let mut input = outage(|_| ());
     silent(&mut input.members[2]);
-    assert!(diagnose(&input).remedy.unwrap().words.contains("if taskd has stopped on n3, start it"));
+    assert!(diagnose(&input).hint.unwrap().message.contains("if taskd has stopped on n3, start it"));
 }
 
 #[test]
@@ -137,5 +137,5 @@ fn the_fences_of_one_node_are_reported_once() {
     let expected = "members; 3 tasks on n3 are waiting for the node's fence to expire; the first will be \
                     rescheduled in 6.6 s, and the last fence expires in 31.6 s";
     assert!(diagnosis.summary.ends_with(expected), "{diagnosis:?}");
-    assert!(diagnosis.remedy.unwrap().words.contains("an earlier daemon"));
+    assert!(diagnosis.hint.unwrap().message.contains("an earlier daemon"));
 }

@@ -11,7 +11,7 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     row("a node that joins, unasked servers", &fresh(Work::Join, 0.3));
     let mut input = fresh(Work::Join, 95.0);
     input.own.joins_failed = 3;
-    input.own.trouble = Some("no session with ZooKeeper".to_owned());
+    input.own.last_error = Some("no session with ZooKeeper".to_owned());
     servers(&mut input, &[ServerState::Refuses, ServerState::NoAnswer, ServerState::Silent]);
     row("ZooKeeper unreachable at boot, each server in its own way", &input);
     servers(&mut input, &[ServerState::NoRoute; 3]);
@@ -26,7 +26,7 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     let mut input = fresh(Work::Join, 12.0);
     servers(&mut input, &[ServerState::Serves; 3]);
     let barrier = |error: quorum::JoinError| error.barrier();
-    input.own.barrier = barrier(quorum::JoinError::Refused { path: "/taskd/cluster".to_owned() });
+    input.own.barrier = barrier(quorum::JoinError::AccessDenied { path: "/taskd/cluster".to_owned() });
     row("ZooKeeper refuses the node's credentials", &input);
     let named = input.service.hosts.parse::<coord::Hosts>().unwrap().servers;
     let lone = vec![named[1].clone()];
@@ -67,9 +67,9 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     row("nobody stands: not eligible, silent, stopping", &input);
     let mut input = vacant(7.0);
     input.line.clear();
-    input.own.trouble = Some("there are 7 candidates already, so this node does not stand".to_owned());
+    input.own.last_error = Some("there are 7 candidates already, so this node does not stand".to_owned());
     row("nobody stands yet", &input);
-    input.own.trouble = Some(
+    input.own.last_error = Some(
         "it cannot read the task log, since record 7 is of the kind \"x\", which this release does not know: upgrade this node"
             .to_owned(),
     );
@@ -89,7 +89,7 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     input.line.truncate(1);
     row("elected and recovering, with nobody behind it", &input);
     let mut input = healthy();
-    (input.serving, input.asked) = (None, false);
+    (input.serving, input.members_queried) = (None, false);
     if let Some(leader) = &mut input.leader {
         (leader.serving, leader.known_for) = (false, s(2.2));
     }
@@ -112,7 +112,7 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     row("the leader is gone, just now", &input);
     let mut refused = input.clone();
     let reason = "its certificate is not accepted here: it has expired".to_owned();
-    refused.refusals = [(refused.leader.as_ref().unwrap().address.clone(), reason)].into();
+    refused.rejections = [(refused.leader.as_ref().unwrap().address.clone(), reason)].into();
     row("the leader has an expired certificate", &refused);
     let leader = |input: &mut StatusInput, since: f64| {
         if let Some(leader) = &mut input.leader {
@@ -134,7 +134,7 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     leader(&mut input, 30.0);
     row("the leader is cut off from here alone, or hangs", &input);
     let why = "its certificate is not accepted here: it has expired".to_owned();
-    input.refusals.insert("10.0.0.1:10601".to_owned(), why);
+    input.rejections.insert("10.0.0.1:10601".to_owned(), why);
     row("this node does not accept the leader's certificate", &input);
     let mut input = healthy();
     input.serving = None;
@@ -191,7 +191,7 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     row("the session expired, and the node joins again", &input);
     let said =
         "joining again: this node belongs to cluster 1, but /taskd/cluster is cluster 2: check the root";
-    input.own.trouble = Some(said.to_owned());
+    input.own.last_error = Some(said.to_owned());
     let (expected, found) = (proto::ClusterId::from_u128(1), proto::ClusterId::from_u128(2));
     let path = "/taskd/cluster".to_owned();
     input.own.barrier = barrier(quorum::JoinError::Foreign { expected, found, path });
@@ -202,7 +202,7 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     servers(&mut input, &[ServerState::Serves; 3]);
     row("the session expired, and the servers have no cluster", &input);
     (input.own.barrier, input.service.servers) = (None, Vec::new());
-    input.own.trouble =
+    input.own.last_error =
         Some("joining again: no session with ZooKeeper at 10.0.0.1:2181 within 4s".to_owned());
     input.serving = Some((node("n1"), Epoch(5)));
     row("the same while another leads", &input);

@@ -12,14 +12,15 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     input.vips.notes = vec!["DRY RUN on n1 and n2: no address is put on an interface there".to_owned()];
     row("all is well, but virtual IPs are nowhere", &input);
     input.vips.findings = vec![VipProblem {
-        words: "service iscsi: BLOCKED: n1 does not put its addresses, since 52:54:00:12:34:56 answers for 172.0.20.241 on eth1"
+        message: "service iscsi: BLOCKED: n1 does not put its addresses, since 52:54:00:12:34:56 answers for 172.0.20.241 on eth1"
             .to_owned(),
-        remedy: Some("find the machine with 52:54:00:12:34:56 and take the address off it".to_owned()),
+        hint: Some("find the machine with 52:54:00:12:34:56 and take the address off it".to_owned()),
         command: None,
     }];
     row("a service is blocked", &input);
 
-    let said = |by: &str, reason: &str| Said { by: Some(by.into()), reason: Some(reason.into()), at_ms: 0 };
+    let said =
+        |by: &str, reason: &str| Annotation { by: Some(by.into()), reason: Some(reason.into()), at_ms: 0 };
     let mut input = healthy();
     input.drained =
         BTreeMap::from([(node("n3"), Drain { said: said("ada", "new disks"), deadline_ms: None })]);

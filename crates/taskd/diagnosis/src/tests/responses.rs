@@ -52,7 +52,7 @@ fn a_starting_member_is_not_reported_as_lacking_a_certificate() {
         input.members.iter_mut().for_each(|member| member.encryption = Some(required.clone()));
         let (mut status, address) = (response("n2", Vec::new()), input.members[2].address.clone());
         members::merge_response(&mut input, &mut status, &address, Ok(response("n3", listed_by_n3)));
-        crate::encryption::findings(&input).into_iter().map(|finding| finding.words).collect::<Vec<_>>()
+        crate::encryption::findings(&input).into_iter().map(|finding| finding.message).collect::<Vec<_>>()
     };
     assert_eq!(problems(Vec::new()), [""; 0]);
     let of_release_1 = MemberStatus { encryption: None, ..member("n3", 3) };

@@ -25,16 +25,12 @@ pub(crate) fn access(settings: &Settings, directory: Option<&Directory>) -> Repo
             );
             let consequence =
                 "all local users, and all remote users who can reach the port, have the operator role";
-            let remedy = format!(
+            let hint = format!(
                 "create /etc/taskd/access.toml on every node (see etc/access.toml), set access.file to that path in {}, \
                  and restart the node",
                 settings.name()
             );
-            return Report::of(
-                CHECK,
-                vec![Finding::warning("access-open", problem, consequence, remedy)],
-                "",
-            );
+            return Report::of(CHECK, vec![Finding::warning("access-open", problem, consequence, hint)], "");
         }
     };
     Report::of(CHECK, Vec::new(), found)

@@ -45,7 +45,7 @@ pub(crate) fn addresses(vip: &Vip, network: &Network, right: &Right) -> Report {
         return Report::of(CHECK, Vec::new(), "not configured on this node");
     }
     let mut findings = Vec::new();
-    let (missing, remedy) = match right {
+    let (missing, hint) = match right {
         Right::Given => (None, String::new()),
         Right::NotInUnit(unit) => (
             Some(format!("{unit}.service")),
@@ -66,12 +66,12 @@ pub(crate) fn addresses(vip: &Vip, network: &Network, right: &Right) -> Report {
                 "vip-not-permitted",
                 problem,
                 "the node cannot start (vip.backend is \"netlink\")",
-                remedy,
+                hint,
             )
         } else {
             let consequence =
                 "the node manages virtual IPs in dry-run mode and does not add them to an interface";
-            Finding::warning("vip-not-permitted", problem, consequence, remedy)
+            Finding::warning("vip-not-permitted", problem, consequence, hint)
         });
     }
     for (role, interface) in &vip.interfaces {

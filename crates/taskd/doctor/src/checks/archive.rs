@@ -148,9 +148,9 @@ fn directory(found: &Directory, context: Context<'_>, spans_machines: bool) -> R
 fn unwritable(found: &Directory, user: Option<(u32, &str)>) -> Option<Finding> {
     let Resolved { protected, parents, target } = &found.resolved;
     let shown = protected.path.display();
-    let finding = |reason: String, remedy: String| {
+    let finding = |reason: String, hint: String| {
         let problem = format!("the archive {shown} is not writable: {reason}");
-        Some(Finding::error("archive-not-writable", problem, NOT_ARCHIVED, remedy))
+        Some(Finding::error("archive-not-writable", problem, NOT_ARCHIVED, hint))
     };
     let nearest = match target {
         Ok(entry) => entry,
@@ -171,7 +171,7 @@ fn unwritable(found: &Directory, user: Option<(u32, &str)>) -> Option<Finding> {
     let (uid, name) = user.filter(|(uid, _)| *uid != 0)?;
     let lacks =
         |entry: &Entry, bits: u32| entry.mode & bits & if entry.owner == uid { 0o700 } else { 0o077 } == 0;
-    let (closed, remedy) = match parents.iter().find(|parent| parent.is_dir && lacks(parent, 0o111)) {
+    let (closed, hint) = match parents.iter().find(|parent| parent.is_dir && lacks(parent, 0o111)) {
         Some(parent) => (parent, format!("run chmod a+x {}", quoted(&parent.path.to_string_lossy()))),
         None if lacks(nearest, 0o222) || lacks(nearest, 0o111) => {
             (nearest, format!("run install -d -m 700 -o {} {}", quoted(name), quoted(&shown.to_string())))
@@ -180,18 +180,18 @@ fn unwritable(found: &Directory, user: Option<(u32, &str)>) -> Option<Finding> {
     };
     finding(
         format!("{} has mode {:o}, and the node runs as {name}", closed.path.display(), closed.mode),
-        remedy,
+        hint,
     )
 }
 
 /// Returns true if `unit` mounts `path` read-only.
 fn is_sandboxed(unit: &Unit, path: &Path) -> bool {
-    let words = |key| unit.all(key).iter().flat_map(|line| line.split_whitespace());
-    let listed = words("ReadWritePaths").chain(words("BindPaths")).flat_map(|word| word.split(':'));
+    let tokens = |key| unit.all(key).iter().flat_map(|line| line.split_whitespace());
+    let listed = tokens("ReadWritePaths").chain(tokens("BindPaths")).flat_map(|word| word.split(':'));
     let mut listed = listed.map(|word| word.trim_matches('"').trim_start_matches(['-', '+']));
     unit.value("ProtectSystem") == Some("strict")
         && !listed.any(|writable| !writable.is_empty() && path.starts_with(writable))
-        && !words("StateDirectory").any(|name| path.starts_with(Path::new("/var/lib").join(name)))
+        && !tokens("StateDirectory").any(|name| path.starts_with(Path::new("/var/lib").join(name)))
 }
 
 fn bucket(found: &Bucket, config: &Config, context: Context<'_>) -> Report {

@@ -24,7 +24,7 @@ pub(crate) fn certificate(found: &Certificate, now_ms: u64) -> Report {
 
 fn lifetime(found: &Certificate, now_ms: u64) -> Option<Finding> {
     let (path, own) = (found.path.display(), &found.own);
-    let remedy = format!(
+    let hint = format!(
         "run taskd cert node {} on the machine that has the CA, and replace {path} with the new file; the node \
          reloads it automatically",
         own.subject
@@ -43,7 +43,7 @@ fn lifetime(found: &Certificate, now_ms: u64) -> Option<Finding> {
             "certificate-expired",
             format!("{path} expired on {}", day(own.not_after_ms)),
             "other nodes reject new connections from this node",
-            remedy,
+            hint,
         ));
     }
     let soon = RENEW_WITHIN_MS.min(own.not_after_ms.saturating_sub(own.not_before_ms) / 3);
@@ -52,7 +52,7 @@ fn lifetime(found: &Certificate, now_ms: u64) -> Option<Finding> {
             "certificate-expires",
             format!("{path} expires in {} days, on {}", left / DAY_MS, day(own.not_after_ms)),
             "after that date, other nodes will reject new connections from this node",
-            remedy,
+            hint,
         )
     })
 }

@@ -15,7 +15,7 @@ pub(crate) fn cluster(status: &ClusterStatus) -> Report {
 
 /// Reports that the local node has stopped. `file` is its configuration file, and `unit` its systemd unit.
 pub(crate) fn down(file: &str, unit: Option<&str>) -> Report {
-    let remedy = match unit {
+    let hint = match unit {
         Some(unit) => {
             format!("run systemctl start {unit}; to see why the node stopped, run journalctl -u {unit} -n 50")
         }
@@ -27,24 +27,24 @@ pub(crate) fn down(file: &str, unit: Option<&str>) -> Report {
         "node-down",
         "the node on this machine is no longer running",
         "tasks run only on the remaining nodes, if there are any",
-        remedy,
+        hint,
     );
     Report::of("node", vec![finding], "")
 }
 
 fn health(status: &ClusterStatus) -> Report {
-    let remedy = status
+    let hint = status
         .remedy
         .clone()
         .unwrap_or_else(|| "run taskd cluster status for the state of each node".to_owned());
-    let remedy = proto::finding::further_remedies(status).fold(remedy, |all, next| format!("{all}; {next}"));
+    let hint = proto::finding::further_hints(status).fold(hint, |all, next| format!("{all}; {next}"));
     let finding = match status.health {
         Health::Healthy => None,
         Health::Degraded if !is_serving(status.log.as_ref(), status.stalls.as_ref()) => Some(Finding::error(
             "cluster-degraded",
             &status.summary,
             "the leader is not serving requests, so tasks are not accepted or started",
-            remedy,
+            hint,
         )),
         Health::Degraded => Some(Finding::warning(
             "cluster-degraded",
@@ -56,13 +56,13 @@ fn health(status: &ClusterStatus) -> Report {
             } else {
                 "tasks still run, but the cluster has reduced capacity or redundancy"
             },
-            remedy,
+            hint,
         )),
         Health::NoLeader => Some(Finding::error(
             "cluster-no-leader",
             &status.summary,
             "no tasks start until a leader is elected",
-            remedy,
+            hint,
         )),
     };
     Report::of("cluster", finding.into_iter().collect(), &status.summary)
@@ -75,7 +75,7 @@ fn failsafe(status: &ClusterStatus) -> Report {
     let absent =
         failsafe.roster.iter().filter(|node| status.members.iter().all(|member| member.node != **node));
     let absent = absent.map(NodeId::as_str).collect::<Vec<_>>().join(" ");
-    let remedy = if absent.is_empty() {
+    let hint = if absent.is_empty() {
         "run taskd doctor again if a node has just started; otherwise, correct the cause".to_owned()
     } else {
         format!("start the absent nodes or, if they are powered off, run taskd node release {absent}")
@@ -85,7 +85,7 @@ fn failsafe(status: &ClusterStatus) -> Report {
             "failsafe-unavailable",
             format!("failsafe mode is unavailable because {problem}"),
             "an outage of ZooKeeper would remove virtual IPs or terminate running tasks",
-            remedy,
+            hint,
         )
     });
     Report::of(
@@ -111,12 +111,12 @@ fn releases(status: &ClusterStatus) -> Report {
         level: member.level.unwrap_or(FIRST),
     });
     let levels = Levels { cluster: status.level.unwrap_or(FIRST), members: members.collect() };
-    let finding = pending_upgrade(&levels).filter(|_| status.level.is_some()).map(|(problem, remedy)| {
+    let finding = pending_upgrade(&levels).filter(|_| status.level.is_some()).map(|(problem, hint)| {
         Finding::warning(
             "upgrade-unfinished",
             format!("an upgrade has not been finished: {problem}"),
             "the features of the new release remain disabled, and nodes of the old release can still rejoin",
-            remedy,
+            hint,
         )
     });
     let release =

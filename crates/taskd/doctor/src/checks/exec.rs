@@ -33,10 +33,10 @@ pub(crate) fn users(users: &[TaskUser], node: Option<(u32, &str)>, has_submitter
 fn finding(user: &TaskUser, node: Option<(u32, &str)>, has_submitters: bool) -> Option<Finding> {
     let name = &user.name;
     let key = if user.is_default { "exec.user" } else { "exec.users" };
-    let unusable = |id, problem: String, remedy: String| match user.is_default {
-        true => Finding::error(id, problem, "the node does not accept tasks", remedy),
+    let unusable = |id, problem: String, hint: String| match user.is_default {
+        true => Finding::error(id, problem, "the node does not accept tasks", hint),
         false => {
-            Finding::warning(id, problem, format!("tasks with --user {name} cannot run on this node"), remedy)
+            Finding::warning(id, problem, format!("tasks with --user {name} cannot run on this node"), hint)
         }
     };
     let Some(account) = user.account.as_ref().ok()? else {

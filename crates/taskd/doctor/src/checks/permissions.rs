@@ -44,10 +44,10 @@ impl Fault {
 }
 
 pub(crate) fn permissions(found: &Permissions, users: Users<'_>) -> Report {
-    let judge = Judge { found, users };
+    let checker = Checker { found, users };
     let mut groups: Vec<(Fault, Vec<&Path>, Vec<String>)> = Vec::new();
     for resolved in &found.paths {
-        for (path, fault) in judge.faults(resolved) {
+        for (path, fault) in checker.faults(resolved) {
             if !groups.iter().any(|(known, ..)| *known == fault) {
                 groups.push((fault.clone(), Vec::new(), Vec::new()));
             }
@@ -59,7 +59,7 @@ pub(crate) fn permissions(found: &Permissions, users: Users<'_>) -> Report {
     }
     let findings = groups.into_iter().map(|(fault, paths, nouns)| finding(fault, &paths, &nouns)).collect();
     let checked = Report::of(CHECK, findings, "files that grant access are protected from other users");
-    Report::all([checked, judge.unchecked()])
+    Report::all([checked, checker.unchecked()])
 }
 
 fn add<T: PartialEq>(list: &mut Vec<T>, item: T) {
@@ -71,11 +71,11 @@ fn add<T: PartialEq>(list: &mut Vec<T>, item: T) {
 fn finding(fault: Fault, paths: &[&Path], nouns: &[String]) -> Finding {
     let listed: Vec<_> = paths.iter().take(LISTED_MAX).map(|path| path.display().to_string()).collect();
     let arguments: Vec<_> = listed.iter().map(|path| quoted(path)).collect();
-    let mut remedy = fault.hint.replacen("{}", &arguments.join(" "), 1);
+    let mut hint = fault.hint.replacen("{}", &arguments.join(" "), 1);
     let subject = match paths.len().saturating_sub(LISTED_MAX) {
         0 => text::and(&listed),
         more => {
-            remedy.push_str("; then run taskd doctor again for the remaining files");
+            hint.push_str("; then run taskd doctor again for the remaining files");
             format!("{} and {more} more", listed.join(", "))
         }
     };
@@ -84,7 +84,7 @@ fn finding(fault: Fault, paths: &[&Path], nouns: &[String]) -> Finding {
         severity: fault.severity,
         problem: format!("{subject} {} {}", if paths.len() == 1 { "is" } else { "are" }, fault.state),
         consequence: fault.impact.replacen("{}", &text::and(nouns), 1),
-        remedy,
+        remedy: hint,
     }
 }
 
@@ -120,12 +120,12 @@ fn disclosure(kind: Kind) -> Option<(&'static str, &'static str, &'static str)> 
     })
 }
 
-struct Judge<'a> {
+struct Checker<'a> {
     found: &'a Permissions,
     users: Users<'a>,
 }
 
-impl Judge<'_> {
+impl Checker<'_> {
     fn faults<'r>(&self, resolved: &'r Resolved) -> Vec<(&'r Path, Fault)> {
         let Resolved { protected, parents, target } = resolved;
         let kind = protected.kind;

@@ -124,11 +124,11 @@ fn down(servers: &[Server], serves: bool) -> Option<Finding> {
         }
         Ok(Srvr::Foreign) => Some(format!("{} is not a ZooKeeper server", server.address)),
         Ok(Srvr::Serves { .. } | Srvr::Forbidden) => None,
-        Err(Silence::Refused) => Some(format!("{} is not running", server.address)),
+        Err(Silence::NotListening) => Some(format!("{} is not running", server.address)),
         Err(why) => Some(format!("{}: {why}", server.address)),
     };
     let down: Vec<_> = servers.iter().filter_map(state).collect();
-    let remedy = remedy(servers, servers.iter().find(|server| state(server).is_some())?);
+    let hint = hint_for(servers, servers.iter().find(|server| state(server).is_some())?);
     let what = text::and(&down);
     // A server whose mode is unknown may be serving.
     let serves = serves
@@ -137,7 +137,7 @@ fn down(servers: &[Server], serves: bool) -> Option<Finding> {
         let problem =
             format!("{} of {} ZooKeeper servers are unavailable: {what}", down.len(), servers.len());
         let consequence = "the ensemble tolerates fewer failures; without a quorum, the cluster has no leader and no tasks start";
-        Finding::warning("zookeeper-server-down", problem, consequence, remedy)
+        Finding::warning("zookeeper-server-down", problem, consequence, hint)
     } else {
         let problem = format!("ZooKeeper has no quorum: {what}");
         let is_alone =
@@ -148,12 +148,12 @@ fn down(servers: &[Server], serves: bool) -> Option<Finding> {
                 "the cluster has no leader, no tasks start, and running tasks are terminated after about 20 s"
             }
         };
-        Finding::error("zookeeper-no-quorum", problem, consequence, remedy)
+        Finding::error("zookeeper-no-quorum", problem, consequence, hint)
     })
 }
 
 /// Returns the hint for restoring `servers`. `down` is the first one that is not serving.
-fn remedy(servers: &[Server], down: &Server) -> String {
+fn hint_for(servers: &[Server], down: &Server) -> String {
     // `--check` reads the members from ZooKeeper's files, which this machine may not have.
     let hosts: Vec<_> = servers.iter().map(|server| host_and_port(&server.address)).collect();
     let members: Vec<_> = hosts.iter().map(|(host, _)| *host).collect();
@@ -163,7 +163,7 @@ fn remedy(servers: &[Server], down: &Server) -> String {
         false => "taskd coordination setup --check".to_owned(),
     };
     // Starting a server does not help if all are running but cannot form a quorum.
-    let stopped = servers.iter().find(|server| server.srvr == Err(Silence::Refused));
+    let stopped = servers.iter().find(|server| server.srvr == Err(Silence::NotListening));
     match stopped.or_else(|| down.srvr.is_err().then_some(down)) {
         Some(stopped) => {
             let (host, _) = host_and_port(&stopped.address);
@@ -236,11 +236,11 @@ fn numbers(version: &str) -> Vec<u32> {
 pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
     const CHECK: &str = "ZooKeeper's timing";
     // Debian's ZooKeeper uses a tick of 3 s if its file does not set one.
-    let told = servers.iter().find_map(|server| {
+    let reported = servers.iter().find_map(|server| {
         let conf = server.conf.as_ref().or(server.local.as_ref().map(|local| &local.config))?;
         Some((server, conf, Duration::from_millis(conf.number("tickTime").unwrap_or(3_000))))
     });
-    let Some((server, conf, tick)) = told else {
+    let Some((server, conf, tick)) = reported else {
         return Report::unchecked(
             CHECK,
             "run taskd doctor on a ZooKeeper server, or add conf to 4lw.commands.whitelist in zoo.cfg",
@@ -257,7 +257,7 @@ pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
             seconds(tick),
             seconds(ours.tick)
         );
-        let remedy = format!(
+        let hint = format!(
             "set tickTime={} in zoo.cfg on every server, {RESTART}; or set coordination.tick = \"{}ms\" on every node",
             ours.tick.as_millis(),
             tick.as_millis()
@@ -268,10 +268,10 @@ pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
                 seconds(session),
                 seconds(ours.session_timeout)
             );
-            Finding::warning("zookeeper-tick", problem, consequence, remedy)
+            Finding::warning("zookeeper-tick", problem, consequence, hint)
         } else {
             let consequence = "a leader can continue to act after its session has expired, at the same time as its successor";
-            Finding::error("zookeeper-tick", problem, consequence, remedy)
+            Finding::error("zookeeper-tick", problem, consequence, hint)
         });
     }
     let limit = |name: &str, ticks: u32| {
@@ -279,7 +279,7 @@ pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
         conf.number(name).map_or(tick.saturating_mul(ticks), Duration::from_millis)
     };
     let (least, most) = (limit("minSessionTimeout", 2), limit("maxSessionTimeout", 20));
-    let asked = ours.session_timeout;
+    let requested = ours.session_timeout;
     if least > most {
         findings.push(Finding::error(
             "zookeeper-session-limits",
@@ -291,13 +291,13 @@ pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
             "the ZooKeeper server cannot start",
             "lower minSessionTimeout or raise maxSessionTimeout in zoo.cfg; the defaults are 2 and 20 times tickTime",
         ));
-    } else if findings.is_empty() && !(least..=most).contains(&asked) {
-        let granted = asked.max(least).min(most);
+    } else if findings.is_empty() && !(least..=most).contains(&requested) {
+        let granted = requested.max(least).min(most);
         findings.push(Finding::warning(
             "zookeeper-session-timeout",
             format!(
                 "coordination.session_timeout is {}, but ZooKeeper at {address} only allows {} to {}",
-                seconds(asked),
+                seconds(requested),
                 seconds(least),
                 seconds(most)
             ),
@@ -365,7 +365,7 @@ mod tests {
     fn ensembles() {
         use Mode::{Follower, Leader, Standalone};
         let three = [serves(1, Leader), serves(2, Follower), serves(3, Follower)];
-        let refused = || server(3, Err(Silence::Refused));
+        let refused = || server(3, Err(Silence::NotListening));
         let old = server(3, Ok(Srvr::Serves { version: "3.5.9".to_owned(), mode: Follower, zxid: 1 }));
         // Each row has the servers, the number of nodes, and the expected findings.
         let rows: [(&[Server], usize, &[&str]); 9] = [

@@ -25,14 +25,14 @@ pub(crate) struct Certificate {
 /// A file cannot be read. The message includes its path.
 pub(crate) fn read(tls: &Tls) -> Result<Option<Certificate>, String> {
     let Some(path) = tls.cert.clone() else { return Ok(None) };
-    let contents = |path: &Path| fs::read(path).map_err(|error| said(path, &error));
+    let contents = |path: &Path| fs::read(path).map_err(|error| describe_error(path, &error));
     let file = contents(&path)?;
     let key = tls.key.clone().unwrap_or_else(|| path.clone());
-    let private = certificates::read_key(&contents(&key)?).map_err(|error| said(&key, &error))?;
-    let certificates = certificates::read(&file).map_err(|error| said(&path, &error))?;
-    let bundle = Bundle::of(private, certificates).map_err(|error| said(&path, &error))?;
+    let private = certificates::read_key(&contents(&key)?).map_err(|error| describe_error(&key, &error))?;
+    let certificates = certificates::read(&file).map_err(|error| describe_error(&path, &error))?;
+    let bundle = Bundle::of(private, certificates).map_err(|error| describe_error(&path, &error))?;
     let trusted = match &tls.ca {
-        Some(ca) => certificates::read(&contents(ca)?).map_err(|error| said(ca, &error))?,
+        Some(ca) => certificates::read(&contents(ca)?).map_err(|error| describe_error(ca, &error))?,
         None => bundle.trusted.clone(),
     };
     let (Some(own), Some(chain)) = (bundle.own().cloned(), bundle.path_to(&trusted)) else { return Ok(None) };
@@ -45,6 +45,6 @@ pub(crate) fn read(tls: &Tls) -> Result<Option<Certificate>, String> {
     }))
 }
 
-fn said(path: &Path, error: &dyn std::error::Error) -> String {
+fn describe_error(path: &Path, error: &dyn std::error::Error) -> String {
     format!("cannot read {}: {error}", path.display())
 }

@@ -21,7 +21,7 @@ pub(crate) enum Failure {
 }
 
 /// Sends `word` to a server, and returns its response.
-pub(crate) async fn ask(tls: &Tls, host: &str, port: u16, word: Word) -> Result<String, Failure> {
+pub(crate) async fn query(tls: &Tls, host: &str, port: u16, word: Word) -> Result<String, Failure> {
     let exchange = async {
         let stream = TcpStream::connect((host, port)).await.map_err(|error| Failure::Silent(error.into()))?;
         let stream = tls.connect_to_ensemble(stream, host).await.map_err(|error| failed(&error))?;

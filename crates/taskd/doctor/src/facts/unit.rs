@@ -60,10 +60,10 @@ impl Unit {
 
     /// Returns the value of a flag in the unit's command, such as `--on-stop`.
     pub(crate) fn flag(&self, name: &str) -> Option<&str> {
-        let mut words = self.command();
-        while let Some(word) = words.next() {
+        let mut tokens = self.command();
+        while let Some(word) = tokens.next() {
             match word.strip_prefix(name) {
-                Some("") => return words.next(),
+                Some("") => return tokens.next(),
                 Some(rest) if rest.starts_with('=') => return rest.get(1..),
                 _ => {}
             }

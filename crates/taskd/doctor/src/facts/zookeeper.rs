@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use coord::{Hosts, Server as Address};
-use ensemble::{Environment, KEEPER, Paths, Silence, Srvr, Word, ZooCfg, ask};
+use ensemble::{Environment, KEEPER, Paths, Silence, Srvr, Word, ZooCfg, query};
 use futures::future::join_all;
 use tls::Tls;
 
@@ -15,7 +15,7 @@ use super::secure_port::{self, Failure};
 use super::volume::{self, Volume};
 
 /// The timeout for one query to a server.
-const ANSWER_WITHIN: Duration = Duration::from_millis(900);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Upper bound on the size of a configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -63,32 +63,35 @@ pub(crate) async fn read(hosts: &Hosts, tls: Option<&Tls>) -> Vec<Server> {
 async fn server(at: &Address, tls: Option<&Tls>) -> Server {
     let host = at.host.trim_matches(['[', ']']);
     let question = async |word| match tls {
-        Some(tls) => secure_port::ask(tls, host, at.port, word).await,
-        None => ask(host, at.port, word, ANSWER_WITHIN).await.map_err(Failure::Silent),
+        Some(tls) => secure_port::query(tls, host, at.port, word).await,
+        None => query(host, at.port, word, QUERY_TIMEOUT).await.map_err(Failure::Silent),
     };
     let (srvr, conf, local) = tokio::join!(question(Word::Srvr), question(Word::Conf), local(host, at.port));
     let (srvr, tls_error) = match srvr {
-        Ok(answer) => (Ok(answer), None),
+        Ok(response) => (Ok(response), None),
         Err(Failure::Silent(why)) => (Err(why), None),
         Err(Failure::Tls(why)) => (Err(Silence::Closed), Some(why)),
     };
     Server {
         address: at.to_string(),
-        is_keeper: srvr.as_ref().is_ok_and(|answer| answer.contains(KEEPER)),
-        srvr: srvr.map(|answer| Srvr::parse(&answer)),
+        is_keeper: srvr.as_ref().is_ok_and(|response| response.contains(KEEPER)),
+        srvr: srvr.map(|response| Srvr::parse(&response)),
         tls_error,
-        conf: conf.ok().map(|answer| ZooCfg::parse(&answer)).filter(|conf| conf.get("tickTime").is_some()),
+        conf: conf
+            .ok()
+            .map(|response| ZooCfg::parse(&response))
+            .filter(|conf| conf.get("tickTime").is_some()),
         local,
     }
 }
 
 async fn local(host: &str, port: u16) -> Option<Local> {
-    let found = tokio::time::timeout(ANSWER_WITHIN, tokio::net::lookup_host((host, port))).await;
+    let found = tokio::time::timeout(QUERY_TIMEOUT, tokio::net::lookup_host((host, port))).await;
     let addresses: Vec<_> = found.ok()?.ok()?.collect();
     let read = tokio::task::spawn_blocking(move || {
         addresses.into_iter().any(is_here).then(|| files(port)).flatten()
     });
-    tokio::time::timeout(ANSWER_WITHIN, read).await.ok()?.ok()?
+    tokio::time::timeout(QUERY_TIMEOUT, read).await.ok()?.ok()?
 }
 
 /// Returns true for an address of this machine, because only such an address can be bound.
@@ -102,9 +105,9 @@ fn files(port: u16) -> Option<Local> {
     let running = processes.filter_map(|entry| {
         let process = entry.path();
         let command = fs::read(process.join("cmdline")).ok()?;
-        let words: Vec<_> = command.split(|byte| *byte == 0).map(String::from_utf8_lossy).collect();
-        let main = words.iter().position(|word| word == MAIN)?;
-        let (options, command) = words.split_at_checked(main)?;
+        let tokens: Vec<_> = command.split(|byte| *byte == 0).map(String::from_utf8_lossy).collect();
+        let main = tokens.iter().position(|word| word == MAIN)?;
+        let (options, command) = tokens.split_at_checked(main)?;
         let named = Path::new(command.get(1)?.as_ref()).to_owned();
         // The server may run in a container with its own file system, which only root can access.
         let (file, seen) = match named.strip_prefix("/") {

@@ -23,7 +23,7 @@ const MEMBER_WITHIN: Duration = Duration::from_millis(2_500);
 const MEMBERS_WITHIN: Duration = Duration::from_millis(3_500);
 
 /// The number of members that are queried concurrently.
-const MEMBERS_AT_ONCE: usize = 64;
+const MEMBER_CONCURRENCY: usize = 64;
 
 impl ApiServer {
     /// Returns the entries that match `filter`. Also queries the other members, unless the request came from a member.
@@ -38,7 +38,7 @@ impl ApiServer {
         let (own, archived, ()) = tokio::join!(
             tokio::time::timeout(MEMBER_WITHIN, own),
             self.archived_audit(&filter),
-            self.ask_members(&filter, &mut pages)
+            self.query_members(&filter, &mut pages)
         );
         match own {
             Ok(page) => pages.add(page),
@@ -76,23 +76,23 @@ impl ApiServer {
     }
 
     /// Adds the entries of all other members.
-    async fn ask_members(&self, filter: &AuditFilter, pages: &mut Pages) {
+    async fn query_members(&self, filter: &AuditFilter, pages: &mut Pages) {
         let Some(view) = self.node_state.view() else { return };
         // Compared by address, because another member may have the same id by mistake.
         let others = view.members.iter().filter(|member| member.address != self.options.address);
         let mut silent: BTreeMap<_, _> =
             others.map(|member| (member.address.clone(), member.node.clone())).collect();
-        let answers = stream::iter(silent.clone())
+        let responses = stream::iter(silent.clone())
             .map(|(address, node)| async move {
-                let answer = tokio::time::timeout(MEMBER_WITHIN, self.ask_audit(&address, filter)).await;
-                (address, node, answer.unwrap_or_else(|_| Err("did not respond in time".to_owned())))
+                let response = tokio::time::timeout(MEMBER_WITHIN, self.query_audit(&address, filter)).await;
+                (address, node, response.unwrap_or_else(|_| Err("did not respond in time".to_owned())))
             })
-            .buffer_unordered(MEMBERS_AT_ONCE)
+            .buffer_unordered(MEMBER_CONCURRENCY)
             .take_until(tokio::time::sleep(MEMBERS_WITHIN));
-        tokio::pin!(answers);
-        while let Some((address, node, answer)) = answers.next().await {
+        tokio::pin!(responses);
+        while let Some((address, node, response)) = responses.next().await {
             silent.remove(&address);
-            match answer {
+            match response {
                 Ok(page) => pages.add(page),
                 Err(why) => pages.miss(node, why),
             }
@@ -103,7 +103,7 @@ impl ApiServer {
     }
 
     /// Returns the entries of the member at `address`, or the reason why they are missing.
-    async fn ask_audit(&self, address: &str, filter: &AuditFilter) -> Result<AuditPage, String> {
+    async fn query_audit(&self, address: &str, filter: &AuditFilter) -> Result<AuditPage, String> {
         let (client, release) = self
             .options
             .peers
@@ -115,7 +115,7 @@ impl ApiServer {
         }
         let mut context = tarpc::context::current();
         context.deadline = std::time::Instant::now() + MEMBER_WITHIN;
-        let answer = client.audit(context, Via::Peer, filter.clone()).await;
-        answer.map_err(|error| format!("did not respond: {error}"))?.map_err(|error| error.message)
+        let response = client.audit(context, Via::Peer, filter.clone()).await;
+        response.map_err(|error| format!("did not respond: {error}"))?.map_err(|error| error.message)
     }
 }

@@ -97,9 +97,9 @@ impl ApiServer {
                 self.change_here(&change, None).await
             }
             Err(error) if error.kind == ApiErrorKind::Unknown && !change.dry_run => {
-                self.after_a_lost_leader(context, change, &before, error).await
+                self.recover_lost_apply(context, change, &before, error).await
             }
-            answer => answer,
+            result => result,
         }
     }
 
@@ -116,7 +116,7 @@ impl ApiServer {
     }
 
     /// Determines whether a lost leader committed the revision, and if so, has the next leader finish applying it.
-    async fn after_a_lost_leader(
+    async fn recover_lost_apply(
         &self,
         context: Context,
         change: ConfigChange,
@@ -155,7 +155,7 @@ impl ApiServer {
         let ConfigChange { text, expected, dry_run, owner, by } = change;
         let new = self.parse(text).await?;
         let verdict = vip::config::check(&new.services, self.timing());
-        let mut refusals = verdict.errors;
+        let mut errors = verdict.errors;
         let mut warnings = verdict.warnings;
         let before = self.before(*expected).await?;
         // The earlier configuration may come from another release and be only partly readable.
@@ -165,13 +165,13 @@ impl ApiServer {
             None => PresentWorkload::from(&old.workload),
             Some(leader) => {
                 let examined = leader.examine(new.workload.clone()).await?;
-                refusals.extend(examined.refusals);
+                errors.extend(examined.rejections);
                 warnings.extend(shortened(examined.notes, NOTES_MAX));
                 examined.present
             }
         };
-        if !refusals.is_empty() {
-            return Err(invalid(&shortened(refusals, NOTES_MAX).join("\n")));
+        if !errors.is_empty() {
+            return Err(invalid(&shortened(errors, NOTES_MAX).join("\n")));
         }
         let drift = drift(present, &new).await?;
         let store = self.config_store()?;
@@ -200,7 +200,7 @@ impl ApiServer {
             tracing::info!(revision, changes, owner, "cluster configuration applied");
         }
         let pending = match leader {
-            Some(_) => match self.options.settler.settle(again).await {
+            Some(_) => match self.options.reconciler.settle(again).await {
                 Ok(problems) if problems.is_empty() => None,
                 Ok(problems) => Some(format!(
                     "some changes could not be applied; the leader retries every few seconds:\n{}",

@@ -63,7 +63,7 @@ pub(super) enum CallKind {
 
 impl CallKind {
     /// Upper bound on the time that a call of this kind waits for the cluster to have a leader.
-    const fn patience(self) -> Duration {
+    const fn leader_timeout(self) -> Duration {
         match self {
             Self::Read | Self::Sync => LEADERLESS_READ_MAX,
             Self::Watch
@@ -80,7 +80,7 @@ impl CallKind {
     }
 
     /// Returns the hint for a call whose response was lost after the leader may have executed it.
-    const fn after_a_loss(self) -> &'static str {
+    const fn lost_response_hint(self) -> &'static str {
         match self {
             Self::Read | Self::Watch | Self::Wait => "try again",
             Self::Sync => "the request may have been executed. Send a new one with a higher seq",
@@ -127,10 +127,10 @@ impl ApiServer {
     ) -> Result<Leader, ApiError> {
         let now = Instant::now();
         let left = context.deadline.saturating_duration_since(now).saturating_sub(RETURN_TRIP);
-        let give_up = now + left.min(kind.patience());
+        let give_up = now + left.min(kind.leader_timeout());
         let mut node_state = self.node_state.clone();
         loop {
-            let mut trouble = None;
+            let mut cause = None;
             if let Some(handle) = node_state.dispatcher() {
                 return Ok(Leader::Here(handle.restricted_to(self.permit.clone())));
             }
@@ -140,7 +140,7 @@ impl ApiServer {
                     if node_state.quorum().is_none_or(|quorum| !leads(&quorum)) {
                         return Err(ApiError::new(ApiErrorKind::NoLeader, deposed));
                     }
-                    trouble = Some(deposed);
+                    cause = Some(deposed);
                 }
                 (Via::Client, Some(address)) if address != self.options.address => {
                     let peers = &self.options.peers;
@@ -152,7 +152,7 @@ impl ApiServer {
                     match client {
                         Ok(client) => return Ok(Leader::There(client, *context, address)),
                         Err(error) => {
-                            trouble = Some(format!("the leader at {address} is not responding: {error}"));
+                            cause = Some(format!("the leader at {address} is not responding: {error}"));
                         }
                     }
                 }
@@ -161,8 +161,8 @@ impl ApiServer {
             let left = give_up.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 // Computed only here, because it examines every member and many calls may be waiting.
-                let trouble = trouble.unwrap_or_else(|| self.options.status.why_no_leader());
-                return Err(nothing_done(kind, &trouble));
+                let cause = cause.unwrap_or_else(|| self.options.status.why_no_leader());
+                return Err(nothing_done(kind, &cause));
             }
             // An unresponsive leader may be replaced before this node's view changes, so the wait is short.
             drop(tokio::time::timeout(left.min(Duration::from_millis(200)), node_state.changed()).await);
@@ -183,7 +183,7 @@ impl ApiServer {
         };
         if response.is_err() {
             // A request that is stuck in the connection would block all later ones.
-            client::net::forget_if_silent(&self.options.peers, Service::Api, address);
+            client::net::evict_if_silent(&self.options.peers, Service::Api, address);
         }
         relay(response, kind)
     }
@@ -205,13 +205,13 @@ impl ApiServer {
             CallKind::Read | CallKind::Watch | CallKind::Wait => {
                 ApiError::new(ApiErrorKind::NoLeader, replaced)
             }
-            _ => ApiError::new(ApiErrorKind::Unknown, format!("{replaced}; {}", kind.after_a_loss())),
+            _ => ApiError::new(ApiErrorKind::Unknown, format!("{replaced}; {}", kind.lost_response_hint())),
         }
     }
 }
 
 /// Returns the error for a call that found no leader and therefore changed nothing.
-fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
+fn nothing_done(kind: CallKind, cause: &str) -> ApiError {
     let end = match kind {
         CallKind::Write => "nothing was queued or changed. Try again, or run taskd cluster status",
         CallKind::Notify => "nothing was sent. Try again, or run taskd cluster status",
@@ -226,7 +226,7 @@ fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
             "tasks cannot be shown until a leader is available. See taskd cluster status"
         }
     };
-    ApiError::new(ApiErrorKind::NoLeader, format!("{trouble}; {end}"))
+    ApiError::new(ApiErrorKind::NoLeader, format!("{cause}; {end}"))
 }
 
 /// The pauses between the attempts of one call to reach the leader.
@@ -251,7 +251,7 @@ impl Retries {
         error: ApiError,
     ) -> Result<(), ApiError> {
         let left = context.deadline.saturating_duration_since(Instant::now()).saturating_sub(RETURN_TRIP);
-        let left = left.min(self.kind.patience().saturating_sub(self.begun.elapsed()));
+        let left = left.min(self.kind.leader_timeout().saturating_sub(self.begun.elapsed()));
         if left <= LAST_ATTEMPT {
             // During an outage, a former leader's response does not name the cause.
             let cause = server.options.status.why_disconnected().unwrap_or(error.message);
@@ -277,13 +277,13 @@ fn leads(quorum: &quorum::Handle) -> bool {
 }
 
 /// Returns the leader's response to a forwarded call. A transport error becomes an [`ApiError`].
-pub(super) fn relay<T>(answer: Result<Result<T, ApiError>, RpcError>, kind: CallKind) -> Result<T, ApiError> {
-    let lost = match answer {
-        Ok(answer) => return answer,
+pub(super) fn relay<T>(result: Result<Result<T, ApiError>, RpcError>, kind: CallKind) -> Result<T, ApiError> {
+    let lost = match result {
+        Ok(result) => return result,
         Err(RpcError::DeadlineExceeded) => "timed out waiting for the leader".to_owned(),
         Err(error) => format!("lost the connection to the leader ({error})"),
     };
-    Err(ApiError::new(ApiErrorKind::Unknown, format!("{lost}; {}", kind.after_a_loss())))
+    Err(ApiError::new(ApiErrorKind::Unknown, format!("{lost}; {}", kind.lost_response_hint())))
 }
 
 /// Calls a method of the leader, in this process or on another node. Retries if the called node responds that it is not the

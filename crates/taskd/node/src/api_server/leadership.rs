@@ -5,7 +5,7 @@ use std::time::Instant;
 use proto::NodeId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::operate::NodeReleased;
-use quorum::{ForgetError, HandoverError, PriorityError};
+use quorum::{HandoverError, PriorityError, RemoveNodeError};
 
 use super::ApiServer;
 use crate::links;
@@ -18,11 +18,11 @@ impl ApiServer {
     }
 
     /// Removes a node from the cluster's list of known nodes.
-    pub(super) async fn forget(&self, node: NodeId) -> Result<(), ApiError> {
+    pub(super) async fn remove_node(&self, node: NodeId) -> Result<(), ApiError> {
         let Some(quorum) = self.node_state.quorum() else {
             return Err(ApiError::new(ApiErrorKind::NoLeader, "this node has left the cluster"));
         };
-        quorum.forget_node(node).await.map_err(|error| forget_failed(&error))
+        quorum.remove_node(node).await.map_err(|error| remove_failed(&error))
     }
 
     /// Abandons the attempts on an absent node, and removes it from the roster. A name that has no attempts and is not known is
@@ -100,18 +100,20 @@ fn handover_failed(error: &HandoverError) -> ApiError {
         HandoverError::TimedOut => ApiErrorKind::Unknown,
         HandoverError::AlreadyLeads(_)
         | HandoverError::NotACandidate { .. }
-        | HandoverError::NobodyReady
+        | HandoverError::NoCandidateReady
         | HandoverError::Busy => ApiErrorKind::Conflict,
     };
     ApiError::new(kind, error.to_string())
 }
 
-fn forget_failed(error: &ForgetError) -> ApiError {
+fn remove_failed(error: &RemoveNodeError) -> ApiError {
     let kind = match error {
-        ForgetError::NotKnown { .. } => ApiErrorKind::NotFound,
-        ForgetError::Unknown(_) => ApiErrorKind::Unknown,
-        ForgetError::Stopped => ApiErrorKind::NoLeader,
-        ForgetError::Present(_) | ForgetError::Contended | ForgetError::Failed(_) => ApiErrorKind::Conflict,
+        RemoveNodeError::NotKnown { .. } => ApiErrorKind::NotFound,
+        RemoveNodeError::Unknown(_) => ApiErrorKind::Unknown,
+        RemoveNodeError::Stopped => ApiErrorKind::NoLeader,
+        RemoveNodeError::Present(_) | RemoveNodeError::Contended | RemoveNodeError::Failed(_) => {
+            ApiErrorKind::Conflict
+        }
     };
     ApiError::new(kind, error.to_string())
 }

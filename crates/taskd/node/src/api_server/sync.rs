@@ -50,7 +50,7 @@ impl ApiServer {
         let renewal = self.renew_by_promises(worker, holding);
         match timeout_at(due + wait, &mut forwarded).await {
             // After an ordinary change of leader, the worker must retry without delay.
-            Ok(Err(error)) if is_unanswered(&error) => {
+            Ok(Err(error)) if has_no_response(&error) => {
                 match timeout_at(due, self.next_leader(leader)).await {
                     Ok(()) => Err(error),
                     Err(_) => renewal.await.ok_or(error),
@@ -60,7 +60,7 @@ impl ApiServer {
             Err(_) => tokio::select! {
                 biased;
                 response = &mut forwarded => match response {
-                    Err(error) if is_unanswered(&error) => renewal.await.ok_or(error),
+                    Err(error) if has_no_response(&error) => renewal.await.ok_or(error),
                     response => response,
                 },
                 // A renewal discards the leader's response, so a leader that is merely slow must not cause one.
@@ -109,7 +109,8 @@ impl ApiServer {
     /// Returns a response that only renews the worker's lease, or `None` if any node has not promised.
     async fn renew_by_promises(&self, worker: NodeId, holding: Vec<AttemptId>) -> Option<SyncResponse> {
         let promisers = self.options.failsafe.access().promisers;
-        let until = promisers.ask(vec![Subject::Attempts(worker.clone())], holding).await.pop()?.ok()?;
+        let until =
+            promisers.request_promises(vec![Subject::Attempts(worker.clone())], holding).await.pop()?.ok()?;
         // The worker counts from when it sent the request, which is earlier than now.
         let lease_ms = u64::try_from(until.since(self.options.clock.now()).as_millis()).ok()?;
         (lease_ms > 0).then(|| SyncResponse {
@@ -123,6 +124,6 @@ impl ApiServer {
 }
 
 /// Returns true if the error means that no leader has responded, as opposed to a leader's rejection.
-fn is_unanswered(error: &ApiError) -> bool {
+fn has_no_response(error: &ApiError) -> bool {
     matches!(error.kind, ApiErrorKind::NoLeader | ApiErrorKind::Unknown)
 }

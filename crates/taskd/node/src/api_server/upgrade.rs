@@ -13,10 +13,10 @@ use super::ApiServer;
 
 /// The maximum time to wait for the leader to observe the new level. Without the wait, the leader could reject a new feature that
 /// the caller uses immediately afterward.
-const HEARD_WITHIN: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval at which the leader's level is polled.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl ApiServer {
     pub(super) async fn finish(
@@ -27,9 +27,9 @@ impl ApiServer {
         let quorum = self.joined_quorum()?;
         let mut finished =
             quorum.finish_upgrade(order.without).await.map_err(|error| upgrade_failed(&error))?;
-        let until = Instant::now() + HEARD_WITHIN;
+        let until = Instant::now() + PROPAGATION_TIMEOUT;
         // Timeouts are harmless: without a leader, there is no stale level to wait for, and no list of known nodes.
-        let _ = timeout_at(until, self.heard_by_leader(finished.level)).await;
+        let _ = timeout_at(until, self.wait_for_leader_level(finished.level)).await;
         if finished.was < finished.level
             && let Ok(Some(away)) = timeout_at(until, self.away(context)).await
         {
@@ -39,10 +39,10 @@ impl ApiServer {
     }
 
     /// Waits until the leader has observed that the cluster is at `level`.
-    async fn heard_by_leader(&self, level: u32) {
+    async fn wait_for_leader_level(&self, level: u32) {
         loop {
             let here = self.node_state.dispatcher().is_some();
-            let heard = if here {
+            let leader_level = if here {
                 self.node_state.view().map(|view| view.level)
             } else if let Some(address) = self.node_state.leader_address()
                 && let Ok(client) = self.options.peers.api(&address).await
@@ -52,10 +52,10 @@ impl ApiServer {
             } else {
                 None
             };
-            if heard >= Some(level) {
+            if leader_level >= Some(level) {
                 return;
             }
-            sleep(ASK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

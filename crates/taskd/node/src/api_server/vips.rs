@@ -24,7 +24,7 @@ impl ApiServer {
     }
 
     /// Returns the error for a virtual IP request that this node can neither serve nor forward to the leader.
-    fn takes_no_part(&self) -> ApiError {
+    fn vips_unavailable(&self) -> ApiError {
         let node = &self.options.node;
         let message = if self.options.holds_vips {
             format!(
@@ -45,7 +45,7 @@ impl ApiServer {
             Some((view, leader)) => known(&view).map(|view| vip::page(view, leader.as_ref())),
             None => match self.instead(via).await {
                 Some(client) => relay(client.vips(context, Via::Peer).await, CallKind::Read),
-                None => Err(self.takes_no_part()),
+                None => Err(self.vips_unavailable()),
             },
         }
     }
@@ -59,7 +59,7 @@ impl ApiServer {
         let Some((view, leader)) = self.vip_view() else {
             return match self.instead(via).await {
                 Some(client) => relay(client.vip_why(context, Via::Peer, service).await, CallKind::Read),
-                None => Err(self.takes_no_part()),
+                None => Err(self.vips_unavailable()),
             };
         };
         vip::why(known(&view)?, leader.as_ref(), &service)
@@ -79,7 +79,7 @@ impl ApiServer {
             return match order {
                 VipOrder::Drain { node, why } => self.drain(node, why).await,
                 VipOrder::Undrain { node } => self.undrain(node).await,
-                VipOrder::Move { .. } | VipOrder::Release { .. } => Err(self.takes_no_part()),
+                VipOrder::Move { .. } | VipOrder::Release { .. } => Err(self.vips_unavailable()),
             };
         };
         if let VipOrder::Move { service, .. } | VipOrder::Release { service } = &order {

@@ -17,7 +17,7 @@ pub(super) fn too_low(
 ) -> ApiError {
     let (who, role, grants, least) = (caller, rights.role, &rights.grants, required_role(need));
     let mode = gate.mode();
-    let remedy = match (caller, &*mode) {
+    let hint = match (caller, &*mode) {
         (Caller::User(_), _) if is_behind_root => {
             "root has read-only access over HTTP because proxies run as root; send a bearer token \
                  (taskd token new), or use the Unix socket"
@@ -88,5 +88,5 @@ pub(super) fn too_low(
             format!("{who} can only submit tasks and modify their own tasks")
         }
     };
-    ApiError::forbidden(format!("permission denied: {may}; {remedy}"))
+    ApiError::forbidden(format!("permission denied: {may}; {hint}"))
 }

@@ -47,27 +47,27 @@ impl Directory {
         if let Some((_, user)) = known.filter(|(at, _)| at.elapsed() < FRESH) {
             return user;
         }
-        let answer = async {
+        let lookup = async {
             let permit = Arc::clone(&self.permits).acquire_owned().await.ok()?;
             let (look_up, this) = (self.look_up, self.clone());
-            let asked = tokio::task::spawn_blocking(move || {
+            let task = tokio::task::spawn_blocking(move || {
                 let user = look_up(id);
-                this.remember(user.clone());
+                this.cache(user.clone());
                 drop(permit);
                 user
             });
-            asked.await.ok()
+            task.await.ok()
         };
-        if let Ok(Some(user)) = tokio::time::timeout(within, answer).await {
+        if let Ok(Some(user)) = tokio::time::timeout(within, lookup).await {
             return user;
         }
         tracing::debug!(user = id, "timed out looking up the user name; check getent passwd");
         let unnamed = User::unnamed(id);
-        self.remember(unnamed.clone());
+        self.cache(unnamed.clone());
         unnamed
     }
 
-    fn remember(&self, user: User) {
+    fn cache(&self, user: User) {
         let mut known = self.known.lock();
         if known.len() >= USERS_MAX {
             known.retain(|_, (at, _)| at.elapsed() < FRESH);

@@ -226,7 +226,7 @@ impl Gate {
         } else {
             "; processes on other machines can impersonate nodes (node.insecure)"
         };
-        let (rules, words) = match &*self.mode() {
+        let (rules, description) = match &*self.mode() {
             Mode::Open if listen.ip().is_loopback() => (
                 "open".to_owned(),
                 format!("OPEN: all local users have full access{runs}; to restrict access, set access.file"),
@@ -254,7 +254,7 @@ impl Gate {
                 (rules.fingerprint(), format!("rules from {}{submitters}{beyond}", path.display()))
             }
         };
-        AccessStatus { rules, words }
+        AccessStatus { rules, words: description }
     }
 }
 

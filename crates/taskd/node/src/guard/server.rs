@@ -171,16 +171,16 @@ where
 
     /// Returns the task with this ID or prefix.
     async fn task(&self, context: Context, id: &str) -> Result<TaskView, ApiError> {
-        let asked = ApiRequest::Show { via: Via::Client, id: id.to_owned() };
-        match self.ask(context, asked).await? {
+        let request = ApiRequest::Show { via: Via::Client, id: id.to_owned() };
+        match self.query(context, request).await? {
             ApiResponse::Show(found) => found,
-            _ => Err(mixed_up()),
+            _ => Err(unexpected_response()),
         }
     }
 
-    async fn ask(&self, context: Context, request: ApiRequest) -> Result<ApiResponse, ApiError> {
-        let answer = Box::pin(self.inner.clone().serve(context, request)).await;
-        answer.map_err(|error| ApiError::new(ApiErrorKind::Internal, error.to_string()))
+    async fn query(&self, context: Context, request: ApiRequest) -> Result<ApiResponse, ApiError> {
+        let response = Box::pin(self.inner.clone().serve(context, request)).await;
+        response.map_err(|error| ApiError::new(ApiErrorKind::Internal, error.to_string()))
     }
 }
 
@@ -191,7 +191,7 @@ pub(crate) fn owner(caller: &Caller) -> Option<Box<str>> {
         .then(|| caller.to_string().into())
 }
 
-fn mixed_up() -> ApiError {
+fn unexpected_response() -> ApiError {
     ApiError::new(
         ApiErrorKind::Internal,
         "internal error: the response does not match the request; this is a bug in taskd",
@@ -249,7 +249,7 @@ where
 
     async fn serve(self, context: Context, mut request: ApiRequest) -> Result<ApiResponse, ServerError> {
         let mut call = None;
-        let refused = if via(&request) == Via::Peer {
+        let denial = if via(&request) == Via::Peer {
             if self.connection.proven_node || *self.gate.mode() == Mode::Open {
                 return self.inner.serve(context, request).await;
             }
@@ -262,21 +262,21 @@ where
             let rights = self.rights();
             match self.admit(&rights, context, &mut request).await {
                 Ok(()) => {
-                    let answer = self.answer(&rights, context, request).await;
-                    if let Ok(answer) = &answer {
-                        counted.end(failure(answer));
+                    let response = self.respond(&rights, context, request).await;
+                    if let Ok(response) = &response {
+                        counted.end(failure(response));
                     }
-                    return answer;
+                    return response;
                 }
                 Err(error) => error,
             }
         };
         if let Some(counted) = call {
-            counted.end(Some(&refused));
+            counted.end(Some(&denial));
         }
-        if refused.is_forbidden() {
-            self.audit.refused(&self.connection.named, &request, &refused.message);
+        if denial.is_forbidden() {
+            self.audit.record_denial(&self.connection.named, &request, &denial.message);
         }
-        Ok(rejection(&request, refused))
+        Ok(rejection(&request, denial))
     }
 }

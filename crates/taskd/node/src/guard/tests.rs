@@ -63,7 +63,7 @@ impl Scene {
 }
 
 /// Returns the task's payload as the caller sees it, or the message of the denial.
-async fn ask(
+async fn query(
     guard: &Guard<impl Serve<Req = ApiRequest, Resp = ApiResponse> + Clone>,
     cancel: bool,
 ) -> Result<String, String> {
@@ -81,14 +81,14 @@ async fn ask(
 async fn what_is_roots_is_not_for_everybody_behind_a_proxy() {
     let scene = Scene::new(Mode::Private).await;
     let itself = scene.guard(Caller::User(User::root()), Hop::Direct);
-    assert!(ask(&itself, false).await.unwrap().contains("s3cret"));
-    assert!(ask(&itself, true).await.is_ok());
+    assert!(query(&itself, false).await.unwrap().contains("s3cret"));
+    assert!(query(&itself, true).await.is_ok());
 
     let behind = scene.guard(Caller::User(User::root()), Hop::PerhapsProxy);
     assert_eq!(behind.role(), Role::Reader);
-    let seen = ask(&behind, false).await.unwrap();
+    let seen = query(&behind, false).await.unwrap();
     assert!(seen.contains("backup") && !seen.contains("s3cret"), "{seen}");
-    let refused = ask(&behind, true).await.unwrap_err();
+    let refused = query(&behind, true).await.unwrap_err();
     assert!(refused.contains("proxies run as root"), "{refused}");
 }
 
@@ -96,10 +96,10 @@ async fn what_is_roots_is_not_for_everybody_behind_a_proxy() {
 async fn an_open_node_is_not_open_to_strangers_over_https() {
     let scene = Scene::new(Mode::Open).await;
     let caller = || Caller::Elsewhere([192, 0, 2, 1].into());
-    assert!(ask(&scene.guard(caller(), Hop::PerhapsProxy), true).await.is_ok());
+    assert!(query(&scene.guard(caller(), Hop::PerhapsProxy), true).await.is_ok());
     let stranger = scene.guard(caller(), Hop::Stranger);
     for cancel in [false, true] {
-        let refused = ask(&stranger, cancel).await.unwrap_err();
+        let refused = query(&stranger, cancel).await.unwrap_err();
         assert!(refused.contains("access.file"), "{refused}");
     }
 }
@@ -113,8 +113,8 @@ async fn a_token_that_lapses_ends_what_has_begun_with_it() {
     let clock = ManualClock::default();
     let token = Bearer { secret, clock: Arc::new(clock.clone()) };
     let guard = scene.guard(Caller::Token("ci".to_owned()), Hop::Token(token));
-    assert!(ask(&guard, false).await.is_ok());
+    assert!(query(&guard, false).await.is_ok());
     clock.advance(Duration::from_secs(60));
-    let refused = ask(&guard, false).await.unwrap_err();
+    let refused = query(&guard, false).await.unwrap_err();
     assert!(refused.contains("has expired"), "{refused}");
 }

@@ -8,7 +8,7 @@ use client::net::Origin;
 /// The listeners of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case", const_into_str)]
-pub(crate) enum Entrance {
+pub(crate) enum ListenerKind {
     /// The RPC port for nodes and clients.
     Port,
     /// The Unix socket.
@@ -17,11 +17,11 @@ pub(crate) enum Entrance {
     Http,
 }
 
-impl Entrance {
+impl ListenerKind {
     pub(super) const ALL: [Self; 3] = [Self::Port, Self::Socket, Self::Http];
 }
 
-impl From<Origin> for Entrance {
+impl From<Origin> for ListenerKind {
     fn from(origin: Origin) -> Self {
         match origin {
             Origin::Unix { .. } => Self::Socket,
@@ -36,16 +36,16 @@ pub(crate) struct Connections(Arc<[AtomicU64; 3]>);
 
 /// A guard that counts a connection as open until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Open(Connections, Entrance);
+pub(crate) struct Open(Connections, ListenerKind);
 
 impl Connections {
     /// Counts a connection that was just accepted, until the returned value is dropped.
-    pub(crate) fn open(&self, entrance: Entrance) -> Open {
+    pub(crate) fn open(&self, entrance: ListenerKind) -> Open {
         self.0[entrance as usize].fetch_add(1, Ordering::Relaxed);
         Open(self.clone(), entrance)
     }
 
-    pub(super) fn count(&self, entrance: Entrance) -> u64 {
+    pub(super) fn count(&self, entrance: ListenerKind) -> u64 {
         self.0[entrance as usize].load(Ordering::Relaxed)
     }
 }

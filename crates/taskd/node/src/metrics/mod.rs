@@ -24,7 +24,7 @@ use clock::SharedClock;
 use instruments::{Counter, Registry};
 use prometheus_client::encoding::prometheus_text;
 
-pub(crate) use self::connections::{Connections, Entrance};
+pub(crate) use self::connections::{Connections, ListenerKind};
 use self::snapshot::Snapshot;
 use crate::encryption::Encryption;
 use crate::guard::Gate;

@@ -17,7 +17,7 @@ use proto::status::{AbsentNode, LogStatus, Stalls, is_serving};
 use proto::vip::LocalPhase;
 use quorum::Role;
 
-use super::{Entrance, Sources, archive, workers};
+use super::{ListenerKind, Sources, archive, workers};
 use crate::guard::Mode;
 use crate::node_state::NodeState;
 
@@ -131,7 +131,7 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
     let right =
         runner.map(|runner| runner.may_run_until().map_or(0.0, |until| until.since(now).as_secs_f64()));
     let listeners =
-        Entrance::ALL.map(|entrance| (entrance.into_str(), number(sources.connections.count(entrance))));
+        ListenerKind::ALL.map(|entrance| (entrance.into_str(), number(sources.connections.count(entrance))));
     let stalls = sources.stalls.all();
     let stalls = stalls.map(|stalls| (stalls.component(), stalls.take_longest().as_secs_f64()));
     let vips = published.vips.as_ref().map(|vips| Arc::clone(&vips.view().borrow()));
@@ -265,7 +265,7 @@ fn of_leader(led: &Gauges, absent: &[AbsentNode]) -> Vec<Gauge> {
             "1 if the node sends heartbeats but receives no tasks because it has a fault or is \
              quarantined",
             "node",
-            led.nodes.iter().map(|node| (&node.node, yes(node.unfit))),
+            led.nodes.iter().map(|node| (&node.node, yes(node.unhealthy))),
         ),
         one("paused", "1 if an operator has paused the cluster", Some(yes(led.paused))),
         by(

@@ -10,7 +10,7 @@ fn a_node_that_vanished_is_silent_and_a_stopped_one_is_gone() {
         node: node.parse().unwrap(),
         state,
         drained,
-        unfit: false,
+        unhealthy: false,
         attempts,
     };
     let absent = |node: &str, stopped| AbsentNode {

@@ -85,7 +85,7 @@ pub(super) async fn report(options: &Options, dispatcher: &dispatcher::Handle) -
 
 fn reason(service: &ServiceView, holder: Option<&NodeId>) -> String {
     let why = match (holder, &service.trouble) {
-        (None, Some(trouble)) => trouble,
+        (None, Some(problem)) => problem,
         _ => &service.why,
     };
     why.trim_end_matches('.').to_owned()

@@ -123,9 +123,9 @@ impl Monitor {
         }
         let mut stalls = network;
         let beyond = |span, units: u32| (span >= self.unit * units).then(|| millis(span));
-        if let Some((uncommitted, unanswered)) = self.ages(state) {
+        if let Some((uncommitted, unresponsive_for)) = self.ages(state) {
             stalls.commit_ms = beyond(uncommitted, reachability::FAILS_AFTER);
-            stalls.requests_ms = beyond(unanswered, STALLED_UNITS);
+            stalls.requests_ms = beyond(unresponsive_for, STALLED_UNITS);
         }
         let level = state.view.as_ref().map(|view| view.level);
         let starved = starvation(state.starved_since.map(|since| self.clock.now().since(since)), level);
@@ -146,8 +146,8 @@ impl Monitor {
 
     /// Returns the time without progress that counts toward a handover, or `None` if this node does not lead.
     pub(crate) fn impaired_for(&self, state: &NodeState) -> Option<Duration> {
-        let (uncommitted, unanswered) = self.ages(state)?;
-        Some(if unanswered >= self.unit * IMPAIRED_UNITS { unanswered } else { uncommitted })
+        let (uncommitted, unresponsive_for) = self.ages(state)?;
+        Some(if unresponsive_for >= self.unit * IMPAIRED_UNITS { unresponsive_for } else { uncommitted })
     }
 
     /// Returns the time since the log last made progress, and the time since the dispatcher last responded.

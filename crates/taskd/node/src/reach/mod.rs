@@ -121,7 +121,7 @@ impl Prober {
                     }
                     // Only the leader watches the members.
                     None if monitor.report(now).is_some()
-                        || matches!(role, Role::Candidate { asked: Some(_) }) =>
+                        || matches!(role, Role::Candidate { leader_round: Some(_) }) =>
                     {
                         quorum.refresh();
                     }
@@ -178,7 +178,8 @@ impl Prober {
     async fn silent(&self, dispatcher: dispatcher::Handle) -> Done {
         let within = self.unit * REFRESH;
         let runners = tokio::time::timeout(within, dispatcher.capacities()).await.unwrap_or_default();
-        let silent = runners.into_iter().filter(|runner| runner.heard.is_none_or(|heard| heard > within));
+        let silent =
+            runners.into_iter().filter(|runner| runner.last_seen.is_none_or(|last_seen| last_seen > within));
         Done::Silent(silent.map(|runner| runner.node).collect())
     }
 }
@@ -211,8 +212,9 @@ fn role(impaired_for: Option<Duration>, view: &View) -> Role {
             .as_ref()
             .filter(|leader| leader.node != view.node)
             .and_then(|leader| view.reports.get(&leader.node));
-        let asked = leader.filter(|report| report.is_impaired() && view.candidates.contains(&view.node));
-        Role::Candidate { asked: asked.map(|report| report.round) }
+        let leader_round =
+            leader.filter(|report| report.is_impaired() && view.candidates.contains(&view.node));
+        Role::Candidate { leader_round: leader_round.map(|report| report.round) }
     }
 }
 

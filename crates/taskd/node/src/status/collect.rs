@@ -42,7 +42,7 @@ pub(super) fn input(
     StatusInput {
         node: identity.node.clone(),
         wall_ms: 0,
-        asked: false,
+        members_queried: false,
         serving: own.term.as_ref().and_then(serves).map(|epoch| (identity.node.clone(), epoch)),
         own,
         link: view.map_or(Link::Never, |view| link(view, now)),
@@ -56,7 +56,7 @@ pub(super) fn input(
             resumes_in: rollback.resumes_at.map(|at| at.since(now)),
         }),
         unrecorded: view.and_then(|view| view.unrecorded.clone()),
-        refusals: BTreeMap::new(),
+        rejections: BTreeMap::new(),
         excluded: view.map_or_else(Vec::new, excluded),
         members: view.map_or_else(Vec::new, |view| super::members::list(identity, view)),
         exposed: view.and_then(|view| view.exposed.clone()),
@@ -83,7 +83,7 @@ pub(super) fn input(
         vips: Vips::default(),
         timing: Timing {
             session: view.map_or(identity.session_timeout, |view| view.session_timeout),
-            session_asked: identity.session_timeout,
+            session_requested: identity.session_timeout,
             tick: identity.tick,
             serve: identity.serve_deadline,
             certificate_warning: ENDS_SOON,
@@ -107,7 +107,7 @@ fn excluded(view: &View) -> Vec<Excluded> {
         address: exclusion.address.clone(),
         is_own,
         problem: exclusion.problem(),
-        remedy: exclusion.remedy(),
+        hint: exclusion.hint(),
     };
     all.map(describe).collect()
 }
@@ -125,11 +125,10 @@ pub(super) fn vips(published: &NodeState) -> Vips {
     let holder = |documents: &vip::Documents| documents.holder.as_ref().map(|holder| holder.node.clone());
     let holders =
         view.services.iter().filter_map(|(name, service)| Some((holder(service)?, name.to_string())));
-    let findings = findings.into_iter().map(|vip::Trouble { words, remedy, command }| VipProblem {
-        words,
-        remedy,
-        command,
-    });
+    let findings =
+        findings.into_iter().map(|vip::ServiceProblem { words: message, remedy: hint, command }| {
+            VipProblem { message, hint, command }
+        });
     Vips { findings: findings.collect(), notes, holders: holders.collect() }
 }
 
@@ -150,7 +149,7 @@ fn own(identity: &Identity, published: &NodeState, now: Instant) -> Own {
         eligible: identity.eligible,
         busy: published.busy.iter().map(|busy| (busy.with, now.since(busy.since))).collect(),
         joins_failed: published.joins_failed,
-        trouble: view.and_then(|view| view.trouble.clone()).or_else(|| published.trouble.clone()),
+        last_error: view.and_then(|view| view.last_error.clone()).or_else(|| published.last_error.clone()),
         barrier: view.map_or_else(|| published.barrier.clone(), |view| view.barrier.clone()),
         ending,
         wedged,

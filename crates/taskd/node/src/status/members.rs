@@ -13,7 +13,7 @@ use quorum::{Member, View};
 use super::Identity;
 
 /// Age of an absent node's last heartbeat, in milliseconds, below which the node counts as running: three default intervals.
-const HEARD_WITHIN_MS: u64 = 3_000;
+const RECENTLY_SEEN_MS: u64 = 3_000;
 
 /// Returns a row of `taskd cluster status` for each member that this node knows.
 pub(super) fn list(identity: &Identity, view: &View) -> Vec<MemberStatus> {
@@ -102,9 +102,9 @@ pub(super) fn merge_operator_settings(input: &mut StatusInput, operations: Opera
 /// Adds the leader's data about a runner, such as its number of slots.
 pub(super) fn merge_runner(input: &mut StatusInput, seen: RunnerSeen) {
     let absent = input.absent.iter().find(|absent| absent.node == seen.node && !absent.stopped);
-    if let Some((absent, heard_ms)) = absent.zip(seen.heard.map(proto::millis))
-        && heard_ms < HEARD_WITHIN_MS
-        && absent.since_ms.saturating_add(HEARD_WITHIN_MS) < input.wall_ms
+    if let Some((absent, last_seen_ms)) = absent.zip(seen.last_seen.map(proto::millis))
+        && last_seen_ms < RECENTLY_SEEN_MS
+        && absent.since_ms.saturating_add(RECENTLY_SEEN_MS) < input.wall_ms
         && input.members.iter().all(|member| member.node != seen.node)
     {
         // The heartbeat was sent after the session had expired.
@@ -112,7 +112,7 @@ pub(super) fn merge_runner(input: &mut StatusInput, seen: RunnerSeen) {
     }
     for member in input.members.iter_mut().filter(|member| member.node == seen.node) {
         member.slots = Some(seen.slots);
-        member.heard_ms = seen.heard.map(proto::millis);
+        member.heard_ms = seen.last_seen.map(proto::millis);
         member.fault.clone_from(&seen.fault);
     }
 }

@@ -38,7 +38,7 @@ use crate::node_state::{NodeState, StateWatch};
 use crate::{progress, promising};
 
 /// The number of members that are queried concurrently.
-const MEMBERS_AT_ONCE: usize = 16;
+const MEMBER_CONCURRENCY: usize = 16;
 
 /// The timeout for querying all members. In a large cluster with many unreachable nodes, the status shows the remaining members
 /// from this node's view.
@@ -142,9 +142,9 @@ impl Reporter {
             me.access = Some(access.rules.clone());
             let encryption = self.encryption.status();
             // Drop the unencrypted connections, so that their next use tests whether the peers support TLS by now.
-            self.encryption.worth_a_try().iter().for_each(|address| self.peers.forget(address));
+            self.encryption.due_for_tls_retry().iter().for_each(|address| self.peers.forget(address));
             me.encryption = Some(encryption);
-            me.audit_trouble = self.audit.trouble();
+            me.audit_trouble = self.audit.problem();
             me.machine = self.machine.status().await;
         }
         status.access = Some(access);
@@ -165,8 +165,10 @@ impl Reporter {
             if let Some(quorum) = published.quorum.as_ref().filter(|_| scope == Scope::Members) {
                 quorum.refresh();
             }
-            let ((), servers) =
-                tokio::join!(self.ask_members(scope, &mut input, &mut status), self.ask_servers(&published));
+            let ((), servers) = tokio::join!(
+                self.query_members(scope, &mut input, &mut status),
+                self.query_servers(&published)
+            );
             input.service.servers = servers;
         }
         let mut status = diagnosis::complete(status, input);
@@ -199,16 +201,16 @@ impl Reporter {
 
     /// Queries the leader's state, then that of all other members. The leader comes first because its member list is the most
     /// recent.
-    async fn ask_members(&self, scope: Scope, input: &mut StatusInput, status: &mut ClusterStatus) {
+    async fn query_members(&self, scope: Scope, input: &mut StatusInput, status: &mut ClusterStatus) {
         // Compared by address, because another member may have the same id by mistake.
         let leader = input.leader.as_ref().filter(|leader| leader.address != self.address);
         let leader = leader.map(|leader| leader.address.clone());
         if let Some(address) = &leader {
-            let answer = requests::send(&self.peers, address).await;
-            if let Ok(theirs) = &answer {
+            let response = requests::send(&self.peers, address).await;
+            if let Ok(theirs) = &response {
                 diagnosis::adopt_members(input, &self.address, theirs);
             }
-            diagnosis::merge_response(input, status, address, answer);
+            diagnosis::merge_response(input, status, address, response);
         }
         if scope == Scope::Leader {
             return;
@@ -221,24 +223,24 @@ impl Reporter {
             .collect();
         others.sort_unstable();
         others.dedup();
-        let answers: Vec<_> = stream::iter(others)
+        let responses: Vec<_> = stream::iter(others)
             .map(|address| async move {
-                let answer = self.requests.join(&self.peers, &address).await;
-                (address, answer)
+                let response = self.requests.join(&self.peers, &address).await;
+                (address, response)
             })
-            .buffer_unordered(MEMBERS_AT_ONCE)
+            .buffer_unordered(MEMBER_CONCURRENCY)
             .take_until(tokio::time::sleep(MEMBERS_WITHIN))
             .collect()
             .await;
-        for (address, answer) in answers {
-            diagnosis::merge_response(input, status, &address, answer);
+        for (address, response) in responses {
+            diagnosis::merge_response(input, status, &address, response);
         }
-        input.asked = true;
+        input.members_queried = true;
     }
 
     /// Queries the state of the coordination service's servers. Returns an empty list without a query while this node's
     /// connection works.
-    async fn ask_servers(&self, published: &NodeState) -> Vec<ServerStatus> {
+    async fn query_servers(&self, published: &NodeState) -> Vec<ServerStatus> {
         let fine = published.view.as_ref().is_some_and(|view| {
             matches!(view.link, LinkState::Connected { .. })
                 && view.sessionless.is_none()

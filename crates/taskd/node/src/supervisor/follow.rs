@@ -82,7 +82,7 @@ impl Supervisor {
         if let coord::LinkState::Connected { since, .. } = view.link
             && self.stopping.is_none()
         {
-            self.ask_coordination(since);
+            self.query_coordination(since);
         }
         if self.published.borrow().view.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &view)) {
             self.options.membership.follow(&view);

@@ -120,7 +120,7 @@ enum Returned {
     DispatcherBooted(Epoch, Result<Box<Dispatching>, dispatcher::RecoverFailure>),
     DispatcherStopped,
     FailsafeStopped,
-    CoordinationAsked(Option<CoordinationService>),
+    CoordinationQueried(Option<CoordinationService>),
     BackgroundDone,
 }
 
@@ -268,7 +268,7 @@ pub(crate) struct Supervisor {
     vips_fed: VipSession,
     vip_moves: VipMoves,
     /// Last query for the coordination service's version: the start of the connection that caused it, and a handle to cancel it.
-    asked: Option<(Instant, AbortHandle)>,
+    coordination_query: Option<(Instant, AbortHandle)>,
     /// The node that was requested to preload the task log, because it is about to take over the leadership.
     successor: Option<NodeId>,
     /// Time at which the node stops even if tasks still run. Set while a stop waits for running tasks.
@@ -312,7 +312,7 @@ impl Supervisor {
             view: None,
             vips_fed: VipSession::default(),
             vip_moves: VipMoves::default(),
-            asked: None,
+            coordination_query: None,
             successor: None,
             draining: None,
             handing: None,
@@ -341,10 +341,10 @@ impl Supervisor {
             let wedged = self.wedged(now);
             let starved_since = self.watchdog.starved_since();
             self.published.send_if_modified(|published| {
-                let news = std::mem::replace(&mut published.wedged, wedged) != wedged;
+                let is_changed = std::mem::replace(&mut published.wedged, wedged) != wedged;
                 // Only the status reads this, so no task has to wake up.
                 published.starved_since = starved_since;
-                published.turn(stage, &work, ending, now) || news
+                published.turn(stage, &work, ending, now) || is_changed
             });
             tokio::select! {
                 () = stop.cancelled(), if self.no_stop_begun() => {
@@ -360,7 +360,7 @@ impl Supervisor {
             }
             self.watchdog.woke();
             self.publish_vips_gone();
-            self.tell_vip_moves();
+            self.report_vip_moves();
             self.follow_view();
             self.publish_leader_hint();
             self.publish_pending();
@@ -454,9 +454,9 @@ pub(crate) fn record(failpoints: &Failpoints, clock: &SharedClock, what: &str, r
 /// Returns the reason why a dispatcher cannot continue. `None` if it can.
 fn failure_of(dispatcher: &dispatcher::Handle) -> Option<String> {
     let failed = dispatcher.failed();
-    let said = failed.borrow().clone();
+    let failure = failed.borrow().clone();
     // A dropped sender means that the dispatcher's loop has exited.
-    said.or_else(|| {
+    failure.or_else(|| {
         failed.has_changed().is_err().then(|| "the dispatcher loop exited unexpectedly".to_owned())
     })
 }

@@ -144,8 +144,8 @@ impl Supervisor {
         if self.awaits_leader() {
             self.wake_when_parted();
         }
-        if let Some((_, asking)) = &self.asked {
-            asking.abort();
+        if let Some((_, query)) = &self.coordination_query {
+            query.abort();
         }
         // A quorum that is still starting holds nothing, so cancel its start immediately.
         if let Slot::Booting { cancel, .. } = &self.quorum {

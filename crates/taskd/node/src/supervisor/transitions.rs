@@ -301,16 +301,16 @@ impl Supervisor {
 
     /// Queries the kind and version of the coordination service. This happens once per connection, because the service may have
     /// been replaced in between.
-    pub(super) fn ask_coordination(&mut self, connected: Instant) {
+    pub(super) fn query_coordination(&mut self, connected: Instant) {
         let embedded = matches!(self.keeper, Slot::Running(_));
-        if embedded || self.asked.as_ref().is_some_and(|(asked, _)| *asked == connected) {
+        if embedded || self.coordination_query.as_ref().is_some_and(|(queried, _)| *queried == connected) {
             return;
         }
         let (network, hosts) = (Arc::clone(&self.options.network), self.published.borrow().hosts.clone());
         let abort = self.begin(Part::Background, "a coordination service query", async move {
-            Returned::CoordinationAsked(coordination::ask(&network, &hosts).await)
+            Returned::CoordinationQueried(coordination::query(&network, &hosts).await)
         });
-        if let Some((_, former)) = self.asked.replace((connected, abort)) {
+        if let Some((_, former)) = self.coordination_query.replace((connected, abort)) {
             former.abort();
         }
     }
@@ -407,7 +407,7 @@ impl Supervisor {
                 }
                 self.published.send_modify(|published| {
                     published.quorum = Some(handle);
-                    (published.trouble, published.barrier) = (None, None);
+                    (published.last_error, published.barrier) = (None, None);
                     published.joins_failed = 0;
                 });
                 self.quorum = Slot::Running(running);
@@ -421,12 +421,12 @@ impl Supervisor {
             }
             Returned::QuorumBooted(Err(failure)) => {
                 // Nothing has been claimed yet, so there is nothing to release. Report the error and retry.
-                let trouble = text::with_causes(&failure);
-                if self.published.borrow().trouble.as_deref() != Some(&*trouble) {
-                    tracing::warn!(error = %trouble, "cannot join the cluster yet; retrying");
+                let problem = text::with_causes(&failure);
+                if self.published.borrow().last_error.as_deref() != Some(&*problem) {
+                    tracing::warn!(error = %problem, "cannot join the cluster yet; retrying");
                 }
                 self.published.send_modify(|published| {
-                    published.trouble = Some(trouble);
+                    published.last_error = Some(problem);
                     published.barrier = failure.barrier();
                     published.joins_failed = published.joins_failed.saturating_add(1);
                 });
@@ -466,8 +466,8 @@ impl Supervisor {
             }
             Returned::DispatcherStopped => self.dispatcher_gone(),
             Returned::FailsafeStopped => self.failsafe = Slot::Done,
-            Returned::CoordinationAsked(Some(service)) => self.publish_service(service),
-            Returned::CoordinationAsked(None) => {
+            Returned::CoordinationQueried(Some(service)) => self.publish_service(service),
+            Returned::CoordinationQueried(None) => {
                 tracing::debug!("cannot determine the type of the coordination service");
             }
             Returned::BackgroundDone => {}
@@ -518,7 +518,7 @@ impl Supervisor {
         if let Slot::Running(quorum) = &self.quorum {
             quorum.handle().set_ready(quorum::Readiness::NotReady { why: why.clone() });
         }
-        self.published.send_modify(|published| published.trouble = Some(why));
+        self.published.send_modify(|published| published.last_error = Some(why));
     }
 
     pub(super) fn resign(&mut self, epoch: Epoch, reason: &str) {

@@ -9,10 +9,10 @@ use super::Supervisor;
 use super::slot::Slot;
 
 /// The maximum number of moves that are queued until this node has a dispatcher.
-const UNTOLD_MAX: usize = 32;
+const UNREPORTED_MAX: usize = 32;
 
 /// The age beyond which a new leader discards a queued move, in milliseconds. It covers the election that a lost holder causes.
-const UNTOLD_MS_MAX: u64 = 60_000;
+const UNREPORTED_MS_MAX: u64 = 60_000;
 
 /// The holder of each service, and the moves that have not been reported to a local dispatcher.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(super) struct VipMoves {
 struct VipMove {
     at_ms: u64,
     node: NodeId,
-    words: String,
+    message: String,
 }
 
 impl VipMoves {
@@ -45,13 +45,13 @@ impl VipMoves {
             let before = self.on.insert(name.clone(), holder.node.clone());
             let addresses: Vec<_> = service.vips.iter().map(|vip| vip.address.addr().to_string()).collect();
             let was = before.map(|node| format!(", previously on {node}")).unwrap_or_default();
-            if self.untold.len() == UNTOLD_MAX {
+            if self.untold.len() == UNREPORTED_MAX {
                 self.untold.pop_front();
             }
             self.untold.push_back(VipMove {
                 at_ms: view.as_of_ms,
                 node: holder.node.clone(),
-                words: format!("{} holds {name} ({}){was}", holder.node, text::and(&addresses)),
+                message: format!("{} holds {name} ({}){was}", holder.node, text::and(&addresses)),
             });
         }
         self.on.retain(|name, _| view.config.services.contains_key(name));
@@ -60,16 +60,16 @@ impl VipMoves {
 
 impl Supervisor {
     /// Detects moves of virtual IPs, and reports them to the dispatcher if this node leads.
-    pub(super) fn tell_vip_moves(&mut self) {
+    pub(super) fn report_vip_moves(&mut self) {
         let Slot::Running(vips) = &self.vips else { return };
         let view = vips.handle().view();
         let view = view.borrow();
         self.vip_moves.notice(&view);
         let Slot::Running(dispatching) = &self.dispatcher else { return };
-        let since_ms = view.as_of_ms.saturating_sub(UNTOLD_MS_MAX);
-        while let Some(VipMove { at_ms, node, words }) = self.vip_moves.untold.pop_front() {
+        let since_ms = view.as_of_ms.saturating_sub(UNREPORTED_MS_MAX);
+        while let Some(VipMove { at_ms, node, message }) = self.vip_moves.untold.pop_front() {
             if at_ms >= since_ms {
-                dispatching.handle().vip_moved(at_ms, node, words);
+                dispatching.handle().vip_moved(at_ms, node, message);
             }
         }
     }
@@ -132,7 +132,7 @@ mod tests {
                 services: BTreeMap::new(),
                 events: VecDeque::new(),
             });
-            moves.untold.drain(..).map(|told| told.words).collect::<Vec<_>>()
+            moves.untold.drain(..).map(|told| told.message).collect::<Vec<_>>()
         };
         use LocalPhase::{Held, Idle, Probing, Waiting};
         assert_eq!(told(Idle, Held), ["n1 holds iscsi (172.0.20.241)"]);

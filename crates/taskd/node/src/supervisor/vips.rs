@@ -84,12 +84,12 @@ impl Supervisor {
             return;
         }
         let coord = &self.options.quorum.coord;
-        let (asked, margin, tick) = (coord.session_timeout, coord.margin, coord.tick);
+        let (requested, margin, tick) = (coord.session_timeout, coord.margin, coord.tick);
         vips.handle().control(session.map(|(link, member)| vip::Control {
             link: link.clone(),
             layout: coord::Layout::of(coord),
             member: member.clone(),
-            timing: coord::LeaseTiming::granted(view.session_timeout, asked, margin, tick),
+            timing: coord::LeaseTiming::granted(view.session_timeout, requested, margin, tick),
             term: term.cloned(),
         }));
         self.vips_fed = fed;

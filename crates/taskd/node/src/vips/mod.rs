@@ -17,8 +17,8 @@ use crate::config::{Config, Problem, VipBackend};
 
 /// The timeout for acquiring the lock that keeps other processes from changing virtual IPs. The kernel needs a moment to release
 /// the lock of a killed daemon.
-const ALONE_WITHIN: Duration = Duration::from_millis(500);
-const ALONE_RETRY: Duration = Duration::from_millis(20);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// The error message if another process holds the virtual IP lock. It does not assert that the holder is taskd, because any
 /// process can bind the lock's name.
@@ -129,14 +129,14 @@ async fn real(clock: &SharedClock, guard: Option<GuardProgram>) -> Result<Addres
 }
 
 async fn alone() -> Result<NamespaceLock, String> {
-    let give_up = tokio::time::Instant::now() + ALONE_WITHIN;
+    let give_up = tokio::time::Instant::now() + LOCK_TIMEOUT;
     loop {
         match NamespaceLock::new() {
             Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
                 if tokio::time::Instant::now() >= give_up {
                     return Err(TAKEN.to_owned());
                 }
-                tokio::time::sleep(ALONE_RETRY).await;
+                tokio::time::sleep(LOCK_RETRY).await;
             }
             Err(error) => {
                 return Err(format!("failed to check whether another taskd manages virtual IPs: {error}"));
@@ -157,12 +157,12 @@ fn timing(config: &Config) -> Result<(), Problem> {
             tracing::warn!("virtual IPs: {thin}");
             Ok(())
         }
-        Err(refusal) if config.vip.backend == VipBackend::Netlink => {
-            Err(Problem::at("coordination.session_timeout", refusal.to_string()))
+        Err(error) if config.vip.backend == VipBackend::Netlink => {
+            Err(Problem::at("coordination.session_timeout", error.to_string()))
         }
-        Err(refusal) => {
+        Err(error) => {
             tracing::warn!(
-                "virtual IPs: this node can only hold services with a longer takeover_grace: {refusal}"
+                "virtual IPs: this node can only hold services with a longer takeover_grace: {error}"
             );
             Ok(())
         }

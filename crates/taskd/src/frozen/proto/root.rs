@@ -33,5 +33,5 @@ pub const WORKLOAD_ARE: &str = Feature::Workload.description();
 
 #[doc(hidden)]
 pub mod runner {
-pub use ::proto::runner::{Capacity, Inventory, NODE_STOPPED, NodeFault, Outcome, OutputChunk, Presence, Refusal, RunnerRpc, RunnerRpcClient, RunnerRpcRequest, RunnerRpcResponse, RunnerRpcStub, ServeRunnerRpc, Start, StartBatch, StartReply};
+pub use ::proto::runner::{Capacity, Inventory, NODE_STOPPED, NodeFault, Outcome, OutputChunk, Presence, RunnerError as Refusal, RunnerRpc, RunnerRpcClient, RunnerRpcRequest, RunnerRpcResponse, RunnerRpcStub, ServeRunnerRpc, Start, StartBatch, StartReply};
 }

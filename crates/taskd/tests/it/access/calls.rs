@@ -12,7 +12,7 @@ use proto::config::ConfigChange;
 use proto::failures::{GroupAction, group_id};
 use proto::job::RunQuery;
 use proto::level::FinishUpgrade;
-use proto::operate::{OperateOrder, Said};
+use proto::operate::{Annotation, OperateOrder};
 use proto::permit::{Action, Permit};
 use proto::rollback::AcceptRollback;
 use proto::schedule::ScheduleOrder;
@@ -89,7 +89,7 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::CancelWithoutCleanup { via, id: id.clone() }, Operator),
         (ApiRequest::ResumeRun { via, id: id.clone(), options: proto::job::Resume::default() }, Operator),
         (ApiRequest::Signal { via, id: id.clone(), signal: proto::gate::Signal::default() }, Operator),
-        (ApiRequest::Acknowledge { via, id: id.clone(), said: Said::default() }, Operator),
+        (ApiRequest::Acknowledge { via, id: id.clone(), said: Annotation::default() }, Operator),
         (ApiRequest::NotifyTargets { via }, Operator),
         (ApiRequest::NotifyTest { via, target: "none".to_owned() }, Operator),
         (ApiRequest::Trends { via, query: TrendQuery::default() }, Reader),

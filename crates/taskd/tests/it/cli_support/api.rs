@@ -16,7 +16,7 @@ use proto::failures::{FailureList, GroupScope};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::level::{FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
-use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
+use proto::operate::{Annotation, NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::permit::{Action, Permit};
 use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::runner::OutputChunk;
@@ -321,7 +321,7 @@ impl Api for Fake {
         context: Context,
         via: Via,
         id: String,
-        _: Said,
+        _: Annotation,
     ) -> Result<TaskView, ApiError> {
         self.show(context, via, id).await
     }
@@ -331,7 +331,7 @@ impl Api for Fake {
         _: Context,
         _: Via,
         _: String,
-        _: Option<Said>,
+        _: Option<Annotation>,
     ) -> Result<OperateDone, ApiError> {
         Ok(OperateDone { changed: false, now: Operations::default() })
     }

@@ -6,10 +6,10 @@ use client::rpc;
 use proto::audit::AuditFilter;
 use serde::Deserialize;
 
-use super::{READ_WITHIN, Shown};
-use crate::caller::Visitor;
-use crate::problem::Answer;
-use crate::read::{Asked, Flag};
+use super::{JsonResponse, READ_WITHIN};
+use crate::caller::Caller;
+use crate::problem::ApiResult;
+use crate::read::{Flag, QueryParams};
 
 pub(super) fn routes() -> Router {
     Router::new().route("/v1/audit", get(list))
@@ -42,9 +42,9 @@ struct Query {
     params(Query),
     responses((status = 200, description = "The audit log entries", body = proto::audit::AuditPage)),
 ))]
-async fn list(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
-    let Query { since_ms, until_ms, on, who, refused: Flag(refused), limit } = query;
-    let filter = AuditFilter { since_ms, until_ms, on, who, refused, limit };
-    let page = visitor.ask(READ_WITHIN, rpc!(audit(filter))).await?;
-    Ok(Shown::new(&page))
+async fn list(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResult<JsonResponse> {
+    let Query { since_ms, until_ms, on, who, refused: Flag(denied), limit } = query;
+    let filter = AuditFilter { since_ms, until_ms, on, who, refused: denied, limit };
+    let page = caller.call(READ_WITHIN, rpc!(audit(filter))).await?;
+    Ok(JsonResponse::new(&page))
 }

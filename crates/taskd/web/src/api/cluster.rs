@@ -5,12 +5,12 @@ use axum::routing::{get, post};
 use client::rpc;
 use proto::NodeId;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::operate::{OperateOrder, Said};
+use proto::operate::{Annotation, OperateOrder};
 use serde::{Deserialize, Serialize};
 
-use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
-use crate::caller::Visitor;
-use crate::problem::Answer;
+use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN};
+use crate::caller::Caller;
+use crate::problem::ApiResult;
 use crate::read::Body;
 
 pub(super) fn routes() -> Router {
@@ -27,9 +27,9 @@ pub(super) fn routes() -> Router {
     path = "/v1/status",
     responses((status = 200, description = "The cluster status", body = proto::status::ClusterStatus)),
 ))]
-async fn status(visitor: Visitor) -> Answer<Shown> {
-    let status = visitor.ask(READ_WITHIN, rpc!(status())).await?;
-    Ok(Shown::new(&status))
+async fn status(caller: Caller) -> ApiResult<JsonResponse> {
+    let status = caller.call(READ_WITHIN, rpc!(status())).await?;
+    Ok(JsonResponse::new(&status))
 }
 
 /// Options for pausing the cluster or a task kind.
@@ -54,9 +54,9 @@ pub(super) struct Pause {
         ),
     ),
 ))]
-async fn pause(visitor: Visitor, Body(Pause { reason }): Body<Pause>) -> Answer<Shown> {
-    let said = Said { by: Some(visitor.0.who.clone()), reason, at_ms: 0 };
-    operate(&visitor, OperateOrder::Pause { said }).await
+async fn pause(caller: Caller, Body(Pause { reason }): Body<Pause>) -> ApiResult<JsonResponse> {
+    let annotation = Annotation { by: Some(caller.0.who.clone()), reason, at_ms: 0 };
+    operate(&caller, OperateOrder::Pause { said: annotation }).await
 }
 
 /// Resumes a paused cluster.
@@ -72,13 +72,13 @@ async fn pause(visitor: Visitor, Body(Pause { reason }): Body<Pause>) -> Answer<
         ),
     ),
 ))]
-async fn resume(visitor: Visitor, Body(Nothing {}): Body<Nothing>) -> Answer<Shown> {
-    operate(&visitor, OperateOrder::Resume).await
+async fn resume(caller: Caller, Body(Nothing {}): Body<Nothing>) -> ApiResult<JsonResponse> {
+    operate(&caller, OperateOrder::Resume).await
 }
 
-pub(super) async fn operate(visitor: &Visitor, order: OperateOrder) -> Answer<Shown> {
-    let done = visitor.ask(WRITE_WITHIN, rpc!(operate(order))).await?;
-    Ok(Shown::new(&done))
+pub(super) async fn operate(caller: &Caller, order: OperateOrder) -> ApiResult<JsonResponse> {
+    let done = caller.call(WRITE_WITHIN, rpc!(operate(order))).await?;
+    Ok(JsonResponse::new(&done))
 }
 
 /// Options for a leadership handover.
@@ -105,14 +105,14 @@ struct Leader {
     request_body(content = Handover, example = json!({"to": "n2"})),
     responses((status = 200, description = "The new leader", body = Leader)),
 ))]
-async fn handover(visitor: Visitor, Body(Handover { to }): Body<Handover>) -> Answer<Shown> {
-    let asked = to.clone();
-    let leader = visitor.ask(WRITE_WITHIN, rpc!(handover(asked))).await?;
+async fn handover(caller: Caller, Body(Handover { to }): Body<Handover>) -> ApiResult<JsonResponse> {
+    let target = to.clone();
+    let leader = caller.call(WRITE_WITHIN, rpc!(handover(target))).await?;
     match to.filter(|to| *to != leader) {
         Some(to) => {
             let message = format!("leadership was not transferred to {to}; the leader is {leader}");
             Err(ApiError::new(ApiErrorKind::Conflict, message).into())
         }
-        None => Ok(Shown::new(&Leader { leader })),
+        None => Ok(JsonResponse::new(&Leader { leader })),
     }
 }

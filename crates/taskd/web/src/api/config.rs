@@ -8,10 +8,10 @@ use client::rpc;
 use proto::config::ConfigChange;
 use serde::Deserialize;
 
-use super::{READ_WITHIN, Shown, WRITE_WITHIN};
-use crate::caller::Visitor;
-use crate::problem::{Answer, Problem};
-use crate::read::{Asked, Text};
+use super::{JsonResponse, READ_WITHIN, WRITE_WITHIN};
+use crate::caller::Caller;
+use crate::problem::{ApiResult, Problem};
+use crate::read::{QueryParams, Text};
 
 pub(super) fn routes() -> Router {
     Router::new().route("/v1/config", get(show).put(apply))
@@ -40,8 +40,8 @@ struct Query {
         ),
     ),
 ))]
-async fn show(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<impl IntoResponse> {
-    let config = visitor.ask(READ_WITHIN, rpc!(config_get(query.revision))).await?;
+async fn show(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResult<impl IntoResponse> {
+    let config = caller.call(READ_WITHIN, rpc!(config_get(query.revision))).await?;
     Ok(([(header::ETAG, format!("\"{}\"", config.revision))], config.text))
 }
 
@@ -72,11 +72,11 @@ struct Options {
     responses((status = 200, description = "The changes", body = proto::vip::Applied)),
 ))]
 async fn apply(
-    visitor: Visitor,
-    Asked(Options { dry_run }): Asked<Options>,
+    caller: Caller,
+    QueryParams(Options { dry_run }): QueryParams<Options>,
     headers: HeaderMap,
     Text(text): Text,
-) -> Answer<Shown> {
+) -> ApiResult<JsonResponse> {
     if text.trim().is_empty() {
         // An empty body is probably a mistake, and would remove every virtual IP.
         let detail =
@@ -86,12 +86,12 @@ async fn apply(
     let expected = headers.get(header::IF_MATCH).map(|tag| tag.to_str().unwrap_or("?")).map(revision);
     let expected = expected.transpose()?.flatten();
     let change = ConfigChange { text, expected, dry_run, ..ConfigChange::default() };
-    let applied = visitor.ask(WRITE_WITHIN, rpc!(config_change(change))).await?;
-    Ok(Shown::new(&applied))
+    let applied = caller.call(WRITE_WITHIN, rpc!(config_change(change))).await?;
+    Ok(JsonResponse::new(&applied))
 }
 
 /// Parses the revision in an `ETag`. Returns `None` for `*`, which matches every revision.
-fn revision(tag: &str) -> Answer<Option<u64>> {
+fn revision(tag: &str) -> ApiResult<Option<u64>> {
     let number = tag.trim().trim_start_matches("W/").trim_matches('"');
     if number == "*" {
         return Ok(None);

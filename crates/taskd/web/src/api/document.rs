@@ -216,9 +216,9 @@ fn inputs(schemas: &mut Map<String, Value>) {
         "NewTasks".to_owned(),
         json!({ "oneOf": [{ "$ref": "#/components/schemas/NewTask" }, { "$ref": "#/components/schemas/NewBatch" }] }),
     );
-    let answers =
+    let responses =
         json!([{ "$ref": "#/components/schemas/Accepted" }, { "$ref": "#/components/schemas/Batch" }]);
-    schemas.insert("Answers".to_owned(), json!({ "anyOf": answers }));
+    schemas.insert("Answers".to_owned(), json!({ "anyOf": responses }));
 }
 
 /// Returns the paths outside `/v1`: health checks, metrics and this document.
@@ -232,10 +232,10 @@ fn open_to_all() -> Map<String, Value> {
         } })
     };
     let service = json!([{ "name": "service", "in": "path", "required": true, "schema": { "$ref": "#/components/schemas/ServiceName" } }]);
-    let refused = |status: u16| json!({ "$ref": format!("#/components/responses/{status}") });
+    let error_response = |status: u16| json!({ "$ref": format!("#/components/responses/{status}") });
     let metrics = json!({ "get": {
         "tags": ["health"], "operationId": "metrics", "summary": "Returns the node's metrics in Prometheus text format.",
-        "responses": { "200": text("The metrics"), "401": refused(401), "403": refused(403), "421": misdirected },
+        "responses": { "200": text("The metrics"), "401": error_response(401), "403": error_response(403), "421": misdirected },
     } });
     let own = json!({ "get": {
         "tags": ["health"], "operationId": "openapi", "summary": "Returns this document.",

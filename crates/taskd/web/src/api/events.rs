@@ -7,9 +7,9 @@ use axum::{Extension, Router};
 use futures::stream;
 use serde::Deserialize;
 
-use crate::caller::Visitor;
-use crate::problem::Answer;
-use crate::read::Asked;
+use crate::caller::Caller;
+use crate::problem::ApiResult;
+use crate::read::QueryParams;
 use crate::server::Site;
 use crate::sse;
 
@@ -44,15 +44,15 @@ struct Query {
     ),
 ))]
 async fn listen(
-    visitor: Visitor,
-    Asked(query): Asked<Query>,
+    caller: Caller,
+    QueryParams(query): QueryParams<Query>,
     headers: HeaderMap,
     Extension(site): Extension<Site>,
-) -> Answer<impl IntoResponse> {
-    visitor.may_look()?;
+) -> ApiResult<impl IntoResponse> {
+    caller.require_reader()?;
     let place = site.streams.begin()?;
     let last = sse::last_event_id(&headers);
-    let listener = site.hub.listen(visitor, last.map(str::to_owned).or(query.after));
+    let listener = site.hub.listen(caller, last.map(str::to_owned).or(query.after));
     let events = stream::unfold((listener, place, site.ending), |(mut listener, place, ending)| async move {
         let events = tokio::select! {
             biased;

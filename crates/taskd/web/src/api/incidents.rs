@@ -4,15 +4,15 @@ use axum::Router;
 use axum::routing::{get, post};
 use client::rpc;
 use proto::failures::GroupAction;
-use proto::operate::Said;
+use proto::operate::Annotation;
 use serde::Deserialize;
 
 use super::cluster::Pause;
 use super::tasks::BULK_WITHIN;
-use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
-use crate::caller::Visitor;
-use crate::problem::{Answer, Problem};
-use crate::read::{Asked, Body, Named};
+use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN};
+use crate::caller::Caller;
+use crate::problem::{ApiResult, Problem};
+use crate::read::{Body, Named, QueryParams};
 
 pub(super) fn routes() -> Router {
     Router::new()
@@ -31,11 +31,11 @@ pub(super) fn routes() -> Router {
     responses((status = 200, description = "The updated settings and nodes", body = proto::operate::OperateDone)),
 ))]
 async fn pause(
-    visitor: Visitor,
+    caller: Caller,
     Named(kind): Named<String>,
     Body(Pause { reason }): Body<Pause>,
-) -> Answer<Shown> {
-    set_pause(&visitor, kind, Some(Said { by: Some(visitor.0.who.clone()), reason, at_ms: 0 })).await
+) -> ApiResult<JsonResponse> {
+    set_pause(&caller, kind, Some(Annotation { by: Some(caller.0.who.clone()), reason, at_ms: 0 })).await
 }
 
 /// Resumes a paused task kind with its previous quota. The request is safe to retry.
@@ -47,16 +47,16 @@ async fn pause(
     responses((status = 200, description = "The updated settings and nodes", body = proto::operate::OperateDone)),
 ))]
 async fn resume(
-    visitor: Visitor,
+    caller: Caller,
     Named(kind): Named<String>,
     Body(Nothing {}): Body<Nothing>,
-) -> Answer<Shown> {
-    set_pause(&visitor, kind, None).await
+) -> ApiResult<JsonResponse> {
+    set_pause(&caller, kind, None).await
 }
 
-async fn set_pause(visitor: &Visitor, kind: String, pause: Option<Said>) -> Answer<Shown> {
-    let done = visitor.ask(WRITE_WITHIN, rpc!(pause_kind(kind, pause)));
-    Ok(Shown::new(&done.await?))
+async fn set_pause(caller: &Caller, kind: String, pause: Option<Annotation>) -> ApiResult<JsonResponse> {
+    let done = caller.call(WRITE_WITHIN, rpc!(pause_kind(kind, pause)));
+    Ok(JsonResponse::new(&done.await?))
 }
 
 #[derive(Debug, Deserialize)]
@@ -74,9 +74,12 @@ struct FailureQuery {
     params(FailureQuery),
     responses((status = 200, description = "The largest groups", body = proto::failures::FailureList)),
 ))]
-async fn list(visitor: Visitor, Asked(FailureQuery { kind }): Asked<FailureQuery>) -> Answer<Shown> {
-    let list = visitor.ask(READ_WITHIN, rpc!(failures(kind)));
-    Ok(Shown::new(&list.await?))
+async fn list(
+    caller: Caller,
+    QueryParams(FailureQuery { kind }): QueryParams<FailureQuery>,
+) -> ApiResult<JsonResponse> {
+    let list = caller.call(READ_WITHIN, rpc!(failures(kind)));
+    Ok(JsonResponse::new(&list.await?))
 }
 
 /// An action to apply to the tasks of a failure group.
@@ -112,11 +115,11 @@ struct GroupRequest {
     ),
     responses((status = 200, description = "The result of the action", body = proto::bulk::BulkDone)),
 ))]
-async fn bulk(visitor: Visitor, Body(request): Body<GroupRequest>) -> Answer<Shown> {
+async fn bulk(caller: Caller, Body(request): Body<GroupRequest>) -> ApiResult<JsonResponse> {
     let GroupRequest { group, action, expect, as_of_ms, reason, history, cursor } = request;
     let (mut order, scope) = action.request(group.parse().map_err(Problem::invalid)?, reason);
     (order.expect, order.as_of_ms) = (expect, as_of_ms);
     (order.filter.history, order.filter.after) = (history, cursor);
-    let done = visitor.ask(BULK_WITHIN, rpc!(bulk_group(order, scope)));
-    Ok(Shown::new(&done.await?))
+    let done = caller.call(BULK_WITHIN, rpc!(bulk_group(order, scope)));
+    Ok(JsonResponse::new(&done.await?))
 }

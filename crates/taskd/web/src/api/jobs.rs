@@ -18,10 +18,10 @@ use serde::Deserialize;
 use serde_json::Value;
 use task_spec::raw;
 
-use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
-use crate::caller::Visitor;
-use crate::problem::{Answer, Problem};
-use crate::read::{Asked, Body, Named, Unread, read_fields};
+use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN, submit};
+use crate::caller::Caller;
+use crate::problem::{ApiResult, Problem};
+use crate::read::{Body, Named, QueryParams, Unread, read_fields};
 
 pub(super) fn routes() -> Router {
     Router::new()
@@ -40,8 +40,8 @@ pub(super) fn routes() -> Router {
     path = "/v1/jobs",
     responses((status = 200, description = "The jobs", body = JobList)),
 ))]
-async fn list(visitor: Visitor) -> Answer<Shown> {
-    Ok(Shown::new(&jobs(&visitor, None).await?))
+async fn list(caller: Caller) -> ApiResult<JsonResponse> {
+    Ok(JsonResponse::new(&jobs(&caller, None).await?))
 }
 
 /// Returns a job with its parameters, steps and most recent runs.
@@ -51,13 +51,17 @@ async fn list(visitor: Visitor) -> Answer<Shown> {
     params(("name" = JobName, Path, description = "Name of the job", example = "backup")),
     responses((status = 200, description = "The job", body = job::JobView)),
 ))]
-async fn show(visitor: Visitor, Named(name): Named<JobName>) -> Answer<Shown> {
-    let found = jobs(&visitor, Some(name.clone())).await?;
-    found.jobs.first().map(Shown::new).ok_or_else(|| Problem::not_found(format!("job {name} not found")))
+async fn show(caller: Caller, Named(name): Named<JobName>) -> ApiResult<JsonResponse> {
+    let found = jobs(&caller, Some(name.clone())).await?;
+    found
+        .jobs
+        .first()
+        .map(JsonResponse::new)
+        .ok_or_else(|| Problem::not_found(format!("job {name} not found")))
 }
 
-async fn jobs(visitor: &Visitor, name: Option<JobName>) -> Answer<JobList> {
-    visitor.ask(READ_WITHIN, rpc!(jobs(name))).await
+async fn jobs(caller: &Caller, name: Option<JobName>) -> ApiResult<JobList> {
+    caller.call(READ_WITHIN, rpc!(jobs(name))).await
 }
 
 /// The parameters and the identity of a new run.
@@ -80,7 +84,7 @@ struct NewRun {
 
 impl NewRun {
     /// Converts the request into a task. `key` is the value of the `Idempotency-Key` header.
-    fn into_submission(self, job: JobName, key: Option<String>) -> Answer<Submission> {
+    fn into_submission(self, job: JobName, key: Option<String>) -> ApiResult<Submission> {
         if key.is_some() && self.idempotency_key.is_some() && key != self.idempotency_key {
             return Err(Problem::invalid(
                 "idempotency_key does not match the Idempotency-Key header: specify only one of them",
@@ -143,13 +147,13 @@ fn param(value: Value) -> Result<String, &'static str> {
     ),
 ))]
 async fn start(
-    visitor: Visitor,
+    caller: Caller,
     Named(name): Named<JobName>,
     headers: HeaderMap,
     Body(run): Body<NewRun>,
-) -> Answer<Response> {
+) -> ApiResult<Response> {
     let run = run.into_submission(name, submit::key(&headers)?)?;
-    submit::alone(&visitor, Ok(run)).await
+    submit::alone(&caller, Ok(run)).await
 }
 
 #[derive(Debug, Deserialize)]
@@ -172,10 +176,14 @@ struct Query {
     params(("id" = String, Path, description = "Run ID, or a prefix of at least 4 digits"), Query),
     responses((status = 200, description = "The run", body = job::RunView)),
 ))]
-async fn run(visitor: Visitor, Named(id): Named<String>, Asked(query): Asked<Query>) -> Answer<Shown> {
+async fn run(
+    caller: Caller,
+    Named(id): Named<String>,
+    QueryParams(query): QueryParams<Query>,
+) -> ApiResult<JsonResponse> {
     let query = RunQuery { step: query.step, offset: query.offset };
-    let run = visitor.ask(READ_WITHIN, rpc!(run(id, query))).await?;
-    Ok(Shown::new(&run))
+    let run = caller.call(READ_WITHIN, rpc!(run(id, query))).await?;
+    Ok(JsonResponse::new(&run))
 }
 
 /// Cancels a run together with its cleanups. Requires the operator role.
@@ -187,11 +195,11 @@ async fn run(visitor: Visitor, Named(id): Named<String>, Asked(query): Asked<Que
     responses((status = 200, description = "The updated run", body = proto::task::TaskView)),
 ))]
 async fn cancel_without_cleanup(
-    visitor: Visitor,
+    caller: Caller,
     Named(id): Named<String>,
     Body(Nothing {}): Body<Nothing>,
-) -> Answer<Shown> {
-    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(cancel_without_cleanup(id))).await?))
+) -> ApiResult<JsonResponse> {
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(cancel_without_cleanup(id))).await?))
 }
 
 /// The content of a signal.
@@ -223,10 +231,10 @@ struct NewSignal {
     responses((status = 200, description = "The stored signal", body = proto::gate::SignalReceipt)),
 ))]
 async fn signal(
-    visitor: Visitor,
+    caller: Caller,
     path: Result<Path<(String, String)>, PathRejection>,
     body: Unread,
-) -> Answer<Shown> {
+) -> ApiResult<JsonResponse> {
     let Path((id, name)) = path
         .map_err(|_| Problem::invalid("the URL path is not valid UTF-8: percent-encode the name as UTF-8"))?;
     let signal = body.json(move |json| {
@@ -239,7 +247,7 @@ async fn signal(
         Ok(Signal { name, value, reject, by: None })
     });
     let signal = signal.await?;
-    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(signal(id, signal))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(signal(id, signal))).await?))
 }
 
 /// Options for resuming a run.
@@ -274,13 +282,13 @@ struct ResumeOptions {
     responses((status = 200, description = "The steps that the resumed run executes", body = job::ResumePlan)),
 ))]
 async fn resume(
-    visitor: Visitor,
+    caller: Caller,
     Named(id): Named<String>,
     Body(options): Body<ResumeOptions>,
-) -> Answer<Shown> {
+) -> ApiResult<JsonResponse> {
     let ResumeOptions { from, current_definition, start_over, skip_cleanup, dry_run } = options;
     let options = Resume { from, current_definition, start_over, skip_cleanup, dry_run };
-    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(resume_run(id, options))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(resume_run(id, options))).await?))
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use client::rpc;
 use proto::ClusterId;
 use serde::{Deserialize, Serialize};
 
-use super::{Nothing, READ_WITHIN, Shown};
-use crate::caller::{COOKIE, Visitor};
-use crate::problem::{Answer, Problem};
+use super::{JsonResponse, Nothing, READ_WITHIN};
+use crate::caller::{COOKIE, Caller};
+use crate::problem::{ApiResult, Problem};
 use crate::read::Body;
 use crate::server::Site;
 
@@ -60,15 +60,15 @@ struct Me {
     path = "/v1/me",
     responses((status = 200, description = "The caller's identity and role", body = Me)),
 ))]
-async fn me(visitor: Visitor) -> Shown {
-    let cluster = match visitor.may_look() {
-        Ok(()) => visitor.ask(READ_WITHIN, rpc!(status())).await.ok().and_then(|status| status.cluster),
+async fn me(caller: Caller) -> JsonResponse {
+    let cluster = match caller.require_reader() {
+        Ok(()) => caller.call(READ_WITHIN, rpc!(status())).await.ok().and_then(|status| status.cluster),
         // Skip the call, which would add a denied request to the audit log for a mere identity query.
         Err(_) => None,
     };
-    let session = visitor.0;
+    let session = caller.0;
     let grants = session.permits.grants();
-    Shown::new(&Me {
+    JsonResponse::new(&Me {
         who: session.who,
         role: session.role.to_string(),
         work: grants.work.iter().map(str::to_owned).collect(),
@@ -102,7 +102,7 @@ async fn login(
     Extension(site): Extension<Site>,
     headers: HeaderMap,
     Body(Login { token }): Body<Login>,
-) -> Answer<Response> {
+) -> ApiResult<Response> {
     let token = token.trim();
     if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)) {
         return Err(Problem::invalid("malformed token: create a token with taskd token new"));
@@ -122,7 +122,7 @@ async fn logout(
     Extension(site): Extension<Site>,
     headers: HeaderMap,
     Body(Nothing {}): Body<Nothing>,
-) -> Answer<Response> {
+) -> ApiResult<Response> {
     cookie(&format!("{COOKIE}=; Max-Age=0"), is_https(&site, &headers))
 }
 
@@ -137,7 +137,7 @@ fn is_https(site: &Site, headers: &HeaderMap) -> bool {
 
 /// Sets a cookie. Without a `Path` attribute, it applies to the directory of the URL that sets it, and therefore to the whole
 /// API, whatever prefix a proxy adds.
-fn cookie(pair: &str, is_https: bool) -> Answer<Response> {
+fn cookie(pair: &str, is_https: bool) -> ApiResult<Response> {
     // Without the attribute, a browser also sends the token over plain HTTP, to any port of the host.
     let secure = if is_https { "; Secure" } else { "" };
     let cookie = HeaderValue::try_from(format!("{pair}; HttpOnly; SameSite=Strict{secure}"))

@@ -69,15 +69,15 @@ async fn uncached(mut response: Response) -> Response {
 
 /// A response in its stable JSON representation.
 #[derive(Clone, Debug)]
-struct Shown(Value);
+struct JsonResponse(Value);
 
-impl Shown {
-    fn new(answer: &impl Serialize) -> Self {
-        Self(view::json(answer))
+impl JsonResponse {
+    fn new(response: &impl Serialize) -> Self {
+        Self(view::json(response))
     }
 }
 
-impl IntoResponse for Shown {
+impl IntoResponse for JsonResponse {
     fn into_response(self) -> Response {
         Json(self.0).into_response()
     }

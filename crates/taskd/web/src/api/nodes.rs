@@ -4,13 +4,13 @@ use axum::Router;
 use axum::routing::{get, post};
 use client::rpc;
 use proto::NodeId;
-use proto::operate::{NodeView, OperateOrder, Said};
+use proto::operate::{Annotation, NodeView, OperateOrder};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::operate;
-use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
-use crate::caller::Visitor;
-use crate::problem::Answer;
+use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN};
+use crate::caller::Caller;
+use crate::problem::ApiResult;
 use crate::read::{Body, Named};
 
 pub(super) fn routes() -> Router {
@@ -26,7 +26,7 @@ pub(super) fn routes() -> Router {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Nodes {
     /// Author, reason and time of the pause. Null if the cluster is not paused.
-    paused: Option<Said>,
+    paused: Option<Annotation>,
     /// All nodes known to the leader, sorted by ID.
     nodes: Vec<NodeView>,
 }
@@ -37,9 +37,9 @@ struct Nodes {
     path = "/v1/nodes",
     responses((status = 200, description = "The nodes", body = Nodes)),
 ))]
-async fn list(visitor: Visitor) -> Answer<Shown> {
-    let now = visitor.ask(READ_WITHIN, rpc!(operations())).await?;
-    Ok(Shown::new(&Nodes { paused: now.paused, nodes: now.nodes }))
+async fn list(caller: Caller) -> ApiResult<JsonResponse> {
+    let now = caller.call(READ_WITHIN, rpc!(operations())).await?;
+    Ok(JsonResponse::new(&Nodes { paused: now.paused, nodes: now.nodes }))
 }
 
 /// Options for draining a node.
@@ -71,10 +71,14 @@ struct DrainOrder {
         ),
     ),
 ))]
-async fn drain(visitor: Visitor, Named(node): Named<NodeId>, Body(drain): Body<DrainOrder>) -> Answer<Shown> {
+async fn drain(
+    caller: Caller,
+    Named(node): Named<NodeId>,
+    Body(drain): Body<DrainOrder>,
+) -> ApiResult<JsonResponse> {
     let DrainOrder { reason, deadline_in_ms, absent } = drain;
-    let said = Said { by: Some(visitor.0.who.clone()), reason, at_ms: 0 };
-    operate(&visitor, OperateOrder::Drain { node, deadline_in_ms, absent, said }).await
+    let annotation = Annotation { by: Some(caller.0.who.clone()), reason, at_ms: 0 };
+    operate(&caller, OperateOrder::Drain { node, deadline_in_ms, absent, said: annotation }).await
 }
 
 /// Cancels the drain of a node.
@@ -92,11 +96,11 @@ async fn drain(visitor: Visitor, Named(node): Named<NodeId>, Body(drain): Body<D
     ),
 ))]
 async fn undrain(
-    visitor: Visitor,
+    caller: Caller,
     Named(node): Named<NodeId>,
     Body(Nothing {}): Body<Nothing>,
-) -> Answer<Shown> {
-    operate(&visitor, OperateOrder::Undrain { node }).await
+) -> ApiResult<JsonResponse> {
+    operate(&caller, OperateOrder::Undrain { node }).await
 }
 
 /// Releases the tasks of a powered-off node without waiting for its fence to expire.
@@ -117,10 +121,10 @@ async fn undrain(
     ),
 ))]
 async fn release(
-    visitor: Visitor,
+    caller: Caller,
     Named(node): Named<NodeId>,
     Body(Nothing {}): Body<Nothing>,
-) -> Answer<Shown> {
-    let released = visitor.ask(WRITE_WITHIN, rpc!(release_node(node))).await?;
-    Ok(Shown::new(&released))
+) -> ApiResult<JsonResponse> {
+    let released = caller.call(WRITE_WITHIN, rpc!(release_node(node))).await?;
+    Ok(JsonResponse::new(&released))
 }

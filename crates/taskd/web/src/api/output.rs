@@ -13,9 +13,9 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
 use self::reader::Reader;
-use crate::caller::Visitor;
-use crate::problem::Answer;
-use crate::read::{Asked, Flag, Named};
+use crate::caller::Caller;
+use crate::problem::ApiResult;
+use crate::read::{Flag, Named, QueryParams};
 use crate::server::Site;
 use crate::sse;
 
@@ -69,19 +69,19 @@ struct Query {
     ),
 ))]
 async fn read(
-    visitor: Visitor,
+    caller: Caller,
     Named(id): Named<String>,
-    Asked(query): Asked<Query>,
+    QueryParams(query): QueryParams<Query>,
     headers: HeaderMap,
     Extension(site): Extension<Site>,
-) -> Answer<Response> {
+) -> ApiResult<Response> {
     let Query { mut attempt, mut offset, mut tail, follow: Flag(follow) } = query;
     let as_events = sse::is_requested(&headers);
     if let Some(last) = sse::last_event_id(&headers).filter(|_| as_events) {
         ((attempt, offset), tail) = (events::position(last)?, None);
     }
     let place = follow.then(|| site.streams.begin()).transpose()?;
-    let mut reader = Reader::open(visitor, id, attempt, follow).await?;
+    let mut reader = Reader::open(caller, id, attempt, follow).await?;
     reader.seek(offset, tail).await?;
     let (attempt, offset) = (reader.attempt(), reader.offset());
     let position = [("taskd-attempt", attempt.to_string()), ("taskd-offset", offset.to_string())];

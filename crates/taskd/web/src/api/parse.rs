@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use client::draw_id;
 use proto::api::{ApiError, ApiErrorKind, Submission};
 use proto::schedule::ScheduleSpec;
-use proto::task::{Ability, ExecPayload, TaskSpec, secret};
+use proto::task::{Capability, ExecPayload, TaskSpec, secret};
 use proto::{BATCH_BYTES_MAX, BATCH_TASKS_MAX, TaskId};
 use serde_json::value::RawValue;
 use task_spec::graph::{self, Entry, Item, Source};
@@ -14,12 +14,12 @@ use task_spec::json::{self, Dialect};
 use task_spec::raw::{self, Fields};
 use task_spec::{Document, released};
 
-use crate::problem::{Answer, Problem};
+use crate::problem::{ApiResult, Problem};
 use crate::read::{field_names, read, read_fields};
 
 /// The maximum number of capabilities that a command can require. The leader derives the list from the payload, whatever a client
 /// sends.
-const ABILITIES_MAX: usize = Ability::ALL.len() + secret::COUNT_MAX;
+const CAPABILITIES_MAX: usize = Capability::ALL.len() + secret::COUNT_MAX;
 
 /// A task within the limits, or the reason why it is rejected. A rejected task is dropped immediately, so the limits also bound
 /// the memory of a request.
@@ -45,7 +45,7 @@ pub(crate) struct Graph {
 }
 
 /// Reads one task, or several: `{"tasks": […]}`. `key` is the request's idempotency key.
-pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
+pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> ApiResult<Tasks> {
     let mut outer = fields(json)?;
     let Some(list) = outer.remove("tasks") else {
         drop(outer);
@@ -103,14 +103,14 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
 }
 
 /// Reads one task. Its ID and its idempotency key may be in the JSON, or come from the request's path and headers.
-pub(crate) fn task(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Checked> {
+pub(crate) fn task(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> ApiResult<Checked> {
     let Entry { after, mut submission, .. } = entry(json, id, |_| key)?;
     graph::add_by_id(&mut submission.spec, after).map_err(invalid)?;
     Ok(check(&submission.spec, json).map(|()| submission))
 }
 
 /// Reads the task of a workflow's step.
-pub(super) fn step(json: &RawValue) -> Answer<TaskSpec> {
+pub(super) fn step(json: &RawValue) -> ApiResult<TaskSpec> {
     let fields = fields(json)?;
     if fields.contains_key("id") {
         return Err(Problem::invalid("cannot use an ID in a step"));
@@ -123,7 +123,7 @@ pub(super) fn step(json: &RawValue) -> Answer<TaskSpec> {
 }
 
 /// Reads a schedule, whose task has the same forms as a submitted one.
-pub(crate) fn schedule(json: &RawValue) -> Answer<ScheduleSpec> {
+pub(crate) fn schedule(json: &RawValue) -> ApiResult<ScheduleSpec> {
     let mut outer = fields(json)?;
     let task = outer.get_mut("task").map(|task| {
         let (mut document, _) = document(fields(std::mem::replace(task, literal(r#"{"kind":""}"#)))?)?;
@@ -149,7 +149,7 @@ fn entry(
     json: &RawValue,
     id: Option<TaskId>,
     key: impl FnOnce(Option<&str>) -> Option<String>,
-) -> Answer<Entry> {
+) -> ApiResult<Entry> {
     let mut fields = fields(json)?;
     let own: Option<TaskId> =
         fields.remove("id").map(read).transpose().map_err(|problem| problem.within("id"))?;
@@ -177,7 +177,7 @@ fn entry(
 
 /// Reads a task document and its `ref`. The fields of a stored task and of its command are valid too, so that the output of `GET`
 /// can be submitted again.
-fn document(mut fields: Fields<'_>) -> Answer<(Document, Option<String>)> {
+fn document(mut fields: Fields<'_>) -> ApiResult<(Document, Option<String>)> {
     static STORED_NAMES: LazyLock<Vec<&str>> =
         LazyLock::new(|| [field_names::<TaskSpec>(), field_names::<ExecPayload>()].concat());
     let has_command = fields.contains_key("command");
@@ -192,23 +192,23 @@ fn document(mut fields: Fields<'_>) -> Answer<(Document, Option<String>)> {
 }
 
 /// Reads the fields of a stored task and of its command.
-fn stored_document(stored: &Fields<'_>) -> Answer<Document> {
+fn stored_document(stored: &Fields<'_>) -> ApiResult<Document> {
     let of_command = field_names::<ExecPayload>();
     let (mut command, mut task): (Fields<'_>, Fields<'_>) =
         stored.clone().into_iter().partition(|(name, _)| of_command.contains(&name.as_str()));
     command.entry("argv".to_owned()).or_insert_with(|| literal("[]"));
     task.insert("kind".to_owned(), literal(r#""exec""#));
     let mut spec: TaskSpec = read_fields(task)?;
-    if let Some(placing) = spec.rules.as_mut().and_then(|rules| rules.placing.as_mut()) {
-        placing.abilities.truncate(ABILITIES_MAX);
-        placing.abilities.shrink_to_fit();
+    if let Some(placement) = spec.rules.as_mut().and_then(|rules| rules.placing.as_mut()) {
+        placement.abilities.truncate(CAPABILITIES_MAX);
+        placement.abilities.shrink_to_fit();
     }
     let mut document = Document::with_values(spec, read_fields(command)?);
     released::give_paths(&mut document, stored).map_err(invalid)?;
     Ok(document)
 }
 
-fn fields(json: &RawValue) -> Answer<Fields<'_>> {
+fn fields(json: &RawValue) -> ApiResult<Fields<'_>> {
     raw::fields(json).map_err(invalid)
 }
 

@@ -8,10 +8,10 @@ use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, ScheduleView};
 use proto::{ScheduleId, TaskId};
 use serde::{Deserialize, Serialize};
 
-use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, parse};
-use crate::caller::Visitor;
-use crate::problem::Answer;
-use crate::read::{Asked, Body, Named, Unread};
+use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN, parse};
+use crate::caller::Caller;
+use crate::problem::ApiResult;
+use crate::read::{Body, Named, QueryParams, Unread};
 
 pub(super) fn routes() -> Router {
     Router::new()
@@ -48,13 +48,13 @@ struct Schedules {
     params(Query),
     responses((status = 200, description = "The schedules", body = Schedules)),
 ))]
-async fn list(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
+async fn list(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResult<JsonResponse> {
     let first = query.cursor.is_none();
-    let page = visitor.ask(READ_WITHIN, rpc!(schedules(query.cursor))).await?;
+    let page = caller.call(READ_WITHIN, rpc!(schedules(query.cursor))).await?;
     // Only the first page can be compared with the total to detect that it is also the last.
     let complete = first && page.schedules.len() as u64 >= page.total;
     let next = page.schedules.last().filter(|_| !complete).map(|last| last.name.clone());
-    Ok(Shown::new(&Schedules { schedules: page.schedules, next }))
+    Ok(JsonResponse::new(&Schedules { schedules: page.schedules, next }))
 }
 
 /// Returns a schedule and its most recent runs.
@@ -64,9 +64,9 @@ async fn list(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
     responses((status = 200, description = "The schedule", body = ScheduleView)),
 ))]
-async fn show(visitor: Visitor, Named(name): Named<ScheduleName>) -> Answer<Shown> {
-    let schedule = visitor.ask(READ_WITHIN, rpc!(schedule(name))).await?;
-    Ok(Shown::new(&schedule))
+async fn show(caller: Caller, Named(name): Named<ScheduleName>) -> ApiResult<JsonResponse> {
+    let schedule = caller.call(READ_WITHIN, rpc!(schedule(name))).await?;
+    Ok(JsonResponse::new(&schedule))
 }
 
 /// Result of a change to a schedule.
@@ -90,10 +90,10 @@ struct Changed {
     ),
     responses((status = 200, description = "The updated schedule", body = Changed)),
 ))]
-async fn put(visitor: Visitor, Named(name): Named<ScheduleName>, body: Unread) -> Answer<Shown> {
+async fn put(caller: Caller, Named(name): Named<ScheduleName>, body: Unread) -> ApiResult<JsonResponse> {
     let spec = body.json(parse::schedule).await?;
     let order = ScheduleOrder::Add { name, id: draw_schedule_id(), spec: Box::new(spec), replace: true };
-    change(&visitor, order).await
+    change(&caller, order).await
 }
 
 /// Removes a schedule. Tasks that it has already created are not affected.
@@ -103,8 +103,8 @@ async fn put(visitor: Visitor, Named(name): Named<ScheduleName>, body: Unread) -
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
     responses((status = 200, description = "The removed schedule", body = Changed)),
 ))]
-async fn remove(visitor: Visitor, Named(name): Named<ScheduleName>) -> Answer<Shown> {
-    change(&visitor, ScheduleOrder::Remove(name)).await
+async fn remove(caller: Caller, Named(name): Named<ScheduleName>) -> ApiResult<JsonResponse> {
+    change(&caller, ScheduleOrder::Remove(name)).await
 }
 
 /// Pauses a schedule so that it creates no tasks.
@@ -116,11 +116,11 @@ async fn remove(visitor: Visitor, Named(name): Named<ScheduleName>) -> Answer<Sh
     responses((status = 200, description = "The updated schedule", body = Changed)),
 ))]
 async fn pause(
-    visitor: Visitor,
+    caller: Caller,
     Named(name): Named<ScheduleName>,
     Body(Nothing {}): Body<Nothing>,
-) -> Answer<Shown> {
-    change(&visitor, ScheduleOrder::Pause(name)).await
+) -> ApiResult<JsonResponse> {
+    change(&caller, ScheduleOrder::Pause(name)).await
 }
 
 /// Resumes a schedule.
@@ -132,20 +132,20 @@ async fn pause(
     responses((status = 200, description = "The updated schedule", body = Changed)),
 ))]
 async fn resume(
-    visitor: Visitor,
+    caller: Caller,
     Named(name): Named<ScheduleName>,
     Body(Nothing {}): Body<Nothing>,
-) -> Answer<Shown> {
-    change(&visitor, ScheduleOrder::Resume(name)).await
+) -> ApiResult<JsonResponse> {
+    change(&caller, ScheduleOrder::Resume(name)).await
 }
 
-async fn change(visitor: &Visitor, order: ScheduleOrder) -> Answer<Shown> {
-    let ScheduleDone { changed, schedule, .. } = ask(visitor, order).await?;
-    Ok(Shown::new(&Changed { changed, schedule }))
+async fn change(caller: &Caller, order: ScheduleOrder) -> ApiResult<JsonResponse> {
+    let ScheduleDone { changed, schedule, .. } = call_schedule(caller, order).await?;
+    Ok(JsonResponse::new(&Changed { changed, schedule }))
 }
 
-async fn ask(visitor: &Visitor, order: ScheduleOrder) -> Answer<ScheduleDone> {
-    visitor.ask(WRITE_WITHIN, rpc!(schedule_order(order))).await
+async fn call_schedule(caller: &Caller, order: ScheduleOrder) -> ApiResult<ScheduleDone> {
+    caller.call(WRITE_WITHIN, rpc!(schedule_order(order))).await
 }
 
 /// Options for triggering a schedule.
@@ -176,13 +176,13 @@ struct Triggered {
     responses((status = 200, description = "The new task", body = Triggered)),
 ))]
 async fn trigger(
-    visitor: Visitor,
+    caller: Caller,
     Named(name): Named<ScheduleName>,
     Body(Trigger { task }): Body<Trigger>,
-) -> Answer<Shown> {
+) -> ApiResult<JsonResponse> {
     let task = task.unwrap_or_else(draw_id);
-    let done = ask(&visitor, ScheduleOrder::Trigger { name, task }).await?;
-    Ok(Shown::new(&Triggered { task: done.task.unwrap_or(task), schedule: done.schedule }))
+    let done = call_schedule(&caller, ScheduleOrder::Trigger { name, task }).await?;
+    Ok(JsonResponse::new(&Triggered { task: done.task.unwrap_or(task), schedule: done.schedule }))
 }
 
 /// The range and the options of a backfill.
@@ -212,14 +212,14 @@ struct BackfillOptions {
     responses((status = 200, description = "The backfill", body = proto::backfill::BackfillPlan)),
 ))]
 async fn backfill(
-    visitor: Visitor,
+    caller: Caller,
     Named(name): Named<ScheduleName>,
     Body(options): Body<BackfillOptions>,
-) -> Answer<Shown> {
+) -> ApiResult<JsonResponse> {
     let BackfillOptions { from, to, parallel, dry_run, id } = options;
     let (id, parallel) = (id.unwrap_or_else(draw_schedule_id), parallel.unwrap_or(1));
     let request = BackfillRequest::Start(NewBackfill { id, from, to, parallel, dry_run });
-    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(backfill(name, request))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(backfill(name, request))).await?))
 }
 
 /// Cancels the backfill of a schedule, together with its unfinished runs.
@@ -229,6 +229,6 @@ async fn backfill(
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
     responses((status = 200, description = "The backfill", body = proto::backfill::BackfillPlan)),
 ))]
-async fn cancel_backfill(visitor: Visitor, Named(name): Named<ScheduleName>) -> Answer<Shown> {
-    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(backfill(name, BackfillRequest::Cancel))).await?))
+async fn cancel_backfill(caller: Caller, Named(name): Named<ScheduleName>) -> ApiResult<JsonResponse> {
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(backfill(name, BackfillRequest::Cancel))).await?))
 }

@@ -14,8 +14,8 @@ use task_spec::graph;
 
 use super::WRITE_WITHIN;
 use super::parse::{self, Checked, Graph, Tasks};
-use crate::caller::Visitor;
-use crate::problem::{Answer, Problem};
+use crate::caller::Caller;
+use crate::problem::{ApiResult, Problem};
 use crate::read::{Named, Unread};
 
 /// Header with a key that makes a repeated submission safe.
@@ -43,8 +43,8 @@ pub(super) struct Accepted {
 }
 
 impl Accepted {
-    fn new(answer: Submitted, differs: Option<bool>) -> Self {
-        match answer {
+    fn new(submitted: Submitted, differs: Option<bool>) -> Self {
+        match submitted {
             Submitted::Accepted { id } => Self { id: Some(id), ..Self::default() },
             Submitted::Existing { id, .. } => Self { id: Some(id), existing: true, differs, error: None },
             Submitted::Refused(error) => Self { error: Some(error), ..Self::default() },
@@ -85,14 +85,14 @@ pub(super) struct Batch {
     ),
 ))]
 pub(super) async fn one(
-    visitor: Visitor,
+    caller: Caller,
     Named(id): Named<TaskId>,
     headers: HeaderMap,
     body: Unread,
-) -> Answer<Response> {
+) -> ApiResult<Response> {
     let key = key(&headers);
     let task = body.json(move |json| parse::task(json, Some(id), key?)).await?;
-    alone(&visitor, task).await
+    alone(&caller, task).await
 }
 
 /// Submits one task, or a batch: `{"tasks": […]}`.
@@ -122,26 +122,26 @@ pub(super) async fn one(
         ),
     ),
 ))]
-pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> Answer<Response> {
+pub(super) async fn many(caller: Caller, headers: HeaderMap, body: Unread) -> ApiResult<Response> {
     let key = key(&headers);
     let Graph { items, rejected } = match body.json(move |json| parse::tasks(json, key?)).await? {
-        Tasks::One(task) => return alone(&visitor, *task).await,
+        Tasks::One(task) => return alone(&caller, *task).await,
         Tasks::Several(graph) => graph,
     };
     let (origins, tasks): (Vec<_>, Vec<_>) = items
         .into_iter()
         .map(|item| (((item.position, item.name), item.position, item.join), item.submission))
         .unzip();
-    let (answers, differs) =
-        if tasks.is_empty() { Default::default() } else { submit(&visitor, tasks).await? };
+    let (responses, differs) =
+        if tasks.is_empty() { Default::default() } else { submit(&caller, tasks).await? };
     let differs = graph::differences(origins.iter().map(|(_, position, _)| *position), differs);
     let mut results: BTreeMap<_, Accepted> = rejected
         .into_iter()
         .map(|(position, error)| (position, Accepted::new(Submitted::Refused(error), None)))
         .collect();
     let mut refs = BTreeMap::new();
-    for ((position, name), answer) in graph::without_joins(origins, &answers) {
-        let result = Accepted::new(answer.clone(), differs.get(&position).copied());
+    for ((position, name), submitted) in graph::without_joins(origins, &responses) {
+        let result = Accepted::new(submitted.clone(), differs.get(&position).copied());
         refs.extend(name.zip(result.id));
         results.insert(position, result);
     }
@@ -149,40 +149,40 @@ pub(super) async fn many(visitor: Visitor, headers: HeaderMap, body: Unread) -> 
 }
 
 /// Submits one task, and responds with its ID or with the reason for its rejection.
-pub(super) async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> {
-    let (answers, differs) = submit(visitor, vec![task?]).await?;
-    let answer = answers.into_iter().next().ok_or_else(|| {
+pub(super) async fn alone(caller: &Caller, task: Checked) -> ApiResult<Response> {
+    let (results, differs) = submit(caller, vec![task?]).await?;
+    let submitted = results.into_iter().next().ok_or_else(|| {
         Problem::from(ApiError::new(
             ApiErrorKind::Internal,
             "the node returned no result for the task: check whether it was queued before retrying",
         ))
     })?;
-    let status = match answer {
+    let status = match submitted {
         Submitted::Refused(error) => return Err(error.into()),
         Submitted::Accepted { .. } => StatusCode::CREATED,
         Submitted::Existing { .. } => StatusCode::OK,
     };
-    Ok((status, Json(Accepted::new(answer, differs.first().copied().flatten()))).into_response())
+    Ok((status, Json(Accepted::new(submitted, differs.first().copied().flatten()))).into_response())
 }
 
 /// Submits tasks. Also returns for each whether it differs from an existing task with its idempotency key, if that is known.
-async fn submit(visitor: &Visitor, tasks: Vec<Submission>) -> Answer<(Vec<Submitted>, Vec<Option<bool>>)> {
+async fn submit(caller: &Caller, tasks: Vec<Submission>) -> ApiResult<(Vec<Submitted>, Vec<Option<bool>>)> {
     let has_keys = tasks.iter().any(|task| task.spec.idempotency_key.is_some());
     let copy = if has_keys { tasks.clone() } else { Vec::new() };
-    let answers = visitor.ask(WRITE_WITHIN, rpc!(submit(tasks))).await?;
-    let mut differs = vec![None; answers.len()];
-    let (indices, tasks) = client::compare::repeated(copy, &answers);
+    let results = caller.call(WRITE_WITHIN, rpc!(submit(tasks))).await?;
+    let mut differs = vec![None; results.len()];
+    let (indices, tasks) = client::compare::repeated(copy, &results);
     if !tasks.is_empty() {
-        let compared = visitor.ask(COMPARE_WITHIN, rpc!(compare_tasks(tasks)));
+        let compared = caller.call(COMPARE_WITHIN, rpc!(compare_tasks(tasks)));
         for (index, result) in indices.into_iter().zip(compared.await.unwrap_or_default()) {
             differs[index] = result;
         }
     }
-    Ok((answers, differs))
+    Ok((results, differs))
 }
 
 /// Returns the request's idempotency key, if any.
-pub(super) fn key(headers: &HeaderMap) -> Answer<Option<String>> {
+pub(super) fn key(headers: &HeaderMap) -> ApiResult<Option<String>> {
     let Some(key) = headers.get(KEY) else { return Ok(None) };
     let key = key.to_str().map(|key| key.trim().trim_matches('"')).unwrap_or_default();
     if key.is_empty() {

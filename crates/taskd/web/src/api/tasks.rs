@@ -8,17 +8,17 @@ use client::rpc;
 use proto::api::{ListFilter, Via};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::job::JobName;
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::schedule::ScheduleName;
 use proto::task::TaskView;
 use proto::{NodeId, TaskId};
 use serde::Deserialize;
 use view::Timeline;
 
-use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
-use crate::caller::Visitor;
-use crate::problem::{Answer, Problem};
-use crate::read::{Asked, Body, Flag, Labels, Named, States};
+use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN, submit};
+use crate::caller::Caller;
+use crate::problem::{ApiResult, Problem};
+use crate::read::{Body, Flag, Labels, Named, QueryParams, States};
 
 /// The timeout for searching the audit log. A timeline is still useful without the callers.
 const CALLERS_WITHIN: Duration = Duration::from_secs(3);
@@ -124,9 +124,9 @@ impl From<Conditions> for ListFilter {
     params(Conditions),
     responses((status = 200, description = "A page of tasks", body = proto::api::TaskPage)),
 ))]
-async fn list(visitor: Visitor, Asked(conditions): Asked<Conditions>) -> Answer<Shown> {
-    let page = visitor.ask(READ_WITHIN, rpc!(list(conditions.into()))).await?;
-    Ok(Shown::new(&page))
+async fn list(caller: Caller, QueryParams(conditions): QueryParams<Conditions>) -> ApiResult<JsonResponse> {
+    let page = caller.call(READ_WITHIN, rpc!(list(conditions.into()))).await?;
+    Ok(JsonResponse::new(&page))
 }
 
 /// Returns a task by its ID or a unique prefix of its ID.
@@ -136,12 +136,12 @@ async fn list(visitor: Visitor, Asked(conditions): Asked<Conditions>) -> Answer<
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     responses((status = 200, description = "The task", body = TaskView)),
 ))]
-async fn show(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
-    Ok(Shown::new(&task(&visitor, id).await?))
+async fn show(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonResponse> {
+    Ok(JsonResponse::new(&task(&caller, id).await?))
 }
 
-pub(super) async fn task(visitor: &Visitor, id: String) -> Answer<TaskView> {
-    visitor.ask(READ_WITHIN, rpc!(show(id))).await
+pub(super) async fn task(caller: &Caller, id: String) -> ApiResult<TaskView> {
+    caller.call(READ_WITHIN, rpc!(show(id))).await
 }
 
 /// Explains why a task is in its current state.
@@ -151,9 +151,9 @@ pub(super) async fn task(visitor: &Visitor, id: String) -> Answer<TaskView> {
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     responses((status = 200, description = "The explanation", body = proto::api::Why)),
 ))]
-async fn why(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
-    let why = visitor.ask(READ_WITHIN, rpc!(why(id))).await?;
-    Ok(Shown::new(&why))
+async fn why(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonResponse> {
+    let why = caller.call(READ_WITHIN, rpc!(why(id))).await?;
+    Ok(JsonResponse::new(&why))
 }
 
 /// Returns the timeline of a task.
@@ -163,15 +163,15 @@ async fn why(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     responses((status = 200, description = "The timeline", body = Timeline)),
 ))]
-async fn timeline(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
-    let task = task(&visitor, id).await?;
+async fn timeline(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonResponse> {
+    let task = task(&caller, id).await?;
     let filter = Timeline::callers_of(&task);
     let mut timeline = Timeline::of(&task);
-    let callers = visitor.ask(CALLERS_WITHIN, rpc!(audit(filter))).await;
+    let callers = caller.call(CALLERS_WITHIN, rpc!(audit(filter))).await;
     if let Ok(callers) = callers {
         timeline.add_callers(&callers.entries);
     }
-    Ok(Shown::new(&timeline))
+    Ok(JsonResponse::new(&timeline))
 }
 
 /// Cancels a task. Its state becomes `cancelled` once its processes have exited.
@@ -183,12 +183,12 @@ async fn timeline(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
     responses((status = 200, description = "The updated task", body = TaskView)),
 ))]
 async fn cancel(
-    visitor: Visitor,
+    caller: Caller,
     Named(id): Named<String>,
     Body(Nothing {}): Body<Nothing>,
-) -> Answer<Shown> {
-    let task = visitor.ask(WRITE_WITHIN, rpc!(cancel(id))).await?;
-    Ok(Shown::new(&task))
+) -> ApiResult<JsonResponse> {
+    let task = caller.call(WRITE_WITHIN, rpc!(cancel(id))).await?;
+    Ok(JsonResponse::new(&task))
 }
 
 /// Options for acknowledging a failure.
@@ -209,13 +209,13 @@ struct Acknowledgment {
     responses((status = 200, description = "The updated task", body = TaskView)),
 ))]
 async fn acknowledge(
-    visitor: Visitor,
+    caller: Caller,
     Named(id): Named<String>,
     Body(Acknowledgment { reason }): Body<Acknowledgment>,
-) -> Answer<Shown> {
-    let said = Said { reason, ..Said::default() };
-    let task = visitor.ask(WRITE_WITHIN, rpc!(acknowledge(id, said))).await?;
-    Ok(Shown::new(&task))
+) -> ApiResult<JsonResponse> {
+    let annotation = Annotation { reason, ..Annotation::default() };
+    let task = caller.call(WRITE_WITHIN, rpc!(acknowledge(id, annotation))).await?;
+    Ok(JsonResponse::new(&task))
 }
 
 /// Options for retrying a task.
@@ -242,15 +242,19 @@ struct Retry {
     request_body(content = Retry, example = json!({})),
     responses((status = 200, description = "The updated task", body = TaskView)),
 ))]
-async fn retry(visitor: Visitor, Named(id): Named<String>, Body(retry): Body<Retry>) -> Answer<Shown> {
+async fn retry(
+    caller: Caller,
+    Named(id): Named<String>,
+    Body(retry): Body<Retry>,
+) -> ApiResult<JsonResponse> {
     let Retry { with_dependents, ignore_dependencies } = retry;
     if !with_dependents && !ignore_dependencies {
-        let task = visitor.ask(WRITE_WITHIN, rpc!(retry(id))).await?;
-        return Ok(Shown::new(&task));
+        let task = caller.call(WRITE_WITHIN, rpc!(retry(id))).await?;
+        return Ok(JsonResponse::new(&task));
     }
     let root = id.clone();
-    visitor
-        .ask(WRITE_WITHIN, |api, context| async move {
+    caller
+        .call(WRITE_WITHIN, |api, context| async move {
             if ignore_dependencies {
                 api.retry_ignoring_dependencies(context, Via::Client, root, with_dependents).await
             } else {
@@ -258,7 +262,7 @@ async fn retry(visitor: Visitor, Named(id): Named<String>, Body(retry): Body<Ret
             }
         })
         .await?;
-    Ok(Shown::new(&task(&visitor, id).await.map_err(Problem::after_change)?))
+    Ok(JsonResponse::new(&task(&caller, id).await.map_err(Problem::after_change)?))
 }
 
 /// An action to apply to all tasks that match a filter.
@@ -290,11 +294,11 @@ struct Bulk {
     ),
     responses((status = 200, description = "The result of the action", body = proto::bulk::BulkDone)),
 ))]
-async fn bulk(visitor: Visitor, Body(bulk): Body<Bulk>) -> Answer<Shown> {
+async fn bulk(caller: Caller, Body(bulk): Body<Bulk>) -> ApiResult<JsonResponse> {
     let Bulk { action, filter, expect, as_of_ms, ignore_dependencies } = bulk;
     let order = BulkOrder { action, filter: filter.into(), expect, owner: None, as_of_ms };
-    let done = visitor
-        .ask(BULK_WITHIN, |api, context| async move {
+    let done = caller
+        .call(BULK_WITHIN, |api, context| async move {
             if ignore_dependencies {
                 api.bulk_ignoring_dependencies(context, Via::Client, order).await
             } else {
@@ -302,5 +306,5 @@ async fn bulk(visitor: Visitor, Body(bulk): Body<Bulk>) -> Answer<Shown> {
             }
         })
         .await?;
-    Ok(Shown::new(&done))
+    Ok(JsonResponse::new(&done))
 }

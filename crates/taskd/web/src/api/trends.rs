@@ -6,10 +6,10 @@ use client::rpc;
 use proto::archive::{Grouping, TrendQuery};
 use serde::Deserialize;
 
-use super::{READ_WITHIN, Shown};
-use crate::caller::Visitor;
-use crate::problem::Answer;
-use crate::read::Asked;
+use super::{JsonResponse, READ_WITHIN};
+use crate::caller::Caller;
+use crate::problem::ApiResult;
+use crate::read::QueryParams;
 
 pub(super) fn routes() -> Router {
     Router::new().route("/v1/trends", get(trends))
@@ -38,9 +38,9 @@ struct Query {
     params(Query),
     responses((status = 200, description = "The trends", body = proto::archive::Trends)),
 ))]
-async fn trends(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
+async fn trends(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResult<JsonResponse> {
     let Query { by, name, since_ms, until_ms } = query;
     let query = TrendQuery { by, name, since_ms, until_ms };
-    let trends = visitor.ask(READ_WITHIN, rpc!(trends(query))).await?;
-    Ok(Shown::new(&trends))
+    let trends = caller.call(READ_WITHIN, rpc!(trends(query))).await?;
+    Ok(JsonResponse::new(&trends))
 }

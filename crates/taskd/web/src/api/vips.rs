@@ -7,9 +7,9 @@ use proto::NodeId;
 use proto::vip::{ServiceName, VipOrder};
 use serde::{Deserialize, Serialize};
 
-use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
-use crate::caller::Visitor;
-use crate::problem::Answer;
+use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN};
+use crate::caller::Caller;
+use crate::problem::ApiResult;
 use crate::read::{Body, Named};
 
 pub(super) fn routes() -> Router {
@@ -26,9 +26,9 @@ pub(super) fn routes() -> Router {
     path = "/v1/vips",
     responses((status = 200, description = "The virtual IPs", body = proto::vip::VipPage)),
 ))]
-async fn list(visitor: Visitor) -> Answer<Shown> {
-    let page = visitor.ask(READ_WITHIN, rpc!(vips())).await?;
-    Ok(Shown::new(&page))
+async fn list(caller: Caller) -> ApiResult<JsonResponse> {
+    let page = caller.call(READ_WITHIN, rpc!(vips())).await?;
+    Ok(JsonResponse::new(&page))
 }
 
 /// Explains why a virtual IP service is in its current state.
@@ -38,9 +38,9 @@ async fn list(visitor: Visitor) -> Answer<Shown> {
     params(("name" = ServiceName, Path, description = "Name of the service", example = "nfs")),
     responses((status = 200, description = "The explanation", body = proto::vip::VipWhy)),
 ))]
-async fn why(visitor: Visitor, Named(name): Named<ServiceName>) -> Answer<Shown> {
-    let why = visitor.ask(READ_WITHIN, rpc!(vip_why(name))).await?;
-    Ok(Shown::new(&why))
+async fn why(caller: Caller, Named(name): Named<ServiceName>) -> ApiResult<JsonResponse> {
+    let why = caller.call(READ_WITHIN, rpc!(vip_why(name))).await?;
+    Ok(JsonResponse::new(&why))
 }
 
 /// Options for moving a virtual IP service.
@@ -69,11 +69,11 @@ struct Ordered {
     responses((status = 200, description = "The result", body = Ordered)),
 ))]
 async fn change(
-    visitor: Visitor,
+    caller: Caller,
     Named(service): Named<ServiceName>,
     Body(Move { to }): Body<Move>,
-) -> Answer<Shown> {
-    order(&visitor, VipOrder::Move { service, to }).await
+) -> ApiResult<JsonResponse> {
+    order(&caller, VipOrder::Move { service, to }).await
 }
 
 /// Temporarily releases a virtual IP service from its current holder.
@@ -85,14 +85,14 @@ async fn change(
     responses((status = 200, description = "The result", body = Ordered)),
 ))]
 async fn release(
-    visitor: Visitor,
+    caller: Caller,
     Named(service): Named<ServiceName>,
     Body(Nothing {}): Body<Nothing>,
-) -> Answer<Shown> {
-    order(&visitor, VipOrder::Release { service }).await
+) -> ApiResult<JsonResponse> {
+    order(&caller, VipOrder::Release { service }).await
 }
 
-async fn order(visitor: &Visitor, order: VipOrder) -> Answer<Shown> {
-    let done = visitor.ask(WRITE_WITHIN, rpc!(vip_order(order))).await?;
-    Ok(Shown::new(&Ordered { done }))
+async fn order(caller: &Caller, order: VipOrder) -> ApiResult<JsonResponse> {
+    let done = caller.call(WRITE_WITHIN, rpc!(vip_order(order))).await?;
+    Ok(JsonResponse::new(&Ordered { done }))
 }

@@ -17,8 +17,8 @@ use serde::Serialize;
 
 use super::{READ_WITHIN, decisions};
 use crate::activity::Poller;
-use crate::caller::Visitor;
-use crate::problem::{Answer, Problem};
+use crate::caller::Caller;
+use crate::problem::{ApiResult, Problem};
 use crate::read::{Named, Unread};
 use crate::server::Site;
 
@@ -40,8 +40,8 @@ pub(crate) fn long_poll_routes() -> Router {
     path = "/v1/workers",
     responses((status = 200, description = "The workers and kinds", body = WorkerList)),
 ))]
-async fn list(visitor: Visitor) -> Answer<Json<WorkerList>> {
-    visitor.ask(READ_WITHIN, rpc!(workers())).await.map(Json)
+async fn list(caller: Caller) -> ApiResult<Json<WorkerList>> {
+    caller.call(READ_WITHIN, rpc!(workers())).await.map(Json)
 }
 
 /// Reports a worker's state, renews its lease and fetches work.
@@ -58,11 +58,11 @@ async fn list(visitor: Visitor) -> Answer<Json<WorkerList>> {
     responses((status = 200, description = "The lease and the attempts to start or stop", body = SyncResponse)),
 ))]
 async fn sync(
-    visitor: Visitor,
+    caller: Caller,
     Extension(site): Extension<Site>,
     Named(id): Named<String>,
     body: Unread,
-) -> Answer<Response> {
+) -> ApiResult<Response> {
     let id: Incarnation =
         id.parse().map_err(|_| Problem::invalid("invalid session ID: expected 32 hexadecimal digits"))?;
     site.admit(Poller::Worker)?;
@@ -72,7 +72,7 @@ async fn sync(
     let _reservation = (!request.ends.is_empty() || !request.reports.is_empty()).then_some(reservation);
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
     let session = Session { id, principal: None };
-    let response = visitor.ask(within, rpc!(worker_sync(session, request)));
+    let response = caller.call(within, rpc!(worker_sync(session, request)));
     let response: SyncResponse = response.await?;
     let start_bytes = |start: &WorkerStart| {
         start.payload.len() + result_bytes(&start.inputs) + start.workflow.as_deref().map_or(0, replay_bytes)
@@ -92,7 +92,7 @@ async fn sync(
     ),
     responses((status = 200, description = "The finished and the unknown tasks", body = WaitResponse)),
 ))]
-async fn wait(visitor: Visitor, Extension(site): Extension<Site>, body: Unread) -> Answer<Response> {
+async fn wait(caller: Caller, Extension(site): Extension<Site>, body: Unread) -> ApiResult<Response> {
     site.admit(Poller::Waiter)?;
     let check = |request: &mut WaitRequest| match request.ids.len() {
         count if count > WAIT_TASKS_MAX => Err(format!("too many tasks ({count}, maximum {WAIT_TASKS_MAX})")),
@@ -101,7 +101,7 @@ async fn wait(visitor: Visitor, Extension(site): Extension<Site>, body: Unread) 
     // The parsed request is small, so it needs no reservation while it waits.
     let (request, _) = body.tolerant(check).await?;
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX));
-    let response = visitor.ask(within, rpc!(wait(request, ResultAccess::None)));
+    let response = caller.call(within, rpc!(wait(request, ResultAccess::None)));
     let response: WaitResponse = response.await?;
     respond(result_bytes(&response.tasks), response).await
 }
@@ -119,7 +119,7 @@ fn replay_bytes(replay: &Replay) -> usize {
 }
 
 /// Serializes a response that contains `bytes` of text. A large one would block a thread that the node needs for its lease.
-async fn respond(bytes: usize, response: impl Serialize + Send + 'static) -> Answer<Response> {
+async fn respond(bytes: usize, response: impl Serialize + Send + 'static) -> ApiResult<Response> {
     let serialize = move || Json(response).into_response();
     if bytes <= INLINE_BYTES_MAX {
         return Ok(serialize());

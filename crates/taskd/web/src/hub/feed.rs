@@ -81,8 +81,8 @@ impl Feed {
     }
 
     /// Adds the changes in a response. An empty response means that the feed has caught up.
-    pub(super) fn add(&mut self, answer: Changes) {
-        let Changes { changes, next, reset } = answer;
+    pub(super) fn add(&mut self, response: Changes) {
+        let Changes { changes, next, reset } = response;
         self.complete |= changes.is_empty();
         if reset {
             self.first += self.changes.len() as u64;

@@ -22,14 +22,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::feed::{Feed, Place};
-use crate::caller::Visitor;
+use crate::caller::Caller;
 
 /// The interval at which a listener's read access is checked again.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The timeout for that check, which the node handles locally.
-const LOOK_WITHIN: Duration = Duration::from_secs(5);
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Questions = BoxFuture<'static, ()>;
+type Poller = BoxFuture<'static, ()>;
 
 /// The event distributor of a node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -39,34 +39,34 @@ pub(crate) struct Hub(Arc<Inner>);
 struct Inner {
     feed: Mutex<Feed>,
     /// Wakes listeners.
-    news: watch::Sender<()>,
-    questions: Mutex<Option<WeakShared<Questions>>>,
+    updates: watch::Sender<()>,
+    questions: Mutex<Option<WeakShared<Poller>>>,
 }
 
 impl Hub {
     /// Creates a listener that starts after the change with the ID `after`, or with the most recent changes.
-    pub(crate) fn listen(&self, visitor: Visitor, after: Option<String>) -> Listener {
-        let news = self.0.news.subscribe();
+    pub(crate) fn listen(&self, caller: Caller, after: Option<String>) -> Listener {
+        let updates = self.0.updates.subscribe();
         let mut current = self.0.questions.lock();
         let questions = match current.as_ref().and_then(WeakShared::upgrade) {
             Some(questions) if questions.peek().is_none() => questions,
             _ => {
                 self.0.feed.lock().begin();
-                let questions = questions::ask(Arc::clone(&self.0), visitor.clone()).boxed().shared();
+                let questions = questions::run(Arc::clone(&self.0), caller.clone()).boxed().shared();
                 *current = questions.downgrade();
                 questions
             }
         };
         let place = Place::new(after);
-        Listener { hub: Arc::clone(&self.0), visitor, questions, news, place, looked_at: Instant::now() }
+        Listener { hub: Arc::clone(&self.0), caller, questions, updates, place, looked_at: Instant::now() }
     }
 }
 
 impl Inner {
     /// Changes the feed, and wakes listeners.
-    fn tell<T>(&self, change: impl FnOnce(&mut Feed) -> T) -> T {
+    fn publish<T>(&self, change: impl FnOnce(&mut Feed) -> T) -> T {
         let result = change(&mut self.feed.lock());
-        self.news.send_replace(());
+        self.updates.send_replace(());
         result
     }
 }
@@ -75,9 +75,9 @@ impl Inner {
 #[derive(Debug)]
 pub(crate) struct Listener {
     hub: Arc<Inner>,
-    visitor: Visitor,
-    questions: Shared<Questions>,
-    news: watch::Receiver<()>,
+    caller: Caller,
+    questions: Shared<Poller>,
+    updates: watch::Receiver<()>,
     place: Place,
     looked_at: Instant,
 }
@@ -86,14 +86,14 @@ impl Listener {
     /// Returns the next events, or `None` if the client is too slow or has lost its read access.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         loop {
-            if self.looked_at.elapsed() >= LOOK_AGAIN {
+            if self.looked_at.elapsed() >= RECHECK_INTERVAL {
                 self.looked_at = Instant::now();
-                let seen = self.visitor.ask(LOOK_WITHIN, rpc!(incarnation()));
+                let seen = self.caller.call(RECHECK_TIMEOUT, rpc!(incarnation()));
                 if seen.await.is_err_and(|problem| problem.is_forbidden()) {
                     return None;
                 }
             }
-            self.news.mark_unchanged();
+            self.updates.mark_unchanged();
             match self.hub.feed.lock().take(&mut self.place) {
                 Ok(events) if events.is_empty() => {}
                 Ok(events) => return Some(events),
@@ -102,8 +102,8 @@ impl Listener {
             tokio::select! {
                 () = &mut self.questions => return None,
                 // This cannot fail, because the hub owns the sender.
-                _ = self.news.changed() => {}
-                () = tokio::time::sleep_until(self.looked_at + LOOK_AGAIN) => {}
+                _ = self.updates.changed() => {}
+                () = tokio::time::sleep_until(self.looked_at + RECHECK_INTERVAL) => {}
             }
         }
     }

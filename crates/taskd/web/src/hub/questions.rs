@@ -10,10 +10,10 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Inner;
-use crate::caller::Visitor;
+use crate::caller::Caller;
 
 /// The longest time that the leader waits for a change before it responds.
-const PATIENCE: Duration = Duration::from_secs(25);
+const POLL_TIMEOUT: Duration = Duration::from_secs(25);
 /// The timeout for a response, in addition to any wait.
 const WITHIN: Duration = Duration::from_secs(5);
 /// The delay after a failed request.
@@ -27,27 +27,27 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Polls for changes and for the status with the rights of the first listener, since all readers see the same events. Returns
 /// when that listener loses its read access; the others then reconnect, and one of them restarts the polling.
-pub(super) async fn ask(hub: Arc<Inner>, visitor: Visitor) {
+pub(super) async fn run(hub: Arc<Inner>, caller: Caller) {
     let happened = Notify::new();
     tokio::select! {
-        () = follow(&hub, &visitor, &happened) => {}
-        () = watch(&hub, &visitor, &happened) => {}
+        () = follow(&hub, &caller, &happened) => {}
+        () = watch(&hub, &caller, &happened) => {}
     }
 }
 
 /// Long-polls for changes, and adds them to the feed.
-async fn follow(hub: &Inner, visitor: &Visitor, happened: &Notify) {
+async fn follow(hub: &Inner, caller: &Caller, happened: &Notify) {
     loop {
         let (after, behind) = hub.feed.lock().wanted();
-        let patience = if behind { Duration::ZERO } else { PATIENCE };
-        let patience_ms = proto::millis(patience);
-        let answer = visitor.ask(patience + WITHIN, rpc!(changes(after, patience_ms)));
-        match answer.await {
+        let wait = if behind { Duration::ZERO } else { POLL_TIMEOUT };
+        let timeout_ms = proto::millis(wait);
+        let response = caller.call(wait + WITHIN, rpc!(changes(after, timeout_ms)));
+        match response.await {
             Ok(changes) => {
                 if !changes.changes.is_empty() || changes.reset {
                     happened.notify_one();
                 }
-                hub.tell(|feed| feed.add(changes));
+                hub.publish(|feed| feed.add(changes));
             }
             Err(problem) if problem.is_forbidden() => return,
             Err(_) => {
@@ -60,13 +60,13 @@ async fn follow(hub: &Inner, visitor: &Visitor, happened: &Notify) {
 }
 
 /// Reads the status after each change, and periodically.
-async fn watch(hub: &Inner, visitor: &Visitor, happened: &Notify) {
-    let mut told: Option<(Value, Instant)> = None;
+async fn watch(hub: &Inner, caller: &Caller, happened: &Notify) {
+    let mut published: Option<(Value, Instant)> = None;
     loop {
-        let asked_at = Instant::now();
-        let answer = visitor.ask(WITHIN, rpc!(status()));
+        let requested_at = Instant::now();
+        let response = caller.call(WITHIN, rpc!(status()));
         let mut pause = STATUS_PACE;
-        match answer.await {
+        match response.await {
             Ok(status) => {
                 if status.health == Health::Healthy {
                     pause = STATUS_IDLE;
@@ -74,9 +74,9 @@ async fn watch(hub: &Inner, visitor: &Visitor, happened: &Notify) {
                 let now = timeless(&status);
                 let is_due =
                     |(before, at): &(Value, Instant)| *before != now || at.elapsed() + pause > SILENCE_MAX;
-                if told.as_ref().is_none_or(is_due) {
-                    hub.tell(|feed| feed.add_status(&status));
-                    told = Some((now, Instant::now()));
+                if published.as_ref().is_none_or(is_due) {
+                    hub.publish(|feed| feed.add_status(&status));
+                    published = Some((now, Instant::now()));
                 }
             }
             Err(problem) if problem.is_forbidden() => return,
@@ -84,7 +84,7 @@ async fn watch(hub: &Inner, visitor: &Visitor, happened: &Notify) {
         }
         tokio::select! {
             () = sleep(pause) => {}
-            () = happened.notified() => sleep_until(asked_at + STATUS_PACE).await,
+            () = happened.notified() => sleep_until(requested_at + STATUS_PACE).await,
         }
     }
 }

@@ -15,8 +15,8 @@ use tokio::time::{Instant, timeout_at};
 use super::read;
 use super::routes::Route;
 use crate::backend::{Intent, Right};
-use crate::caller::Visitor;
-use crate::problem::{Answer, Problem};
+use crate::caller::Caller;
+use crate::problem::{ApiResult, Problem};
 use crate::server::Site;
 
 /// Time within which a body has to arrive once the node reads it.
@@ -32,7 +32,7 @@ pub(crate) struct Body<T>(pub(crate) T);
 impl<T: DeserializeOwned + Send + 'static> FromRequest<()> for Body<T> {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, (): &()) -> Answer<Self> {
+    async fn from_request(request: Request, (): &()) -> ApiResult<Self> {
         Unread::from_request(request, &()).await?.json(read).await.map(Self)
     }
 }
@@ -44,7 +44,7 @@ pub(crate) struct Text(pub(crate) String);
 impl FromRequest<()> for Text {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, (): &()) -> Answer<Self> {
+    async fn from_request(request: Request, (): &()) -> ApiResult<Self> {
         let parse = |bytes| {
             text::utf8(bytes)
                 .map_err(|error| Problem::invalid(format!("cannot read the request body: {error}")))
@@ -71,13 +71,13 @@ pub(crate) struct Unread {
 impl FromRequest<()> for Unread {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, (): &()) -> Answer<Self> {
+    async fn from_request(request: Request, (): &()) -> ApiResult<Self> {
         let (mut parts, body) = request.into_parts();
         let uri = parts.uri.clone();
         let Route { call, object, bytes_max } = Route::of(uri.path());
         let mut caller = String::new();
         if let Some((call, right)) = call {
-            let Visitor(session) = Visitor::from_request_parts(&mut parts, &()).await?;
+            let Caller(session) = Caller::from_request_parts(&mut parts, &()).await?;
             let request = &format!("{} {}", parts.method, uri.path());
             session.permits.check(&Intent { call, right, object, request })?;
             caller = session.who;
@@ -103,8 +103,8 @@ impl Unread {
     /// The body is too large, late or not JSON, the node is busy, or `convert` fails.
     pub(crate) async fn json<T: Send + 'static>(
         self,
-        convert: impl FnOnce(&RawValue) -> Answer<T> + Send + 'static,
-    ) -> Answer<T> {
+        convert: impl FnOnce(&RawValue) -> ApiResult<T> + Send + 'static,
+    ) -> ApiResult<T> {
         let is_json = self.is_json;
         self.parse(move |bytes| {
             check_type(is_json, &bytes)?;
@@ -121,10 +121,10 @@ impl Unread {
     pub(crate) async fn tolerant<T: DeserializeOwned + Send + 'static>(
         self,
         check: fn(&mut T) -> Result<(), String>,
-    ) -> Answer<(T, Reservation)> {
+    ) -> ApiResult<(T, Reservation)> {
         let Self { body, is_json, bytes_max, caller, budget, .. } = self;
         let (bytes, reservation) = receive(body, bytes_max, &budget, &caller).await?;
-        let parse = move || -> Answer<T> {
+        let parse = move || -> ApiResult<T> {
             check_type(is_json, &bytes)?;
             let mut value = serde_json::from_slice(without_mark(&bytes))
                 .map_err(|error| Problem::invalid(format!("invalid request body: {error}")))?;
@@ -137,8 +137,8 @@ impl Unread {
 
     async fn parse<T: Send + 'static>(
         self,
-        parse: impl FnOnce(Vec<u8>) -> Answer<T> + Send + 'static,
-    ) -> Answer<T> {
+        parse: impl FnOnce(Vec<u8>) -> ApiResult<T> + Send + 'static,
+    ) -> ApiResult<T> {
         let Self { body, bytes_max, caller, budget, reserved, .. } = self;
         let (bytes, reservation) = receive(body, bytes_max, &budget, &caller).await?;
         let (parsed, reservation) = budget.parse(reservation, move || parse(bytes)).await?;
@@ -157,7 +157,7 @@ pub(crate) async fn receive(
     bytes_max: usize,
     budget: &Budget,
     caller: &str,
-) -> Answer<(Vec<u8>, Reservation)> {
+) -> ApiResult<(Vec<u8>, Reservation)> {
     let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     if declared > bytes_max {
         return Err(too_large(bytes_max));
@@ -191,7 +191,7 @@ pub(crate) async fn receive(
 ///
 /// # Errors
 /// The body is not JSON. The error names the encoding if that is the cause.
-pub(crate) fn json(bytes: &[u8]) -> Answer<&RawValue> {
+pub(crate) fn json(bytes: &[u8]) -> ApiResult<&RawValue> {
     let text = if bytes.is_empty() { b"{}" } else { without_mark(bytes) };
     serde_json::from_slice(text).map_err(|error| {
         let cause = text::utf8(bytes.to_vec()).map_or_else(|error| error.to_string(), |_| error.to_string());
@@ -204,7 +204,7 @@ fn without_mark(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes)
 }
 
-fn check_type(is_json: bool, bytes: &[u8]) -> Answer<()> {
+fn check_type(is_json: bool, bytes: &[u8]) -> ApiResult<()> {
     if is_json || bytes.is_empty() {
         return Ok(());
     }

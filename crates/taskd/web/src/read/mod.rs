@@ -18,7 +18,7 @@ pub(crate) use self::body::{Body, Reserved, Text, Unread};
 pub(crate) use self::body::{json, receive};
 pub(crate) use self::strict::{field_names, read, read_fields};
 pub(crate) use self::values::{Flag, Labels, States};
-use crate::problem::{Answer, Problem};
+use crate::problem::{ApiResult, Problem};
 
 /// The hint that follows an unknown field.
 const DOCUMENT: &str = "see /openapi.json for the valid fields";
@@ -30,7 +30,7 @@ pub(crate) struct Named<T>(pub(crate) T);
 impl<T: FromStr<Err: Display>> FromRequestParts<()> for Named<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, (): &()) -> Answer<Self> {
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> ApiResult<Self> {
         let Path(text): Path<String> = Path::from_request_parts(parts, &()).await.map_err(|_| {
             Problem::invalid("the URL path is not valid UTF-8: percent-encode the name as UTF-8")
         })?;
@@ -40,16 +40,16 @@ impl<T: FromStr<Err: Display>> FromRequestParts<()> for Named<T> {
 
 /// The parsed query string. `T` must deny unknown fields.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked<T>(pub(crate) T);
+pub(crate) struct QueryParams<T>(pub(crate) T);
 
-impl<T: DeserializeOwned> FromRequestParts<()> for Asked<T> {
+impl<T: DeserializeOwned> FromRequestParts<()> for QueryParams<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, (): &()) -> Answer<Self> {
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> ApiResult<Self> {
         let Query(query) = Query::try_from_uri(&parts.uri).map_err(|error| {
-            let said = error.body_text();
-            let said = said.split_once(": ").map_or(said.as_str(), |(_, said)| said);
-            Problem::invalid(format!("invalid query string: {}", text::unknown_field(said, DOCUMENT)))
+            let detail = error.body_text();
+            let detail = detail.split_once(": ").map_or(detail.as_str(), |(_, detail)| detail);
+            Problem::invalid(format!("invalid query string: {}", text::unknown_field(detail, DOCUMENT)))
         })?;
         Ok(Self(query))
     }

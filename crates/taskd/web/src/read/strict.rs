@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use serde_json::{Error, Value};
 use task_spec::raw::{self, Fields, message};
 
-use crate::problem::{Answer, Problem};
+use crate::problem::{ApiResult, Problem};
 
 /// Upper bound on the nesting of lists and objects. Each level scans its text again. The deepest type has 5.
 const DEPTH_MAX: usize = 16;
@@ -21,7 +21,7 @@ const DEPTH_MAX: usize = 16;
 ///
 /// # Errors
 /// A value has the wrong type, or a field is unknown or missing. The error includes its path.
-pub(crate) fn read<T: DeserializeOwned>(json: &RawValue) -> Answer<T> {
+pub(crate) fn read<T: DeserializeOwned>(json: &RawValue) -> ApiResult<T> {
     convert(Json::Text(json))
 }
 
@@ -29,15 +29,15 @@ pub(crate) fn read<T: DeserializeOwned>(json: &RawValue) -> Answer<T> {
 ///
 /// # Errors
 /// A value has the wrong type, or a field is unknown or missing. The error includes its path.
-pub(crate) fn read_fields<T: DeserializeOwned>(fields: Fields<'_>) -> Answer<T> {
+pub(crate) fn read_fields<T: DeserializeOwned>(fields: Fields<'_>) -> ApiResult<T> {
     convert(Json::Object(fields))
 }
 
-fn convert<T: DeserializeOwned>(json: Json<'_>) -> Answer<T> {
+fn convert<T: DeserializeOwned>(json: Json<'_>) -> ApiResult<T> {
     serde_path_to_error::deserialize(Strict { json, depth: 0 }).map_err(|error| {
         let place = error.path().to_string();
-        let said = text::unknown_field(&message(error.inner()), super::DOCUMENT);
-        Problem::invalid(if place == "." { said } else { format!("{place}: {said}") })
+        let detail = text::unknown_field(&message(error.inner()), super::DOCUMENT);
+        Problem::invalid(if place == "." { detail } else { format!("{place}: {detail}") })
     })
 }
 
@@ -214,7 +214,7 @@ mod tests {
 
     use super::*;
 
-    fn read<T: DeserializeOwned>(value: Value) -> Answer<T> {
+    fn read<T: DeserializeOwned>(value: Value) -> ApiResult<T> {
         super::read(&serde_json::value::to_raw_value(&value).unwrap())
     }
 

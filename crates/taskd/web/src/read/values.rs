@@ -14,7 +14,7 @@ pub(crate) struct States(pub(crate) Vec<TaskState>);
 impl<'de> Deserialize<'de> for States {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
-        let states = words(&text).map(str::parse).collect::<Result<_, _>>();
+        let states = items(&text).map(str::parse).collect::<Result<_, _>>();
         states.map(Self).map_err(D::Error::custom)
     }
 }
@@ -34,11 +34,11 @@ impl<'de> Deserialize<'de> for Labels {
             })?;
             Ok((key.to_owned(), value.to_owned()))
         };
-        words(&text).map(label).collect::<Result<_, _>>().map(Self)
+        items(&text).map(label).collect::<Result<_, _>>().map(Self)
     }
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
+fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|word| !word.is_empty())
 }
 

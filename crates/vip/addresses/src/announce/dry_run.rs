@@ -15,7 +15,7 @@ use super::{Announcer, CONFLICTS_MAX, Listening, Port, ProbePolicy};
 use crate::net::{Foreign, Mac, NetError};
 
 /// Upper bound on the recorded probes and announcements; the oldest are dropped first.
-const REMEMBERED_MAX: usize = 1024;
+const RECORDED_MAX: usize = 1024;
 
 /// Announcer for dry runs and tests, which sends nothing. Other machines can be simulated with [`answers`](Self::answers) and
 /// [`hear`](Self::hear). A probe takes as long as a real one. Clones share their state.
@@ -28,9 +28,9 @@ pub struct DryRun {
 
 #[derive(Debug, Default)]
 struct State {
-    said: VecDeque<Said>,
+    messages: VecDeque<RecordedMessage>,
     listeners: Vec<Listener>,
-    refusal: Option<NetError>,
+    failure: Option<NetError>,
 }
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ struct Listener {
 
 /// Probe or announcement that a real announcer would have sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct RecordedMessage {
     /// Time at which the message would have been sent.
     pub at: Instant,
     /// Index of the interface on which the message would have been sent.
@@ -89,29 +89,33 @@ impl DryRun {
 
     /// Makes all later calls fail with `error`, to simulate a broken network. `None` lets them succeed again.
     pub fn refuse(&self, error: Option<NetError>) {
-        self.state.lock().refusal = error;
+        self.state.lock().failure = error;
     }
 
     /// Returns the last 1,024 recorded probes and announcements, oldest first.
-    pub fn said(&self) -> Vec<Said> {
-        self.state.lock().said.iter().cloned().collect()
+    pub fn said(&self) -> Vec<RecordedMessage> {
+        self.state.lock().messages.iter().cloned().collect()
     }
 
     /// Returns how many of the recorded messages of this kind concern the address.
     pub fn count(&self, address: IpAddr, what: Utterance) -> usize {
         let state = self.state.lock();
-        state.said.iter().filter(|said| said.what == what && said.addresses.contains(&address)).count()
+        state
+            .messages
+            .iter()
+            .filter(|recorded| recorded.what == what && recorded.addresses.contains(&address))
+            .count()
     }
 
-    fn say(&self, port: &Port, addresses: &[IpAddr], what: Utterance) -> Result<(), NetError> {
+    fn record(&self, port: &Port, addresses: &[IpAddr], what: Utterance) -> Result<(), NetError> {
         let mut state = self.state.lock();
-        if let Some(refusal) = &state.refusal {
-            return Err(refusal.clone());
+        if let Some(failure) = &state.failure {
+            return Err(failure.clone());
         }
-        if state.said.len() == REMEMBERED_MAX {
-            state.said.pop_front();
+        if state.messages.len() == RECORDED_MAX {
+            state.messages.pop_front();
         }
-        state.said.push_back(Said {
+        state.messages.push_back(RecordedMessage {
             at: Instant::now(),
             link: port.link,
             addresses: addresses.to_vec(),
@@ -130,33 +134,33 @@ impl Announcer for DryRun {
         policy: ProbePolicy,
     ) -> BoxFuture<'a, Result<Option<Foreign>, NetError>> {
         async move {
-            self.say(port, addresses, Utterance::Probe)?;
-            let answer = |others: &BTreeMap<IpAddr, Mac>| {
+            self.record(port, addresses, Utterance::Probe)?;
+            let response = |others: &BTreeMap<IpAddr, Mac>| {
                 addresses
                     .iter()
                     .find_map(|address| others.get(address).map(|&mac| Foreign { address: *address, mac }))
             };
             let mut others = self.others.subscribe();
-            let answered = others.wait_for(|others| answer(others).is_some());
+            let responded = others.wait_for(|others| response(others).is_some());
             // `self` owns the sender, so it is not dropped during the wait.
-            let answered = tokio::time::timeout(policy.takes(), answered).await;
-            Ok(answered.ok().and_then(Result::ok).and_then(|others| answer(&others)))
+            let responded = tokio::time::timeout(policy.takes(), responded).await;
+            Ok(responded.ok().and_then(Result::ok).and_then(|others| response(&others)))
         }
         .boxed()
     }
 
     fn announce(&self, port: &Port, addresses: &[IpAddr]) -> Result<(), NetError> {
-        self.say(port, addresses, Utterance::Announcement)
+        self.record(port, addresses, Utterance::Announcement)
     }
 
     fn listen(&self, _: &Port, addresses: Vec<IpAddr>) -> Result<Listening, NetError> {
         let mut state = self.state.lock();
-        if let Some(refusal) = &state.refusal {
-            return Err(refusal.clone());
+        if let Some(failure) = &state.failure {
+            return Err(failure.clone());
         }
-        let (tell, conflicts) = mpsc::channel(CONFLICTS_MAX);
+        let (sender, conflicts) = mpsc::channel(CONFLICTS_MAX);
         state.listeners.retain(|listener| !listener.conflicts.is_closed());
-        state.listeners.push(Listener { addresses, conflicts: tell });
+        state.listeners.push(Listener { addresses, conflicts: sender });
         Ok(Listening { conflicts, tasks: JoinSet::new() })
     }
 }

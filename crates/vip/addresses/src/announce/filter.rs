@@ -72,18 +72,18 @@ pub(super) fn nd(addresses: &[IpAddr]) -> Vec<Instruction> {
     one_of(about, [34, 74], v6.collect())
 }
 
-/// Extends a packet filter: it lets a frame pass if one of `words` is at one of the two offsets `places`.
-fn one_of(mut program: Vec<Instruction>, places: [u32; 2], words: Vec<u32>) -> Vec<Instruction> {
-    if words.is_empty() {
+/// Extends a packet filter: it lets a frame pass if one of `values` is at one of the two offsets `places`.
+fn one_of(mut program: Vec<Instruction>, places: [u32; 2], values: Vec<u32>) -> Vec<Instruction> {
+    if values.is_empty() {
         return vec![DROP];
     }
-    if words.len() > ADDRESSES_MAX {
+    if values.len() > ADDRESSES_MAX {
         program.push(PASS);
         return program;
     }
     for place in places {
         program.push(load(LOAD_WORD, place));
-        for word in &words {
+        for word in &values {
             program.extend([jump(*word, 0, 1), PASS]);
         }
     }

@@ -30,7 +30,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
 
 use super::filter::{self, Instruction};
-use super::packet::{self, Claim, Says};
+use super::packet::{self, Claim, ClaimKind};
 use super::{CONFLICTS_MAX, Port};
 use crate::net::{Foreign, Mac};
 
@@ -74,7 +74,7 @@ struct Subscriber {
     mac: Mac,
     addresses: Vec<IpAddr>,
     interest: Interest,
-    tell: mpsc::Sender<Foreign>,
+    sender: mpsc::Sender<Foreign>,
 }
 
 /// The kinds of frames about an address that a subscriber receives.
@@ -91,7 +91,7 @@ pub(super) enum Interest {
 pub(super) struct Subscription {
     hub: Arc<Hub>,
     id: u64,
-    heard: mpsc::Receiver<Foreign>,
+    claims: mpsc::Receiver<Foreign>,
 }
 
 impl Hub {
@@ -148,8 +148,8 @@ impl Hub {
             // Bounded, even if frames keep arriving. The queue never holds that many.
             let _ = (0..8).find(|_| receiver.read(self) == Queue::Empty);
         }
-        let (tell, heard) = mpsc::channel(CONFLICTS_MAX);
-        let subscriber = Subscriber { link: port.link, mac: port.mac, addresses, interest, tell };
+        let (sender, claims) = mpsc::channel(CONFLICTS_MAX);
+        let subscriber = Subscriber { link: port.link, mac: port.mac, addresses, interest, sender };
         let mut state = self.state.lock();
         let id = state.next;
         state.next += 1;
@@ -157,7 +157,7 @@ impl Hub {
         let set = self.set_filters(&state);
         drop(state);
         // If the filters cannot be set, dropping this removes the subscriber again.
-        let subscription = Subscription { hub: Arc::clone(self), id, heard };
+        let subscription = Subscription { hub: Arc::clone(self), id, claims };
         set.map(|()| subscription)
     }
 
@@ -187,7 +187,7 @@ impl Hub {
         for subscriber in self.state.lock().subscribers.values() {
             if subscriber.wants(from.ifindex(), claim) {
                 // A full queue already has enough claims for the subscriber.
-                let _ = subscriber.tell.try_send(Foreign { address: claim.address, mac: claim.mac });
+                let _ = subscriber.sender.try_send(Foreign { address: claim.address, mac: claim.mac });
             }
         }
     }
@@ -244,7 +244,7 @@ fn is_for_us(from: &LinkAddr) -> bool {
 
 impl Subscriber {
     fn wants(&self, link: usize, claim: Claim) -> bool {
-        let kind = claim.says == Says::Has || self.interest == Interest::Free;
+        let kind = claim.says == ClaimKind::Has || self.interest == Interest::Free;
         // Some switches send our own frames back.
         kind && link == self.link as usize && claim.mac != self.mac && self.addresses.contains(&claim.address)
     }
@@ -256,9 +256,9 @@ impl Subscription {
         loop {
             tokio::select! {
                 biased;
-                heard = self.heard.recv() => {
+                claims = self.claims.recv() => {
                     // The hub keeps the sender for as long as this subscription exists.
-                    return heard.ok_or_else(|| io::Error::from(io::ErrorKind::BrokenPipe));
+                    return claims.ok_or_else(|| io::Error::from(io::ErrorKind::BrokenPipe));
                 }
                 read = self.hub.read_and_distribute() => read?,
             }
@@ -271,7 +271,7 @@ impl Subscription {
             // One bounded read covers all responses that arrived in time.
             receiver.read(&self.hub);
         }
-        self.heard.try_recv().ok()
+        self.claims.try_recv().ok()
     }
 }
 

@@ -21,7 +21,7 @@ mod packets;
 pub use packets::Packets;
 
 mod dry_run;
-pub use dry_run::{DryRun, Said, Utterance};
+pub use dry_run::{DryRun, RecordedMessage, Utterance};
 
 mod schedule;
 pub use schedule::{AnnouncePolicy, Announcements};

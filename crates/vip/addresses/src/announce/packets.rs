@@ -39,7 +39,7 @@ impl Packets {
     /// # Panics
     /// Outside of a tokio runtime with I/O. The sockets belong to that runtime.
     pub fn open(clock: SharedClock) -> Result<Self, NetError> {
-        let hub = Hub::open().map_err(|error| refused("opening packet sockets".to_owned(), &error))?;
+        let hub = Hub::open().map_err(|error| net_error("opening packet sockets".to_owned(), &error))?;
         Ok(Self { hub, clock })
     }
 
@@ -50,40 +50,40 @@ impl Packets {
     pub fn send(&self, port: &Port, frame: &[u8]) -> Result<(), NetError> {
         self.hub.send(port.link, frame).map_err(|errno| match errno {
             Errno::ENODEV | Errno::ENXIO => NetError::NoInterface(port.interface.clone()),
-            errno => refused(format!("sending on {}", port.interface), &errno.into()),
+            errno => net_error(format!("sending on {}", port.interface), &errno.into()),
         })
     }
 
-    async fn ask(
+    async fn run_probe(
         &self,
         port: &Port,
         addresses: &[IpAddr],
         policy: ProbePolicy,
     ) -> Result<Option<Foreign>, NetError> {
         let _groups = Groups::join(port, addresses);
-        let mut answers = self.subscribe(port, addresses.to_vec(), Interest::Free)?;
+        let mut responses = self.subscribe(port, addresses.to_vec(), Interest::Free)?;
         let mut unasked: Vec<IpAddr> = addresses.to_vec();
-        let mut trouble = None;
+        let mut last_error = None;
         for _ in 0..policy.count {
             for address in addresses {
                 match self.send(port, &packet::question(port.mac, *address)) {
                     Ok(()) => unasked.retain(|unasked| unasked != address),
-                    Err(error) => trouble = Some(error),
+                    Err(error) => last_error = Some(error),
                 }
             }
             // The interval starts after sending: on a busy machine the probe takes longer, but responses get the full interval.
-            match tokio::time::timeout(policy.interval, answers.next()).await {
-                Ok(answer) => {
-                    return answer.map(Some).map_err(|error| refused("asking".to_owned(), &error));
+            match tokio::time::timeout(policy.interval, responses.next()).await {
+                Ok(response) => {
+                    return response.map(Some).map_err(|error| net_error("asking".to_owned(), &error));
                 }
                 Err(_) => continue,
             }
         }
-        if let Some(answer) = answers.now() {
-            return Ok(Some(answer));
+        if let Some(response) = responses.now() {
+            return Ok(Some(response));
         }
-        match trouble {
-            Some(trouble) if !unasked.is_empty() => Err(trouble),
+        match last_error {
+            Some(last_error) if !unasked.is_empty() => Err(last_error),
             _ => Ok(None),
         }
     }
@@ -95,7 +95,7 @@ impl Packets {
         interest: Interest,
     ) -> Result<Subscription, NetError> {
         let subscribed = self.hub.subscribe(port, addresses, interest);
-        subscribed.map_err(|error| refused(format!("listening on {}", port.interface), &error))
+        subscribed.map_err(|error| net_error(format!("listening on {}", port.interface), &error))
     }
 }
 
@@ -106,20 +106,20 @@ impl Announcer for Packets {
         addresses: &'a [IpAddr],
         policy: ProbePolicy,
     ) -> BoxFuture<'a, Result<Option<Foreign>, NetError>> {
-        self.ask(port, addresses, policy).boxed()
+        self.run_probe(port, addresses, policy).boxed()
     }
 
     fn announce(&self, port: &Port, addresses: &[IpAddr]) -> Result<(), NetError> {
         let router = addresses.iter().any(IpAddr::is_ipv6) && forwards(&port.interface);
         let frames = addresses.iter().flat_map(|address| packet::announcements(port.mac, *address, router));
-        let (mut sent, mut trouble) = (0_usize, None);
+        let (mut sent, mut last_error) = (0_usize, None);
         for frame in frames {
             match self.send(port, &frame) {
                 Ok(()) => sent += 1,
-                Err(error) => trouble = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        match trouble {
+        match last_error {
             Some(error) if sent == 0 => Err(error),
             Some(error) => {
                 tracing::debug!(interface = port.interface, %error, "cannot send some announcements");
@@ -131,25 +131,25 @@ impl Announcer for Packets {
 
     fn listen(&self, port: &Port, addresses: Vec<IpAddr>) -> Result<Listening, NetError> {
         let others = self.subscribe(port, addresses, Interest::Held)?;
-        let (tell, conflicts) = mpsc::channel(CONFLICTS_MAX);
+        let (sender, conflicts) = mpsc::channel(CONFLICTS_MAX);
         let mut tasks = JoinSet::new();
-        tasks.spawn(report(others, tell, Arc::clone(&self.clock)));
+        tasks.spawn(report(others, sender, Arc::clone(&self.clock)));
         Ok(Listening { conflicts, tasks })
     }
 }
 
 /// Reports conflicts until the receiver is dropped or the task's runtime shuts down.
-async fn report(mut others: Subscription, tell: mpsc::Sender<Foreign>, clock: SharedClock) {
+async fn report(mut others: Subscription, sender: mpsc::Sender<Foreign>, clock: SharedClock) {
     let mut reports = Reports::default();
     loop {
         let foreign = tokio::select! {
             foreign = others.next() => foreign,
-            () = tell.closed() => return,
+            () = sender.closed() => return,
         };
         match foreign {
             Ok(foreign) if reports.admit(foreign, clock.now()) => {
                 // A full queue already has enough conflicts for the receiver.
-                let _ = tell.try_send(foreign);
+                let _ = sender.try_send(foreign);
             }
             Ok(_) => {}
             Err(error) => {
@@ -228,7 +228,7 @@ fn forwards(interface: &str) -> bool {
     setting.is_ok_and(|setting| setting.trim() != "0")
 }
 
-fn refused(doing: String, error: &io::Error) -> NetError {
+fn net_error(doing: String, error: &io::Error) -> NetError {
     match error.kind() {
         io::ErrorKind::PermissionDenied => NetError::NotPermitted,
         _ => NetError::Failed { doing, why: error.to_string() },

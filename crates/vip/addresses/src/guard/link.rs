@@ -17,7 +17,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{self, Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::wire::{Answer, Order, line};
+use super::wire::{Order, Response, line};
 use super::{GuardProgram, Shared, Status};
 
 /// Delays before the guard process is restarted.
@@ -25,7 +25,7 @@ const RESTART: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 /// The uptime of the guard process after which the restart backoff is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Upper bound on the time to wait for the guard process to exit.
-const END_WITHIN: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Starts the guard process, and restarts it whenever it exits, until `stop` is cancelled.
 pub(super) async fn keep(program: GuardProgram, dry_run: bool, shared: Arc<Shared>, stop: CancellationToken) {
     let mut backoff = RESTART;
@@ -54,8 +54,8 @@ pub(super) async fn keep(program: GuardProgram, dry_run: bool, shared: Arc<Share
 struct Link<'a> {
     shared: &'a Shared,
     child: Child,
-    answers: Lines<BufReader<OwnedReadHalf>>,
-    orders: OwnedWriteHalf,
+    responses: Lines<BufReader<OwnedReadHalf>>,
+    requests: OwnedWriteHalf,
     /// Unsent bytes of the current message to the guard. They are sent before any other message.
     unsent: Vec<u8>,
     /// Number of the latest list of addresses that was sent to the guard, at least in part.
@@ -66,7 +66,7 @@ impl<'a> Link<'a> {
     fn start(program: &GuardProgram, dry_run: bool, shared: &'a Shared) -> io::Result<Self> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         ours.set_nonblocking(true)?;
-        let (answers, orders) = UnixStream::from_std(ours)?.into_split();
+        let (responses, requests) = UnixStream::from_std(ours)?.into_split();
         let mut command = std::process::Command::new(&program.program);
         command
             .arg0("taskd-vip-guard")
@@ -82,8 +82,8 @@ impl<'a> Link<'a> {
         Ok(Self {
             shared,
             child,
-            answers: BufReader::new(answers).lines(),
-            orders,
+            responses: BufReader::new(responses).lines(),
+            requests,
             unsent: line(&Order::Start { dry_run }),
             sent: 0,
         })
@@ -96,9 +96,9 @@ impl<'a> Link<'a> {
             self.compose();
             tokio::select! {
                 biased;
-                answer = self.answers.next_line() => {
-                    let Ok(Some(text)) = answer else { break };
-                    let Ok(Answer::Ack(seq)) = serde_json::from_str(&text) else { break };
+                response = self.responses.next_line() => {
+                    let Ok(Some(text)) = response else { break };
+                    let Ok(Response::Ack(seq)) = serde_json::from_str(&text) else { break };
                     if let Some(pid) = self.child.id().filter(|_| seq == 0) {
                         self.shared.status.send_replace(Status::Up { pid });
                     }
@@ -108,7 +108,7 @@ impl<'a> Link<'a> {
                         newer
                     });
                 }
-                written = self.orders.write(&self.unsent), if !self.unsent.is_empty() => match written {
+                written = self.requests.write(&self.unsent), if !self.unsent.is_empty() => match written {
                     Ok(count) => drop(self.unsent.drain(..count)),
                     Err(_) => break,
                 },
@@ -121,7 +121,7 @@ impl<'a> Link<'a> {
         }
         // A guard that closed its socket but still runs protects nothing.
         let _ = self.child.start_kill();
-        Some(ended(time::timeout(END_WITHIN, self.child.wait()).await.ok()))
+        Some(ended(time::timeout(EXIT_TIMEOUT, self.child.wait()).await.ok()))
     }
 
     fn compose(&mut self) {
@@ -136,8 +136,8 @@ impl<'a> Link<'a> {
     }
 
     async fn stop(mut self) {
-        let farewell = async {
-            self.orders.write_all(&self.unsent).await?;
+        let send_final_state = async {
+            self.requests.write_all(&self.unsent).await?;
             let rest = {
                 let table = self.shared.table.lock();
                 // Sends the final state as well, because the guard may still watch addresses that have been removed since.
@@ -145,12 +145,12 @@ impl<'a> Link<'a> {
                 let clean = table.holds.is_empty().then(|| line(&Order::Clean));
                 [hold, clean.unwrap_or_default()].concat()
             };
-            self.orders.write_all(&rest).await
+            self.requests.write_all(&rest).await
         };
         // An unresponsive guard exits when the socket closes, or is killed.
-        let _ = time::timeout(END_WITHIN / 4, farewell).await;
-        drop((self.orders, self.answers));
-        if time::timeout(END_WITHIN / 2, self.child.wait()).await.is_err() {
+        let _ = time::timeout(EXIT_TIMEOUT / 4, send_final_state).await;
+        drop((self.requests, self.responses));
+        if time::timeout(EXIT_TIMEOUT / 2, self.child.wait()).await.is_err() {
             tracing::warn!("the address guard did not exit; killing it");
             let _ = self.child.start_kill();
             let _ = self.child.wait().await;

@@ -15,7 +15,7 @@ use nix::sys::signal::SigSet;
 use nix::unistd::{close, setsid};
 use proto::vip::ServiceName;
 
-use super::wire::{Answer, Held, LINE_BYTES_MAX, Order, line};
+use super::wire::{Held, LINE_BYTES_MAX, Order, Response, line};
 use crate::net::{Backend, NetError};
 
 /// Pause between two attempts of the guard to remove an address.
@@ -40,7 +40,7 @@ pub(super) fn run(dry_run: bool) -> io::Result<()> {
     let alarm = Alarm::new()?;
     let backend = if dry_run { None } else { Some(super::backend()?) };
     let mut guard = Process { backend, socket, alarm, unread: Vec::new(), table: Table::default() };
-    guard.answer(0);
+    guard.acknowledge(0);
     guard.run()
 }
 
@@ -91,17 +91,17 @@ impl Process {
         let mut buffer = [0; 16 * 1024];
         loop {
             match self.socket.read(&mut buffer) {
-                Ok(0) => return if self.execute_orders() { Received::Clean } else { Received::Gone },
+                Ok(0) => return if self.execute_requests() { Received::Clean } else { Received::Gone },
                 Ok(count) => self.unread.extend_from_slice(&buffer[..count]),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(_) => return if self.execute_orders() { Received::Clean } else { Received::Gone },
+                Err(_) => return if self.execute_requests() { Received::Clean } else { Received::Gone },
             }
             if self.unread.len() > LINE_BYTES_MAX {
                 break;
             }
         }
-        if self.execute_orders() {
+        if self.execute_requests() {
             Received::Clean
         } else if self.unread.len() > LINE_BYTES_MAX {
             // A working daemon never sends a line this long.
@@ -112,7 +112,7 @@ impl Process {
     }
 
     /// Executes the daemon's complete messages. Returns whether the daemon has reported that no address is left.
-    fn execute_orders(&mut self) -> bool {
+    fn execute_requests(&mut self) -> bool {
         let Some(end) = self.unread.iter().rposition(|byte| *byte == b'\n') else { return false };
         let lines: Vec<u8> = self.unread.drain(..=end).collect();
         let mut newest = None;
@@ -132,14 +132,14 @@ impl Process {
             }
         }
         if let Some(seq) = newest {
-            self.answer(seq);
+            self.acknowledge(seq);
         }
         false
     }
 
     /// Acknowledges a list of addresses. Does not block if the daemon is not reading, because acknowledgments are cumulative.
-    fn answer(&mut self, seq: u64) {
-        let _ = self.socket.write(&line(&Answer::Ack(seq)));
+    fn acknowledge(&mut self, seq: u64) {
+        let _ = self.socket.write(&line(&Response::Ack(seq)));
     }
 
     fn remove(&mut self) {

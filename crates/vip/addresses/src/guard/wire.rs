@@ -41,7 +41,7 @@ pub(super) struct Held {
 /// Message from the guard process to the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Answer {
+pub(super) enum Response {
     /// The guard watches the list of addresses with this number; 0 right after its start.
     Ack(u64),
 }

@@ -74,7 +74,7 @@ struct Shared {
 struct Machine {
     links: BTreeMap<u32, Interface>,
     last_link: u32,
-    refusals: BTreeMap<Operation, NetError>,
+    failures: BTreeMap<Operation, NetError>,
     calls: VecDeque<Call>,
     before_put: Option<Hook>,
 }
@@ -83,7 +83,7 @@ impl fmt::Debug for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Machine")
             .field("links", &self.links)
-            .field("refusals", &self.refusals)
+            .field("refusals", &self.failures)
             .finish_non_exhaustive()
     }
 }
@@ -104,7 +104,7 @@ impl Memory {
         let name = name.to_owned();
         let interface = Interface { link, name, mac, up: true, carrier: true, port_of: None };
         machine.links.insert(link, interface.clone());
-        self.0.table.tell([NetEvent::LinkSet(interface)]);
+        self.0.table.publish([NetEvent::LinkSet(interface)]);
         link
     }
 
@@ -112,7 +112,7 @@ impl Memory {
     pub fn remove_interface(&self, link: u32) {
         let gone = self.0.machine.lock().links.remove(&link);
         self.0.table.remove_where(|address| address.link == link);
-        self.0.table.tell(gone.map(|gone| NetEvent::LinkGone { link, name: gone.name }));
+        self.0.table.publish(gone.map(|gone| NetEvent::LinkGone { link, name: gone.name }));
     }
 
     /// Connects or disconnects the cable of a simulated interface.
@@ -132,7 +132,7 @@ impl Memory {
         let mut machine = self.0.machine.lock();
         if let Some(interface) = machine.links.get_mut(&link) {
             change(interface);
-            self.0.table.tell([NetEvent::LinkSet(interface.clone())]);
+            self.0.table.publish([NetEvent::LinkSet(interface.clone())]);
         }
     }
 
@@ -158,8 +158,8 @@ impl Memory {
     pub fn refuse(&self, operation: Operation, with: Option<NetError>) {
         let mut machine = self.0.machine.lock();
         match with {
-            Some(error) => machine.refusals.insert(operation, error),
-            None => machine.refusals.remove(&operation),
+            Some(error) => machine.failures.insert(operation, error),
+            None => machine.failures.remove(&operation),
         };
     }
 
@@ -171,7 +171,7 @@ impl Memory {
 
     /// Simulates lost events, so that all watchers have to list everything again.
     pub fn overrun(&self) {
-        self.0.table.tell([NetEvent::Overrun]);
+        self.0.table.publish([NetEvent::Overrun]);
     }
 
     /// Removes expired addresses. Needed after the clock was advanced manually.
@@ -198,8 +198,8 @@ impl Memory {
         Some(self.0.machine.lock().links.get(&link)?.name.clone())
     }
 
-    fn refused(&self, operation: Operation) -> Result<(), NetError> {
-        match self.0.machine.lock().refusals.get(&operation) {
+    fn check_failure(&self, operation: Operation) -> Result<(), NetError> {
+        match self.0.machine.lock().failures.get(&operation) {
             Some(error) => Err(error.clone()),
             None => Ok(()),
         }
@@ -207,7 +207,7 @@ impl Memory {
 }
 
 impl Machine {
-    fn remember(&mut self, call: Call) {
+    fn record(&mut self, call: Call) {
         if self.calls.len() == CALLS_MAX {
             self.calls.pop_front();
         }
@@ -222,12 +222,12 @@ impl Backend for Memory {
     }
 
     fn addresses(&self) -> BoxFuture<'_, Result<Vec<Address>, NetError>> {
-        async { self.refused(Operation::List).map(|()| self.list()) }.boxed()
+        async { self.check_failure(Operation::List).map(|()| self.list()) }.boxed()
     }
 
     fn interfaces(&self) -> BoxFuture<'_, Result<Vec<Interface>, NetError>> {
         async {
-            self.refused(Operation::List)?;
+            self.check_failure(Operation::List)?;
             Ok(self.0.machine.lock().links.values().cloned().collect())
         }
         .boxed()
@@ -237,13 +237,13 @@ impl Backend for Memory {
         let valid_s = valid_s.max(1);
         let hook = {
             let mut machine = self.0.machine.lock();
-            machine.remember(Call::Put { link, address, valid_s });
+            machine.record(Call::Put { link, address, valid_s });
             machine.before_put.clone()
         };
         if let Some(hook) = hook {
             hook();
         }
-        self.refused(Operation::Put)?;
+        self.check_failure(Operation::Put)?;
         let interface = self.name(link).ok_or_else(|| NetError::NoInterface(format!("index {link}")))?;
         if self.0.table.find(link, address).is_some_and(|there| !there.ours) {
             return Err(NetError::Foreign { address, interface });
@@ -253,14 +253,14 @@ impl Backend for Memory {
     }
 
     fn remove(&self, link: u32, address: IpNet) -> Result<bool, NetError> {
-        self.0.machine.lock().remember(Call::Remove { link, address });
-        self.refused(Operation::Remove)?;
+        self.0.machine.lock().record(Call::Remove { link, address });
+        self.check_failure(Operation::Remove)?;
         Ok(self.0.table.remove(link, address))
     }
 
     fn watch(&self) -> BoxFuture<'_, Result<Watch, NetError>> {
         async {
-            self.refused(Operation::Watch)?;
+            self.check_failure(Operation::Watch)?;
             let changes = self.0.table.subscribe();
             let (to, events) = mpsc::channel(EVENTS_MAX);
             let machine = Arc::clone(&self.0);

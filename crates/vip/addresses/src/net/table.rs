@@ -136,20 +136,20 @@ impl WatchedTable {
     pub(super) fn put(&self, link: u32, interface: &str, address: IpNet, ours: bool, valid_s: Option<u32>) {
         let mut table = self.now();
         let events = table.put(self.clock.now(), link, interface, address, ours, valid_s);
-        self.tell(events);
+        self.publish(events);
     }
 
     /// Removes a simulated address; returns whether it existed.
     pub(super) fn remove(&self, link: u32, address: IpNet) -> bool {
         let gone = self.now().remove(self.clock.now(), link, address);
         let was = gone.is_some();
-        self.tell(gone.map(NetEvent::AddressGone));
+        self.publish(gone.map(NetEvent::AddressGone));
         was
     }
 
     pub(super) fn remove_where(&self, which: impl Fn(&Address) -> bool) {
         let gone = self.now().remove_where(self.clock.now(), which);
-        self.tell(gone.into_iter().map(NetEvent::AddressGone));
+        self.publish(gone.into_iter().map(NetEvent::AddressGone));
     }
 
     pub(super) fn find(&self, link: u32, address: IpNet) -> Option<Address> {
@@ -163,11 +163,11 @@ impl WatchedTable {
     /// Removes expired addresses; returns the time of the next check.
     pub(super) fn tick(&self) -> Option<Instant> {
         let (events, next) = self.table.lock().tick(self.clock.now());
-        self.tell(events);
+        self.publish(events);
         next
     }
 
-    pub(super) fn tell(&self, events: impl IntoIterator<Item = NetEvent>) {
+    pub(super) fn publish(&self, events: impl IntoIterator<Item = NetEvent>) {
         for event in events {
             // There may be no watcher.
             let _ = self.events.send(event);
@@ -208,7 +208,7 @@ impl WatchedTable {
     fn now(&self) -> MutexGuard<'_, Table> {
         let mut table = self.table.lock();
         let (events, _) = table.tick(self.clock.now());
-        self.tell(events);
+        self.publish(events);
         table
     }
 }

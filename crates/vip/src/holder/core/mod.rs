@@ -84,16 +84,16 @@ enum Disk {
 }
 
 impl Disk {
-    fn writes(&self, asked: Ticket) -> bool {
-        matches!(self, Self::Writing { ticket, .. } if *ticket == asked)
+    fn writes(&self, expected: Ticket) -> bool {
+        matches!(self, Self::Writing { ticket, .. } if *ticket == expected)
     }
 
     fn has_entries(self) -> bool {
         matches!(self, Self::Written | Self::Outdated)
     }
 
-    fn clears(&self, asked: Ticket) -> bool {
-        matches!(self, Self::Clearing { ticket, .. } if *ticket == asked)
+    fn clears(&self, expected: Ticket) -> bool {
+        matches!(self, Self::Clearing { ticket, .. } if *ticket == expected)
     }
 }
 
@@ -126,7 +126,7 @@ pub(crate) struct Core {
     /// then.
     able: Option<BTreeSet<NodeId>>,
     drained: bool,
-    unfit: Option<String>,
+    unhealthy: Option<String>,
     /// Set after a local failure, while this node must not hold the service: the end of that time, and the failure.
     backoff: Option<(Instant, String)>,
     backoff_next: Backoff,
@@ -172,7 +172,7 @@ impl Core {
             present: BTreeSet::new(),
             able: None,
             drained: false,
-            unfit: None,
+            unhealthy: None,
             backoff: None,
             backoff_next: BACKOFF,
             stopping: false,
@@ -231,13 +231,13 @@ impl Core {
     }
 
     /// Returns why this node cannot hold the service, or `None` if it can.
-    pub(crate) fn unfit(&self) -> Option<&str> {
+    pub(crate) fn unhealthy(&self) -> Option<&str> {
         self.fault().or(self.is_pending.then_some(claim::PENDING))
     }
 
     /// Returns the failed check or the recent local failure that keeps this node from having the addresses.
     fn fault(&self) -> Option<&str> {
-        self.unfit.as_deref().or(self.backoff.as_ref().map(|(_, why)| why.as_str()))
+        self.unhealthy.as_deref().or(self.backoff.as_ref().map(|(_, why)| why.as_str()))
     }
 
     /// Returns another machine that claims one of the addresses, if there is one.
@@ -299,10 +299,10 @@ impl Core {
                 (self.present, self.able) = (present, Some(able));
                 self.drained = drained;
             }
-            Event::Fitness(unfit) => self.unfit = unfit,
+            Event::Health(unhealthy) => self.unhealthy = unhealthy,
             Event::Grace(grace) => self.grace = grace,
-            Event::Taken(ticket, answer) => self.taken(ticket, answer, now),
-            Event::Recorded(ticket, answer) if self.disk.writes(ticket) => match answer {
+            Event::Taken(ticket, result) => self.taken(ticket, result, now),
+            Event::Recorded(ticket, result) if self.disk.writes(ticket) => match result {
                 Ok(()) => self.disk = Disk::Written,
                 Err(why) => {
                     // Part of the entries may be on disk: they have to be removed or written again.
@@ -310,8 +310,8 @@ impl Core {
                     self.back_off(format!("cannot write the local address database: {why}"), now);
                 }
             },
-            Event::Forgotten(ticket) if self.disk.clears(ticket) => self.disk = Disk::Clear,
-            Event::Removed(answer) => match answer {
+            Event::Unrecorded(ticket) if self.disk.clears(ticket) => self.disk = Disk::Clear,
+            Event::Removed(result) => match result {
                 Ok(()) => {
                     self.in_kernel = None;
                     self.effects.push_back(Effect::Removed);
@@ -331,7 +331,7 @@ impl Core {
                 }
             }
             Event::Stop => self.stopping = true,
-            Event::Tick | Event::Recorded(..) | Event::Forgotten(_) => {}
+            Event::Tick | Event::Recorded(..) | Event::Unrecorded(_) => {}
             event => self.tenure_event(event, now),
         }
     }
@@ -439,7 +439,7 @@ impl Core {
             State::Taken(_) => self.advance_tenure(now),
         }
         self.remove_if_not_allowed(now);
-        self.forget_if_gone(now);
+        self.unrecord_if_gone(now);
         self.unclaim_if_gone();
     }
 
@@ -464,16 +464,16 @@ impl Core {
     }
 
     /// Removes the addresses from the database on disk, once the service is released and the kernel no longer has them.
-    fn forget_if_gone(&mut self, now: Instant) {
+    fn unrecord_if_gone(&mut self, now: Instant) {
         if matches!(self.state, State::Idle) && self.in_kernel.is_none() && self.disk.has_entries() {
-            self.forget(now);
+            self.unrecord(now);
         }
     }
 
-    fn forget(&mut self, now: Instant) {
+    fn unrecord(&mut self, now: Instant) {
         let ticket = self.ticket();
         self.disk = Disk::Clearing { ticket, since: now };
         self.wake_at(now + DISK_MAX);
-        self.effects.push_back(Effect::Forget(ticket));
+        self.effects.push_back(Effect::Unrecord(ticket));
     }
 }

@@ -7,7 +7,7 @@ use proto::NodeId;
 
 use super::tenure::Tenure;
 use super::{Core, Disk, HolderSeen, State};
-use crate::holder::{Effect, Refused, Taken, Ticket};
+use crate::holder::{Effect, Taken, Ticket, WriteFailure};
 use crate::store::Term;
 
 /// Each node in the list of a service's successors waits this much longer than the one before it, so that the best node that can
@@ -36,12 +36,12 @@ const ORPHAN: Duration = Duration::from_secs(3);
 const JUST_LEFT: Duration = Duration::from_secs(2);
 
 impl Core {
-    pub(super) fn taken(&mut self, ticket: Ticket, answer: Result<Taken, Refused>, now: Instant) {
+    pub(super) fn taken(&mut self, ticket: Ticket, result: Result<Taken, WriteFailure>, now: Instant) {
         if !self.awaits(ticket) {
             return;
         }
-        let State::Taking { mark, earliest, .. } = self.state else { return self.resumed(answer, now) };
-        match answer {
+        let State::Taking { mark, earliest, .. } = self.state else { return self.resumed(result, now) };
+        match result {
             Ok(taken) => {
                 self.take_again.reset();
                 self.claimed(taken.term_version);
@@ -77,7 +77,7 @@ impl Core {
         if self.session.is_none()
             || self.stopping
             || self.drained
-            || self.unfit().is_some()
+            || self.unhealthy().is_some()
             || self.in_kernel.is_some()
             || !matches!(self.disk, Disk::Clear)
         {
@@ -187,7 +187,7 @@ mod tests {
             Event::Session(Some(1)),
             Event::Assigned(Some(Assigned { version: 0, mark: 7, order })),
             Event::Peers { present, able, drained: false },
-            Event::Fitness(None),
+            Event::Health(None),
         ] {
             assert_eq!(core.step(event, at(0)), []);
         }
@@ -246,6 +246,6 @@ mod tests {
             effects = core.step(Event::Tick, at(now));
             assert!(!effects.iter().any(|effect| matches!(effect, Effect::Put { .. })), "{effects:?}");
         }
-        assert!(core.unfit().is_some_and(|why| why.contains("disk")), "{:?}", core.unfit());
+        assert!(core.unhealthy().is_some_and(|why| why.contains("disk")), "{:?}", core.unhealthy());
     }
 }

@@ -22,7 +22,7 @@ fn admitted() -> (SharedLedger, Settings) {
         incarnation,
         fence,
         drift: GRACE,
-        patience: fence,
+        leader_promise: fence,
     });
     ledger.set_roster(Some((CLUSTER, [(node("n1"), Peer { address: String::new(), identity: 0 })].into())));
     ledger.set_standing(Standing::Admitted);
@@ -118,7 +118,7 @@ fn only_an_admitted_node_takes_a_service_and_only_a_pending_one_is_unfit() {
         ledger.lock().set_standing(standing);
         let mut core = first_in_line(settings);
         assert_eq!(core.step(Event::Holder(None), at(10_000)), []);
-        assert_eq!(core.unfit().is_some_and(|why| why.contains("failsafe roster")), is_unfit);
+        assert_eq!(core.unhealthy().is_some_and(|why| why.contains("failsafe roster")), is_unfit);
         ledger.lock().set_standing(Standing::Admitted);
         let effects = core.step(Event::Tick, core.wake().expect("the core polls its standing"));
         assert!(matches!(effects[..], [Effect::Take { .. }]), "{effects:?}");
@@ -159,13 +159,13 @@ fn a_detached_tenure_ends_and_keeps_its_claim_until_the_addresses_are_gone() {
 
 #[test]
 fn a_failed_check_removes_the_addresses_until_it_passes_and_releases_only_with_a_lease() {
-    let unfit = || Event::Fitness(Some("a check fails".to_owned()));
+    let unfit = || Event::Health(Some("a check fails".to_owned()));
     let (_, mut core) = detached();
     assert!(core.step(unfit(), at(11_100)).contains(&Effect::Remove));
     core.step(Event::Removed(Ok(())), at(11_100));
     assert_eq!((core.phase(at(11_100)), core.wanted_promise()), (LocalPhase::Waiting, None));
 
-    assert_eq!(core.step(Event::Fitness(None), at(20_000)), []);
+    assert_eq!(core.step(Event::Health(None), at(20_000)), []);
     let probe = ticket(&core.step(answer(&core, Ok(at(22_000))), at(20_010)));
     assert_eq!(core.step(Event::Probed(probe, Ok(None)), at(20_090)), [Effect::Put { grace: GRACE }]);
 
@@ -195,13 +195,13 @@ fn a_recreated_interface_gets_its_addresses_back_even_if_a_write_noticed_the_los
     let mut disconnected = holding_with(settings);
     disconnected.step(Event::Connected(false), at(10_500));
     for (ledger, mut core) in [(ledger, disconnected), detached()] {
-        let end = PutEnd::Refused("interface eth1 not found".to_owned());
+        let end = PutEnd::Rejected("interface eth1 not found".to_owned());
         core.step(Event::Put(PutDone { written: Some((at(11_100), 1)), end }), at(11_100));
         core.step(Event::Removed(Ok(())), at(11_100));
-        core.step(Event::Fitness(Some("interface eth1 not found".to_owned())), at(11_110));
+        core.step(Event::Health(Some("interface eth1 not found".to_owned())), at(11_110));
         core.step(Event::Session(None), at(11_500));
         assert!(core.wanted_promise().is_none() && !promises(&ledger, 1, 11_500), "the claim remains");
-        for event in [Event::Redefined, Event::LinkUp, Event::Fitness(None)] {
+        for event in [Event::Redefined, Event::LinkUp, Event::Health(None)] {
             core.step(event, at(13_000));
         }
         assert!(adds_when_promised(&mut core, 13_010, true));
@@ -212,7 +212,7 @@ fn a_recreated_interface_gets_its_addresses_back_even_if_a_write_noticed_the_los
 fn a_local_failure_without_a_lease_is_retried_after_the_backoff() {
     type Failure = fn(&mut Core) -> Event;
     let failures: [(Failure, bool); 2] = [
-        (|_| Event::Put(PutDone { written: None, end: PutEnd::Refused("no memory".to_owned()) }), false),
+        (|_| Event::Put(PutDone { written: None, end: PutEnd::Rejected("no memory".to_owned()) }), false),
         (
             |core| {
                 let effects = core.step(Event::Redefined, at(11_100));
@@ -240,12 +240,13 @@ fn a_lost_response_and_stale_events_do_not_end_a_resumed_tenure() {
     let stale_denial = answer(&core, Err(Denial { reason: String::new(), is_superseded: true }));
     let first = ticket(&core.step(Event::Session(Some(2)), at(11_100)));
     core.step(Event::Lease(LeaseState::Lost { reason: "the session expired".to_owned() }), at(11_100));
-    core.step(Event::Taken(first, Err(Refused::Failed("no response".to_owned()))), at(11_200));
+    core.step(Event::Taken(first, Err(WriteFailure::Failed("no response".to_owned()))), at(11_200));
     let own = Term::Held { node: node("n1"), take: taken().take, grace: GRACE };
     core.step(Event::Term(Some((4, own))), at(11_210));
     let second = ticket(&core.step(Event::Tick, at(11_400)));
     core.step(Event::Taken(second, Ok(Taken { term_version: 5, sent: at(11_400), ..taken() })), at(11_410));
-    for event in [stale_denial, Event::Taken(first, Err(Refused::Stale(String::new()))), Event::Holder(None)]
+    for event in
+        [stale_denial, Event::Taken(first, Err(WriteFailure::Stale(String::new()))), Event::Holder(None)]
     {
         assert_eq!(core.step(event, at(12_600)), []);
     }
@@ -267,7 +268,7 @@ fn a_dormant_tenure_reports_the_denial_and_resumes_only_after_admission() {
     core.step(Event::Removed(Ok(())), at(12_500));
     assert_eq!(core.note(), Some("cannot keep the addresses in failsafe mode: n2 is not responding"));
     assert_eq!(core.step(Event::Session(Some(2)), at(200_000)), [Effect::DropLease]);
-    assert_eq!(core.unfit(), None);
+    assert_eq!(core.unhealthy(), None);
     ledger.lock().set_standing(Standing::Admitted);
     assert!(matches!(core.step(Event::Tick, at(200_050))[..], [Effect::Resume(_)]));
 }

@@ -10,7 +10,7 @@ use proto::{ClusterId, Incarnation};
 use rand::RngExt;
 
 use super::simulation::*;
-use crate::holder::{ASK_INTERVAL, Event, ServiceLedger, Ticket};
+use crate::holder::{Event, PROMISE_REQUEST_INTERVAL, ServiceLedger, Ticket};
 
 pub(super) const PATIENCE_MS: u64 = 15_000;
 const ROUND_TIMEOUT_MS: u64 = 900;
@@ -53,7 +53,7 @@ impl Simulation {
             incarnation: Incarnation::from_u128(1),
             fence: Duration::from_secs(30),
             drift: Duration::ZERO,
-            patience: Duration::from_millis(PATIENCE_MS),
+            leader_promise: Duration::from_millis(PATIENCE_MS),
         });
         let peer = Peer { address: String::new(), identity: 0 };
         let peers = self.nodes.iter().map(|node| (node.name.clone(), peer.clone())).collect();
@@ -146,7 +146,10 @@ impl Simulation {
                 };
                 let (tenure, sent) = (wanted.tenure, self.now);
                 self.send(Round { n, process, tenure, request, sent, responses: Vec::new() });
-                self.after(u64::try_from(ASK_INTERVAL.as_millis()).unwrap(), Happens::Failsafe(event));
+                self.after(
+                    u64::try_from(PROMISE_REQUEST_INTERVAL.as_millis()).unwrap(),
+                    Happens::Failsafe(event),
+                );
             }
             FailsafeEvent::Request { peer, .. } if self.nodes[peer].run == Run::Down => {}
             FailsafeEvent::Request { peer, .. } if self.is_paused(peer) => {

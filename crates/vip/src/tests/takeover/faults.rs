@@ -43,7 +43,7 @@ impl Simulation {
             53..=58 => self.core_event(n, Event::Stop),
             59..=68 => {
                 let unfit = self.rng.random_bool(0.5).then(|| "a check fails".to_owned());
-                self.core_event(n, Event::Fitness(unfit));
+                self.core_event(n, Event::Health(unfit));
             }
             69..=73 => {
                 let ms = [1000, 2000, 4000][self.rng.random_range(0..3_usize)];
@@ -117,7 +117,7 @@ impl Simulation {
     /// Reports to a node that it and all of its peers are healthy.
     pub(super) fn tell_well(&mut self, n: usize) {
         let able: BTreeSet<_> = self.nodes.iter().map(|node| node.name.clone()).collect();
-        self.core_event(n, Event::Fitness(None));
+        self.core_event(n, Event::Health(None));
         self.core_event(n, Event::Peers { present: able.clone(), able, drained: false });
     }
 }

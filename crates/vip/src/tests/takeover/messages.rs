@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::service::Doc;
 use super::simulation::*;
 use crate::holder::timing::{Remaining, overdue_after};
-use crate::holder::{Event, Refused, Taken};
+use crate::holder::{Event, Taken, WriteFailure};
 use crate::store::Term;
 
 impl Simulation {
@@ -190,20 +190,20 @@ impl Simulation {
                         let wait = found.wait();
                         Ok(Taken { take, sent, acked, term_version, wait, grace })
                     }
-                    Err(why) => Err(Refused::Stale(why)),
+                    Err(why) => Err(WriteFailure::Stale(why)),
                 };
                 let answer = match answer {
                     Ok(_) if lost => {
                         let wait = self.rng.random_range(1..1500);
                         self.after(wait, Happens::Undo { take });
-                        Err(Refused::Failed("no answer".to_owned()))
+                        Err(WriteFailure::Failed("no answer".to_owned()))
                     }
                     answer => answer,
                 };
                 self.tell(n, Say::Core(Event::Taken(ticket, answer)));
             }
             Ask::Retake { ticket, term_version, grace, sent } => {
-                let mut answer = Err(Refused::Failed("rejected, or no response".to_owned()));
+                let mut answer = Err(WriteFailure::Failed("rejected, or no response".to_owned()));
                 if self.service.proves(term_version) {
                     let (take, term_version) =
                         (Uuid::from_u128(self.rng.next_u64().into()), term_version + 1);
@@ -218,7 +218,7 @@ impl Simulation {
                 self.tell(n, Say::Core(Event::Taken(ticket, answer)));
             }
             Ask::Resume { ticket, taken } => {
-                let mut answer = Err(Refused::Stale("the term has changed".to_owned()));
+                let mut answer = Err(WriteFailure::Stale("the term has changed".to_owned()));
                 if self.service.resume(n, session, taken.take) {
                     self.counts.resumes += 1;
                     self.log(format!("n{n} resumes it"));
@@ -226,7 +226,7 @@ impl Simulation {
                     self.changed(Doc::Term);
                     answer = Ok(Taken { term_version: self.service.term.0, wait: Duration::ZERO, ..taken });
                 }
-                let answer = if lost { Err(Refused::Failed("no response".to_owned())) } else { answer };
+                let answer = if lost { Err(WriteFailure::Failed("no response".to_owned())) } else { answer };
                 self.tell(n, Say::Core(Event::Taken(ticket, answer)));
             }
             Ask::Release { ticket, term_version, free } => {
@@ -240,9 +240,9 @@ impl Simulation {
                     self.changed(Doc::Term);
                 }
                 let answer = match done {
-                    _ if lost => Err(Refused::Failed("no answer".to_owned())),
+                    _ if lost => Err(WriteFailure::Failed("no answer".to_owned())),
                     true => Ok(()),
-                    false => Err(Refused::Stale("not ours any more".to_owned())),
+                    false => Err(WriteFailure::Stale("not ours any more".to_owned())),
                 };
                 self.tell(n, Say::Core(Event::Released(ticket, answer)));
             }

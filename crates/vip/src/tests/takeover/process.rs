@@ -163,7 +163,7 @@ impl Simulation {
                 let answer = if fails { Err("the disk is full".to_owned()) } else { Ok(()) };
                 self.later(n, Event::Recorded(ticket, answer), 1..30);
             }
-            Effect::Forget(ticket) => self.later(n, Event::Forgotten(ticket), 1..30),
+            Effect::Unrecord(ticket) => self.later(n, Event::Unrecorded(ticket), 1..30),
             Effect::Probe(ticket) => {
                 let foreign = self.foreign_until > self.now
                     || (0..NODES).any(|other| other != n && self.nodes[other].kernel.is_some());

@@ -13,7 +13,7 @@ struct Peers {
 }
 
 impl Promisers for Peers {
-    fn ask(
+    fn request_promises(
         &self,
         subjects: Vec<Subject>,
         _: Vec<proto::AttemptId>,
@@ -44,7 +44,8 @@ fn abandon_session(node: &mut Node) {
 async fn a_tenure_outlasts_its_session_and_is_resumed() {
     let coordinator = harness::coordinator().await;
     let (node, incarnation) = ("n1".parse().expect("a valid name"), Incarnation::from_u128(7));
-    let mut ledger = Ledger::new(Settings { node, incarnation, fence: SOON, drift: TICK, patience: SOON });
+    let mut ledger =
+        Ledger::new(Settings { node, incarnation, fence: SOON, drift: TICK, leader_promise: SOON });
     ledger.set_roster(Some((ClusterId::from_u128(1), Default::default())));
     ledger.set_standing(Standing::Admitted);
     let peers = Arc::new(Peers::default());

@@ -11,7 +11,7 @@ use clock::{BootClock, Clock};
 use coord::{GroupLease, LeaseState, LeaseTiming, Op};
 use harness::{Flow, Proxy, until};
 use uuid::Uuid;
-use vip::store::{GRACE_MAX, Refusal, Release, TakeError, TakeRequest, Taken, Term};
+use vip::store::{GRACE_MAX, Release, TakeError, TakeRejection, TakeRequest, Taken, Term};
 
 use super::world::{Party, SOON, assignment, layout, node, web};
 
@@ -43,7 +43,7 @@ async fn only_after_a_release_is_there_no_wait() {
     assert!(before <= first.sent && first.sent <= BootClock.now());
     let held = Term::Held { node: node("n1"), take: Uuid::from_u128(1), grace: GRACE };
     assert_eq!(n2.store.term(&web()).await.unwrap(), Some(held));
-    assert_eq!(take(&n2, 2, 0, GRACE).await, Err(TakeError::Refused(Refusal::Held)));
+    assert_eq!(take(&n2, 2, 0, GRACE).await, Err(TakeError::Refused(TakeRejection::Held)));
     assert_eq!(n1.store.own_holders().await.unwrap().into_iter().collect::<Vec<_>>(), [web()]);
     assert!(n2.store.own_holders().await.unwrap().is_empty());
 
@@ -81,12 +81,12 @@ async fn a_take_is_refused_for_what_has_changed() {
     let coordinator = harness::coordinator().await;
     let hosts = coordinator.hosts();
     let (n1, n2) = (Party::start(hosts.clone(), "n1").await, Party::start(hosts, "n2").await);
-    assert_eq!(take(&n1, 1, 0, GRACE).await, Err(TakeError::Refused(Refusal::NoTerm)));
+    assert_eq!(take(&n1, 1, 0, GRACE).await, Err(TakeError::Refused(TakeRejection::NoTerm)));
     let term = n2.elect().await;
     n2.store.assign(&term, &assignment(&["n1"])).await.unwrap();
-    assert_eq!(take(&n1, 1, 1, GRACE).await, Err(TakeError::Refused(Refusal::Reassigned)));
+    assert_eq!(take(&n1, 1, 1, GRACE).await, Err(TakeError::Refused(TakeRejection::Reassigned)));
     let gone = Party { member: format!("{}/gone", layout().members()), ..n1 };
-    assert_eq!(take(&gone, 1, 0, GRACE).await, Err(TakeError::Refused(Refusal::NotMember)));
+    assert_eq!(take(&gone, 1, 0, GRACE).await, Err(TakeError::Refused(TakeRejection::NotMember)));
     assert!(!n2.exists(&layout().vip_holder(&web())).await);
     gone.end().await;
     n2.end().await;
@@ -103,7 +103,7 @@ async fn a_term_that_somebody_edits_is_waited_out_and_written_again() {
     assert_eq!(n1.store.term(&web()).await.unwrap(), Some(Term::Unknown));
     // The holder's lease is lost, and it cannot mark the term as free, but it can disown the service.
     assert_eq!(n1.store.release(&lost, Uuid::from_u128(11)).await, Ok(Release::NotOurs));
-    assert_eq!(take(&n2, 2, 0, GRACE).await, Err(TakeError::Refused(Refusal::Held)));
+    assert_eq!(take(&n2, 2, 0, GRACE).await, Err(TakeError::Refused(TakeRejection::Held)));
     assert_eq!(n1.store.disown(&web()).await, Ok(Release::Done));
 
     let second = take(&n2, 2, 0, GRACE).await.unwrap();
@@ -130,8 +130,12 @@ async fn of_two_who_take_at_once_one_does() {
     for round in 0..10 {
         let (a, b) = tokio::join!(take(&n1, 2 * round, 0, GRACE), take(&n2, 2 * round + 1, 0, GRACE));
         let (store, taken) = match (a, b) {
-            (Ok(taken), Err(TakeError::Refused(Refusal::Held | Refusal::Overtaken))) => (&n1.store, taken),
-            (Err(TakeError::Refused(Refusal::Held | Refusal::Overtaken)), Ok(taken)) => (&n2.store, taken),
+            (Ok(taken), Err(TakeError::Refused(TakeRejection::Held | TakeRejection::Overtaken))) => {
+                (&n1.store, taken)
+            }
+            (Err(TakeError::Refused(TakeRejection::Held | TakeRejection::Overtaken)), Ok(taken)) => {
+                (&n2.store, taken)
+            }
             other => panic!("round {round}: {other:?}"),
         };
         assert_eq!(taken.wait, Duration::ZERO);

@@ -170,8 +170,8 @@ fn counters_match_the_requests() {
     let client = server.connect();
     server.ask(client, &exists("/", true)).unwrap();
     server.ask(client, &Request::Ping).unwrap();
-    server.core.answered(client.conn, Duration::from_millis(3));
-    server.core.answered(client.conn, Duration::from_micros(8_900));
+    server.core.record_latency(client.conn, Duration::from_millis(3));
+    server.core.record_latency(client.conn, Duration::from_micros(8_900));
     server.core.count_packets(1, 2);
     let stats = server.core.stats();
     assert_eq!((stats.packets_received, stats.packets_sent), (4, 5));

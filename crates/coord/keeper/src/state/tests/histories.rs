@@ -78,7 +78,7 @@ proptest! {
             };
             prop_assert_eq!(failed, matches!(written.txn.body, TxnBody::Error { .. }));
             if failed {
-                before.refuse(&Caller { session: 1, ids: &[], cxid: 0, time_ms: 0 }, Code::SystemError);
+                before.reject(&Caller { session: 1, ids: &[], cxid: 0, time_ms: 0 }, Code::SystemError);
                 prop_assert_eq!(state.fingerprint(), before.fingerprint());
                 prop_assert_eq!(state.counts(), before.counts());
                 prop_assert_eq!(empty_containers(&state), empty_containers(&before));

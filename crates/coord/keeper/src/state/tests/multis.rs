@@ -91,7 +91,7 @@ fn a_refused_operation_undoes_the_multi() {
     for (ops, expected) in cases {
         let mut refused = asker.state.clone();
         let caller = Caller { session: SESSION, ids: &[], cxid: 0, time_ms: 0 };
-        refused.refuse(&caller, Code::SystemError);
+        refused.reject(&caller, Code::SystemError);
         let written = asker.write(Request::Multi(ops.clone()));
         let expected = expected.into_iter().map(|code| MultiResult::Error(code.number())).collect();
         assert_eq!(written.result, Result::Ok(Reply::Multi(expected)), "{ops:?}");

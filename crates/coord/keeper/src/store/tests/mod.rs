@@ -269,7 +269,7 @@ fn a_snapshot_that_is_given_up_leaves_no_file() {
     store.append(&story.txns).unwrap();
     story.txns.iter().for_each(|txn| state.replay(txn).unwrap());
     let job = store.begin_snapshot(state.image()).unwrap().expect("there is room");
-    store.give_up_snapshots();
+    store.cancel_snapshots();
     store.finished_snapshot(&job.run());
     store.close().unwrap();
     let names: Vec<_> = disk.now().names.into_keys().collect();

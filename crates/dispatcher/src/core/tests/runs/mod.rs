@@ -118,7 +118,7 @@ fn the_tolerance_limit_rejects_a_new_job_and_shortens_the_steps_of_a_stored_one(
     leader.submit(call());
     assert_eq!(leader.core().db().tolerance_ms_max(), Some(1_000));
     let changed = workload(Job { steps: vec![tolerant, step("b", &[])], ..Job::default() });
-    let refusals = leader.core().examine_workload(&changed, u64::MAX).unwrap().refusals;
+    let refusals = leader.core().examine_workload(&changed, u64::MAX).unwrap().rejections;
     assert!(
         refusals[0].starts_with("job.j.step.a: disconnect_tolerance exceeds the limit of 1.0 s"),
         "{refusals:?}"

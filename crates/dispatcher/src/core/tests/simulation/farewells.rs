@@ -43,7 +43,7 @@ struct Call {
     epoch: u64,
     batch: Batch,
     /// The node's response, once the call has arrived.
-    answer: Option<Result<Vec<StartReply>, Refusal>>,
+    answer: Option<Result<Vec<StartReply>, RunnerError>>,
     /// True once the leader has received the response or has timed out.
     returned: bool,
 }
@@ -250,7 +250,7 @@ impl Stop {
                 let answer = call.answer.clone().filter(|_| step == Step::Return(number));
                 let result = match answer {
                     Some(Ok(replies)) => StartResult::Replies(replies),
-                    Some(Err(refusal)) => StartResult::Refused(refusal),
+                    Some(Err(refusal)) => StartResult::Rejected(refusal),
                     None => StartResult::Uncertain("no answer".to_owned()),
                 };
                 let attempts = call.batch.starts.iter().map(|(start, _)| start.attempt).collect();

@@ -13,7 +13,7 @@ impl SimulatedCluster {
     /// Reads the events that a turn has added to the feed.
     pub(super) fn read_feed(&mut self) {
         for entry in self.core.take_feed() {
-            let crate::changes::FeedEvent::Moved(moved) = entry.news else { continue };
+            let crate::changes::FeedEvent::Moved(moved) = entry.event else { continue };
             let before = self.known.insert(moved.task, moved.to);
             assert_eq!(before, moved.from, "{} skips a state at {} ms", moved.task, self.ms);
         }

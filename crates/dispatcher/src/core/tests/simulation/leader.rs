@@ -118,7 +118,7 @@ impl SimulatedCluster {
                 }
                 _ => match machine.start(epoch, &batch, self.ms) {
                     Ok(replies) => StartResult::Replies(replies),
-                    Err(refusal) => StartResult::Refused(refusal),
+                    Err(refusal) => StartResult::Rejected(refusal),
                 },
             }
         };

@@ -223,18 +223,23 @@ impl Machine {
         }
     }
 
-    pub(super) fn start(&mut self, epoch: u64, batch: &Batch, ms: u64) -> Result<Vec<StartReply>, Refusal> {
+    pub(super) fn start(
+        &mut self,
+        epoch: u64,
+        batch: &Batch,
+        ms: u64,
+    ) -> Result<Vec<StartReply>, RunnerError> {
         if epoch < self.floor {
-            return Err(Refusal::StaleToken { seen: Epoch(self.floor) });
+            return Err(RunnerError::StaleToken { seen: Epoch(self.floor) });
         }
         if self.leaving || self.parting {
-            return Err(Refusal::Draining);
+            return Err(RunnerError::Draining);
         }
         if batch.incarnation != self.incarnation() {
-            return Err(Refusal::WrongIncarnation { current: self.incarnation() });
+            return Err(RunnerError::WrongIncarnation { current: self.incarnation() });
         }
         if self.grant != Some(batch.grant) || self.right_until <= ms {
-            return Err(Refusal::WrongGrant { current: self.grant });
+            return Err(RunnerError::WrongGrant { current: self.grant });
         }
         let mut replies = Vec::new();
         for (start, _) in &batch.starts {

@@ -1,6 +1,6 @@
 //! Simulated operators, who drain nodes, pause the cluster and set quotas. Acknowledged settings survive every leader change.
 
-use proto::operate::{OperateOrder, Quota, Said};
+use proto::operate::{Annotation, OperateOrder, Quota};
 
 use super::*;
 
@@ -37,7 +37,7 @@ impl SimulatedCluster {
 
     pub(super) fn operate(&mut self, index: usize, choice: u8) {
         let node = self.machines[index].node.clone();
-        let said = Said::default();
+        let said = Annotation::default();
         let order = match choice % 8 {
             0 | 1 => {
                 let deadline_in_ms = [None, Some(0), Some(90), Some(400)][usize::from(choice / 8 % 4)];

@@ -4,7 +4,7 @@ use proto::TaskId;
 use proto::api::ListFilter;
 use proto::bulk::{BulkAction, BulkDone, BulkOrder};
 use proto::failures::GroupAction;
-use proto::operate::{OperateOrder, Quota, Said};
+use proto::operate::{Annotation, OperateOrder, Quota};
 use proto::task::TaskState;
 use proto::worker::{TaskError, WorkerOutcome};
 use task_engine::Unmet;
@@ -39,7 +39,7 @@ impl Incidents for Leader {
     }
 
     fn pause(&mut self, is_paused: bool) -> bool {
-        self.core.pause_kind(self.now(), KIND, is_paused.then(Said::default)).unwrap().changed
+        self.core.pause_kind(self.now(), KIND, is_paused.then(Annotation::default)).unwrap().changed
     }
 
     fn failing(&mut self, worker: &mut Worker, retries: u32, message: &str) -> TaskId {

@@ -14,7 +14,7 @@ pub fn ledger(roster: &[&str], fence_ms: u64) -> SharedLedger {
         incarnation: Incarnation::from_u128(1 << 64),
         fence: Duration::from_millis(fence_ms),
         drift: Duration::from_millis(10),
-        patience: Duration::MAX,
+        leader_promise: Duration::MAX,
     });
     let peer = |node: &&str| (node.parse().expect("valid"), Peer { address: String::new(), identity: 1 });
     ledger.set_roster(Some((ClusterId::from_u128(1), roster.iter().map(peer).collect())));
@@ -26,10 +26,13 @@ pub fn ledger(roster: &[&str], fence_ms: u64) -> SharedLedger {
 pub fn promise(ledger: &SharedLedger, holder: &NodeId, now: Instant) -> Option<u64> {
     let mut ledger = ledger.lock();
     let (cluster, peers) = ledger.roster().cloned().expect("set");
-    let asked = peers.into_iter().map(|(node, peer)| (node, peer.identity)).collect();
+    let recipients = peers.into_iter().map(|(node, peer)| (node, peer.identity)).collect();
     let subjects = vec![Subject::Attempts(holder.clone())];
     ledger
-        .promise(&PromiseRequest { cluster, asked, is_binding: true, subjects, attempts: None }, now)
+        .promise(
+            &PromiseRequest { cluster, asked: recipients, is_binding: true, subjects, attempts: None },
+            now,
+        )
         .answers
         .remove(0)
         .ok()

@@ -73,7 +73,7 @@ fn expected(engine: &Engine) -> Places {
         let best = fitting.min_by_key(|(node, runner)| {
             let beside =
                 count(&|other, on| task.spread().is_some() && other.spread() == task.spread() && on == *node);
-            let prefer = rules.placing.iter().flat_map(|placing| &placing.prefer);
+            let prefer = rules.placing.iter().flat_map(|placement| &placement.prefer);
             let met = prefer.filter(|term| term.is_met_by(&runner.capacity.labels)).count();
             (beside, Reverse(met), Reverse(room[node]), *node)
         });
@@ -94,18 +94,19 @@ fn expected(engine: &Engine) -> Places {
 
 fn could_run(runner: &Runner, spec: &TaskSpec) -> bool {
     let Capacity { slots, labels, kinds, .. } = &runner.capacity;
-    let placing = spec.rules().placing.as_deref();
+    let placement = spec.rules().placing.as_deref();
     kinds.contains(&spec.kind)
         && spec.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
-        && placing.is_none_or(|it| it.slots <= *slots && it.require.iter().all(|term| term.is_met_by(labels)))
+        && placement
+            .is_none_or(|it| it.slots <= *slots && it.require.iter().all(|term| term.is_met_by(labels)))
 }
 
 fn asks_the_same(one: &TaskSpec, other: &TaskSpec) -> bool {
-    let placing = |spec: &TaskSpec| {
-        let placing = spec.rules().placing.as_deref().cloned().unwrap_or_default();
-        (placing.require, placing.slots)
+    let placement = |spec: &TaskSpec| {
+        let placement = spec.rules().placing.as_deref().cloned().unwrap_or_default();
+        (placement.require, placement.slots)
     };
-    one.kind == other.kind && one.labels == other.labels && placing(one) == placing(other)
+    one.kind == other.kind && one.labels == other.labels && placement(one) == placement(other)
 }
 
 /// Dispatches, and checks that the assignments are exactly those of the model. Returns their number.

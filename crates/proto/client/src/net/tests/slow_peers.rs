@@ -54,7 +54,7 @@ async fn time_out(peers: &Peers) {
     if let Ok(client) = peers.leader("n1").await {
         timeout(TIMEOUT, client.prepare(tarpc::context::current())).await.unwrap_err();
     }
-    forget_if_silent(peers, Service::Leader, "n1");
+    evict_if_silent(peers, Service::Leader, "n1");
 }
 
 #[tokio::test(start_paused = true)]

@@ -22,7 +22,7 @@ const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
 const RECENT_MAX: u32 = 10;
 
 /// The number of jobs whose runs are read at the same time.
-const JOBS_AT_ONCE: usize = 4;
+const JOB_CONCURRENCY: usize = 4;
 
 /// The time that a list of all jobs waits for their archived runs. The web UI requests this list repeatedly.
 const ALL_JOBS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,7 +72,7 @@ impl History {
                 let filter = ListFilter { job: Some(job), history: true, limit, ..ListFilter::default() };
                 (at, archive.list(filter).await.map(|page| page.tasks).unwrap_or_default())
             })
-            .buffer_unordered(JOBS_AT_ONCE)
+            .buffer_unordered(JOB_CONCURRENCY)
             .take_until(tokio::time::sleep(timeout))
             .collect()
             .await;

@@ -30,10 +30,10 @@ impl History {
     pub(in crate::api_server) async fn watch(
         self,
         tasks: Vec<(TaskId, u64)>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Vec<TaskView>, ApiError> {
-        let Some(archive) = &self.archive else { return self.live.watch(tasks, patience).await };
-        match self.live.watch(tasks.clone(), patience).await {
+        let Some(archive) = &self.archive else { return self.live.watch(tasks, timeout).await };
+        match self.live.watch(tasks.clone(), timeout).await {
             Ok(views) if views.iter().any(TaskView::is_purged) => Ok(Box::pin(restore(archive, views)).await),
             Err(missing) if missing.kind == ApiErrorKind::NotFound => {
                 Box::pin(self.watch_unknown(archive, tasks)).await

@@ -10,7 +10,7 @@ use tarpc::context::Context;
 use tarpc::server::Serve;
 use task_spec::authorize;
 
-use super::{Bearer, Guard, Hop, mixed_up, owner};
+use super::{Bearer, Guard, Hop, owner, unexpected_response};
 use crate::guard::gate::Mode;
 use crate::guard::rights::Rights;
 use crate::guard::{grants, redact, signals};
@@ -120,11 +120,11 @@ where
                 }
                 *id = task.id.to_string();
             }
-            ApiRequest::Acknowledge { id, said, .. } => {
+            ApiRequest::Acknowledge { id, said: annotation, .. } => {
                 if role < Role::Operator {
                     *id = self.own_task(rights, context, id).await?.id.to_string();
                 }
-                said.by = Some(self.who().to_owned());
+                annotation.by = Some(self.who().to_owned());
             }
             ApiRequest::Signal { id, signal, .. } => {
                 if role < Role::Operator {
@@ -167,8 +167,8 @@ where
                 if role < Role::Operator {
                     self.admit_bulk(rights, order)?;
                 }
-                if let Some(said) = &mut scope.acknowledge {
-                    said.by = Some(self.who().to_owned());
+                if let Some(annotation) = &mut scope.acknowledge {
+                    annotation.by = Some(self.who().to_owned());
                 }
             }
             ApiRequest::Wait { access, .. } => {
@@ -270,10 +270,10 @@ where
         context: Context,
         name: &ScheduleName,
     ) -> Result<TaskSpec, ApiError> {
-        let asked = ApiRequest::Schedule { via: Via::Client, name: name.clone() };
-        let found = match self.ask(context, asked).await? {
+        let request = ApiRequest::Schedule { via: Via::Client, name: name.clone() };
+        let found = match self.query(context, request).await? {
             ApiResponse::Schedule(found) => found,
-            _ => return Err(mixed_up()),
+            _ => return Err(unexpected_response()),
         };
         match found {
             Ok(schedule) if self.viewer(rights).owns(&schedule.spec.task) => Ok(schedule.spec.task),

@@ -13,7 +13,7 @@ use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
 
-use super::{Guard, mixed_up, owner};
+use super::{Guard, owner, unexpected_response};
 use crate::guard::redact::{self, Viewer, redact};
 use crate::guard::rights::Rights;
 use crate::guard::signals;
@@ -22,7 +22,7 @@ impl<S> Guard<S>
 where
     S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone,
 {
-    pub(super) async fn answer(
+    pub(super) async fn respond(
         &self,
         rights: &Rights,
         context: Context,
@@ -41,7 +41,7 @@ where
                 }
             }
         }
-        let mut answer = match request {
+        let mut response = match request {
             ApiRequest::List { filter, .. } if rights.role == Role::Denied => {
                 ApiResponse::List(self.next_visible_page(caller, context, filter).await)
             }
@@ -50,17 +50,17 @@ where
             }
             request => Box::pin(self.inner.clone().serve(context, request)).await?,
         };
-        if let ApiResponse::Run(Ok(run)) = &mut answer {
+        if let ApiResponse::Run(Ok(run)) = &mut response {
             signals::mark(run, caller, owner(&self.connection.caller).as_deref());
         }
         if rights.role == Role::Operator {
-            return Ok(answer);
+            return Ok(response);
         }
         if rights.role == Role::Denied {
-            redact::hide(&mut answer, caller);
+            redact::hide(&mut response, caller);
         }
-        redact(&mut answer, caller);
-        match &mut answer {
+        redact(&mut response, caller);
+        match &mut response {
             ApiResponse::Why(Ok(why)) => {
                 if let Err(error) = self.redact_why(caller, context, why).await {
                     return Ok(ApiResponse::Why(Err(error)));
@@ -73,7 +73,7 @@ where
             }
             _ => {}
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Serves a request, and attaches the caller's permit if the leader has to check it.
@@ -91,7 +91,7 @@ where
             {
                 ApiResponse::Restricted(Ok(response)) => *response,
                 ApiResponse::Restricted(Err(error)) => rejection(&request, error),
-                _ => rejection(&request, mixed_up()),
+                _ => rejection(&request, unexpected_response()),
             },
         )
     }
@@ -111,8 +111,10 @@ where
         mut filter: ListFilter,
     ) -> Result<TaskPage, ApiError> {
         loop {
-            let asked = ApiRequest::List { via: Via::Client, filter: filter.clone() };
-            let ApiResponse::List(page) = self.ask(context, asked).await? else { return Err(mixed_up()) };
+            let request = ApiRequest::List { via: Via::Client, filter: filter.clone() };
+            let ApiResponse::List(page) = self.query(context, request).await? else {
+                return Err(unexpected_response());
+            };
             let page = page?;
             let is_last = page.next.is_none() || Instant::now() >= context.deadline;
             if is_last || page.tasks.iter().any(|task| caller.sees(task)) {
@@ -166,8 +168,10 @@ where
     ) -> Result<BTreeMap<TaskId, bool>, ApiError> {
         // Unlike `show`, this call finds purged tasks and reads no results.
         let tasks = ids.iter().map(|id| (*id, 0)).collect();
-        let asked = ApiRequest::Watch { via: Via::Client, tasks, patience_ms: 0 };
-        let ApiResponse::Watch(found) = self.ask(context, asked).await? else { return Err(mixed_up()) };
+        let request = ApiRequest::Watch { via: Via::Client, tasks, patience_ms: 0 };
+        let ApiResponse::Watch(found) = self.query(context, request).await? else {
+            return Err(unexpected_response());
+        };
         match found {
             Err(error) if error.kind == ApiErrorKind::NotFound => Ok(BTreeMap::new()),
             found => Ok(found?.iter().map(|task| (task.id, caller.sees(task))).collect()),

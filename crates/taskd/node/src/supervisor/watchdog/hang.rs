@@ -49,7 +49,7 @@ pub(super) enum Action {
 pub(super) fn decide(seen: &Observation<'_>, limits: &Limits) -> Action {
     let blocked = seen.blocked.as_ref().filter(|(_, awake)| *awake >= limits.give_up);
     let silent = (seen.silent >= limits.give_up).then_some(seen.silent);
-    let trouble = match (blocked, silent) {
+    let hang = match (blocked, silent) {
         (Some(&(Blocked { component, phase, phase_for, what, blocked_for }, _)), _) => {
             Some(Wedge::Component { component, phase, phase_for, what, blocked_for })
         }
@@ -57,11 +57,11 @@ pub(super) fn decide(seen: &Observation<'_>, limits: &Limits) -> Action {
         (None, None) => None,
     };
     let longest = blocked.map(|(_, awake)| *awake).max(silent);
-    match (trouble, seen.stop) {
-        (Some(trouble), Some((_, true))) => Action::End(trouble),
+    match (hang, seen.stop) {
+        (Some(hang), Some((_, true))) => Action::End(hang),
         (None, Some((took, true))) => Action::End(Wedge::Stop { at: seen.at.to_owned(), took }),
-        (Some(trouble), _) if longest >= Some(limits.end) => Action::End(trouble),
-        (Some(trouble), _) => Action::GiveUp(trouble),
+        (Some(hang), _) if longest >= Some(limits.end) => Action::End(hang),
+        (Some(hang), _) => Action::GiveUp(hang),
         (None, _) => Action::Well,
     }
 }

@@ -48,7 +48,7 @@ use super::stall_detectors::StallDetectors;
 
 /// Interval of the watchdog's checks. They use about 0.01 % of a processor core. A block is measured from the first check that
 /// sees it, so it can be this much longer than reported.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The interval between checks while the node is starved, so that the measurements add little to its load.
 const STARVED_INTERVAL: Duration = Duration::from_millis(400);
@@ -219,11 +219,11 @@ fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetector
     let mut state = inner.state.lock();
     // Measured from the last check, because this thread can also be paused outside of the wait.
     let mut before = inner.clock.now();
-    let mut told = false;
+    let mut is_policy_called = false;
     let mut alive_at = before;
     while !state.done {
         let deadline = state.stop.map(|(since, within)| within.saturating_sub(pauses.awake(since, before)));
-        let interval = if state.starvation.since().is_some() { STARVED_INTERVAL } else { LOOK_EVERY };
+        let interval = if state.starvation.since().is_some() { STARVED_INTERVAL } else { CHECK_INTERVAL };
         // Wakes up exactly at the stop's deadline.
         let wait = deadline.map_or(interval, |left| interval.min(left)).max(Duration::from_millis(1));
         state = inner.changed.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0;
@@ -259,15 +259,15 @@ fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetector
         };
         let action = decide(&look, &limits);
         // A node that is only briefly hung may still recover, so it is reported as alive.
-        let tell_alive = !matches!(action, Action::End(_)) && now >= alive_at;
+        let report_alive = !matches!(action, Action::End(_)) && now >= alive_at;
         match action {
-            Action::Well => well_again(&mut state),
+            Action::Well => recover(&mut state),
             Action::GiveUp(hang) => give_up(&mut state, hang, &limits),
             // The policy was called and let the process continue. The blocked component may still recover, and the node may then
             // lead again.
-            Action::End(_) if told => {}
+            Action::End(_) if is_policy_called => {}
             Action::End(wedge) => {
-                told = true;
+                is_policy_called = true;
                 if let Some(lease) = &state.lease {
                     lease.drop_now();
                 }
@@ -276,7 +276,7 @@ fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetector
                 state = inner.state.lock();
             }
         }
-        if tell_alive {
+        if report_alive {
             alive_at = now + ALIVE_EVERY;
             drop(state);
             on_hang.alive();
@@ -302,7 +302,7 @@ fn give_up(state: &mut State, hang: Wedge, limits: &Limits) {
     state.hang = Some(hang);
 }
 
-fn well_again(state: &mut State) {
+fn recover(state: &mut State) {
     if let Some(hang) = state.hang.take() {
         tracing::warn!("node recovered and is ready again (previous error: {hang})");
         if let Some(quorum) = &state.quorum {

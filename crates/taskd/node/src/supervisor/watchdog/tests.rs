@@ -195,7 +195,7 @@ impl Clock for Fast {
     fn now(&self) -> Instant {
         let mine = std::thread::current().name() == Some("taskd-watchdog");
         let looks = self.0.fetch_add(u64::from(mine), Ordering::SeqCst);
-        BootClock.now() + LOOK_EVERY * u32::try_from(looks).unwrap()
+        BootClock.now() + CHECK_INTERVAL * u32::try_from(looks).unwrap()
     }
 
     fn wall(&self) -> WallMs {

@@ -6,14 +6,14 @@ use axum::body::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use serde_json::json;
 
-use crate::problem::{Answer, Problem};
+use crate::problem::{ApiResult, Problem};
 use crate::sse::frame;
 
 /// Parses an event ID into the attempt number and the offset of the next byte.
 ///
 /// # Errors
 /// The ID is malformed.
-pub(super) fn position(id: &str) -> Answer<(u32, u64)> {
+pub(super) fn position(id: &str) -> ApiResult<(u32, u64)> {
     let parsed =
         id.split_once('.').and_then(|(attempt, offset)| attempt.parse().ok().zip(offset.parse().ok()));
     parsed.ok_or_else(|| {

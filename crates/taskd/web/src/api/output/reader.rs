@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::super::{READ_WITHIN, tasks};
-use crate::caller::Visitor;
-use crate::problem::Answer;
+use crate::caller::Caller;
+use crate::problem::ApiResult;
 
 /// The size of a chunk in bytes, which bounds the memory of one reader.
 const CHUNK_BYTES: u32 = 256 * 1024;
@@ -24,14 +24,14 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 /// The number of times that a read is repeated while the attempt's node is overloaded. The delays add up to about two seconds.
 const OVERLOAD_RETRIES_MAX: u32 = 6;
 /// The time without a successful read after which a reader aborts. Long enough for several failovers.
-const PATIENCE: Duration = Duration::from_secs(120);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest wait for the remaining output of a finished attempt.
 const REST_WITHIN: Duration = Duration::from_secs(5);
 
 /// The output of one attempt, and the position up to which it was read.
 #[derive(Debug)]
 pub(super) struct Reader {
-    visitor: Visitor,
+    caller: Caller,
     /// The full task ID.
     id: String,
     attempt: u32,
@@ -89,7 +89,11 @@ impl Failures {
             Failure::Waiting => *self = Self::default(),
             Failure::Other => self.gone_since = None,
         }
-        if at.duration_since(*self.since.get_or_insert(at)) >= PATIENCE { Step::Abort } else { Step::Retry }
+        if at.duration_since(*self.since.get_or_insert(at)) >= OUTAGE_TIMEOUT {
+            Step::Abort
+        } else {
+            Step::Retry
+        }
     }
 }
 
@@ -99,11 +103,11 @@ impl Reader {
     ///
     /// # Errors
     /// The task does not exist, or the caller may not read its output.
-    pub(super) async fn open(visitor: Visitor, id: String, attempt: u32, follow: bool) -> Answer<Self> {
-        let task = tasks::task(&visitor, id).await?;
+    pub(super) async fn open(caller: Caller, id: String, attempt: u32, follow: bool) -> ApiResult<Self> {
+        let task = tasks::task(&caller, id).await?;
         let attempt = if attempt == 0 { task.attempt_count.max(1) } else { attempt };
         let mut reader = Self {
-            visitor,
+            caller,
             id: task.id.to_string(),
             attempt,
             offset: 0,
@@ -136,7 +140,7 @@ impl Reader {
     ///
     /// # Errors
     /// The output cannot be read.
-    pub(super) async fn seek(&mut self, offset: u64, lines: Option<u32>) -> Answer<()> {
+    pub(super) async fn seek(&mut self, offset: u64, lines: Option<u32>) -> ApiResult<()> {
         self.offset = offset;
         if let Some(lines) = lines.filter(|_| self.begun) {
             self.offset = offset.max(self.last_lines(u64::from(lines)).await?);
@@ -145,7 +149,7 @@ impl Reader {
     }
 
     /// Returns the offset at which the last `lines` lines start, but searches only the last [`TAIL_CHUNKS_MAX`] chunks.
-    async fn last_lines(&self, lines: u64) -> Answer<u64> {
+    async fn last_lines(&self, lines: u64) -> ApiResult<u64> {
         let size = u64::from(CHUNK_BYTES);
         let first = self.chunk(0, 1).await?.offset;
         // The output's length is unknown, so find the last chunk by exponential search.
@@ -179,7 +183,7 @@ impl Reader {
     }
 
     /// Reads the output between two offsets. The archive can return it in several chunks, with gaps between them.
-    async fn range(&self, mut offset: u64, end: u64) -> Answer<Vec<OutputChunk>> {
+    async fn range(&self, mut offset: u64, end: u64) -> ApiResult<Vec<OutputChunk>> {
         let mut chunks = Vec::new();
         while offset < end {
             let bytes_max = u32::try_from(end - offset).unwrap_or(CHUNK_BYTES);
@@ -195,7 +199,7 @@ impl Reader {
     }
 
     /// Reads one chunk. Returns `None` if the output ends before `offset`, or if its rest is missing from the archive.
-    async fn stored(&self, offset: u64, bytes_max: u32) -> Answer<Option<OutputChunk>> {
+    async fn stored(&self, offset: u64, bytes_max: u32) -> ApiResult<Option<OutputChunk>> {
         match self.chunk(offset, bytes_max).await {
             Err(problem) if problem.kind == "not_found" => Ok(None),
             chunk => Ok(Some(chunk?).filter(|chunk| !chunk.bytes.is_empty())),
@@ -211,7 +215,7 @@ impl Reader {
         if self.has_ended {
             return true;
         }
-        let task = tasks::task(&self.visitor, self.id.clone()).await;
+        let task = tasks::task(&self.caller, self.id.clone()).await;
         (self.has_ended, self.checked_at) = (task.is_ok_and(|task| self.is_over(&task)), Instant::now());
         false
     }
@@ -243,7 +247,7 @@ impl Reader {
                 Err(problem) => {
                     let at = Instant::now();
                     let failure = if problem.kind == "not_found" {
-                        match tasks::task(&self.visitor, self.id.clone()).await {
+                        match tasks::task(&self.caller, self.id.clone()).await {
                             Ok(task) if self.is_over(&task) => Failure::Gone,
                             Ok(_) if !self.begun => Failure::Waiting,
                             _ => Failure::Other,
@@ -279,12 +283,12 @@ impl Reader {
     }
 
     /// Reads one chunk. Retries for a short time if the attempt's node is overloaded, which a burst of readers can cause.
-    async fn chunk(&self, offset: u64, bytes_max: u32) -> Answer<OutputChunk> {
+    async fn chunk(&self, offset: u64, bytes_max: u32) -> ApiResult<OutputChunk> {
         let mut backoff = BACKOFF.jittered(Jitter::random());
         let mut retries = 0;
         loop {
             let (id, attempt) = (self.id.clone(), self.attempt);
-            let chunk = self.visitor.ask(READ_WITHIN, rpc!(output(id, attempt, offset, bytes_max)));
+            let chunk = self.caller.call(READ_WITHIN, rpc!(output(id, attempt, offset, bytes_max)));
             match chunk.await {
                 Err(problem) if problem.is_full() && retries < OVERLOAD_RETRIES_MAX => retries += 1,
                 chunk => return chunk,

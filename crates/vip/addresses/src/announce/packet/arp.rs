@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{ARP, BROADCAST, Claim, NOBODY, Says, take};
+use super::{ARP, BROADCAST, Claim, ClaimKind, ZERO_MAC, take};
 use crate::net::Mac;
 
 /// Header of every ARP packet that maps IPv4 addresses to Ethernet addresses.
@@ -51,7 +51,7 @@ impl Arp {
             operation: Operation::Request,
             sender_mac: mac,
             sender: address,
-            target_mac: NOBODY,
+            target_mac: ZERO_MAC,
             target: address,
         }
     }
@@ -112,11 +112,12 @@ impl Arp {
     /// A probe counts only if it is broadcast, as in RFC 5227. Switches that track devices send the same packet to single hosts,
     /// without intending to use the address.
     pub fn claim(&self) -> Option<Claim> {
-        let claim = |address, says| Some(Claim { address: IpAddr::V4(address), mac: self.sender_mac, says });
+        let claim =
+            |address, kind| Some(Claim { address: IpAddr::V4(address), mac: self.sender_mac, says: kind });
         if !self.sender.is_unspecified() {
-            claim(self.sender, Says::Has)
+            claim(self.sender, ClaimKind::Has)
         } else if self.operation == Operation::Request && self.destination == BROADCAST {
-            claim(self.target, Says::Wants)
+            claim(self.target, ClaimKind::Wants)
         } else {
             None
         }

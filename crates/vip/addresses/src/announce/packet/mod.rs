@@ -12,7 +12,7 @@ use crate::net::Mac;
 
 /// Hardware address for frames to all machines on the network.
 pub const BROADCAST: Mac = Mac([0xff; 6]);
-const NOBODY: Mac = Mac([0; 6]);
+const ZERO_MAC: Mac = Mac([0; 6]);
 
 const ARP: [u8; 2] = 0x0806_u16.to_be_bytes();
 const IPV6: [u8; 2] = 0x86dd_u16.to_be_bytes();
@@ -25,12 +25,12 @@ pub struct Claim {
     /// Hardware address of the claiming machine.
     pub mac: Mac,
     /// Whether the machine has the address or is only probing for it.
-    pub says: Says,
+    pub says: ClaimKind,
 }
 
 /// Whether a machine has an address or is only probing for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Says {
+pub enum ClaimKind {
     /// The sender of the frame has the address.
     Has,
     /// The sender of the frame is about to take the address, and probes whether another machine has it.
@@ -66,7 +66,7 @@ pub fn claim(frame: &[u8]) -> Option<Claim> {
         _ => None,
     }?;
     // Ignores zero and group addresses, at which no machine can be reached.
-    (claim.mac != NOBODY && claim.mac.0[0] & 1 == 0).then_some(claim)
+    (claim.mac != ZERO_MAC && claim.mac.0[0] & 1 == 0).then_some(claim)
 }
 
 /// Removes and returns the first `N` bytes, or `None` if there are fewer.
@@ -92,7 +92,7 @@ mod tests {
     /// The frames were captured from Linux 6.18 on a veth pair.
     #[test]
     fn what_frames_of_a_kernel_say() {
-        let (has, wants) = (Says::Has, Says::Wants);
+        let (has, wants) = (ClaimKind::Has, ClaimKind::Wants);
         let table = [
             (
                 "gratuitous ARP request (arp_notify)",
@@ -163,13 +163,13 @@ mod tests {
             // Switches that track devices send this to a single host, which makes Windows report a duplicate address.
             ("a probe to one host only", Arp { destination: Mac([2, 0, 0, 0, 0, 9]), ..probe }),
             ("a group has nothing", Arp { sender_mac: BROADCAST, ..Arp::announcement(mac, address) }),
-            ("nobody has nothing", Arp { sender_mac: NOBODY, ..Arp::announcement(mac, address) }),
+            ("nobody has nothing", Arp { sender_mac: ZERO_MAC, ..Arp::announcement(mac, address) }),
             ("a reply to a probe's sender", Arp { operation: Operation::Reply, ..probe }),
         ];
         for (what, arp) in table {
             assert_eq!(claim(&arp.to_frame()), None, "{what}");
         }
-        assert_eq!(claim(&probe.to_frame()).map(|claim| claim.says), Some(Says::Wants));
+        assert_eq!(claim(&probe.to_frame()).map(|claim| claim.says), Some(ClaimKind::Wants));
     }
 
     fn address() -> impl Strategy<Value = IpAddr> {
@@ -187,9 +187,9 @@ mod tests {
         fn what_we_say_is_what_is_understood(bytes: [u8; 6], address in address(), router: bool) {
             let mac = Mac([bytes[0] & 0xfc | 2, bytes[1], bytes[2], bytes[3], bytes[4], bytes[5]]);
             let says = |says| Some(Claim { address, mac, says });
-            prop_assert_eq!(claim(&question(mac, address)), says(Says::Wants));
+            prop_assert_eq!(claim(&question(mac, address)), says(ClaimKind::Wants));
             for frame in announcements(mac, address, router) {
-                prop_assert_eq!(claim(&frame), says(Says::Has));
+                prop_assert_eq!(claim(&frame), says(ClaimKind::Has));
             }
         }
 

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use super::{Claim, IPV6, Says, take};
+use super::{Claim, ClaimKind, IPV6, take};
 use crate::net::Mac;
 
 const ICMPV6: u8 = 58;
@@ -175,12 +175,12 @@ impl Neighbour {
 
     /// Returns the message's claim to an address.
     pub fn claim(&self) -> Claim {
-        let (address, says) = match self.message {
-            Message::Advertisement { .. } => (self.target, Says::Has),
-            Message::Solicitation if self.from.is_unspecified() => (self.target, Says::Wants),
-            Message::Solicitation => (self.from, Says::Has),
+        let (address, kind) = match self.message {
+            Message::Advertisement { .. } => (self.target, ClaimKind::Has),
+            Message::Solicitation if self.from.is_unspecified() => (self.target, ClaimKind::Wants),
+            Message::Solicitation => (self.from, ClaimKind::Has),
         };
-        Claim { address: IpAddr::V6(address), mac: self.link_address.unwrap_or(self.source), says }
+        Claim { address: IpAddr::V6(address), mac: self.link_address.unwrap_or(self.source), says: kind }
     }
 }
 
@@ -206,9 +206,9 @@ fn sum(from: Ipv6Addr, to: Ipv6Addr, body: &[u8]) -> u16 {
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
     let parts: [&[u8]; 5] = [&from.octets(), &to.octets(), &length, &[0, 0, 0, ICMPV6], body];
     // Only the last part may have an odd length; it is padded. The sum of 64 KiB of ones does not overflow.
-    let words = parts.into_iter().flat_map(|part| part.chunks(2));
+    let values = parts.into_iter().flat_map(|part| part.chunks(2));
     let total: u64 =
-        words.map(|word| u64::from(word[0]) << 8 | word.get(1).map_or(0, |&low| u64::from(low))).sum();
+        values.map(|word| u64::from(word[0]) << 8 | word.get(1).map_or(0, |&low| u64::from(low))).sum();
     let mut folded = total;
     while folded > 0xffff {
         folded = (folded & 0xffff) + (folded >> 16);

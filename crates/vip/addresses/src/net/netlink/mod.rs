@@ -157,7 +157,7 @@ impl Backend for Netlink {
         let was = match writing.exchange.change(wire::remove(link, address), 0) {
             Ok(()) => true,
             // ENXIO: the interface never had IPv6, or is gone.
-            Err(KernelError::Refused(Errno::EADDRNOTAVAIL | Errno::ENODEV | Errno::ENXIO)) => false,
+            Err(KernelError::Rejected(Errno::EADDRNOTAVAIL | Errno::ENODEV | Errno::ENXIO)) => false,
             Err(why) => {
                 let interface = writing.held.get(&(link, address)).cloned();
                 let interface = interface.unwrap_or_else(|| format!("index {link}"));
@@ -210,7 +210,7 @@ impl Netlink {
         let message = || wire::put(link, address, valid_s.max(1), label.as_deref());
         let how = if first { NLM_F_EXCL } else { NLM_F_REPLACE };
         let mut done = writing.exchange.change(message(), NLM_F_CREATE | how);
-        if done == Err(KernelError::Refused(Errno::EEXIST)) {
+        if done == Err(KernelError::Rejected(Errno::EEXIST)) {
             if let Some(address) = self.foreign(&mut writing.exchange, link, address)? {
                 return Err(NetError::Foreign { address, interface });
             }
@@ -226,7 +226,7 @@ impl Netlink {
     /// Returns the existing address if it belongs to another program. Such an address does not carry this daemon's tag. On a
     /// kernel without tags, it is recognized by its unlimited lifetime, which this daemon's addresses never have.
     fn foreign(&self, exchange: &mut Exchange, link: u32, address: IpNet) -> Result<Option<IpNet>, NetError> {
-        let listed = exchange.ask(wire::list_addresses(), NLM_F_DUMP);
+        let listed = exchange.request(wire::list_addresses(), NLM_F_DUMP);
         let listed = addresses(&listed.map_err(|why| explain("list addresses", "", why))?);
         self.learn(&listed);
         let there = listed.iter().filter(|one| one.link == link && one.address.addr() == address.addr());
@@ -238,7 +238,7 @@ impl Netlink {
 impl Writing {
     fn name(&mut self, link: u32) -> Result<String, NetError> {
         let unknown = format!("index {link}");
-        let listed = self.exchange.ask(wire::list_links(Some(link)), netlink_packet_core::NLM_F_ACK);
+        let listed = self.exchange.request(wire::list_links(Some(link)), netlink_packet_core::NLM_F_ACK);
         let listed = listed.map_err(|why| explain("query an interface", &unknown, why))?;
         let found = links(&listed).pop();
         found.map(|interface| interface.name).ok_or(NetError::NoInterface(unknown))
@@ -277,16 +277,16 @@ fn full(listed: Listed, names: &Names) -> Address {
 /// Converts a kernel's error to a message for operators. `interface` is the one that the request was about.
 fn explain(doing: &str, interface: &str, why: KernelError) -> NetError {
     let why = match why {
-        KernelError::Refused(Errno::EPERM) => return NetError::NotPermitted,
-        KernelError::Refused(Errno::ENODEV | Errno::ENXIO) => {
+        KernelError::Rejected(Errno::EPERM) => return NetError::NotPermitted,
+        KernelError::Rejected(Errno::ENODEV | Errno::ENXIO) => {
             return NetError::NoInterface(interface.to_owned());
         }
-        KernelError::Refused(Errno::EACCES) => {
+        KernelError::Rejected(Errno::EACCES) => {
             format!(
                 "permission denied; check whether IPv6 is disabled (net.ipv6.conf.{interface}.disable_ipv6)"
             )
         }
-        KernelError::Refused(errno) => errno.desc().to_owned(),
+        KernelError::Rejected(errno) => errno.desc().to_owned(),
         KernelError::Late(within) => format!("the kernel did not respond within {} ms", within.as_millis()),
     };
     NetError::Failed { doing: format!("failed to {doing}"), why }

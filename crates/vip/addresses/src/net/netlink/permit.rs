@@ -19,7 +19,7 @@ pub fn permitted() -> Result<(), String> {
     let nowhere = ipnet::IpNet::from(std::net::IpAddr::from([192, 0, 2, 1]));
     let mut exchange =
         Exchange::open().map_err(|errno| format!("netlink is unavailable: {}", errno.desc()))?;
-    if exchange.change(wire::remove(NO_LINK, nowhere), 0) == Err(KernelError::Refused(Errno::EPERM)) {
+    if exchange.change(wire::remove(NO_LINK, nowhere), 0) == Err(KernelError::Rejected(Errno::EPERM)) {
         missing.push("CAP_NET_ADMIN");
     }
     // Without a protocol, the socket receives nothing.

@@ -47,7 +47,7 @@ impl Added {
         let mut failed = |action: &str, route: &Route, why| {
             let doing = format!("{action} the route to {}", route.to);
             first_error.get_or_insert(match why {
-                KernelError::Refused(Errno::EEXIST) => NetError::Failed {
+                KernelError::Rejected(Errno::EEXIST) => NetError::Failed {
                     doing: format!("failed to {doing}"),
                     why: "another route has the same destination and metric; set a different metric"
                         .to_owned(),
@@ -63,7 +63,7 @@ impl Added {
             let is_new = !added.contains(route);
             let result = add(exchange, source, route, valid_s, is_new);
             // Without a response, the route may exist.
-            if is_new && !matches!(result, Err(KernelError::Refused(_))) {
+            if is_new && !matches!(result, Err(KernelError::Rejected(_))) {
                 added.push(*route);
             }
             if let Err(why) = result {
@@ -108,14 +108,14 @@ fn add(
     }
     match exchange.change(RouteNetlinkMessage::NewRoute(request), flags) {
         // The same route exists. For IPv6, the kernel has renewed its lifetime.
-        Err(KernelError::Refused(Errno::EEXIST)) if flags & NLM_F_EXCL == 0 => Ok(()),
+        Err(KernelError::Rejected(Errno::EEXIST)) if flags & NLM_F_EXCL == 0 => Ok(()),
         result => result,
     }
 }
 
 fn delete(exchange: &mut Exchange, source: IpAddr, route: &Route) -> Result<(), KernelError> {
     match exchange.change(RouteNetlinkMessage::DelRoute(message(source, route)), 0) {
-        Err(KernelError::Refused(Errno::ESRCH | Errno::ENODEV)) => Ok(()),
+        Err(KernelError::Rejected(Errno::ESRCH | Errno::ENODEV)) => Ok(()),
         result => result,
     }
 }
@@ -146,7 +146,7 @@ fn message(source: IpAddr, route: &Route) -> RouteMessage {
 pub(super) fn remove_orphans(exchange: &mut Exchange) {
     let mut request = RouteMessage::default();
     request.header.address_family = AddressFamily::Inet6;
-    for listed in exchange.ask(RouteNetlinkMessage::GetRoute(request), NLM_F_DUMP).unwrap_or_default() {
+    for listed in exchange.request(RouteNetlinkMessage::GetRoute(request), NLM_F_DUMP).unwrap_or_default() {
         let RouteNetlinkMessage::NewRoute(mut route) = listed else { continue };
         // Deleting a multipath route would also delete the paths that other programs added.
         let is_kept = |attribute: &RouteAttribute| {

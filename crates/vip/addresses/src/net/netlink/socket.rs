@@ -17,10 +17,10 @@ use super::wire::{self, Reply};
 
 /// Upper bound on waiting for the kernel's response to a change. The change is complete when `send` returns; `send` itself can
 /// take long while another process holds the kernel's lock for network configuration.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_millis(250);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Upper bound on waiting for the kernel's list of addresses or interfaces.
-pub(super) const LIST_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Size of the receive buffer. The kernel's datagrams have at most 32 KiB.
 const DATAGRAM_MAX: usize = 64 * 1024;
@@ -39,14 +39,14 @@ const GROUPS: u32 = 0x1 | 0x10 | 0x100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KernelError {
     /// The kernel or the socket rejected the request.
-    Refused(Errno),
+    Rejected(Errno),
     /// The kernel did not respond within this time.
     Late(Duration),
 }
 
 impl From<Errno> for KernelError {
     fn from(errno: Errno) -> Self {
-        Self::Refused(errno)
+        Self::Rejected(errno)
     }
 }
 
@@ -77,18 +77,18 @@ pub(super) struct Exchange {
 impl Exchange {
     pub(super) fn open() -> Result<Self, Errno> {
         let fd = open(SockFlag::empty())?;
-        let within = TimeVal::new(0, i64::try_from(ANSWER_WITHIN.as_micros()).unwrap_or(i64::MAX));
+        let within = TimeVal::new(0, i64::try_from(RESPONSE_TIMEOUT.as_micros()).unwrap_or(i64::MAX));
         setsockopt(&fd, sockopt::ReceiveTimeout, &within)?;
         Ok(Self { fd, buffer: vec![0; DATAGRAM_MAX], sequence: 0 })
     }
 
     /// Sends a change, and waits until the kernel has applied or rejected it.
     pub(super) fn change(&mut self, message: RouteNetlinkMessage, flags: u16) -> Result<(), KernelError> {
-        self.ask(message, flags | NLM_F_ACK).map(drop)
+        self.request(message, flags | NLM_F_ACK).map(drop)
     }
 
     /// Requests a list from the kernel, or a single entry if `flags` has no dump flag.
-    pub(super) fn ask(
+    pub(super) fn request(
         &mut self,
         message: RouteNetlinkMessage,
         flags: u16,
@@ -103,41 +103,41 @@ impl Exchange {
                 Err(Errno::EAGAIN) => break,
                 length => length?,
             };
-            for (sequence, _, said) in wire::decode(&self.buffer[..length]) {
-                match said {
+            for (sequence, _, reply) in wire::decode(&self.buffer[..length]) {
+                match reply {
                     // A response to an earlier request that timed out.
                     _ if sequence != self.sequence => stale += 1,
                     Reply::Message(message) => messages.push(message),
-                    Reply::Refused(errno) => return Err(errno.into()),
+                    Reply::Rejected(errno) => return Err(errno.into()),
                     Reply::Done => return Ok(messages),
                     Reply::Other => stale += 1,
                 }
             }
         }
-        Err(KernelError::Late(ANSWER_WITHIN))
+        Err(KernelError::Late(RESPONSE_TIMEOUT))
     }
 }
 
 /// Requests a list from the kernel without blocking the thread.
 pub(super) async fn list(
-    ask: impl Fn() -> RouteNetlinkMessage,
+    request: impl Fn() -> RouteNetlinkMessage,
 ) -> Result<Vec<RouteNetlinkMessage>, KernelError> {
     let listing = async {
         loop {
-            if let Some(messages) = list_once(ask()).await? {
+            if let Some(messages) = list_once(request()).await? {
                 return Ok(messages);
             }
             // Lets the timeout expire if the list keeps changing.
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(LIST_WITHIN, listing).await.unwrap_or(Err(KernelError::Late(LIST_WITHIN)))
+    tokio::time::timeout(LIST_TIMEOUT, listing).await.unwrap_or(Err(KernelError::Late(LIST_TIMEOUT)))
 }
 
 /// Requests a list from the kernel once. Returns `None` if a concurrent change has made the list inconsistent.
-async fn list_once(ask: RouteNetlinkMessage) -> Result<Option<Vec<RouteNetlinkMessage>>, KernelError> {
+async fn list_once(request: RouteNetlinkMessage) -> Result<Option<Vec<RouteNetlinkMessage>>, KernelError> {
     let socket = Socket::new(open(SockFlag::SOCK_NONBLOCK)?)?;
-    send(socket.0.as_raw_fd(), &wire::encode(ask, NLM_F_DUMP, 1), MsgFlags::empty())?;
+    send(socket.0.as_raw_fd(), &wire::encode(request, NLM_F_DUMP, 1), MsgFlags::empty())?;
     let mut buffer = vec![0; DATAGRAM_MAX];
     let mut messages = Vec::new();
     let mut whole = true;
@@ -147,11 +147,11 @@ async fn list_once(ask: RouteNetlinkMessage) -> Result<Option<Vec<RouteNetlinkMe
             Err(Errno::EAGAIN) => socket.receive(&mut buffer).await?,
             length => length?,
         };
-        for (_, flags, said) in wire::decode(&buffer[..length]) {
+        for (_, flags, reply) in wire::decode(&buffer[..length]) {
             whole &= flags & NLM_F_DUMP_INTR == 0;
-            match said {
+            match reply {
                 Reply::Message(message) => messages.push(message),
-                Reply::Refused(errno) => return Err(errno.into()),
+                Reply::Rejected(errno) => return Err(errno.into()),
                 Reply::Done => return Ok(whole.then_some(messages)),
                 Reply::Other => {}
             }

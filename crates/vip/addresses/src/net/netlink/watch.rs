@@ -25,8 +25,8 @@ pub(super) async fn run(socket: Socket, mut names: Names, events: mpsc::Sender<N
         };
         match received {
             Ok(length) => {
-                for (_, _, said) in wire::decode(&buffer[..length]) {
-                    let Reply::Message(message) = said else { continue };
+                for (_, _, reply) in wire::decode(&buffer[..length]) {
+                    let Reply::Message(message) = reply else { continue };
                     let Some(event) = event(&message, &mut names) else { continue };
                     if events.send(event).await.is_err() {
                         return;

@@ -111,7 +111,7 @@ pub(super) enum Reply {
     /// Entry of a requested list, or a reported change.
     Message(RouteNetlinkMessage),
     /// The request was rejected.
-    Refused(Errno),
+    Rejected(Errno),
     /// The request was executed, or the list is complete.
     Done,
     /// Any other message, which is ignored.
@@ -127,7 +127,7 @@ pub(super) fn decode(mut bytes: &[u8]) -> Vec<(u32, u16, Reply)> {
         let (sequence, flags) = (buffer.sequence_number(), buffer.flags());
         let this = bytes.get(..length).unwrap_or(bytes);
         match NetlinkMessage::<RouteNetlinkMessage>::deserialize(this) {
-            Ok(message) => messages.push((sequence, flags, said(message.payload))),
+            Ok(message) => messages.push((sequence, flags, parse_reply(message.payload))),
             Err(error) => {
                 warn!("cannot decode a netlink message of type {}: {error}", buffer.message_type())
             }
@@ -138,10 +138,10 @@ pub(super) fn decode(mut bytes: &[u8]) -> Vec<(u32, u16, Reply)> {
     messages
 }
 
-fn said(payload: NetlinkPayload<RouteNetlinkMessage>) -> Reply {
+fn parse_reply(payload: NetlinkPayload<RouteNetlinkMessage>) -> Reply {
     let result = |code: i32| match code {
         0 => Reply::Done,
-        code => Reply::Refused(Errno::from_raw(code.saturating_abs())),
+        code => Reply::Rejected(Errno::from_raw(code.saturating_abs())),
     };
     match payload {
         NetlinkPayload::InnerMessage(message) => Reply::Message(message),

@@ -116,14 +116,14 @@ impl Core {
             tenure.contested = None;
             tenure.defended = Some(now);
             let basis = if tenure.lease_held { "a valid lease" } else { "the promises of all nodes" };
-            let said = format!(
+            let message = format!(
                 "address conflict: {} also claims {}; this node has {basis} and is announcing \
                  the address again; find the conflicting machine",
                 foreign.mac, foreign.address
             );
-            self.note = Some(said.clone());
+            self.note = Some(message.clone());
             self.conflict = Some((foreign, now + CONFLICT_SHOWN));
-            self.effects.extend([Effect::Announce, Effect::Note(said)]);
+            self.effects.extend([Effect::Announce, Effect::Note(message)]);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!          probe overdue, connection or session lost          a local fault without a lease
-//!   Leased ─────────────────────────────────────────▶ Asking ◀─────────────────────────────▶ Suspended
+//!   Leased ───────────────────────────────────────▶ Requesting ◀───────────────────────────▶ Suspended
 //!      ▲                                                 │            the fault clears           │
 //!      └───────── the lease is renewed, or the tenure is resumed in a new session ◀──────────────┘
 //! ```
@@ -31,7 +31,7 @@ enum Mode {
     /// The lease is being renewed, or failsafe mode does not apply.
     #[default]
     Leased,
-    Asking,
+    Requesting,
     /// The node is unhealthy and cannot release the service. It requests no promises, which would delay a node that can reach
     /// ZooKeeper.
     Suspended,
@@ -81,7 +81,7 @@ impl Core {
     /// Returns the tenure for which the caller has to request promises at intervals, if there is one.
     pub(crate) fn wanted_promise(&self) -> Option<PromiseWanted> {
         let State::Taken(tenure) = &self.state else { return None };
-        (tenure.failsafe.mode == Mode::Asking)
+        (tenure.failsafe.mode == Mode::Requesting)
             .then_some(PromiseWanted { tenure: tenure.id, term_version: tenure.term_version })
     }
 
@@ -102,12 +102,12 @@ impl Core {
     }
 
     /// Processes the result of a request for promises.
-    pub(super) fn promised(&mut self, id: Ticket, answer: Result<Instant, Denial>, now: Instant) {
+    pub(super) fn promised(&mut self, id: Ticket, result: Result<Instant, Denial>, now: Instant) {
         let Some(tenure) = self.tenure().filter(|tenure| tenure.id == id) else { return };
-        if tenure.failsafe.mode != Mode::Asking || tenure.is_abandoned(now) {
+        if tenure.failsafe.mode != Mode::Requesting || tenure.is_abandoned(now) {
             return;
         }
-        match answer {
+        match result {
             Ok(until) if until <= now => {}
             Ok(until) => {
                 tenure.promised_until = tenure.promised_until.max(Some(until));
@@ -170,7 +170,7 @@ impl Core {
                 (Mode::Suspended, None, None);
             Some(denied(fault))
         } else {
-            tenure.failsafe.mode = Mode::Asking;
+            tenure.failsafe.mode = Mode::Requesting;
             match tenure.promised_until {
                 Some(_) => (is_cut_off && tenure.up).then_some(Status::Holding),
                 None => tenure.failsafe.denial.as_ref().filter(|_| !tenure.lease_held).map(denied),

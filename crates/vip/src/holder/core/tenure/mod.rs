@@ -236,8 +236,8 @@ impl Core {
             Event::Lease(LeaseState::Held) => tenure.proved(),
             Event::Lease(LeaseState::Lapsed) => self.lapsed(now),
             Event::LeaseExtended { sent, remaining } => self.proved(sent, remaining, now),
-            Event::Promised(id, answer) => self.promised(id, answer, now),
-            Event::Probed(ticket, answer) => self.probed(ticket, answer, now),
+            Event::Promised(id, result) => self.promised(id, result, now),
+            Event::Probed(ticket, result) => self.probed(ticket, result, now),
             Event::Vanished(what) => {
                 if let Some(in_kernel) = in_kernel {
                     self.vanished(&what, "another process removed", in_kernel, now);
@@ -270,19 +270,19 @@ impl Core {
                     self.disk = Disk::Outdated;
                 }
             }
-            Event::Released(ticket, answer) => self.released(ticket, &answer, now),
+            Event::Released(ticket, result) => self.released(ticket, &result, now),
             _ => {}
         }
     }
 
-    fn probed(&mut self, ticket: Ticket, answer: Result<Option<Foreign>, String>, now: Instant) {
+    fn probed(&mut self, ticket: Ticket, result: Result<Option<Foreign>, String>, now: Instant) {
         let Some(tenure) = self.tenure() else { return };
-        let Probe::Running { ticket: asked, .. } = tenure.probe else { return };
-        if asked != ticket {
+        let Probe::Running { ticket: expected, .. } = tenure.probe else { return };
+        if expected != ticket {
             return;
         }
         let waiting = now < tenure.wait_until;
-        match answer {
+        match result {
             Ok(None) => {
                 tenure.probe_failures = 0;
                 tenure.probe = Probe::Free { at: now };
@@ -295,15 +295,15 @@ impl Core {
             Ok(Some(_)) if waiting => tenure.probe = Probe::Idle { not_before: tenure.wait_until },
             Ok(Some(foreign)) => {
                 tenure.probe = Probe::Occupied { again: now + BLOCKED_AGAIN };
-                let said = format!(
+                let message = format!(
                     "address conflict: {} is using {}; waiting until the address is free; find that \
                      machine and remove the address from it",
                     foreign.mac, foreign.address
                 );
                 if self.conflict.map(|(known, _)| known) != Some(foreign) {
-                    self.effects.push_back(Effect::Note(said.clone()));
+                    self.effects.push_back(Effect::Note(message.clone()));
                 }
-                self.note = Some(said);
+                self.note = Some(message);
                 self.conflict = Some((foreign, now + BLOCKED_AGAIN + PROBE_MAX));
             }
             Err(why) => {
@@ -336,7 +336,7 @@ impl Core {
                 tenure.promised_until = None;
                 self.lapsed(now);
             }
-            PutEnd::Refused(why) => {
+            PutEnd::Rejected(why) => {
                 tenure.down(now);
                 self.back_off(format!("cannot add the addresses: {why}"), now);
             }
@@ -437,16 +437,16 @@ impl Core {
         if let Some(ledger) = &self.settings.ledger {
             tenure.wait_until = tenure.wait_until.max(ledger.addresses_free_at());
         }
-        let mut ask = false;
+        let mut should_probe = false;
         match tenure.probe {
             // The probe runs at the end of the wait, so that both finish together.
             Probe::Idle { not_before } => {
                 let due = not_before.max(tenure.wait_until - takes);
-                ask = now >= due;
+                should_probe = now >= due;
                 self.wake_at(due);
             }
             Probe::Occupied { again } => {
-                ask = now >= again;
+                should_probe = now >= again;
                 self.wake_at(again);
             }
             Probe::Running { since, .. } => {
@@ -458,7 +458,7 @@ impl Core {
             Probe::Free { at } => {
                 // The result is too old, so probe again.
                 if now > at + CLEAR_MAX {
-                    ask = true;
+                    should_probe = true;
                 } else if now >= tenure.wait_until && written && gone {
                     let grace = tenure.grace;
                     self.effects.push_back(Effect::Put { grace });
@@ -469,7 +469,7 @@ impl Core {
                 }
             }
         }
-        if ask {
+        if should_probe {
             let State::Taken(tenure) = &mut self.state else { return };
             tenure.probe = Probe::Running { ticket, since: now };
             self.effects.push_back(Effect::Probe(ticket));

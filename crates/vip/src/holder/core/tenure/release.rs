@@ -6,7 +6,7 @@ use clock::Instant;
 use failpoints::Bug;
 
 use crate::holder::core::{Core, State};
-use crate::holder::{Effect, Refused, Ticket};
+use crate::holder::{Effect, Ticket, WriteFailure};
 
 /// Time after which a release counts as failed and is repeated. That only happens if the response is lost, because the write has
 /// a shorter deadline of its own.
@@ -35,8 +35,8 @@ impl Core {
         if self.stopping {
             return Some("this node is stopping".to_owned());
         }
-        if let Some(unfit) = self.unfit().filter(|_| !tenure.is_suspended()) {
-            return Some(unfit.to_owned());
+        if let Some(unhealthy) = self.unhealthy().filter(|_| !tenure.is_suspended()) {
+            return Some(unhealthy.to_owned());
         }
         match &self.assigned {
             None => None,
@@ -60,7 +60,7 @@ impl Core {
             Some(Leaving::Removing) if gone => {
                 tenure.leaving = Some(Leaving::Due { at: now });
                 if disk.has_entries() {
-                    self.forget(now);
+                    self.unrecord(now);
                 }
                 self.advance_release(now);
             }
@@ -86,19 +86,19 @@ impl Core {
         }
     }
 
-    pub(super) fn released(&mut self, ticket: Ticket, answer: &Result<(), Refused>, now: Instant) {
+    pub(super) fn released(&mut self, ticket: Ticket, result: &Result<(), WriteFailure>, now: Instant) {
         let Some(tenure) = self.tenure() else { return };
         match tenure.leaving {
-            Some(Leaving::Writing { ticket: asked, .. }) if asked == ticket => {}
+            Some(Leaving::Writing { ticket: expected, .. }) if expected == ticket => {}
             _ => return,
         }
-        match answer {
+        match result {
             Ok(()) => {
                 self.effects.push_back(Effect::Note("released".to_owned()));
                 self.yielded(now);
             }
-            Err(Refused::Stale(_)) => self.yielded(now),
-            Err(Refused::Failed(_)) => tenure.leaving = Some(Leaving::Due { at: now + RELEASE_AGAIN }),
+            Err(WriteFailure::Stale(_)) => self.yielded(now),
+            Err(WriteFailure::Failed(_)) => tenure.leaving = Some(Leaving::Due { at: now + RELEASE_AGAIN }),
         }
     }
 }

@@ -49,12 +49,12 @@ impl Core {
             if std::mem::replace(&mut tenure.restores_often, true) {
                 return;
             }
-            let said = format!(
+            let message = format!(
                 "another process keeps removing {what}; restoring it once per second; configure the \
                  interface's network manager (systemd-networkd, NetworkManager) to keep the address"
             );
-            self.note = Some(said.clone());
-            self.effects.push_back(Effect::Note(said));
+            self.note = Some(message.clone());
+            self.effects.push_back(Effect::Note(message));
         }
     }
 }

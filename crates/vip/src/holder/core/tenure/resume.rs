@@ -9,7 +9,7 @@ use super::Tenure;
 use crate::holder::core::claim::ADMISSION_POLL;
 use crate::holder::core::turn::TAKE_MAX;
 use crate::holder::core::{Core, State};
-use crate::holder::{Effect, Refused, Taken, Ticket};
+use crate::holder::{Effect, Taken, Ticket, WriteFailure};
 use crate::store::Term;
 
 /// The pause after an attempt to resume whose outcome is unknown.
@@ -27,8 +27,8 @@ impl Tenure {
         self.resume.is_some()
     }
 
-    pub(in crate::holder::core) fn is_resuming(&self, asked: Ticket) -> bool {
-        matches!(self.resume, Some(Resume::Writing { ticket, .. }) if ticket == asked)
+    pub(in crate::holder::core) fn is_resuming(&self, expected: Ticket) -> bool {
+        matches!(self.resume, Some(Resume::Writing { ticket, .. }) if ticket == expected)
     }
 
     /// Returns true if the tenure is detached and `term`, which was read in a later session, is no longer its own.
@@ -84,9 +84,9 @@ impl Core {
     }
 
     /// Processes the result of [`Effect::Resume`].
-    pub(in crate::holder::core) fn resumed(&mut self, answer: Result<Taken, Refused>, now: Instant) {
+    pub(in crate::holder::core) fn resumed(&mut self, result: Result<Taken, WriteFailure>, now: Instant) {
         let Some(tenure) = self.tenure() else { return };
-        match answer {
+        match result {
             Ok(taken) => {
                 tenure.proved();
                 (tenure.resume, tenure.term_version) = (None, taken.term_version);
@@ -96,8 +96,8 @@ impl Core {
                 self.effects.push_back(Effect::Note("resumed in a new session".to_owned()));
                 self.effects.push_back(Effect::KeepLease(taken));
             }
-            Err(Refused::Stale(why)) => self.lost(&why),
-            Err(Refused::Failed(_)) => tenure.resume = Some(Resume::Due { at: now + RESUME_AGAIN }),
+            Err(WriteFailure::Stale(why)) => self.lost(&why),
+            Err(WriteFailure::Failed(_)) => tenure.resume = Some(Resume::Due { at: now + RESUME_AGAIN }),
         }
     }
 }

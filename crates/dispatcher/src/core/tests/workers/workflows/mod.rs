@@ -9,7 +9,7 @@ use proto::api::{ApiErrorKind, Submitted};
 use proto::config::{ConfigRevision, Workload};
 use proto::job::RunQuery;
 use proto::notify::{Event, Route};
-use proto::operate::Said;
+use proto::operate::Annotation;
 use proto::task::{Limit, LostPolicy, TaskSpec, TaskState};
 use proto::worker::WorkerOutcome;
 use proto::workflow::{Continuation, Decision, NewStep, Work};
@@ -302,7 +302,11 @@ fn a_workflow_starts_only_while_its_kind_its_lock_and_its_unique_key_are_free() 
     for change in changes {
         let (mut shop, mut spec) = (Shop::new(), workflow());
         change(&mut spec);
-        shop.leader.core.engine.set_kind_pause(shop.leader.now(), ORDER, Some(Said::default())).unwrap();
+        shop.leader
+            .core
+            .engine
+            .set_kind_pause(shop.leader.now(), ORDER, Some(Annotation::default()))
+            .unwrap();
         let first = shop.submit(spec.clone());
         assert!(shop.leader.why(first).contains("paused") && shop.leader.state(first) == TaskState::Queued);
         shop.leader.core.engine.set_kind_pause(shop.leader.now(), ORDER, None).unwrap();
