@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The longest interval between two successful checks of a node in a large cluster, per node on the roster.
 const INTERVAL_PER_NODE: Duration = Duration::from_secs(1);
 
-/// The interval between two checks of a node while this node cannot reach ZooKeeper.
+/// The interval between two checks of a node while this node cannot reach ZooKeeper. See also [`Disconnection::interval`].
 const DISCONNECTED_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The delays after failed checks of a node.
@@ -106,11 +106,23 @@ impl Target {
         self.latest.as_ref().is_some_and(|(_, outcome)| outcome.problem().is_some())
     }
 
-    fn due(&self, is_disconnected: bool) -> Option<Instant> {
+    fn due(&self, disconnection: Option<Disconnection>) -> Option<Instant> {
         let due = self.due.filter(|_| self.pending.is_none())?;
-        let latest = self.latest.as_ref().filter(|_| is_disconnected);
-        Some(latest.map_or(due, |(sent, _)| due.min(*sent + DISCONNECTED_INTERVAL)))
+        let (Some(disconnection), Some((sent, outcome))) = (disconnection, &self.latest) else {
+            return Some(due);
+        };
+        let is_settled = *sent >= disconnection.since && !outcome.is_serving() && !self.has_failed();
+        Some(due.min(*sent + if is_settled { disconnection.interval } else { DISCONNECTED_INTERVAL }))
     }
+}
+
+/// A period in which this node waits for ZooKeeper.
+#[derive(Clone, Copy, Debug)]
+struct Disconnection {
+    since: Instant,
+    /// The interval between two checks of a node that has responded in this period and does not lead. In a large roster, this is the
+    /// time for checking every node once, so that a node that requests promises more often sends no checks.
+    interval: Duration,
 }
 
 /// The schedule and the results of a node's checks.
@@ -159,17 +171,27 @@ impl Checks {
         self.disconnected_since != previous
     }
 
+    fn size(&self) -> u32 {
+        u32::try_from(self.targets.len()).unwrap_or(u32::MAX)
+    }
+
+    fn disconnection(&self) -> Option<Disconnection> {
+        let interval = if self.size() > BURST { SPACING * self.size() } else { DISCONNECTED_INTERVAL };
+        self.disconnected_since.map(|since| Disconnection { since, interval })
+    }
+
     /// Returns the time at which [`start`](Self::start) returns the next check.
     pub(crate) fn due_at(&self) -> Option<Instant> {
-        let due = self.targets.values().filter_map(|target| target.due(self.disconnected_since.is_some()));
+        let disconnection = self.disconnection();
+        let due = self.targets.values().filter_map(|target| target.due(disconnection));
         Some(due.min()?.max(self.starts.available_at()))
     }
 
     /// Starts the most urgent check that is due: that of the leader, or else the one that has waited longest.
     pub(crate) fn start(&mut self, now: Instant) -> Option<Check> {
-        let is_disconnected = self.disconnected_since.is_some();
+        let disconnection = self.disconnection();
         let due = self.targets.iter_mut().filter_map(|(node, target)| {
-            let due = target.due(is_disconnected).filter(|due| *due <= now)?;
+            let due = target.due(disconnection).filter(|due| *due <= now)?;
             let is_serving = target.latest.as_ref().is_some_and(|(_, outcome)| outcome.is_serving());
             Some(((!is_serving, due), node, target))
         });
@@ -180,7 +202,7 @@ impl Checks {
 
     /// Records the result of a check.
     pub(crate) fn finish(&mut self, check: &Check, outcome: Outcome, now: Instant) {
-        let nodes = u32::try_from(self.targets.len()).unwrap_or(u32::MAX);
+        let nodes = self.size();
         let Some(target) = self.targets.get_mut(&check.node).filter(|it| it.pending == Some(check.sent))
         else {
             return;
@@ -202,6 +224,15 @@ impl Checks {
         }
         target.due.get_or_insert(now + self.jitter.shorten(delay));
         (target.pending, target.latest) = (None, Some((check.sent, outcome)));
+    }
+
+    /// Records that `node` has the same roster and does not lead, according to its response to a request for promises. This
+    /// replaces a check.
+    pub(crate) fn confirm(&mut self, node: &NodeId, sent: Instant) {
+        let is_newer = |target: &&mut Target| target.latest.as_ref().is_none_or(|(at, _)| *at <= sent);
+        if let Some(target) = self.targets.get_mut(node).filter(is_newer) {
+            target.latest = Some((sent, Outcome::Responded { is_serving: false, problem: None }));
+        }
     }
 
     pub(crate) fn has_failures(&self) -> bool {

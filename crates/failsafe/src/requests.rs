@@ -1,5 +1,6 @@
 //! Requests for promises to every node on the roster.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clock::Instant;
@@ -130,6 +131,7 @@ impl Handle {
         let request = PromiseRequest {
             cluster,
             asked: recipients,
+            digest: None,
             is_binding,
             subjects,
             attempts: Some(attempts.to_vec()),
@@ -139,7 +141,9 @@ impl Handle {
             if has_bug { (MAJORITY_TIMEOUT, peers.len() / 2 + 1) } else { (TIMEOUT, peers.len()) };
 
         let sent = options.clock.now();
-        let calls = peers.iter().map(|(node, peer)| self.call(node, &peer.address, &request, sent, within));
+        let digest = promises::digest(peers);
+        let calls =
+            peers.iter().map(|(node, peer)| self.call(node, &peer.address, &request, digest, sent, within));
         let responses = join_all(calls).await;
 
         let leader = responses.iter().flatten().find(|response| response.is_serving);
@@ -153,18 +157,47 @@ impl Handle {
         node: &NodeId,
         address: &str,
         request: &PromiseRequest,
+        digest: Option<u128>,
         sent: Instant,
         within: Duration,
     ) -> Result<PromiseResponse, Denial> {
         if *node == self.options().settings.node {
             return Ok(self.ledger().lock().promise_own(request, sent));
         }
-        let response = timeout(within, self.send(node, address, request.clone())).await;
-        response.unwrap_or_else(|_| Err(not_responding(node, "timed out")))
+        let response = timeout(within, self.send(node, address, request, digest)).await;
+        let response = response.unwrap_or_else(|_| Err(not_responding(node, "timed out")))?;
+        if response.has_same_roster && !response.is_serving {
+            self.checks().confirm(node, sent);
+        }
+        Ok(response)
     }
 
-    /// Sends a request to another node. Has no timeout of its own.
+    /// Sends a request to another node: with `digest` in place of its list of nodes, and with the list if the node does not
+    /// recognize the digest. Has no timeout of its own.
     pub(crate) async fn send(
+        &self,
+        node: &NodeId,
+        address: &str,
+        request: &PromiseRequest,
+        digest: Option<u128>,
+    ) -> Result<PromiseResponse, Denial> {
+        if digest.is_some() {
+            let short = PromiseRequest {
+                asked: BTreeMap::new(),
+                digest,
+                subjects: request.subjects.clone(),
+                attempts: request.attempts.clone(),
+                ..*request
+            };
+            let response = self.transmit(node, address, short).await?;
+            if response.has_same_roster {
+                return Ok(response);
+            }
+        }
+        self.transmit(node, address, request.clone()).await
+    }
+
+    async fn transmit(
         &self,
         node: &NodeId,
         address: &str,

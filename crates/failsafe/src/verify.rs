@@ -1,12 +1,13 @@
 //! Sends the [checks](crate::checks) of the other nodes, so that the status reports a problem before an outage.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use promises::ROSTER_MAX;
-use proto::failsafe::{Peer, Peers, PromiseRequest};
+use proto::failsafe::{Peer, Peers, PromiseRequest, PromiseResponse};
 use proto::{ClusterId, NodeId};
 use tokio::time::{sleep, timeout};
 
@@ -31,18 +32,31 @@ impl Membership {
         let own = others.remove(&handle.options().settings.node);
         Some(Self { cluster, own, others })
     }
+}
 
-    /// Returns a request without subjects that omits this node. A node that takes part, and has the same roster, names exactly this
-    /// node as missing. The request has no effect on the promises of any release.
-    fn request(&self) -> PromiseRequest {
-        let recipients = self.others.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
-        PromiseRequest {
-            cluster: self.cluster,
-            asked: recipients,
+/// The request that checks a node, and the values that evaluate its response.
+struct Probe {
+    /// A request without subjects that omits this node. A node that takes part, and has the same roster, names exactly this node
+    /// as missing. The request has no effect on the promises of any release.
+    request: PromiseRequest,
+    /// The digest of the whole roster.
+    digest: Option<u128>,
+    own: Option<Peer>,
+}
+
+impl Probe {
+    fn new(copy: Membership, own_name: &NodeId) -> Self {
+        let Membership { cluster, own, others: mut peers } = copy;
+        let request = PromiseRequest {
+            cluster,
+            asked: peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect(),
+            digest: None,
             is_binding: false,
             subjects: Vec::new(),
             attempts: None,
-        }
+        };
+        peers.extend(own.clone().map(|own| (own_name.clone(), own)));
+        Self { request, digest: promises::digest(&peers), own }
     }
 }
 
@@ -53,6 +67,7 @@ pub(crate) async fn run(handle: &Handle) {
     loop {
         let copy = Membership::of(handle);
         handle.update_checks(copy.as_ref().map_or(&Peers::new(), |copy| &copy.others));
+        let probe = copy.map(|copy| Arc::new(Probe::new(copy, &handle.options().settings.node)));
         loop {
             let due_at = handle.checks().due_at();
             tokio::select! {
@@ -60,8 +75,8 @@ pub(crate) async fn run(handle: &Handle) {
                 Some((check, outcome)) = pending.next() => handle.checks().finish(&check, outcome, clock.now()),
                 Some(()) = OptionFuture::from(due_at.map(|at| sleep(at.since(clock.now())))) => {
                     let check = handle.checks().start(clock.now());
-                    if let (Some(check), Some(copy)) = (check, &copy) {
-                        pending.push(send(handle, check, copy.request(), copy.own.clone()));
+                    if let (Some(check), Some(probe)) = (check, &probe) {
+                        pending.push(send(handle, check, Arc::clone(probe)));
                     }
                 }
             }
@@ -69,12 +84,13 @@ pub(crate) async fn run(handle: &Handle) {
     }
 }
 
-async fn send(handle: &Handle, check: Check, request: PromiseRequest, own: Option<Peer>) -> (Check, Outcome) {
+async fn send(handle: &Handle, check: Check, probe: Arc<Probe>) -> (Check, Outcome) {
     let options = handle.options();
-    let outcome = match timeout(PENDING_MAX, handle.send(&check.node, &check.address, request)).await {
+    let response = handle.send(&check.node, &check.address, &probe.request, probe.digest);
+    let outcome = match timeout(PENDING_MAX, response).await {
         Ok(Ok(response)) => Outcome::Responded {
             is_serving: response.is_serving,
-            problem: difference(&check.node, &response.unasked, &options.settings.node, own.as_ref()),
+            problem: difference(&check.node, &response, &options.settings.node, probe.own.as_ref()),
         },
         Ok(Err(denial)) => Outcome::Silent(denial.reason),
         Err(_) => {
@@ -85,8 +101,17 @@ async fn send(handle: &Handle, check: Check, request: PromiseRequest, own: Optio
     (check, outcome)
 }
 
-/// Describes how the copy of `node`, which has named `unasked` as missing, differs from that of this node.
-fn difference(node: &NodeId, unasked: &Peers, own_name: &NodeId, own: Option<&Peer>) -> Option<String> {
+/// Describes how the copy of `node` differs from that of this node.
+fn difference(
+    node: &NodeId,
+    response: &PromiseResponse,
+    own_name: &NodeId,
+    own: Option<&Peer>,
+) -> Option<String> {
+    if response.has_same_roster {
+        return None;
+    }
+    let unasked = &response.unasked;
     if unasked.is_empty() {
         return Some(format!("{node} has no copy of the roster that lists {own_name}"));
     }

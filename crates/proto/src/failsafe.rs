@@ -41,8 +41,12 @@ pub enum Subject {
 pub struct PromiseRequest {
     /// The cluster of the sender.
     pub cluster: ClusterId,
-    /// The identities of all nodes that receive this request, including the sender.
+    /// The identities of all nodes that receive this request, including the sender. Empty if `digest` is set.
     pub asked: BTreeMap<NodeId, u32>,
+    /// The digest of the nodes that receive this request, in place of a long list. A node whose roster has another digest promises
+    /// nothing, and neither does a release before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<u128>,
     /// False for a trial, which only determines whether the node would promise.
     pub is_binding: bool,
     /// The attempts and services for which the sender requests promises.
@@ -61,6 +65,9 @@ pub struct PromiseResponse {
     pub is_serving: bool,
     /// The nodes on the responder's roster that did not receive the request. If there are any, nothing is promised.
     pub unasked: Peers,
+    /// True if the request had a digest, and it is that of the responder's roster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_same_roster: bool,
     /// For each subject, the duration of the promise in milliseconds.
     pub answers: Vec<Result<u64, Denial>>,
 }

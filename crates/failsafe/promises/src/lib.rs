@@ -16,6 +16,7 @@
 //! **Invariant:** no change of the roster removes its last admitted node, unless that node has stopped promising.
 
 mod access;
+mod digest;
 mod ledger;
 mod renewal;
 mod roster;
@@ -25,6 +26,7 @@ mod succession;
 use std::time::Duration;
 
 pub use access::{Access, Promisers, Promises, SharedLedger};
+pub use digest::digest;
 pub use ledger::{Blocked, Ledger, Settings, Standing};
 pub use renewal::Renewal;
 pub use roster::{Departure, Entry, Registration, Roster};

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use clock::Instant;
-use promises::{Blocked, Ledger, ROSTER_MAX, Settings, Standing, conclude};
-use proto::failsafe::{Denial, Peer, PromiseRequest, PromiseResponse, Subject};
+use promises::{Blocked, Ledger, ROSTER_MAX, Settings, Standing, conclude, digest};
+use proto::failsafe::{Denial, Peer, Peers, PromiseRequest, PromiseResponse, Subject};
 use proto::vip::ServiceName;
 use proto::{AttemptId, ClusterId, Incarnation, NodeId, TaskId};
 
@@ -58,7 +58,14 @@ fn ledger(nodes: usize) -> Ledger {
 /// Returns a binding request to all nodes in the ledger's copy of the roster.
 fn request(ledger: &Ledger, subject: Subject) -> PromiseRequest {
     let asked = ledger.roster().unwrap().1.keys().map(|node| (node.clone(), 1)).collect();
-    PromiseRequest { cluster: CLUSTER, asked, is_binding: true, subjects: vec![subject], attempts: None }
+    PromiseRequest {
+        cluster: CLUSTER,
+        asked,
+        digest: None,
+        is_binding: true,
+        subjects: vec![subject],
+        attempts: None,
+    }
 }
 
 fn ask(ledger: &mut Ledger, subject: Subject, seconds: u64) -> Result<u64, Denial> {
@@ -272,7 +279,13 @@ fn the_roster_and_the_number_of_subjects_are_limited() {
 fn a_round_yields_the_shortest_promise_or_the_most_important_denial() {
     let superseded = Denial { reason: "taken".to_owned(), is_superseded: true };
     let response = |answers| {
-        Ok(PromiseResponse { node: node(1), is_serving: false, unasked: Default::default(), answers })
+        Ok(PromiseResponse {
+            node: node(1),
+            is_serving: false,
+            unasked: Default::default(),
+            has_same_roster: false,
+            answers,
+        })
     };
     let responses = [
         response(vec![Ok(30_000), denied("busy"), Ok(2_000)]),
@@ -290,4 +303,45 @@ fn a_request_to_an_earlier_identity_is_denied() {
     let response = ledger.promise(&outdated, at(0));
     assert_eq!(response.answers, [denied("n1 has a different roster")]);
     assert_eq!(response.unasked, [(node(2), peer(8))].into());
+}
+
+#[test]
+fn a_digest_replaces_the_list_only_if_it_is_that_of_the_same_roster() {
+    let mut ledger = ledger(9);
+    let same = ledger.roster().unwrap().1.clone();
+    let changed = |change: fn(&mut Peers)| {
+        let mut peers = same.clone();
+        change(&mut peers);
+        peers
+    };
+    let others = [
+        changed(|peers| drop(peers.insert(node(10), peer(1)))),
+        changed(|peers| drop(peers.insert(node(9), peer(2)))),
+        changed(|peers| peers.get_mut(&node(9)).unwrap().address.push('x')),
+        changed(|peers| drop(peers.remove(&node(9)).map(|peer| peers.insert(node(10), peer)))),
+    ];
+    let listed = request(&ledger, attempts(2));
+    let short = |peers| PromiseRequest { asked: [].into(), digest: digest(peers), ..listed.clone() };
+    for peers in &others {
+        let response = ledger.promise(&short(peers), at(0));
+        assert!(!response.has_same_roster && response.unasked.is_empty());
+        assert_eq!(response.answers, [denied("n1 has a different roster")]);
+    }
+    // This is the request as release 0.4 decodes it.
+    let response = ledger.promise(&PromiseRequest { digest: None, ..short(&same) }, at(0));
+    assert_eq!(response.answers, [denied("n1 has a different roster")]);
+    assert!(!ledger.is_active(at(0)));
+
+    let response = ledger.promise(&short(&same), at(0));
+    assert!(response.has_same_roster);
+    assert_eq!(response.answers, [Ok(30_000)]);
+
+    ledger.set_roster(None);
+    assert!(!ledger.promise(&short(&same), at(0)).has_same_roster);
+}
+
+#[test]
+fn the_digest_is_stable_and_small_rosters_have_none() {
+    assert_eq!(digest(&ledger(8).roster().unwrap().1), None);
+    assert_eq!(digest(&ledger(9).roster().unwrap().1), Some(0xb456_fc10_b2e6_a2f2_a254_43eb_4deb_44e7));
 }

@@ -94,6 +94,25 @@ fn failures_and_outages_raise_the_rate_only_to_its_limit() {
 }
 
 #[test]
+fn responses_to_requests_for_promises_replace_the_checks_of_an_outage() {
+    let mut bench = Bench::new(99);
+    bench.run(20, ready);
+    bench.checks.set_disconnected(true, bench.now);
+    let mut checked = 0;
+    for _ in 0..6 {
+        bench.others.keys().for_each(|node| bench.checks.confirm(node, bench.now));
+        checked += bench.run(10, ready).len();
+    }
+    assert!(checked <= 90, "{checked} checks exceed the idle rate");
+    assert!(bench.checks.is_outage(bench.now));
+
+    // Without further confirmations, one pass over the roster finds a new leader.
+    let leads = |node: &NodeId| Some(Outcome::Responded { is_serving: *node == name(99), problem: None });
+    bench.run(23, leads);
+    assert!(!bench.checks.is_outage(bench.now));
+}
+
+#[test]
 fn an_outage_requires_a_responding_majority_without_a_leader() {
     // (other nodes, responding nodes, whether n1 still leads, outage)
     let rows = [

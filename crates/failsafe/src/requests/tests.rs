@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clock::ManualClock;
 use lifecycle::Mutex;
-use promises::{Owner, Settings};
+use promises::{Ledger, Owner, Settings};
 use proto::Incarnation;
 use proto::failsafe::Peer;
 
@@ -41,6 +41,7 @@ impl Transport for OtherNode {
             node: node(if address.is_empty() { "n2" } else { address }),
             is_serving: false,
             unasked: Peers::from_iter(missing),
+            has_same_roster: false,
             answers: vec![Ok(proto::millis(FENCE)); request.subjects.len()],
         };
         let is_unreachable = self.is_unreachable.load(Ordering::Relaxed);
@@ -51,7 +52,7 @@ impl Transport for OtherNode {
     fn timed_out(&self, _: &str) {}
 }
 
-fn holder(other: Arc<OtherNode>, clock: &ManualClock) -> Handle {
+fn holder(other: Arc<dyn Transport>, clock: &ManualClock) -> Handle {
     let handle = Handle::new(Options {
         settings: Settings {
             node: node("n1"),
@@ -88,7 +89,7 @@ async fn only_a_request_that_follows_a_granted_one_omits_the_trial() {
     const TRIAL: bool = false;
     const BINDING: bool = true;
     let (other, clock) = (Arc::new(OtherNode::default()), ManualClock::default());
-    let handle = holder(Arc::clone(&other), &clock);
+    let handle = holder(other.clone(), &clock);
     let rows: [(&str, u64, bool, &[bool]); 8] = [
         // subject, seconds since the previous request, reachable, requests
         ("n1", 1, true, &[TRIAL, BINDING]),
@@ -112,7 +113,7 @@ async fn only_a_request_that_follows_a_granted_one_omits_the_trial() {
 #[tokio::test]
 async fn the_trial_after_a_renewal_includes_the_nodes_that_it_has_discovered() {
     let other = Arc::new(OtherNode::default());
-    let handle = holder(Arc::clone(&other), &ManualClock::default());
+    let handle = holder(other.clone(), &ManualClock::default());
     let rounds = async || {
         let request = Request { subjects: vec![Subject::Attempts(node("n1"))], attempts: Vec::new() };
         assert!(handle.collect(request).await[0].is_ok());
@@ -122,4 +123,51 @@ async fn the_trial_after_a_renewal_includes_the_nodes_that_it_has_discovered() {
     other.has_n3.store(true, Ordering::Relaxed);
     // The renewal reaches only n2. A single trial and the binding round then reach both nodes.
     assert_eq!(rounds().await, [true, false, false, true, true]);
+}
+
+/// Other nodes with the rules of a real ledger. The address of each is its name.
+#[derive(Debug)]
+struct Cluster {
+    ledger: Mutex<Ledger>,
+    /// The node that ignores digests, as release 0.4 does.
+    old: &'static str,
+    /// The recipient of each request that listed the roster.
+    listed: Mutex<Vec<String>>,
+}
+
+impl Transport for Cluster {
+    fn promise<'a>(
+        &'a self,
+        address: &'a str,
+        mut request: PromiseRequest,
+    ) -> BoxFuture<'a, Result<PromiseResponse, TransportError>> {
+        request.digest.take_if(|_| address == self.old);
+        self.listed.lock().extend((!request.asked.is_empty()).then(|| address.to_owned()));
+        let response = self.ledger.lock().promise(&request, Instant::default());
+        async move { Ok(PromiseResponse { node: node(address), ..response }) }.boxed()
+    }
+
+    fn timed_out(&self, _: &str) {}
+}
+
+#[tokio::test]
+async fn a_large_roster_is_listed_only_for_an_old_node_or_after_a_mismatch() {
+    let roster = |size: usize| {
+        let peer = |name: String| (node(&name), Peer { address: name, identity: 1 });
+        Some((ClusterId::from_u128(1), (1..=size).map(|number| peer(format!("n{number}"))).collect()))
+    };
+    let clock = ManualClock::default();
+    let ledger = holder(Arc::new(OtherNode::default()), &clock).ledger().lock().clone();
+    let cluster = Arc::new(Cluster { ledger: Mutex::new(ledger), old: "n7", listed: Mutex::default() });
+    let handle = holder(cluster.clone(), &clock);
+    handle.set_copy(roster(20));
+    let listed = async |size| {
+        cluster.ledger.lock().set_roster(roster(size));
+        let request = Request { subjects: vec![Subject::Attempts(node("n1"))], attempts: Vec::new() };
+        assert!(handle.collect(request).await[0].is_ok());
+        std::mem::take(&mut *cluster.listed.lock())
+    };
+    assert_eq!(listed(20).await, ["n7", "n7"]);
+    // The others know a further node. The rejected renewal names it, and the next two rounds include it.
+    assert_eq!(listed(21).await.len(), 19 + 2);
 }

@@ -243,6 +243,7 @@ async fn trial(
     let mut request = PromiseRequest {
         cluster: id,
         asked: [].into(),
+        digest: None,
         is_binding: false,
         subjects: Vec::new(),
         attempts: None,

@@ -240,6 +240,7 @@ impl Rules {
                 node: self.names[0].clone(),
                 is_serving: false,
                 unasked: Peers::new(),
+                has_same_roster: false,
                 answers: vec![Ok(self.span(*answer).as_millis() as u64)],
             }),
         };
@@ -284,6 +285,7 @@ impl Rules {
         PromiseRequest {
             cluster: CLUSTER,
             asked,
+            digest: None,
             is_binding: true,
             subjects: vec![self.subject.clone()],
             attempts: Some(vec![ATTEMPT]),

@@ -92,6 +92,8 @@ pub struct Ledger {
     settings: Settings,
     /// The copy of the roster. The node promises nothing without one.
     roster: Option<(ClusterId, Peers)>,
+    /// The [digest](crate::digest()) of the copy.
+    digest: Option<u128>,
     standing: Standing,
     is_rolled_back: bool,
     /// The newest revision of the cluster configuration that this node has seen.
@@ -114,6 +116,7 @@ impl Ledger {
         Self {
             settings,
             roster: None,
+            digest: None,
             standing: Standing::Unknown,
             is_rolled_back: false,
             revision: 0,
@@ -134,6 +137,7 @@ impl Ledger {
 
     /// Replaces the copy of the roster, which must list this node. With `None`, the node stops promising.
     pub fn set_roster(&mut self, roster: Option<(ClusterId, Peers)>) {
+        self.digest = roster.as_ref().and_then(|(_, peers)| crate::digest(peers));
         self.roster = roster;
     }
 

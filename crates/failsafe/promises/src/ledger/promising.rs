@@ -30,7 +30,9 @@ impl Ledger {
     }
 
     fn respond(&mut self, request: &PromiseRequest, is_own: bool, now: Instant) -> PromiseResponse {
-        let peers = self.roster.iter().flat_map(|(_, peers)| peers);
+        let has_same_roster = request.digest.is_some() && request.digest == self.digest;
+        let is_complete = |unasked: &Peers| request.digest.map_or(unasked.is_empty(), |_| has_same_roster);
+        let peers = self.roster.iter().filter(|_| request.digest.is_none()).flat_map(|(_, peers)| peers);
         let unasked: Peers = peers
             .filter(|(node, peer)| request.asked.get(*node) != Some(&peer.identity))
             .map(|(node, peer)| (node.clone(), peer.clone()))
@@ -40,7 +42,7 @@ impl Ledger {
             Some((cluster, _)) if *cluster != request.cluster => Some("belongs to another cluster"),
             Some((_, peers)) if peers.len() > ROSTER_MAX => Some("has too many nodes on its roster"),
             Some(_) if self.is_rolled_back => Some("has detected a rollback"),
-            Some(_) if !unasked.is_empty() => Some("has a different roster"),
+            Some(_) if !is_complete(&unasked) => Some("has a different roster"),
             Some(_) => None,
         };
         let responses = request.subjects.iter().map(|subject| match obstacle {
@@ -52,6 +54,7 @@ impl Ledger {
             node: self.settings.node.clone(),
             is_serving: self.serving_since.is_some(),
             unasked,
+            has_same_roster,
             answers: responses,
         }
     }

@@ -36,6 +36,7 @@ fn promises(ledger: &SharedLedger, term: i32, ms: u64) -> bool {
     let request = PromiseRequest {
         cluster: CLUSTER,
         asked: [(node("n1"), 0)].into(),
+        digest: None,
         is_binding: true,
         subjects,
         attempts: None,

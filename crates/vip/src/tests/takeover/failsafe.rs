@@ -136,6 +136,7 @@ impl Simulation {
                 let request = PromiseRequest {
                     cluster: CLUSTER,
                     asked: self.nodes.iter().map(|node| (node.name.clone(), 0)).collect(),
+                    digest: None,
                     is_binding: false,
                     attempts: None,
                     subjects: vec![Subject::Service {

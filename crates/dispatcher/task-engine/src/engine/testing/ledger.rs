@@ -30,7 +30,14 @@ pub fn promise(ledger: &SharedLedger, holder: &NodeId, now: Instant) -> Option<u
     let subjects = vec![Subject::Attempts(holder.clone())];
     ledger
         .promise(
-            &PromiseRequest { cluster, asked: recipients, is_binding: true, subjects, attempts: None },
+            &PromiseRequest {
+                cluster,
+                asked: recipients,
+                digest: None,
+                is_binding: true,
+                subjects,
+                attempts: None,
+            },
             now,
         )
         .answers
