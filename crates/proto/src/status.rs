@@ -533,11 +533,33 @@ pub fn is_serving(log: Option<&LogStatus>, stalls: Option<&Stalls>) -> bool {
 }
 
 /// Returns the use of the log's budget in percent. It is rounded, because a log is full as soon as the next task does not fit.
+/// A log without a budget is full.
 pub fn log_percent(log: &LogStatus) -> u64 {
-    (log.live_bytes.saturating_mul(200) / log.budget_bytes.max(1)).div_ceil(2)
+    log.live_bytes.saturating_mul(200).checked_div(log.budget_bytes).map_or(100, |halves| halves.div_ceil(2))
 }
 
 /// Returns the size of the log's idempotency keys if they are at least half of its live records.
 pub fn dominant_key_bytes(log: &LogStatus) -> Option<u64> {
     log.key_bytes.filter(|bytes| *bytes > 0 && *bytes >= log.live_bytes / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_use_of_the_budget_is_rounded_and_a_log_without_a_budget_is_full() {
+        let percent = |live_bytes, budget_bytes| {
+            let bytes = live_bytes;
+            log_percent(&LogStatus {
+                bytes,
+                live_bytes,
+                budget_bytes,
+                segments: 1,
+                limit: None,
+                key_bytes: None,
+            })
+        };
+        assert_eq!([percent(994, 1_000), percent(996, 1_000), percent(1_243, 0)], [99, 100, 100]);
+    }
 }

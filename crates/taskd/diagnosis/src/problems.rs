@@ -200,14 +200,17 @@ fn missing(input: &StatusInput) -> Option<Finding> {
         [absent] => Finding::new(
             format!("{names} has been missing for {since}"),
             Suggestion::start(&absent.node, input.unit.as_deref(), |start| {
-                format!("{start}{release}; to remove the node permanently, run taskd node forget {names}")
+                format!(
+                    "{start}; if it is already running, check its log, its CPU limit and its network{release}; to \
+                     remove the node permanently, run taskd node forget {names}"
+                )
             }),
         ),
         _ => Finding::new(
             format!("{names} have been missing for up to {since}"),
             format!(
-                "start taskd on these nodes{release}; to remove a node permanently, run taskd node \
-                 forget NODE"
+                "start taskd on these nodes; where it is already running, check its log, its CPU limit and its \
+                 network{release}; to remove a node permanently, run taskd node forget NODE"
             ),
         ),
     })

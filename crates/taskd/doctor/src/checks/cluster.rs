@@ -4,13 +4,20 @@ use std::collections::BTreeMap;
 
 use proto::NodeId;
 use proto::level::{FIRST, Levels, MemberLevel, names, pending_upgrade};
-use proto::status::{ClusterStatus, Health, MachineStatus, is_serving};
+use proto::status::{ClusterStatus, Health, MachineStatus, Stalls, is_serving};
 
 use crate::report::{Finding, Report};
 
 pub(crate) fn cluster(status: &ClusterStatus) -> Report {
-    let parts = [health(status), failsafe(status), notifications(status), releases(status), machines(status)];
-    Report::all(parts)
+    let starvation = status.stalls.as_ref().map(starvation).unwrap_or_default();
+    Report::all([
+        health(status),
+        starvation,
+        failsafe(status),
+        notifications(status),
+        releases(status),
+        machines(status),
+    ])
 }
 
 /// Reports that the local node has stopped. `file` is its configuration file, and `unit` its systemd unit.
@@ -66,6 +73,16 @@ fn health(status: &ClusterStatus) -> Report {
         )),
     };
     Report::of("cluster", finding.into_iter().collect(), &status.summary)
+}
+
+/// Reports the nodes that are starved of CPU time, which does not affect the cluster's health until they lose their leases.
+fn starvation(stalls: &Stalls) -> Report {
+    let starved = stalls.components.iter().filter(|(_, it)| it.contains_key(diagnosis::STARVED_COMPONENT));
+    Report::all(starved.map(|(node, _)| {
+        let message =
+            format!("{node} is starved of CPU time; check its load, its CPU limit and its swap use");
+        Report::note("cluster", message)
+    }))
 }
 
 /// Reports whether the cluster would survive an outage of ZooKeeper. Skipped without a leader, which the summary already reports.
@@ -174,6 +191,16 @@ mod tests {
     fn machine(zone: &str, rules: &str, id: &str, boot: &str) -> MachineStatus {
         let text = |text: &str| Some(text.to_owned());
         MachineStatus { zone: zone.to_owned(), zone_rules: rules.to_owned(), id: text(id), boot: text(boot) }
+    }
+
+    #[test]
+    fn only_starved_nodes_get_a_note() {
+        let mut stalls = Stalls::default();
+        for (node, component) in [("n1", "archive"), ("n2", diagnosis::STARVED_COMPONENT)] {
+            stalls.components.insert(node.parse().unwrap(), [(component.to_owned(), 5_000)].into());
+        }
+        let notes: Vec<_> = starvation(&stalls).notes.into_iter().map(|note| note.message).collect();
+        assert_eq!(notes, ["n2 is starved of CPU time; check its load, its CPU limit and its swap use"]);
     }
 
     #[test]
