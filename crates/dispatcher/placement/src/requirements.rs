@@ -41,7 +41,7 @@ fn written(spec: &TaskSpec) -> Requirements {
 /// Returns true if the task runs a command that requests capabilities or secrets of its node. Nodes without
 /// [`Feature::Capabilities`](proto::level::Feature::Capabilities) cannot run such a command.
 pub fn requires_capabilities(spec: &TaskSpec) -> bool {
-    !Requirements::of(spec).abilities.is_empty()
+    !Requirements::of(spec).capabilities.is_empty()
 }
 
 #[cfg(test)]

@@ -175,7 +175,7 @@ macro_rules! accept {
     };
 }
 
-impl<'de> Applicant<'de> for Count<'_> {
+impl<'de> Visitor<'de> for Count<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

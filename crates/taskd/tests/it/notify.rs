@@ -59,7 +59,7 @@ fn a_node_is_ready_when_it_listens_and_says_how_the_cluster_is() {
     let stopping = manager.hears("STOPPING=1");
     assert!(stopping.contains("EXTEND_TIMEOUT_USEC=10000000"), "{stopping}");
     manager.hears("STATUS=stopped");
-    assert!(node.wait(SOON).unwrap().unwrap().success(), "{}", node.final_message());
+    assert!(node.wait(SOON).unwrap().unwrap().success(), "{}", node.last_words());
 }
 
 #[tokio::test(flavor = "multi_thread")]

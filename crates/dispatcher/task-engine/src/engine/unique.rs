@@ -61,7 +61,7 @@ impl Engine {
         // The user and the capabilities that a command requires are derived from its payload.
         extract_requirements(spec);
         let (old, new) = (Need::of(&task.spec), Need::of(spec));
-        let has_new_requirements = (&old.user, &old.abilities) != (&new.user, &new.abilities);
+        let has_new_requirements = (&old.user, &old.capabilities) != (&new.user, &new.capabilities);
         let until_ms = Some(debounced_until_ms(now, task, spec)).filter(|ms| *ms > now.wall_ms);
         // Otherwise the task keeps its position, so that further submissions cannot delay it beyond the maximum.
         let waits_anew = until_ms.is_some() || has_new_requirements || task.state() == TaskState::Scheduled;
@@ -73,7 +73,7 @@ impl Engine {
             task.spec.payload = if body.is_some() { Vec::new() } else { std::mem::take(&mut spec.payload) };
             if has_new_requirements {
                 let placement = task.spec.rules.get_or_insert_default().placing.get_or_insert_default();
-                (placement.user, placement.abilities) = (new.user, new.abilities);
+                (placement.user, placement.abilities) = (new.user, new.capabilities);
             }
             if waits_anew {
                 task.transition(if until_ms.is_some() { Transition::Delay } else { Transition::Queue });
