@@ -93,6 +93,7 @@ struct Target {
     /// The latest finished check, with the time at which it was sent.
     latest: Option<(Instant, Outcome)>,
     backoff: Backoff,
+    ignores_digests: bool,
 }
 
 impl Target {
@@ -155,7 +156,9 @@ impl Checks {
                 pending: None,
                 latest: None,
                 backoff: BACKOFF,
+                ignores_digests: false,
             });
+            target.ignores_digests &= target.entry.as_ref() == roster.get(node);
             if target.has_failed() || target.entry.as_ref() != roster.get(node) {
                 target.entry = roster.get(node).cloned();
                 target.due = Some(target.due.map_or(now, |due| due.min(now)));
@@ -226,12 +229,25 @@ impl Checks {
         (target.pending, target.latest) = (None, Some((check.sent, outcome)));
     }
 
-    /// Records that `node` has the same roster and does not lead, according to its response to a request for promises. This
-    /// replaces a check.
-    pub(crate) fn confirm(&mut self, node: &NodeId, sent: Instant) {
+    /// Records that `node` has the same roster, according to its response to a request for promises. This replaces a check.
+    pub(crate) fn confirm(&mut self, node: &NodeId, is_serving: bool, sent: Instant) {
         let is_newer = |target: &&mut Target| target.latest.as_ref().is_none_or(|(at, _)| *at <= sent);
-        if let Some(target) = self.targets.get_mut(node).filter(is_newer) {
-            target.latest = Some((sent, Outcome::Responded { is_serving: false, problem: None }));
+        let Some(target) = self.targets.get_mut(node).filter(is_newer) else { return };
+        target.latest = Some((sent, Outcome::Responded { is_serving, problem: None }));
+        if is_serving {
+            self.leader = Some(node.clone());
+        }
+    }
+
+    /// Returns true if `node` is known to run a release before 0.5.0, which needs the list of nodes in each request.
+    pub(crate) fn ignores_digests(&self, node: &NodeId) -> bool {
+        self.targets.get(node).is_some_and(|target| target.ignores_digests)
+    }
+
+    /// Records that `node` ignores digests. This applies until its entry changes, as it does after an upgrade.
+    pub(crate) fn set_ignores_digests(&mut self, node: &NodeId) {
+        if let Some(target) = self.targets.get_mut(node) {
+            target.ignores_digests = true;
         }
     }
 

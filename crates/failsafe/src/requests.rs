@@ -145,6 +145,7 @@ impl Handle {
         let calls =
             peers.iter().map(|(node, peer)| self.call(node, &peer.address, &request, digest, sent, within));
         let responses = join_all(calls).await;
+        self.confirm_roster(digest, &responses, sent);
 
         let leader = responses.iter().flatten().find(|response| response.is_serving);
         self.published().leader = leader.and_then(|it| peers.get(&it.node)).map(|peer| peer.address.clone());
@@ -165,11 +166,24 @@ impl Handle {
             return Ok(self.ledger().lock().promise_own(request, sent));
         }
         let response = timeout(within, self.send(node, address, request, digest)).await;
-        let response = response.unwrap_or_else(|_| Err(not_responding(node, "timed out")))?;
-        if response.has_same_roster && !response.is_serving {
-            self.checks().confirm(node, sent);
+        response.unwrap_or_else(|_| Err(not_responding(node, "timed out")))
+    }
+
+    /// Lets a round replace the checks, if every node in this node's copy has responded and has the same roster. The responders of
+    /// any other round would be a biased sample.
+    fn confirm_roster(
+        &self,
+        digest: Option<u128>,
+        responses: &[Result<PromiseResponse, Denial>],
+        sent: Instant,
+    ) {
+        let own = &self.options().settings.node;
+        let is_confirmed = |response: &PromiseResponse| response.has_same_roster || response.node == *own;
+        let is_unanimous = responses.iter().all(|response| response.as_ref().is_ok_and(is_confirmed));
+        if is_unanimous && digest.is_some() && digest == self.ledger().lock().digest() {
+            let mut checks = self.checks();
+            responses.iter().flatten().for_each(|it| checks.confirm(&it.node, it.is_serving, sent));
         }
-        Ok(response)
     }
 
     /// Sends a request to another node: with `digest` in place of its list of nodes, and with the list if the node does not
@@ -181,7 +195,7 @@ impl Handle {
         request: &PromiseRequest,
         digest: Option<u128>,
     ) -> Result<PromiseResponse, Denial> {
-        if digest.is_some() {
+        if digest.is_some() && !self.checks().ignores_digests(node) {
             let short = PromiseRequest {
                 asked: BTreeMap::new(),
                 digest,
@@ -192,6 +206,10 @@ impl Handle {
             let response = self.transmit(node, address, short).await?;
             if response.has_same_roster {
                 return Ok(response);
+            }
+            // Only a release without digests reads the empty list.
+            if !response.unasked.is_empty() {
+                self.checks().set_ignores_digests(node);
             }
         }
         self.transmit(node, address, request.clone()).await

@@ -2,7 +2,7 @@
 //! supervised to completion. No other module makes this decision.
 //!
 //! A failure of taskd's own files, sockets and processes is a fault of the node: it does not count against the task's retries,
-//! and the node accepts no work until it is [healthy](crate::fitness) again. The task is responsible for failures of anything
+//! and the node accepts no work until it is [healthy](crate::node_health) again. The task is responsible for failures of anything
 //! that it specifies, such as a program, a directory or a limit.
 //!
 //! | failure of | responsible |

@@ -100,7 +100,7 @@ fn responses_to_requests_for_promises_replace_the_checks_of_an_outage() {
     bench.checks.set_disconnected(true, bench.now);
     let mut checked = 0;
     for _ in 0..6 {
-        bench.others.keys().for_each(|node| bench.checks.confirm(node, bench.now));
+        bench.others.keys().for_each(|node| bench.checks.confirm(node, false, bench.now));
         checked += bench.run(10, ready).len();
     }
     assert!(checked <= 90, "{checked} checks exceed the idle rate");

@@ -11,6 +11,7 @@ use proto::failsafe::Peer;
 
 use super::*;
 use crate::options::{Options, Transport, TransportError};
+use crate::verify::Membership;
 
 const FENCE: Duration = Duration::from_secs(30);
 
@@ -130,9 +131,11 @@ async fn the_trial_after_a_renewal_includes_the_nodes_that_it_has_discovered() {
 struct Cluster {
     ledger: Mutex<Ledger>,
     /// The node that ignores digests, as release 0.4 does.
-    old: &'static str,
-    /// The recipient of each request that listed the roster.
-    listed: Mutex<Vec<String>>,
+    old: Mutex<&'static str>,
+    unreachable: Mutex<&'static str>,
+    leader: Mutex<&'static str>,
+    /// The recipient of each request, and whether the request listed the roster.
+    requests: Mutex<Vec<(String, bool)>>,
 }
 
 impl Transport for Cluster {
@@ -141,33 +144,80 @@ impl Transport for Cluster {
         address: &'a str,
         mut request: PromiseRequest,
     ) -> BoxFuture<'a, Result<PromiseResponse, TransportError>> {
-        request.digest.take_if(|_| address == self.old);
-        self.listed.lock().extend((!request.asked.is_empty()).then(|| address.to_owned()));
+        request.digest.take_if(|_| address == *self.old.lock());
+        self.requests.lock().push((address.to_owned(), !request.asked.is_empty()));
         let response = self.ledger.lock().promise(&request, Instant::default());
-        async move { Ok(PromiseResponse { node: node(address), ..response }) }.boxed()
+        let response =
+            PromiseResponse { node: node(address), is_serving: address == *self.leader.lock(), ..response };
+        let is_reachable = address != *self.unreachable.lock();
+        async move { is_reachable.then_some(response).ok_or_else(|| "no route".into()) }.boxed()
     }
 
     fn timed_out(&self, _: &str) {}
 }
 
-#[tokio::test]
-async fn a_large_roster_is_listed_only_for_an_old_node_or_after_a_mismatch() {
-    let roster = |size: usize| {
-        let peer = |name: String| (node(&name), Peer { address: name, identity: 1 });
-        Some((ClusterId::from_u128(1), (1..=size).map(|number| peer(format!("n{number}"))).collect()))
-    };
+fn roster(size: usize) -> Option<(ClusterId, Peers)> {
+    let peer = |name: String| (node(&name), Peer { address: name, identity: 1 });
+    Some((ClusterId::from_u128(1), (1..=size).map(|number| peer(format!("n{number}"))).collect()))
+}
+
+/// Returns a cluster of 20 nodes, and the handle of n1.
+fn large_cluster() -> (Arc<Cluster>, Handle) {
     let clock = ManualClock::default();
-    let ledger = holder(Arc::new(OtherNode::default()), &clock).ledger().lock().clone();
-    let cluster = Arc::new(Cluster { ledger: Mutex::new(ledger), old: "n7", listed: Mutex::default() });
+    let mut ledger = holder(Arc::new(OtherNode::default()), &clock).ledger().lock().clone();
+    ledger.set_roster(roster(20));
+    let cluster = Arc::new(Cluster {
+        ledger: Mutex::new(ledger),
+        old: Mutex::default(),
+        unreachable: Mutex::default(),
+        leader: Mutex::default(),
+        requests: Mutex::default(),
+    });
     let handle = holder(cluster.clone(), &clock);
     handle.set_copy(roster(20));
-    let listed = async |size| {
-        cluster.ledger.lock().set_roster(roster(size));
-        let request = Request { subjects: vec![Subject::Attempts(node("n1"))], attempts: Vec::new() };
-        assert!(handle.collect(request).await[0].is_ok());
-        std::mem::take(&mut *cluster.listed.lock())
-    };
-    assert_eq!(listed(20).await, ["n7", "n7"]);
+    handle.update_checks(&Membership::of(&handle).unwrap().others);
+    (cluster, handle)
+}
+
+async fn is_granted(handle: &Handle) -> bool {
+    let request = Request { subjects: vec![Subject::Attempts(node("n1"))], attempts: Vec::new() };
+    handle.collect(request).await[0].is_ok()
+}
+
+#[tokio::test]
+async fn a_large_roster_is_listed_only_for_an_old_node_or_after_a_mismatch() {
+    let (cluster, handle) = large_cluster();
+    *cluster.old.lock() = "n7";
+    assert!(is_granted(&handle).await);
+    let requests = std::mem::take(&mut *cluster.requests.lock());
+    let to = |name| Vec::from_iter(requests.iter().filter(|it| it.0 == name).map(|it| it.1));
+    assert_eq!(to("n6"), [false, false]);
+    assert_eq!(to("n7"), [false, true, true]);
+
     // The others know a further node. The rejected renewal names it, and the next two rounds include it.
-    assert_eq!(listed(21).await.len(), 19 + 2);
+    cluster.ledger.lock().set_roster(roster(21));
+    assert!(is_granted(&handle).await);
+    assert_eq!(cluster.requests.lock().iter().filter(|it| it.1).count(), 19 + 2);
+}
+
+#[tokio::test]
+async fn only_a_round_in_which_every_node_confirms_the_copy_replaces_the_checks() {
+    let (cluster, handle) = large_cluster();
+    handle.set_disconnected(true);
+    let is_confirmed = || {
+        let (others, now) = (Membership::of(&handle).unwrap().others, handle.options().clock.now());
+        handle.checks().problem(&others, now).is_none()
+    };
+    *cluster.unreachable.lock() = "n9";
+    assert!(!is_granted(&handle).await && !is_confirmed() && !handle.is_outage());
+
+    *cluster.unreachable.lock() = "";
+    cluster.ledger.lock().set_roster(roster(21));
+    assert!(is_granted(&handle).await && !is_confirmed());
+
+    cluster.ledger.lock().set_roster(roster(20));
+    assert!(is_granted(&handle).await && is_confirmed() && handle.is_outage());
+
+    *cluster.leader.lock() = "n5";
+    assert!(is_granted(&handle).await && !handle.is_outage());
 }

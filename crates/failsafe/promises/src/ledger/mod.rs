@@ -146,6 +146,11 @@ impl Ledger {
         self.roster.as_ref()
     }
 
+    /// Returns the [digest](crate::digest()) of the copy of the roster.
+    pub const fn digest(&self) -> Option<u128> {
+        self.digest
+    }
+
     /// Sets the node's admission state.
     pub const fn set_standing(&mut self, standing: Standing) {
         self.standing = standing;
