@@ -291,7 +291,7 @@ impl Driver {
     }
 
     fn spawn(&mut self, what: &'static str, work: impl Future<Output = Done> + Send + 'static) {
-        self.io.spawn(self.parts.stalls.watch(what, work));
+        self.io.spawn(self.parts.stalls.watch(what, lifecycle::boxed(work)));
     }
 
     fn now(&mut self) -> Now {

@@ -129,7 +129,7 @@ impl FencedLog {
             // The channel stays open until the last receiver is gone.
             sender.closed().await;
         };
-        self.relay.spawn(self.coord.stalls.watch("the task log monitor", relay));
+        self.relay.spawn(self.coord.stalls.watch("the task log monitor", lifecycle::boxed(relay)));
         let log = Fenced::new(handle, failure, self.coord.failpoints.clone());
         Ok(Opened { log: Arc::new(log), live, standby, session_timeout })
     }

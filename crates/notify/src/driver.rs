@@ -152,8 +152,9 @@ impl Driver {
             let status = watch::Sender::new(Status::default());
             let sender =
                 Sender::new(Arc::clone(&self.options), name.clone(), Arc::clone(&target), status.clone());
-            let task =
-                self.senders.spawn(self.options.stalls.watch("a notification sender", sender.run(wake)));
+            let task = self.senders.spawn(
+                self.options.stalls.watch("a notification sender", lifecycle::boxed(sender.run(wake))),
+            );
             self.slots.insert(name.clone(), Slot { target, pending, status, stored: None, task });
         }
     }
@@ -245,7 +246,7 @@ impl Driver {
                 |error| ApiError::new(ApiErrorKind::Conflict, format!("test of {name} failed: {error}"));
             drop(reply.send(result.map_err(failed)));
         };
-        self.tests.spawn(self.options.stalls.watch("a test notification", test));
+        self.tests.spawn(self.options.stalls.watch("a test notification", lifecycle::boxed(test)));
     }
 
     fn unknown(&self, name: &str) -> ApiError {

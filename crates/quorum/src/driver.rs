@@ -229,7 +229,7 @@ impl Driver {
     }
 
     fn spawn(&mut self, what: &'static str, work: impl Future<Output = TaskResult> + Send + 'static) {
-        self.tasks.spawn(self.options.stalls.watch(what, work));
+        self.tasks.spawn(self.options.stalls.watch(what, lifecycle::boxed(work)));
     }
 
     /// Returns the time at which the loop must wake up if no event arrives earlier.

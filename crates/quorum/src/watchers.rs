@@ -35,12 +35,12 @@ pub(crate) fn follow(
     observations: &Observations,
 ) {
     let link = follow_link(calls.link.clone(), generation, observations.clone());
-    tasks.spawn(calls.options.stalls.watch("connection watch", link));
+    tasks.spawn(calls.options.stalls.watch("connection watch", lifecycle::boxed(link)));
     let clock = offset::follow(calls.clone(), generation, observations.clone(), calls.member.clocks);
-    tasks.spawn(calls.options.stalls.watch("clock watch", clock));
+    tasks.spawn(calls.options.stalls.watch("clock watch", lifecycle::boxed(clock)));
     let history = calls.clone();
     let history = async move { history.verifier().follow().await };
-    tasks.spawn(calls.options.stalls.watch("cluster history watch", history));
+    tasks.spawn(calls.options.stalls.watch("cluster history watch", lifecycle::boxed(history)));
     let (link, path, to) = (calls.link.clone(), calls.layout.cluster(), observations.clone());
     let (stalls, calls, observations) = (&calls.options.stalls, calls.clone(), observations.clone());
     let leader = async move {
@@ -54,7 +54,7 @@ pub(crate) fn follow(
             }
         }
     };
-    tasks.spawn(stalls.watch("leader watch", leader));
+    tasks.spawn(stalls.watch("leader watch", lifecycle::boxed(leader)));
     let mut cluster = link.follow_node(path);
     let cluster = async move {
         while let Ok(node) = cluster.next().await {
@@ -67,7 +67,7 @@ pub(crate) fn follow(
             }
         }
     };
-    tasks.spawn(stalls.watch("cluster record watch", cluster));
+    tasks.spawn(stalls.watch("cluster record watch", lifecycle::boxed(cluster)));
 }
 
 /// Starts the watches that only the leader needs: candidates, priorities and members.
@@ -82,18 +82,18 @@ pub(crate) fn follow_as_leader(
     let mut candidates = link.follow_children(layout.candidates());
     let to = observations.clone();
     let candidates = async move { while candidates.next().await.is_ok() && to.send(hint()).await.is_ok() {} };
-    tasks.spawn(stalls.watch("candidate watch", candidates));
+    tasks.spawn(stalls.watch("candidate watch", lifecycle::boxed(candidates)));
     tracing::info!("watching leader priorities at {}", layout.priority());
     let mut priority = link.follow_node(layout.priority());
     let to = observations.clone();
     let priority = async move { while priority.next().await.is_ok() && to.send(hint()).await.is_ok() {} };
-    tasks.spawn(stalls.watch("priority watch", priority));
+    tasks.spawn(stalls.watch("priority watch", lifecycle::boxed(priority)));
     let mut members = link.follow_children(layout.members());
     let to = observations.clone();
     let members = async move {
         while members.next().await.is_ok() && to.send(Observation::Members(generation)).await.is_ok() {}
     };
-    tasks.spawn(stalls.watch("member watch", members));
+    tasks.spawn(stalls.watch("member watch", lifecycle::boxed(members)));
 }
 
 pub(crate) fn follow_lease(
@@ -121,7 +121,7 @@ pub(crate) fn follow_lease(
             }
         }
     };
-    tasks.spawn(stalls.watch("lease watch", states));
+    tasks.spawn(stalls.watch("lease watch", lifecycle::boxed(states)));
 }
 
 async fn follow_link(link: Link, generation: Generation, observations: Observations) {

@@ -349,7 +349,7 @@ impl Driver {
         what: &'static str,
         job: impl Future<Output = Job> + Send + 'static,
     ) -> AbortHandle {
-        self.jobs.spawn(self.options.pulse.watch(what, job))
+        self.jobs.spawn(self.options.pulse.watch(what, lifecycle::boxed(job)))
     }
 
     /// Waits for the next event.
@@ -448,7 +448,7 @@ impl Driver {
         attempt: AttemptId,
         run: impl Future<Output = Ended> + Send + 'static,
     ) {
-        let spawned = self.attempts.spawn(self.options.pulse.watch(what, run));
+        let spawned = self.attempts.spawn(self.options.pulse.watch(what, lifecycle::boxed(run)));
         self.ids.insert(spawned.id(), attempt);
     }
 

@@ -132,14 +132,18 @@ impl HookRunner {
     fn enqueue(&mut self, service: &ServiceName, origin: Origin, run: Run) {
         while self.tasks.try_join_next().is_some() {}
         let (tasks, failures, stalls) = (&mut self.tasks, &self.failures, &self.stalls);
-        let queue = self.queues.entry((service.clone(), origin)).or_insert_with(|| {
-            let (queue, waiting) = broadcast::channel(match origin {
-                Origin::Node => QUEUE_MAX,
-                Origin::Service => SCRIPT_QUEUE_MAX,
+        let queue =
+            self.queues.entry((service.clone(), origin)).or_insert_with(|| {
+                let (queue, waiting) = broadcast::channel(match origin {
+                    Origin::Node => QUEUE_MAX,
+                    Origin::Service => SCRIPT_QUEUE_MAX,
+                });
+                tasks.spawn(stalls.watch(
+                    "service hooks",
+                    lifecycle::boxed(work(service.clone(), waiting, failures.clone())),
+                ));
+                queue
             });
-            tasks.spawn(stalls.watch("service hooks", work(service.clone(), waiting, failures.clone())));
-            queue
-        });
         // The receiver exists for as long as the sender does.
         let _ = queue.send(run);
     }

@@ -61,7 +61,10 @@ impl GroupLease {
         });
         let stalls = link.stalls().clone();
         let mut tasks = JoinSet::new();
-        tasks.spawn(stalls.watch("lease prober", Prober::new(Arc::clone(&group), link, probe_path).run()));
+        tasks.spawn(stalls.watch(
+            "lease prober",
+            lifecycle::boxed(Prober::new(Arc::clone(&group), link, probe_path).run()),
+        ));
         Self { group, tasks }
     }
 

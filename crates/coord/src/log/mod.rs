@@ -228,9 +228,9 @@ impl TaskLog {
         let shared = Arc::new(Shared::new(core, store, names, opened.opening, groups));
         let mut writer = JoinSet::new();
         // If the task exits unexpectedly, `LogHandle::failure` reports it.
-        writer.spawn(stalls.watch("task log writer", driver::run(shared.clone(), linger)));
+        writer.spawn(stalls.watch("task log writer", lifecycle::boxed(driver::run(shared.clone(), linger))));
         let mut body_writer = JoinSet::new();
-        body_writer.spawn(stalls.watch("payload writer", write_groups));
+        body_writer.spawn(stalls.watch("payload writer", lifecycle::boxed(write_groups)));
         Ok((TaskLog { shared, writer, body_writer }, replayed))
     }
 

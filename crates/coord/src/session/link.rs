@@ -132,8 +132,8 @@ pub(super) fn start(
         closing: closing.clone(),
         release: opened.release.clone(),
     };
-    tasks.spawn(options.stalls.watch("session monitor", monitor.run()));
-    tasks.spawn(options.stalls.watch("session writer", actor::run(link.clone(), queue)));
+    tasks.spawn(options.stalls.watch("session monitor", lifecycle::boxed(monitor.run())));
+    tasks.spawn(options.stalls.watch("session writer", lifecycle::boxed(actor::run(link.clone(), queue))));
     link
 }
 

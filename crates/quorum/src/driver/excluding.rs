@@ -76,7 +76,7 @@ impl Driver {
                 }
             }
         };
-        self.watchers.spawn(self.options.stalls.watch("TLS conflict watch", follow));
+        self.watchers.spawn(self.options.stalls.watch("TLS conflict watch", lifecycle::boxed(follow)));
     }
 
     /// Handles a reload or a renewed certificate. Members that have left no longer count after that.
@@ -148,7 +148,8 @@ impl Driver {
                         && to.send(Observation::Members(generation)).await.is_ok()
                     {}
                 };
-                watchers.spawn(self.options.stalls.watch("conflicting member watch", follow));
+                watchers
+                    .spawn(self.options.stalls.watch("conflicting member watch", lifecycle::boxed(follow)));
             }
         }
     }

@@ -43,7 +43,7 @@ impl Driver {
         let (link, layout) = (calls.link.clone(), calls.layout.clone());
         // Aborted when the term ends.
         let protecting = protect_until_done(link, layout);
-        leading.watchers.spawn(self.options.stalls.watch("data protection", protecting));
+        leading.watchers.spawn(self.options.stalls.watch("data protection", lifecycle::boxed(protecting)));
     }
 
     /// Returns the nodes that must be able to read the cluster's data. Absent nodes matter only while the data is unprotected;

@@ -31,9 +31,10 @@ impl Driver {
             let (generation, to) = (self.election.generation(), &self.observations.0);
             let publish =
                 reports::publish(calls.clone(), self.inbox.reported.clone(), generation, to.clone());
-            self.watchers.spawn(self.options.stalls.watch("reachability report", publish));
+            self.watchers.spawn(self.options.stalls.watch("reachability report", lifecycle::boxed(publish)));
             let follow = reports::follow(calls.clone(), generation, to.clone());
-            self.watchers.spawn(self.options.stalls.watch("reachability report watch", follow));
+            self.watchers
+                .spawn(self.options.stalls.watch("reachability report watch", lifecycle::boxed(follow)));
         }
         self.follow_tls(&calls);
         self.held = Some(Held { session, calls });
@@ -139,7 +140,7 @@ impl Driver {
         watchers::follow_as_leader(&mut watchers, calls, generation, &self.observations.0);
         let calls = calls.clone();
         let opening = async move { calls.verifier().open_term(epoch).await };
-        watchers.spawn(self.options.stalls.watch("term recording", opening));
+        watchers.spawn(self.options.stalls.watch("term recording", lifecycle::boxed(opening)));
         self.leading = Some(Leading { epoch, lease, watchers, protects: false });
     }
 

@@ -9,7 +9,15 @@ mod owner;
 mod progress;
 mod stalls;
 
+use std::pin::Pin;
+
 pub use mutex::Mutex;
 pub use owner::{Ended, OwnerLoop};
 pub use progress::Progress;
 pub use stalls::{Blocked, StallDetector, Watched};
+
+/// Erases the type of a future before it is spawned. Tokio's task machinery is compiled four times for each type of future, which
+/// costs far more build time than the allocation costs at run time.
+pub fn boxed<T>(future: impl Future<Output = T> + Send + 'static) -> Pin<Box<dyn Future<Output = T> + Send>> {
+    Box::pin(future)
+}

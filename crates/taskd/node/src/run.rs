@@ -86,12 +86,17 @@ impl NodeTask {
         let http = servers.http.clone();
         let mut reading = JoinSet::new();
         let ending = CancellationToken::new();
-        reading.spawn(stalls.dispatcher.watch("the standby reader", reader.run(ending.clone())));
-        reading
-            .spawn(stalls.dispatcher.watch("the configuration reconciler", reconciler.run(ending.clone())));
+        reading.spawn(
+            stalls.dispatcher.watch("the standby reader", lifecycle::boxed(reader.run(ending.clone()))),
+        );
+        reading.spawn(
+            stalls
+                .dispatcher
+                .watch("the configuration reconciler", lifecycle::boxed(reconciler.run(ending.clone()))),
+        );
         let notifiers = notifiers.run(servers.api.options.status.clone(), ending.clone());
-        reading.spawn(stalls.notifier.watch("the term monitor", notifiers));
-        reading.spawn(stalls.quorum.watch("the prober", prober.run(ending.clone())));
+        reading.spawn(stalls.notifier.watch("the term monitor", lifecycle::boxed(notifiers)));
+        reading.spawn(stalls.quorum.watch("the prober", lifecycle::boxed(prober.run(ending.clone()))));
         reading.spawn(servers.encryption.clone().keep(Arc::clone(&clock), ending.clone()));
         supervisor::record(&failpoints, &clock, "open", "listener");
         stalls.listener.phase("Listening", clock.now());

@@ -205,7 +205,7 @@ impl Resources {
             exclusive: Exclusive { data_dir: self.data_dir, vips: self.vips, tunnel: self.tunnel },
         };
         let mut tasks = JoinSet::new();
-        tasks.spawn(self.stalls.supervisor.watch("its loop", task.run(stop.clone())));
+        tasks.spawn(self.stalls.supervisor.watch("its loop", lifecycle::boxed(task.run(stop.clone()))));
         NodeHandle { tasks, stop, node_state, address, stop_within, reloader, metrics, reporter }
     }
 

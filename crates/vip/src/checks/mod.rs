@@ -88,7 +88,9 @@ impl Checks {
     pub fn start(links: watch::Receiver<Arc<Links>>, stalls: StallDetector) -> Self {
         let results = Arc::new(CheckResults::new(Arc::clone(&links.borrow())));
         let mut tasks = JoinSet::new();
-        tasks.spawn(stalls.watch("link monitor", follow(links.clone(), Arc::clone(&results))));
+        tasks.spawn(
+            stalls.watch("link monitor", lifecycle::boxed(follow(links.clone(), Arc::clone(&results)))),
+        );
         Self {
             results,
             links,
@@ -187,7 +189,7 @@ impl Checks {
                     run_repeatedly(results, links, name, id, looked_at, runner).await;
                 }
             };
-            let task = self.tasks.spawn(self.stalls.watch("health check", task));
+            let task = self.tasks.spawn(self.stalls.watch("health check", lifecycle::boxed(task)));
             self.running.entry(service).or_default().push(Running { id, check, is_disallowed, task });
         }
     }

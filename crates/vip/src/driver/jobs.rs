@@ -51,7 +51,7 @@ impl Driver {
         on_crash: Job,
         job: impl Future<Output = Job> + Send + 'static,
     ) {
-        let handle = self.jobs.spawn(self.options.pulse.watch(what, job));
+        let handle = self.jobs.spawn(self.options.pulse.watch(what, lifecycle::boxed(job)));
         self.on_crash.insert(handle.id(), on_crash);
     }
 

@@ -44,7 +44,8 @@ impl Driver {
                 }
             }
         };
-        let watching = self.passing_on.spawn(self.options.pulse.watch("lease monitor", watching));
+        let watching =
+            self.passing_on.spawn(self.options.pulse.watch("lease monitor", lifecycle::boxed(watching)));
         local.hold = Some(Holding { id, hold, watching });
         self.update_guard(service);
     }

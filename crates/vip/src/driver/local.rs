@@ -446,8 +446,9 @@ impl Driver {
                     }
                 }
             };
-            let listener =
-                self.passing_on.spawn(self.options.pulse.watch("address conflict listener", pass_on));
+            let listener = self
+                .passing_on
+                .spawn(self.options.pulse.watch("address conflict listener", lifecycle::boxed(pass_on)));
             local.listeners.push(listener);
         }
     }

@@ -111,7 +111,7 @@ impl RunningPlacer {
                         }
                         Event::Assigned(service, written.ok())
                     };
-                    self.writes.spawn(self.stalls.watch("assignment write", write));
+                    self.writes.spawn(self.stalls.watch("assignment write", lifecycle::boxed(write)));
                 }
                 Effect::Remove { service, waited } => {
                     let (store, leading) = (self.store.clone(), self.leading.clone());
@@ -125,7 +125,7 @@ impl RunningPlacer {
                         }
                         Event::Removed(service, removed.ok())
                     };
-                    self.writes.spawn(self.stalls.watch("service removal", write));
+                    self.writes.spawn(self.stalls.watch("service removal", lifecycle::boxed(write)));
                 }
             }
         }

@@ -74,7 +74,7 @@ impl Followers {
     pub fn start(store: &Store, stalls: &StallDetector) -> Self {
         let (to, changes) = mpsc::channel(CHANGES_MAX);
         let mut task = JoinSet::new();
-        task.spawn(stalls.watch("virtual IP watcher", run(store.clone(), to)));
+        task.spawn(stalls.watch("virtual IP watcher", lifecycle::boxed(run(store.clone(), to))));
         Self { changes, _task: task }
     }
 

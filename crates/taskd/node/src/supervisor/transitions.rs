@@ -117,7 +117,7 @@ impl Supervisor {
             Part::Dispatcher => &stalls.dispatcher,
             Part::Background => &stalls.supervisor,
         };
-        let abort = self.transitions.spawn(stalls.watch(what, transition));
+        let abort = self.transitions.spawn(stalls.watch(what, lifecycle::boxed(transition)));
         self.under_way.push((abort.id(), part));
         abort
     }

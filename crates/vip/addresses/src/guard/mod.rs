@@ -115,7 +115,7 @@ impl Guard {
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         if let Some(program) = program {
             let keep = link::keep(program, dry_run, Arc::clone(&shared), stop.clone());
-            tasks.spawn(stalls.watch("address guard link", keep));
+            tasks.spawn(stalls.watch("address guard link", lifecycle::boxed(keep)));
         }
         Self { handle: Handle(shared), stop, tasks }
     }
