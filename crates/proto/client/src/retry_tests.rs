@@ -3,18 +3,21 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::join_all;
 use proto::api::{ApiClient, Via};
 use tarpc::context::Context;
 use tokio::time::Instant;
 
 use crate::net::tests::FakeListener;
+use crate::net::wire::framed;
 use crate::{CallError, Client, Repeat, TimeLimits};
 
-/// Accepts connections and closes each one after its handshake.
+/// Accepts connections and closes each one when its first request arrives.
 async fn close_connections(mut listener: FakeListener) {
     loop {
-        drop(listener.accept().await);
+        let mut wire = listener.accept().await;
+        framed(&mut wire).next().await;
     }
 }
 
