@@ -39,6 +39,20 @@ def test_the_lease_counts_from_sending(session: Session) -> None:
     assert request(session, 40)["holding"] == []
 
 
+def test_a_tolerance_counts_from_the_latest_lease_of_the_leader(session: Session) -> None:
+    respond(session, 0)
+    assert session.extension(100) == 0
+    for now, fields, end in [
+        (10, {"from_leader": True}, 140),
+        (20, {}, 140),
+        (30, {"from_leader": True, "lease_ms": 5000}, 135),
+        (200, {}, 230),
+    ]:
+        request(session, now)
+        respond(session, now + 1, **fields)
+        assert (session.lease_end + session.extension(100), session.extension(0)) == (end, 0)
+
+
 def test_an_attempt_starts_once_and_never_after_its_cancellation(session: Session) -> None:
     assert respond(session, 0, [1, 2], cancel=[attempt(2)]) == [1]
     sent = request(session, 1)

@@ -21,6 +21,7 @@ export const ATTEMPT_OPTIONS = [
   "retryBackoffMax",
   "progressTimeout",
   "stopGrace",
+  "disconnectTolerance",
   "onLost",
   "rate",
   "rateKey",

@@ -20,6 +20,8 @@ export interface TaskOptions<A extends unknown[] = unknown[]> {
   queueTimeout?: Duration | undefined;
   /** The time that the handler has to stop after a cancellation or a timeout, up to 1 h. The default is `--kill-grace`. */
   stopGrace?: Duration | undefined;
+  /** The time for which an attempt keeps running after its worker's lease has expired. The task runs alone in its process. */
+  disconnectTolerance?: Duration | undefined;
   /** The time after which a running attempt is reported to notification targets as overlong. */
   warnAfter?: Duration | undefined;
   /** From -100 to 100; higher priorities run first. */
@@ -96,6 +98,7 @@ const OPTIONS: Record<keyof TaskOptions, [field: string, convert: Convert, compu
   progressTimeout: ["progress_timeout", duration],
   queueTimeout: ["queue_timeout", duration],
   stopGrace: ["stop_grace", duration],
+  disconnectTolerance: ["disconnect_tolerance", duration],
   warnAfter: ["warn_after", duration],
   priority: ["priority", integer],
   delay: ["delay", duration],

@@ -41,6 +41,7 @@ export interface Start {
   run_timeout_ms?: number;
   progress_timeout_ms?: number;
   stop_grace_ms?: number;
+  disconnect_tolerance_ms?: number;
   inputs?: TaskResult[];
   /** A 0.3 node omits this field. */
   isolate?: boolean;
@@ -122,6 +123,8 @@ export interface SyncResponse {
   worker: string;
   registered: boolean;
   lease_ms: number;
+  /** True if the leader granted the lease, so that a disconnect tolerance may be added to it. */
+  from_leader?: boolean;
   starts: Start[];
   cancel: AttemptId[];
   acknowledged: AttemptId[];

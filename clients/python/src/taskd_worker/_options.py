@@ -23,6 +23,7 @@ class Options(TypedDict, total=False):
     progress_timeout: Duration | None
     queue_timeout: Duration | None
     stop_grace: Duration | None
+    disconnect_tolerance: Duration | None
     warn_after: Duration | None
     priority: int | None
     delay: Duration | None
@@ -49,6 +50,7 @@ _DURATIONS = {
     "progress_timeout",
     "queue_timeout",
     "stop_grace",
+    "disconnect_tolerance",
     "warn_after",
     "delay",
     "jitter",
@@ -61,6 +63,7 @@ _ATTEMPT_OPTIONS = {
     "retry_backoff_max",
     "progress_timeout",
     "stop_grace",
+    "disconnect_tolerance",
     "on_lost",
     "rate",
     "rate_key",

@@ -88,7 +88,7 @@ export class Pool {
     // A 0.3 node reports neither field.
     if (start.isolate === undefined && (this.#atMostOnce.has(start.kind) || this.#failures.isSuspect(start)))
       start.isolate = start.locked = true;
-    if (start.isolate) {
+    if (start.isolate || start.disconnect_tolerance_ms) {
       this.#isolation.add(key, start);
       this.#reconcile();
       return true;
@@ -117,14 +117,36 @@ export class Pool {
     for (const { process } of this.#processes.members) process.setDeadline(deadline);
   }
 
-  /** Kills every process that has attempts, because the lease has expired. */
-  expire(): void {
-    const busy = this.#processes.members.filter(({ process }) => process.load > 0);
-    for (const { process } of busy)
-      process.kill({ outcome: "lost", error: { message: "the worker's lease expired" } });
+  /** Sets the time from which the processes count a disconnect tolerance. */
+  setToleranceStart(time: number): void {
+    this.#processes.toleranceStart = time;
+    for (const { process } of this.#processes.members) process.setToleranceStart(time);
+  }
+
+  /**
+   * Kills the processes that have attempts, because the lease has expired. Spares those whose disconnect tolerance is longer than
+   * `elapsedMs`, and returns the shortest remainder.
+   */
+  expire(elapsedMs: number): number {
+    let leftMs = Infinity;
+    const warnings = new Set<string>();
+    for (const { process } of this.#processes.members) {
+      const { load, toleranceMs, isKilled } = process;
+      if (load === 0 || isKilled) continue;
+      if (toleranceMs > 0 && toleranceMs > elapsedMs) {
+        leftMs = Math.min(leftMs, toleranceMs - elapsedMs);
+      } else if (toleranceMs > 0) {
+        const message = "the worker could not renew its lease within the disconnect tolerance";
+        process.kill({ outcome: "lost", error: { message } });
+        warnings.add("the disconnect tolerance of a task expired, so it was killed");
+      } else {
+        process.kill({ outcome: "lost", error: { message: "the worker's lease expired" } });
+        warnings.add("the lease expired, so the running tasks were killed");
+      }
+    }
     this.#isolation.declineAll();
-    this.setDeadline(null);
-    if (busy.length > 0) log("warning", "the lease expired, so the running tasks were killed");
+    for (const warning of warnings) log("warning", warning);
+    return leftMs;
   }
 
   /** Stops starting processes. */

@@ -100,6 +100,11 @@ export class HandlerProcess {
   #lastTicket: number | undefined;
   #isBlocked = false;
   #isRetired = false;
+  #isKilled = false;
+  /** Times on the lease clock, from which the deadline of the watchdog follows. */
+  #deadline: number | null = null;
+  #toleranceStart = -Infinity;
+  #toleranceMs = 0;
   /** The attempts that have yet to be sent. Those of one response share a command. */
   #unsent: Start[] = [];
   /** Set when the supervisor ends the process: the outcome of attempts that have no other reason to stop. */
@@ -161,6 +166,16 @@ export class HandlerProcess {
     return this.#isRetired;
   }
 
+  /** True if `kill` has been called. */
+  get isKilled(): boolean {
+    return this.#isKilled;
+  }
+
+  /** The disconnect tolerance of the running attempt. It is 0 in a process that can run more than one. */
+  get toleranceMs(): number {
+    return this.load > 0 ? this.#toleranceMs : 0;
+  }
+
   get isUnused(): boolean {
     return this.#assigned === 0;
   }
@@ -184,6 +199,10 @@ export class HandlerProcess {
   start(key: string, start: Start): void {
     this.#attempts.set(key, { start, timers: {} });
     if (++this.#assigned >= this.#tasksMax) this.retire();
+    if (start.disconnect_tolerance_ms && this.#tasksMax === 1) {
+      this.#toleranceMs = start.disconnect_tolerance_ms;
+      this.#updateWatchdog();
+    }
     // The next request is written first, so that the leader processes it while these attempts run.
     if (this.#unsent.push(start) === 1) setImmediate(() => this.#sendStarts());
   }
@@ -233,6 +252,7 @@ export class HandlerProcess {
   }
 
   kill(outcome: Outcome): void {
+    this.#isKilled = true;
     // After `exit`, the process ID may belong to another process.
     if (this.#child.exitCode !== null || this.#child.signalCode !== null) return;
     this.#killed ??= outcome;
@@ -257,9 +277,24 @@ export class HandlerProcess {
     cancel();
   }
 
-  /** Sets the time on the lease clock at which the process kills itself. */
+  /** Sets the time on the lease clock at which the process kills itself, unless a disconnect tolerance ends later. */
   setDeadline(deadline: number | null): void {
-    if (this.#state !== "ending" || this.load > 0) this.#sendToWatchdog(deadline);
+    this.#deadline = deadline;
+    this.#updateWatchdog();
+  }
+
+  /** Sets the time on the lease clock from which a disconnect tolerance counts. */
+  setToleranceStart(time: number): void {
+    this.#toleranceStart = time;
+    if (this.toleranceMs > 0) this.#updateWatchdog();
+  }
+
+  #updateWatchdog(): void {
+    if (this.#state === "ending" && this.load === 0) return;
+    const { toleranceMs } = this;
+    this.#sendToWatchdog(
+      toleranceMs > 0 ? Math.max(this.#deadline ?? 0, this.#toleranceStart + toleranceMs) : this.#deadline,
+    );
   }
 
   /** Finds out whether the attempt exceeded its time limit because another task blocks the event loop. */

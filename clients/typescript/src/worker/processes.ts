@@ -45,6 +45,8 @@ type Listener = Pick<ProcessListener, "report" | "end" | "change">;
 export class Processes {
   /** The deadline for the watchdogs of new processes. */
   deadline: number | null = null;
+  /** The time from which the watchdogs of new processes count a disconnect tolerance. */
+  toleranceStart = -Infinity;
   readonly #options: PoolOptions;
   readonly #listener: Listener;
   #members: Member[] = [];
@@ -179,6 +181,7 @@ export class Processes {
     });
     const member: Member = { process, role, usedAt: performance.now(), isExiting: false };
     process.setDeadline(this.deadline);
+    process.setToleranceStart(this.toleranceStart);
     this.#members.push(member);
   }
 

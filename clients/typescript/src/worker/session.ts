@@ -216,7 +216,8 @@ export class Session implements PoolListener {
     this.#failures = 0;
     this.#loggedError = undefined;
     // Rule 3.
-    const mayStart = this.#lease.renew(sentAt, response.lease_ms) && !this.#isLeaving;
+    const isValid = this.#lease.renew(sentAt, response.lease_ms, response.from_leader === true);
+    const mayStart = isValid && !this.#isLeaving;
     for (const attempt of response.cancel) {
       // Rule 6.
       const key = attemptKey(attempt);

@@ -41,16 +41,10 @@ class Attempts:
         # For a killed process, the end of its attempts that were not asked to stop.
         self._kills: dict[Process, End] = {}
         self._next_check = math.inf
+        self._is_expired = False
 
     def start(self, starts: Iterable[dict[str, Any]], now: float) -> None:
         """Starts the attempts that have a process, and passes the current lease to the guards."""
-        # The guard must know the lease before a handler starts. Its deadline may lag by half of the margin.
-        session = self._session
-        if now < session.kill_at:
-            tolerance = (session.lease_end - session.kill_at) / 2
-            for process in self._pool.processes:
-                if process.ready or process.attempts:
-                    process.set_lease(session.lease_end, tolerance)
         for start in starts:
             self._placement.add(start, now)
         batches: dict[Process, list[dict[str, Any]]] = {}
@@ -58,6 +52,10 @@ class Attempts:
             attempt = self._running[key] = Attempt(key, start, process, now)
             self._next_check = min(self._next_check, attempt.deadline())
             batches.setdefault(process, []).append(start)
+            if tolerance_ms := start.get("disconnect_tolerance_ms"):
+                self._set_tolerance(attempt, tolerance_ms / 1000)
+        # The guard must know the lease before a handler starts.
+        self._update_guards(now)
         for process, batch in batches.items():
             process.peer.send("start", batch)
 
@@ -144,17 +142,26 @@ class Attempts:
         return _describe([self._running[key] for key in sorted(process.attempts)])
 
     def enforce_lease(self, now: float) -> None:
-        if now < self._session.kill_at:
+        was_expired, self._is_expired = self._is_expired, now >= self._session.kill_at
+        if not self._is_expired:
             return
         for process in self._pool.processes:
             if not process.attempts:
                 process.set_lease(math.inf)
-            elif not process.killed:
+            elif not process.killed and now >= self._kill_at(process):
                 process.kill()
+                limit = "the disconnect tolerance" if process.tolerance else "the lease"
                 reason = "the worker could not renew its lease"
+                if process.tolerance:
+                    reason += f" within {limit}"
                 self._kills[process] = ended("lost", reason)
                 self._record(reason, [self._running[key] for key in sorted(process.attempts)], "")
-                log.error("the lease has expired: killed the process running %s", self.describe(process))
+                log.error("%s has expired: killed the process running %s", limit, self.describe(process))
+        if not was_expired:
+            for process in self._pool.processes:
+                if process.attempts and not process.is_dead:
+                    text = "the lease has expired: %s continues for up to %.0f s of its disconnect tolerance"
+                    log.warning(text, self.describe(process), self._kill_at(process) - now)
 
     def advance(self, now: float) -> float:
         """Enforces timeouts, and returns the next time at which there may be one."""
@@ -173,7 +180,29 @@ class Attempts:
         if self._placement.waiting:
             self.start((), now)
         kill_at = self._session.kill_at
-        return min(self._next_check, kill_at if kill_at > now else math.inf)
+        if kill_at <= now:
+            tolerant = (p for p in self._pool.processes if p.tolerance and not p.killed)
+            kill_at = min(map(self._kill_at, tolerant), default=math.inf)
+        return min(self._next_check, kill_at)
+
+    def _set_tolerance(self, attempt: Attempt, seconds: float) -> None:
+        # An earlier attempt may have left code running, which must not benefit from the tolerance.
+        if attempt.process.served == 1:
+            attempt.process.tolerance = seconds
+        else:
+            log.warning("%s runs without its disconnect tolerance, because no new process can start", attempt)
+
+    def _kill_at(self, process: Process) -> float:
+        return self._session.kill_at + self._session.extension(process.tolerance)
+
+    def _update_guards(self, now: float) -> None:
+        session = self._session
+        # A guard's deadline may lag by half of the margin.
+        lag = (session.lease_end - session.kill_at) / 2
+        for process in self._pool.processes:
+            extension = session.extension(process.tolerance)
+            if (process.ready or process.attempts) and now < session.kill_at + extension:
+                process.set_lease(session.lease_end + extension, lag)
 
     def _interrupt(self, attempt: Attempt, now: float) -> None:
         attempt.process.signal(channel.STOP_SIGNAL)

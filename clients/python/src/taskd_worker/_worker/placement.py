@@ -53,7 +53,7 @@ class Placement:
         isolate = start.get("isolate")
         if isolate is None:
             isolate = key[0] in self._suspects or start["kind"] in self.at_most_once
-        self.waiting[key] = _Assignment(start, isolate, now)
+        self.waiting[key] = _Assignment(start, isolate or bool(start.get("disconnect_tolerance_ms")), now)
 
     def suspect(self, task: str) -> None:
         self._suspects[task] = None

@@ -132,6 +132,7 @@ class Pool:
 
     def vacate(self, process: Process, key: Key) -> None:
         process.attempts.remove(key)
+        process.tolerance = 0
         if process.retired:
             self.retire(process)
         elif process.role is Role.EXTRA:

@@ -58,6 +58,8 @@ class Process:
         """The number of attempts that the process has been given."""
         self.stopping = 0
         """The number of attempts that have been asked to stop."""
+        self.tolerance = 0.0
+        """The disconnect tolerance in seconds. It is zero unless the process runs its first attempt alone."""
         self.ready = False
         """True while the process accepts work."""
         self.has_started = False
@@ -104,9 +106,9 @@ class Process:
             self._descriptors = ours.pop_all()
         self.peer: Peer = Peer(selector, sock, lambda message: on_message(self, message), self._kill_group)
 
-    def set_lease(self, deadline: float, tolerance: float = 0) -> None:
-        """Tells the guard when to kill the process, unless its deadline is at most `tolerance` earlier."""
-        if not deadline - tolerance <= self._guard_deadline <= deadline:
+    def set_lease(self, deadline: float, lag: float = 0) -> None:
+        """Tells the guard when to kill the process, unless its deadline is at most `lag` earlier."""
+        if not deadline - lag <= self._guard_deadline <= deadline:
             try:
                 os.write(self._guard, guard.DEADLINE.pack(deadline))
                 self._guard_deadline = deadline

@@ -79,6 +79,8 @@ class Session:
         self._identity: dict[str, object] = {"name": name, "labels": labels, "workflows": True}
         self._encoded_identity: tuple[Sequence[str], bytes] | None = None
         self._seq = 0
+        # The end of the latest lease that the leader itself has granted.
+        self._leader_lease_end = -math.inf
         self._renew_only = False
         self._divisor = 1
         self._shrunk_until = 0.0
@@ -93,6 +95,11 @@ class Session:
         """True if the leader has no more attempts for this session."""
         confirmed = self._seq == 0 or (self._confirmed is not None and self._confirmed[1])
         return self.leaving and confirmed and not self.held and not self.ends
+
+    def extension(self, tolerance: float) -> float:
+        """Returns the time that a disconnect tolerance adds to `kill_at` and `lease_end`."""
+        # The leader does not add the tolerance to a lease that failsafe promises have renewed.
+        return max(self._leader_lease_end + tolerance - self.lease_end, 0) if tolerance else 0
 
     def set_problems(self, problems: Sequence[str]) -> None:
         """Sets the problems that all further requests report."""
@@ -204,6 +211,8 @@ class Session:
         self.lease = response["lease_ms"] / 1000
         self.lease_end = sent.time + self.lease
         self.kill_at = self.lease_end - min(_MARGIN_SECONDS_MAX, self.lease / 10)
+        if response.get("from_leader"):
+            self._leader_lease_end = self.lease_end
         if response.get("registered"):
             # A new leader does not know the progress that its predecessor kept in memory.
             self._unreported.update((key, None) for key, fields in self.held.items() if fields)
