@@ -32,3 +32,19 @@ test("the page shows the cluster and a failed task, retries the task, and starts
   await page.locator("#matches", { hasText: "1 of 1" }).waitFor();
   assert.deepEqual([...page.wrong, ...page.consoleErrors], []);
 });
+
+test("the page takes a node out of service and returns it", { skip: !real }, async (context) => {
+  const browser = await open();
+  context.after(() => browser.close());
+  const page = await browser.page(browser.at("calm"));
+  const row = page.locator(".nodes tbody tr", { has: page.locator("th", { hasText: "n1" }) });
+  await row.getByRole("button", { name: "Enter maintenance" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Enter maintenance" }).click();
+  await page.locator(".maintenance", { hasText: "n1 is in maintenance: can be switched off" }).waitFor();
+
+  await page.reload();
+  await row.getByRole("button", { name: "Exit maintenance" }).click();
+  await page.locator(".maintenance").waitFor({ state: "detached" });
+  await row.getByRole("button", { name: "Enter maintenance" }).waitFor();
+  assert.deepEqual([...page.wrong, ...page.consoleErrors], []);
+});

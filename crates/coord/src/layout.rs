@@ -7,7 +7,7 @@
 //! | `tls`, `tls/_c_<uuid>-z-<revision>` | persistent, ephemeral | written when members' TLS settings conflict; a member's TLS state after a reload |
 //! | `candidates/_c_<uuid>-<node>` | ephemeral | exists while that node is ready to lead |
 //! | `candidates/_r_<uuid>-<node>` | ephemeral | that candidate's reachability report, while it or the leader is impaired |
-//! | `priority` | persistent | leader priority of each node |
+//! | `priority` | persistent | leader priority of each node, which also marks the nodes in maintenance |
 //! | `leader` | ephemeral | node id, incarnation, epoch; a persistent placeholder while a rollback is not resolved |
 //! | `epoch` | persistent | its version is the epoch; its data names the target of a handover |
 //! | `terms` | persistent | recent terms, failed ones, hold-downs |

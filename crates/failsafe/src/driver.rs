@@ -8,7 +8,9 @@ use coord::NodeFollower;
 use futures::StreamExt;
 use futures::future::join3;
 use futures::stream::{self, BoxStream};
-use promises::{Entry, ROSTER_MAX, Registration, Roster, SERVICE_GRACE, SERVICE_PROMISE, Standing};
+use promises::{
+    Entry, ROSTER_MAX, Registration, Roster, SERVICE_GRACE, SERVICE_PROMISE, SPONSORS_MIN, Standing,
+};
 use proto::NodeId;
 use proto::failsafe::Peer;
 use proto::level::Feature;
@@ -17,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::handle::Handle;
 use crate::local::Local;
+use crate::maintenance::Maintenance;
 use crate::options::Session;
 use crate::pacing::Pacing;
 use crate::store::{Found, StoreError};
@@ -31,9 +34,6 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 /// The time after which an absent node is removed from the roster. It exceeds the longest gap after which a holder restores its
 /// addresses, so that such a holder still queries every node that may have taken the service during the gap.
 const ABSENCE_MAX: Duration = Duration::from_secs(1_800);
-
-/// The number of admitted members that must remain after such a removal. The removed node needs one of them to return.
-const SPONSORS_MIN: usize = 2;
 
 /// The time for which an admitted node must be absent before another node replaces it. Its addresses are gone by then, so the new
 /// node can promise them.
@@ -54,6 +54,7 @@ pub(crate) async fn run(handle: Handle, stop: CancellationToken) {
 struct Driver {
     handle: Handle,
     local: Local,
+    maintenance: Maintenance,
     /// The memberships of this daemon, latest last.
     memberships: VecDeque<String>,
     /// The pending nodes in the stored copy, each with the time at which it may be admitted.
@@ -76,6 +77,7 @@ impl Driver {
         let options = handle.options();
         Self {
             local,
+            maintenance: Maintenance::default(),
             memberships: VecDeque::new(),
             sponsored: BTreeMap::new(),
             absent: BTreeMap::new(),
@@ -200,6 +202,10 @@ impl Driver {
         let (options, link) = (handle.options(), &session.link);
         let node = &options.settings.node;
         self.publish(&found.roster, session.level);
+        if self.maintenance.reconcile(&handle, &mut self.local, session, found).await? {
+            self.sponsored.clear();
+            return Ok(());
+        }
         let listed = found.roster.get(node).filter(|own| own.peer.identity == self.local.identity());
         if let Some(listed) = listed {
             self.local.catch_up(listed);

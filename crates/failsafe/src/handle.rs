@@ -13,6 +13,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::batch::Batches;
 use crate::checks::Checks;
+use crate::maintenance::Listing;
 use crate::options::{Observation, Options, Session};
 use crate::store::{Found, StoreError};
 use crate::verify::Membership;
@@ -32,6 +33,8 @@ pub(crate) struct Published {
     pub(crate) level: Option<u32>,
     /// True if the roster's entry with this node's name belongs to another node.
     pub(crate) is_rejected: bool,
+    /// True while this node has left the roster for its maintenance.
+    pub(crate) is_off_roster: bool,
     /// The nodes whose absence prevents this node's admission.
     pub(crate) awaited: Vec<NodeId>,
     /// True while the node cannot read its file, and therefore takes over nothing.
@@ -152,8 +155,7 @@ impl Handle {
     /// # Cancel safety
     /// The node may still be removed.
     pub async fn release(&self, node: &NodeId) -> Result<(), StoreError> {
-        let link = self.0.observed.borrow().session.as_ref().map(|session| session.link.clone());
-        let link = link.ok_or(StoreError::Write(coord::WriteError::Unknown))?;
+        let link = self.link()?;
         let layout = &self.options().layout;
         for _ in 0..TRIES_MAX {
             let found = Found::read(&link, layout).await?;
@@ -167,6 +169,29 @@ impl Handle {
             }
         }
         Err(StoreError::Contended)
+    }
+
+    /// Reads the place of a node on the roster from ZooKeeper.
+    ///
+    /// # Errors
+    /// ZooKeeper is unavailable.
+    pub async fn listing(&self, node: &NodeId) -> Result<Listing, StoreError> {
+        let (link, layout) = (self.link()?, &self.options().layout);
+        let found = Found::read(&link, layout).await?;
+        let absent = found.absent(&link, layout).await?;
+        Ok(match found.roster.get(node) {
+            None => Listing::Unlisted,
+            Some(_) if absent.contains(node) => Listing::Absent,
+            Some(entry) => Listing::Present {
+                is_admitted: entry.is_admitted,
+                may_leave: found.roster.may_leave(node, &absent),
+            },
+        })
+    }
+
+    fn link(&self) -> Result<coord::Link, StoreError> {
+        let link = self.0.observed.borrow().session.as_ref().map(|session| session.link.clone());
+        link.ok_or(StoreError::Write(coord::WriteError::Unknown))
     }
 
     /// Returns the state of failsafe mode on this node. The caller has to check which nodes on the roster are absent.
@@ -194,6 +219,7 @@ impl Handle {
         let off = level::names(entries().filter(|it| it.is_off).map(|it| &it.node));
         let failure = published.failure.as_ref().filter(|(_, at)| now.since(*at) < FAILURE_SHOWN);
         let verified = match (&copy, &membership) {
+            (None, _) if published.is_off_roster => None,
             (None, _) => Some("this node has not joined the roster yet".to_owned()),
             (Some(_), membership) => {
                 membership.as_ref().and_then(|it| self.checks().problem(&it.others, now))

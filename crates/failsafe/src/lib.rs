@@ -19,6 +19,8 @@
 //!
 //! **Invariant:** the roster shows the node as abstaining or withdrawn only while its file has no copy of the roster.
 //!
+//! **Invariant:** a node that removes its own entry has no claim and no copy, and takes over nothing until it is admitted again.
+//!
 //! **Invariant:** a node that detects that its entry or its cluster was replaced deletes its copy, and so neither makes nor uses
 //! promises.
 
@@ -29,6 +31,7 @@ mod file;
 mod handle;
 mod leave;
 mod local;
+mod maintenance;
 mod options;
 mod pacing;
 mod phase;
@@ -38,6 +41,7 @@ mod store;
 mod verify;
 
 pub use handle::Handle;
+pub use maintenance::Listing;
 pub use options::{Observation, Options, RevisionDecoder, Session, Transport, TransportError};
 pub use phase::{EDGES, Edge, Failsafe, MERMAID, Phase, PhaseId, Ready, Running, Stopped};
 pub use store::StoreError;

@@ -88,6 +88,8 @@ pub struct Session {
     pub level: u32,
     /// Set in a restored cluster: the time within which a node of the replaced cluster notices the restore, if it can reach ZooKeeper.
     pub restore_delay: Option<Duration>,
+    /// True if the node is in maintenance, runs no attempts and does not lead, so that it should leave the roster.
+    pub is_out_of_service: bool,
 }
 
 impl Session {
@@ -95,8 +97,8 @@ impl Session {
         self.link.state().borrow().connection().is_some()
     }
 
-    /// Returns the values that identify this membership and its level.
-    pub(crate) fn key(&self) -> (&str, u32) {
-        (&self.member, self.level)
+    /// Returns the values whose change the driver has to follow.
+    pub(crate) fn key(&self) -> (&str, u32, bool) {
+        (&self.member, self.level, self.is_out_of_service)
     }
 }

@@ -25,7 +25,7 @@ pub enum StoreError {
 pub(crate) struct Found {
     pub(crate) roster: Roster,
     /// Not set if the znode does not exist.
-    version: Option<i32>,
+    pub(crate) version: Option<i32>,
 }
 
 impl Found {

@@ -26,6 +26,7 @@ use crate::failures::{FailureList, GroupScope};
 use crate::gate::{Signal, SignalReceipt};
 use crate::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use crate::level::{FinishUpgrade, UpgradeFinished};
+use crate::maintenance::{MaintenanceRequest, MaintenanceStatus};
 use crate::notify::TargetStatus;
 use crate::operate::{Annotation, NodeReleased, OperateDone, OperateOrder, Operations};
 use crate::permit::{Action, Permit};
@@ -34,6 +35,7 @@ use crate::runner::OutputChunk;
 use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use crate::status::ClusterStatus;
 use crate::task::{TaskSpec, TaskState, TaskView};
+use crate::token::TokenList;
 use crate::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
 use crate::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
@@ -318,6 +320,26 @@ declare_api! {
     /// the call is safe. Requires feature level 3.
     #[rpc(AdoptArchive, need = Operate, audit = on([cluster]))]
     async fn adopt_archive(via: Via, cluster: ClusterId) -> Result<(), ApiError>;
+
+    /// Starts to take a node out of service, or returns it to service if `request` is `None`. Fails with
+    /// [`ApiErrorKind::Conflict`] if virtual IPs would be left on no node. Repeating the call is safe. Releases before 0.5.0 do not
+    /// support this call and close the connection.
+    #[rpc(SetMaintenance, need = Operate, audit = describe::maintenance(node, request.as_ref()))]
+    async fn set_maintenance(
+        via: Via,
+        node: NodeId,
+        request: Option<MaintenanceRequest>,
+    ) -> Result<MaintenanceStatus, ApiError>;
+
+    /// Returns the progress of [`set_maintenance`](Self::set_maintenance). Releases before 0.5.0 do not support this call and close
+    /// the connection.
+    #[rpc(Maintenance, need = Read, audit = None, denied = on([node]))]
+    async fn maintenance(via: Via, node: NodeId) -> Result<MaintenanceStatus, ApiError>;
+
+    /// Lists the secrets of the tokens with their last use on any member; with [`Via::Peer`], only on the responding node. Works
+    /// without a leader. Releases before 0.5.0 do not support this call and close the connection.
+    #[rpc(Tokens, need = Operate, audit = None)]
+    async fn tokens(via: Via) -> Result<TokenList, ApiError>;
 }
 
 /// Origin of a call: a client, or a peer that forwards it. A forwarded call is not forwarded again.

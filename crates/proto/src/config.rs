@@ -21,6 +21,9 @@ pub struct ConfigChange {
     /// Whether to report the changes without applying them.
     #[serde(default)]
     pub dry_run: bool,
+    /// Whether to apply the configuration even if it leaves a held virtual IP service without an eligible node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
     /// The owner of the tasks that the schedules create, as named in access rules, such as `user:ada`. The receiving node
     /// overwrites this field with the caller's identity, or clears it if the caller cannot be identified.
     #[serde(default, skip_serializing_if = "Option::is_none")]

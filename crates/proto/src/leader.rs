@@ -1,11 +1,15 @@
 //! The RPC service that runners call on the leader.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
 use crate::failsafe::{PromiseRequest, PromiseResponse};
 use crate::job::{WorkspaceId, WorkspaceState};
 use crate::progress::AttemptReport;
 use crate::runner::{Capacity, Outcome};
+use crate::vip::ServiceName;
 use crate::{AttemptId, FencingToken, Grant, Incarnation, NodeId};
 
 /// RPC service for runners. Every node serves it, but only a leader with a valid lease accepts heartbeats and outcomes.
@@ -30,6 +34,21 @@ pub trait LeaderRpc {
     /// Requests a promise that the node will not take over virtual IPs or attempts for a limited time. Every node responds, even
     /// without ZooKeeper. Since release 0.3.0.
     async fn promise(request: PromiseRequest) -> PromiseResponse;
+
+    /// Evaluates the virtual IP services that the cluster configuration `text` would change, without applying it. Returns for each
+    /// the reason why this node could not hold it, if there is one. New script checks run only with `run_scripts`. Every node
+    /// responds. Since release 0.5.0.
+    async fn try_services(
+        text: String,
+        run_scripts: bool,
+    ) -> Result<BTreeMap<ServiceName, Option<String>>, String>;
+
+    /// Lists this node's TCP connections on the addresses of a service, each as its local and its remote address. Returns `None` if
+    /// `known` is the digest of that list. Every node responds. Since release 0.5.0.
+    async fn connections(
+        service: ServiceName,
+        known: u64,
+    ) -> Result<Option<Vec<(SocketAddr, SocketAddr)>>, String>;
 }
 
 /// Filler bytes that increase the size of a message.

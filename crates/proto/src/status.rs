@@ -95,6 +95,9 @@ pub struct ClusterStatus {
     /// The state of failsafe mode on the responding node. Releases before 0.3.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failsafe: Option<Box<FailsafeStatus>>,
+    /// The nodes that are in maintenance. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub maintenance: Vec<NodeId>,
 }
 
 /// Failures that prevent the leader or a component of a running node from making progress. Each has persisted for several seconds.

@@ -65,7 +65,8 @@ pub struct LocalService {
     /// A human-readable note, as a sentence.
     #[serde(default)]
     pub note: Option<String>,
-    /// Another host that is using one of the addresses, if any.
+    /// Another host that is using one of the addresses, if any. In the phase `idle`, this node itself has a copy of the address
+    /// that taskd did not add.
     #[serde(default)]
     pub conflict: Option<Conflict>,
     /// The weighted checks that fail on the node, by name, each with the reason. Not set if the service has neither priorities
@@ -73,6 +74,10 @@ pub struct LocalService {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub failed_checks: Option<BTreeMap<String, String>>,
+    /// A hook that has failed since the node last acquired or released the service, with the reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
+    pub failed_hook: Option<String>,
 }
 
 /// The phase of one service on one node.

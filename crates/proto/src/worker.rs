@@ -234,6 +234,10 @@ pub struct SyncResponse {
     pub registered: bool,
     /// The time for which the worker may run attempts, in milliseconds from when it sent the request.
     pub lease_ms: u64,
+    /// True if the leader has granted the lease, as opposed to a renewal in failsafe mode. Only such a lease is extended by a
+    /// disconnect tolerance. Not set by releases before 0.5.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_leader: bool,
     /// The attempts to start.
     pub starts: Vec<WorkerStart>,
     /// The attempts to stop.
@@ -281,6 +285,9 @@ pub struct WorkerStart {
     /// The time that a cancelled or timed-out handler has to stop before it is killed, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
+    /// The time for which the attempt may run beyond the latest lease that the leader has granted, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disconnect_tolerance_ms: Option<u64>,
     /// The schedule and the tick that created the task or its run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<Origin>>,

@@ -52,6 +52,7 @@ impl Base {
             me: None,
             members: Vec::new(),
             absent: Vec::new(),
+            maintenance: None,
             exclusions: crate::Exclusions::default(),
             candidates: Vec::new(),
             line: Vec::new(),

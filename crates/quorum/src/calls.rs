@@ -10,17 +10,17 @@ use coord::{
     WriteError,
 };
 use election::{Candidate, LeaderRecord, LeaderSeen, Release, Seen, Survey, Terms, TermsChange};
+use proto::Epoch;
 use proto::finding::Advice;
-use proto::{Epoch, NodeId};
 use tokio::sync::watch;
 
 use crate::config::Options;
-use crate::error::PriorityError;
 use crate::join::{self, OwnMember};
+use crate::priority::PriorityRecord;
 use crate::protection::fingerprint;
 use crate::record::{
-    CandidateRecord, EpochRecord, FEATURE_LEVEL, MemberRecord, PriorityRecord, candidate_name,
-    decode_or_default, encode, member_sequence, parse_candidate, parse_member, report_name,
+    CandidateRecord, EpochRecord, FEATURE_LEVEL, MemberRecord, candidate_name, decode_or_default, encode,
+    member_sequence, parse_candidate, parse_member, report_name,
 };
 use crate::rollback::VerifyError;
 use crate::view::Member;
@@ -387,41 +387,6 @@ impl Calls {
         known: Arc<BTreeMap<String, Member>>,
     ) -> Result<BTreeMap<String, Member>, CallError> {
         list_members(&self.link, &self.layout, known).await
-    }
-
-    pub(crate) async fn set_priority(&self, node: NodeId, priority: i32) -> Result<(), PriorityError> {
-        let failed = |error: CallError| PriorityError::Failed(error.to_string());
-        let members = self.members(Arc::default()).await.map_err(failed)?;
-        let path = self.layout.priority();
-        for _ in 0..CONTENDED_MAX {
-            let found = self.link.get(&path).await.map_err(failed)?;
-            let version = found.as_ref().map_or(0, |node| node.stat.version);
-            let mut record: PriorityRecord =
-                found.map(|node| decode_or_default(&path, &node.data)).unwrap_or_default();
-            let known = members.values().any(|member| member.node == node);
-            if !known && !record.nodes.contains_key(&node) {
-                let mut names: Vec<&str> = members.values().map(|member| member.node.as_str()).collect();
-                names.sort_unstable();
-                return Err(PriorityError::NoSuchNode { node, members: names.join(", ") });
-            }
-            // 0 is the default, so it needs no entry. This keeps removed nodes from accumulating in the record.
-            if priority == 0 {
-                record.nodes.remove(&node);
-            } else {
-                record.nodes.insert(node.clone(), priority);
-            }
-            let data = encode(&record);
-            let op = Op::Set { path: path.clone(), data: data.clone(), version: Some(version) };
-            match self.write(vec![op], ReadBack::Data { path: path.clone(), data }, Undo::Keep).await {
-                Ok(_) => return Ok(()),
-                Err(WriteError::Rejected { reason: Rejection::BadVersion, .. }) => {}
-                Err(WriteError::Rejected { reason, .. }) => {
-                    return Err(PriorityError::Failed(reason.to_string()));
-                }
-                Err(unknown) => return Err(PriorityError::Unknown(unknown.to_string())),
-            }
-        }
-        Err(PriorityError::Contended)
     }
 
     /// Returns the paths of the ephemeral znodes that belong to this session.

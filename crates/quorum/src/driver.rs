@@ -11,7 +11,7 @@ mod rollback;
 mod tenure;
 mod upkeep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,6 +69,8 @@ pub(crate) struct Driver {
     members: Arc<BTreeMap<String, Member>>,
     /// Recorded nodes that have left the cluster. Updated only while this node leads, or members have ZooKeeper credentials.
     absent: Vec<AbsentNode>,
+    /// The nodes in maintenance, once they have been read.
+    maintenance: Option<BTreeSet<NodeId>>,
     outdated: OutdatedNodes,
     excluding: excluding::Excluding,
     /// See [`View::exposed`](crate::View::exposed).
@@ -170,6 +172,7 @@ impl Driver {
             tickets: 0,
             members: Arc::default(),
             absent: Vec::new(),
+            maintenance: None,
             outdated: OutdatedNodes::default(),
             excluding: excluding::Excluding::default(),
             exposed: None,

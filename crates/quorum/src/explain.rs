@@ -6,6 +6,7 @@ use clock::Instant;
 use election::{Election, Generation};
 use text::seconds;
 
+use crate::priority;
 use crate::view::{Leader, Pause, Place, Readiness, Sessionless, View};
 
 /// Fills in the parts of `view` that follow from the state of the election.
@@ -26,7 +27,9 @@ pub(crate) fn fill(view: &mut View, election: &Election, now: Instant) {
     view.held_down =
         election.holds().active(now).map(|(node, until)| (node.clone(), until.since(now))).collect();
     if let Some(survey) = election.survey() {
-        view.priorities.clone_from(&survey.priorities);
+        let priorities =
+            survey.priorities.iter().map(|(node, stored)| (node.clone(), priority::configured(*stored)));
+        view.priorities = priorities.filter(|(_, priority)| *priority != 0).collect();
         view.terms.clone_from(&survey.terms);
         view.obstacle.clone_from(&survey.obstacle);
     }

@@ -10,7 +10,9 @@ use proto::{Epoch, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::{PriorityError, RemoveNodeError, UpgradeError};
+use crate::priority::PriorityChange;
 use crate::rollback::VerifyError;
+use crate::view::Member;
 use crate::view::{Publisher, Readiness, View};
 
 /// Upper bound on requests that wait to be processed.
@@ -72,7 +74,8 @@ impl ReportedState {
 #[derive(Debug)]
 pub(crate) enum Request {
     Handover { to: Option<NodeId>, reply: oneshot::Sender<Result<NodeId, HandoverError>> },
-    SetPriority { node: NodeId, priority: i32, reply: oneshot::Sender<Result<(), PriorityError>> },
+    ChangePriority { node: NodeId, change: PriorityChange, reply: oneshot::Sender<Result<(), PriorityError>> },
+    Members { reply: oneshot::Sender<Result<Vec<Member>, ()>> },
     FinishUpgrade { without: Vec<NodeId>, reply: oneshot::Sender<Result<UpgradeFinished, UpgradeError>> },
     RemoveNode { node: NodeId, reply: oneshot::Sender<Result<(), RemoveNodeError>> },
     AcceptRollback { request: AcceptRollback, reply: oneshot::Sender<Result<RollbackAccepted, VerifyError>> },
@@ -198,9 +201,36 @@ impl Handle {
     ///
     /// Dropping the future does not withdraw the request.
     pub async fn set_priority(&self, node: NodeId, priority: i32) -> Result<(), PriorityError> {
+        self.change_priority(node, PriorityChange::Priority(priority)).await
+    }
+
+    /// Records whether a node is in maintenance. Such a node leads only if no other node can.
+    ///
+    /// # Errors
+    ///
+    /// See [`PriorityError`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not withdraw the request.
+    pub async fn set_maintenance(&self, node: NodeId, in_maintenance: bool) -> Result<(), PriorityError> {
+        self.change_priority(node, PriorityChange::Maintenance(in_maintenance)).await
+    }
+
+    async fn change_priority(&self, node: NodeId, change: PriorityChange) -> Result<(), PriorityError> {
         let timeout = PriorityError::Unknown("the request timed out".into());
-        self.call(|reply| Request::SetPriority { node, priority, reply }, PriorityError::Stopped, timeout)
+        self.call(|reply| Request::ChangePriority { node, change, reply }, PriorityError::Stopped, timeout)
             .await
+    }
+
+    /// Reads the current members from ZooKeeper. If that fails, returns those of the [view](Self::view).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn members(&self) -> Vec<Member> {
+        let current = self.call(|reply| Request::Members { reply }, (), ()).await;
+        current.unwrap_or_else(|()| self.view().borrow().members.clone())
     }
 
     /// Enables the features of a new release by raising the cluster's [level](proto::level). Rejected while any member runs an

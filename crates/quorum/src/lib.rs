@@ -79,6 +79,7 @@ mod join;
 mod known;
 mod leave;
 pub use leave::Report;
+mod priority;
 mod protection;
 pub use protection::{ProtectError, protect, unprotect};
 mod reports;

@@ -101,13 +101,6 @@ pub(crate) struct EpochRecord {
     pub(crate) by: Option<NodeId>,
 }
 
-/// Content of `<root>/priority`: the election priorities that were set.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PriorityRecord {
-    #[serde(default)]
-    pub(crate) nodes: BTreeMap<NodeId, i32>,
-}
-
 /// Returns the name of a member znode, without the sequence that the server appends.
 pub(crate) fn member_prefix(uuid: MemberUuid) -> String {
     format!("_c_{uuid}-z-")

@@ -1,6 +1,6 @@
 //! The published state of a quorum.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -204,8 +204,10 @@ pub struct View {
     pub me: Option<Member>,
     /// Members of the cluster, in the order in which they joined.
     pub members: Vec<Member>,
-    /// Recorded nodes that have left the cluster. Empty unless this node leads.
+    /// Recorded nodes that have left the cluster. Empty unless this node leads. A node in maintenance counts as stopped.
     pub absent: Vec<AbsentNode>,
+    /// The nodes in maintenance; `None` until they have been read.
+    pub maintenance: Option<BTreeSet<NodeId>>,
     /// Members that the others deny, or that lack required TLS.
     pub exclusions: Exclusions,
     /// Names of the candidates for leadership, in the order in which they may claim it. Nodes that have recently failed
@@ -258,6 +260,11 @@ pub struct View {
 }
 
 impl View {
+    /// Returns true if the node is known to be in maintenance.
+    pub fn is_in_maintenance(&self, node: &NodeId) -> bool {
+        self.maintenance.as_ref().is_some_and(|nodes| nodes.contains(node))
+    }
+
     /// Returns the level of the cluster, and the highest level that each member supports.
     pub fn levels(&self) -> Levels {
         Levels { cluster: self.level, members: self.members.iter().map(crate::upgrade::level_of).collect() }

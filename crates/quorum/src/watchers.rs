@@ -1,14 +1,18 @@
 //! Tasks that watch the session and znodes, and report changes with the generation of their session.
 
+use std::collections::BTreeSet;
+
 use coord::{Lease, LeaseState, Link, LinkState};
 use election::{Generation, Seen};
 use lifecycle::StallDetector;
-use proto::Epoch;
+use proto::{Epoch, NodeId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::calls::{Calls, leader_seen};
 use crate::offset;
+use crate::priority::PriorityRecord;
+use crate::record::decode_or_default;
 
 /// A change that was observed in ZooKeeper or in this node's clock.
 #[derive(Debug)]
@@ -20,6 +24,8 @@ pub(crate) enum Observation {
     Reports(Generation),
     /// The record that identifies the cluster has changed, or was read for the first time.
     Cluster(Generation, Option<coord::Node>),
+    /// The nodes in maintenance may have changed, or were read for the first time.
+    Maintenance(Generation, BTreeSet<NodeId>),
     /// The clocks were compared. Contains the milliseconds by which this node's clock is ahead of the ZooKeeper servers'.
     Clock(Generation, i64),
 }
@@ -27,7 +33,8 @@ pub(crate) enum Observation {
 /// Channel for observations. If it is full, the tasks that watch ZooKeeper wait, and then report only the newest state.
 pub(crate) type Observations = mpsc::Sender<Observation>;
 
-/// Starts the watches that every node needs: its connection, the leader, the cluster's record and history, and the clock offset.
+/// Starts the watches that every node needs: its connection, the leader, the cluster's record and history, the nodes in
+/// maintenance, and the clock offset.
 pub(crate) fn follow(
     tasks: &mut JoinSet<()>,
     calls: &Calls,
@@ -41,6 +48,8 @@ pub(crate) fn follow(
     let history = calls.clone();
     let history = async move { history.verifier().follow().await };
     tasks.spawn(calls.options.stalls.watch("cluster history watch", lifecycle::boxed(history)));
+    let maintenance = follow_maintenance(calls.clone(), generation, observations.clone());
+    tasks.spawn(calls.options.stalls.watch("maintenance watch", lifecycle::boxed(maintenance)));
     let (link, path, to) = (calls.link.clone(), calls.layout.cluster(), observations.clone());
     let (stalls, calls, observations) = (&calls.options.stalls, calls.clone(), observations.clone());
     let leader = async move {
@@ -68,6 +77,18 @@ pub(crate) fn follow(
         }
     };
     tasks.spawn(stalls.watch("cluster record watch", lifecycle::boxed(cluster)));
+}
+
+async fn follow_maintenance(calls: Calls, generation: Generation, observations: Observations) {
+    let path = calls.layout.priority();
+    let mut follower = calls.link.follow_node(path.clone());
+    while let Ok(node) = follower.next().await {
+        let record: PriorityRecord =
+            node.map(|node| decode_or_default(&path, &node.data)).unwrap_or_default();
+        if observations.send(Observation::Maintenance(generation, record.maintenance())).await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Starts the watches that only the leader needs: candidates, priorities and members.

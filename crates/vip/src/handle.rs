@@ -6,6 +6,8 @@ use coord::WriteError;
 use proto::vip::VipOrder;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::config::Config;
+use crate::impact::Trial;
 use crate::options::{Control, Facts};
 use crate::store::{ReadError, StoreError};
 use crate::view::View;
@@ -13,11 +15,13 @@ use crate::view::View;
 /// Upper bound on the queued operator commands. Further callers wait until a command has been processed.
 pub(crate) const QUEUE_MAX: usize = 64;
 
-/// An operator command, such as moving a service, with the channel for its response.
+/// A request to the loop, with the channel for its response.
 #[derive(Debug)]
-pub(crate) struct Request {
-    pub(crate) order: VipOrder,
-    pub(crate) reply: oneshot::Sender<Result<String, OrderError>>,
+pub(crate) enum Request {
+    /// An operator command, such as moving a service.
+    Order { order: VipOrder, reply: oneshot::Sender<Result<String, OrderError>> },
+    /// See [`try_services`].
+    Trial { config: Config, run_scripts: bool, reply: oneshot::Sender<Trial> },
 }
 
 /// Error of [`Handle::order`], which executes an operator command.
@@ -101,7 +105,7 @@ impl Handle {
     /// The command may still be executed, but its response is lost.
     pub async fn order(&self, order: VipOrder) -> Result<String, OrderError> {
         let (reply, receiver) = oneshot::channel();
-        self.requests.send(Request { order, reply }).await.map_err(|_| OrderError::Ended)?;
+        self.requests.send(Request::Order { order, reply }).await.map_err(|_| OrderError::Ended)?;
         receiver.await.unwrap_or_else(|_| {
             let what = "the virtual IP manager on this node stopped before the command finished; the outcome is \
                  unknown, check taskd vip list";
@@ -113,6 +117,17 @@ impl Handle {
     pub fn has_ended(&self) -> bool {
         self.requests.is_closed()
     }
+}
+
+/// Evaluates the services that `config` would change on this node, without applying it. New script checks run only with
+/// `run_scripts`. Returns `None` if the node is stopping, or busy with other trials.
+///
+/// # Cancel safety
+/// The checks still run to completion.
+pub async fn try_services(handle: &Handle, config: Config, run_scripts: bool) -> Option<Trial> {
+    let (reply, receiver) = oneshot::channel();
+    handle.requests.send(Request::Trial { config, run_scripts, reply }).await.ok()?;
+    receiver.await.ok()
 }
 
 #[cfg(test)]

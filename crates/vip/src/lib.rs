@@ -73,7 +73,9 @@ mod tests;
 
 pub mod checks;
 pub mod config;
+pub mod connections;
 pub mod hooks;
+pub mod impact;
 pub mod placement;
 pub mod store;
 
@@ -82,7 +84,7 @@ pub use addresses::announce::AnnouncePolicy;
 pub use addresses::guard::GuardProgram;
 pub use addresses::{announce, clean, guard, local_db, net};
 pub use error::CleanFailure;
-pub use handle::{Handle, OrderError};
+pub use handle::{Handle, OrderError, try_services};
 pub use holder::timing::{ThinTiming, TimingError, check_timing, valid_s};
 pub use metrics::Metrics;
 pub use options::{Control, Facts, Options};

@@ -29,7 +29,7 @@ pub use access::{Access, Promisers, Promises, SharedLedger};
 pub use digest::digest;
 pub use ledger::{Blocked, Ledger, Settings, Standing};
 pub use renewal::Renewal;
-pub use roster::{Departure, Entry, Registration, Roster};
+pub use roster::{Departure, Entry, Registration, Roster, SPONSORS_MIN};
 pub use round::conclude;
 pub use succession::{Owner, Succession};
 

@@ -7,6 +7,9 @@ use proto::NodeId;
 use proto::failsafe::{Peer, Peers};
 use serde::{Deserialize, Serialize};
 
+/// The number of running, admitted nodes that must remain when a node is removed. The removed node needs one of them to return.
+pub const SPONSORS_MIN: usize = 2;
+
 /// The content of `<root>/roster`. Every change replaces the version from which it was derived.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Roster {
@@ -154,7 +157,24 @@ impl Roster {
 
     /// Returns true if an admitted node other than `node` is running, and can therefore admit new nodes.
     pub fn has_other_sponsor(&self, node: &NodeId, absent: &BTreeSet<NodeId>) -> bool {
-        self.admitted().any(|it| it.node != *node && it.departure.is_none() && !absent.contains(&it.node))
+        self.other_sponsors(node, absent) > 0
+    }
+
+    fn other_sponsors(&self, node: &NodeId, absent: &BTreeSet<NodeId>) -> usize {
+        self.admitted()
+            .filter(|it| it.node != *node && it.departure.is_none() && !absent.contains(&it.node))
+            .count()
+    }
+
+    /// Returns true if enough sponsors would remain for `node` to [leave](Self::leave).
+    pub fn may_leave(&self, node: &NodeId, absent: &BTreeSet<NodeId>) -> bool {
+        self.other_sponsors(node, absent) >= SPONSORS_MIN
+    }
+
+    /// Removes the caller's own entry for its maintenance. The caller must have [resigned](crate::Ledger::resign) and deleted its
+    /// copy, and must not take over for as long as this change can still be committed.
+    pub fn leave(&mut self, node: &NodeId) {
+        self.nodes.retain(|entry| entry.node != *node);
     }
 
     /// Records that `node` is stopping, and that its promises last for at most `bound_for`.

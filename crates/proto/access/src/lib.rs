@@ -35,7 +35,7 @@ pub use principal::{NoPrincipal, Principal};
 pub use relay::{ProxyUser, Relay, is_from_proxy_service};
 pub use role::Role;
 pub use rules::{AccessError, ParseError, Rules};
-pub use token::{BadToken, new_token};
+pub use token::{BadToken, Secret, new_token};
 
 /// The user ID that the kernel reports for users that this user namespace does not map (`/proc/sys/kernel/overflowuid`). On most
 /// machines it is also the ID of `nobody`, so it never identifies a user.

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use text::Unreadable;
 use toml::de::DeTable;
 
-use crate::token::{self, BadToken, Token};
+use crate::token::{self, BadToken, Secret};
 use crate::values::{Slip, Table, principals, tables, unknown_key};
 use crate::{Caller, Grants, OVERFLOW_USER, Principal, Role};
 
@@ -27,7 +27,7 @@ pub struct Rules {
     submitter: BTreeSet<Principal>,
     reader: BTreeSet<Principal>,
     denied: BTreeSet<Principal>,
-    tokens: BTreeMap<String, Token>,
+    tokens: BTreeMap<String, Vec<Secret>>,
     grants: BTreeMap<Principal, Grants>,
 }
 
@@ -225,16 +225,27 @@ impl Rules {
     /// # Errors
     /// No token in the rules has this secret, or the token has expired.
     pub fn bearer(&self, secret: &str, now_ms: u64) -> Result<Caller, BadToken> {
-        let sha256 = token::hash(secret);
-        let (name, token) =
-            self.tokens.iter().find(|(_, token)| token.has_hash(&sha256)).ok_or(BadToken::Unknown)?;
-        token.check(name, now_ms)?;
-        Ok(Caller::Token(name.clone()))
+        let (name, found) = self.find_secret(secret).ok_or(BadToken::Unknown)?;
+        found.check(name, now_ms)?;
+        Ok(Caller::Token(name.to_owned()))
     }
 
-    /// Returns true if a token with this name exists and has not expired at `now_ms`.
+    /// Returns the entry of a secret that a client has presented, with the name of its token.
+    pub fn find_secret(&self, secret: &str) -> Option<(&str, &Secret)> {
+        let sha256 = token::hash(secret);
+        self.secrets().find(|(_, known)| known.sha256() == sha256)
+    }
+
+    /// Returns all secrets, each with the name of its token.
+    pub fn secrets(&self) -> impl Iterator<Item = (&str, &Secret)> {
+        self.tokens
+            .iter()
+            .flat_map(|(name, secrets)| secrets.iter().map(move |secret| (name.as_str(), secret)))
+    }
+
+    /// Returns true if a token with this name has a secret that has not expired at `now_ms`.
     pub fn has_valid_token(&self, name: &str, now_ms: u64) -> bool {
-        self.tokens.get(name).is_some_and(|token| token.check(name, now_ms).is_ok())
+        self.tokens.get(name).into_iter().flatten().any(|secret| secret.check(name, now_ms).is_ok())
     }
 
     /// Returns the names of certificates that are denied, in lower case.
@@ -263,8 +274,8 @@ impl Rules {
             }
             hash.update("\n");
         }
-        for (name, token) in &self.tokens {
-            hash.update(format!("{name} {token}\n"));
+        for (name, secret) in self.secrets() {
+            hash.update(format!("{name} {secret}\n"));
         }
         for (entry, Grants { work, submit, run, approve, view }) in &self.grants {
             hash.update(format!("{entry} {work} {submit} {run}\n"));

@@ -11,9 +11,12 @@ use text::hex;
 /// The prefix of every token, which makes tokens recognizable to users and secret scanners.
 const PREFIX: &str = "taskd_";
 
-/// A bearer token's entry in the access rules.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Token {
+/// The number of hexadecimal digits by which a secret's hash is displayed.
+const ID_DIGITS: usize = 8;
+
+/// One of the secrets of a bearer token in the access rules.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Secret {
     sha256: String,
     /// The expiry time, and its original text in the file.
     expires: Option<(Timestamp, String)>,
@@ -26,7 +29,7 @@ pub enum BadToken {
     #[error("unknown token; check that access.file on every node contains its [token.NAME] table")]
     Unknown,
     /// The token has expired.
-    #[error("token {name} has expired ({expired}); create a new one with taskd token new {name}")]
+    #[error("token {name} has expired ({expired}); create a new secret with taskd token new {name} --rotate")]
     Expired {
         /// The token's name.
         name: String,
@@ -35,7 +38,7 @@ pub enum BadToken {
     },
 }
 
-impl Token {
+impl Secret {
     /// Validates the values from the file.
     ///
     /// # Errors
@@ -53,13 +56,26 @@ impl Token {
         Ok(Self { sha256, expires: expires.map(end).transpose()? })
     }
 
-    /// Returns true if `sha256` is the hash of this token's secret. The comparison need not take constant time, because a
-    /// hash does not help to find the secret.
-    pub(crate) fn has_hash(&self, sha256: &str) -> bool {
-        sha256 == self.sha256
+    /// Returns the secret's hash. Comparing it need not take constant time, because a hash does not help to find the secret.
+    pub fn sha256(&self) -> &str {
+        &self.sha256
     }
 
-    pub(crate) fn check(&self, name: &str, now_ms: u64) -> Result<(), BadToken> {
+    /// Returns the start of the hash, by which an operator finds the secret in the file.
+    pub fn id(&self) -> &str {
+        self.sha256.get(..ID_DIGITS).unwrap_or(&self.sha256)
+    }
+
+    /// Returns the expiry time in Unix milliseconds, if the secret expires.
+    pub fn expires_ms(&self) -> Option<u64> {
+        self.expires.as_ref().map(|(end, _)| u64::try_from(end.as_millisecond()).unwrap_or(0))
+    }
+
+    /// Checks that this secret of the token `name` is valid at `now_ms`.
+    ///
+    /// # Errors
+    /// The secret has expired.
+    pub fn check(&self, name: &str, now_ms: u64) -> Result<(), BadToken> {
         let now = i64::try_from(now_ms).unwrap_or(i64::MAX);
         match &self.expires {
             Some((end, text)) if end.as_millisecond() <= now => {
@@ -70,8 +86,8 @@ impl Token {
     }
 }
 
-/// Writes the token's values, for the fingerprint of the rules.
-impl fmt::Display for Token {
+/// Writes the secret's values, for the fingerprint of the rules.
+impl fmt::Display for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let expires = self.expires.as_ref().map(|(_, text)| text);
         write!(f, "{} {expires:?}", self.sha256)
@@ -133,5 +149,37 @@ mod tests {
             assert!(rules.bearer(&secret, end).is_err(), "{expires}");
         }
         assert!(file("").bearer(&secret, u64::MAX).is_ok(), "without an end");
+    }
+
+    #[test]
+    fn each_secret_of_a_token_has_its_own_expiry() {
+        let [(old, old_hash), (new, new_hash)] = [1, 2].map(|byte| new_token([byte; 32]));
+        let parse = |secrets: &str| Rules::parse(&format!("operator = 'token:ci'\n[token.ci]\n{secrets}"));
+        let rotating = format!(
+            "sha256 = ['{old_hash}', {{ value = '{new_hash}', expires = 2028-03-01 }}]\nexpires = 2027-03-01"
+        );
+        let (rules, caller) = (parse(&rotating).unwrap(), Ok(Caller::Token("ci".to_owned())));
+        assert_eq!(rules.bearer(&old, MARCH_2 - 1), caller);
+        assert_eq!(rules.bearer(&new, MARCH_2 - 1), caller);
+        assert!(matches!(rules.bearer(&old, MARCH_2), Err(BadToken::Expired { .. })));
+        assert_eq!(rules.bearer(&new, MARCH_2), caller);
+        assert!(rules.has_valid_token("ci", MARCH_2) && !rules.has_valid_token("ci", u64::MAX));
+
+        let fingerprint = |secrets: String| parse(&format!("sha256 = {secrets}")).unwrap().fingerprint();
+        assert_eq!(fingerprint(format!("['{old_hash}']")), fingerprint(format!("'{old_hash}'")));
+        let both = fingerprint(format!("['{old_hash}', '{new_hash}']"));
+        assert_eq!(both, fingerprint(format!("['{new_hash}', '{old_hash}']")));
+        assert_ne!(both, fingerprint(format!("'{old_hash}'")));
+
+        for (secrets, expected) in [
+            ("[]".to_owned(), "at least one"),
+            (format!("['{old_hash}', '{}']", old_hash.to_uppercase()), "twice"),
+            (format!("[{{ value = '{old_hash}', expire = 2027-03-01 }}]"), "did you mean expires?"),
+            ("[{ expires = 2027-03-01 }]".to_owned(), "value = "),
+            (format!("['{old_hash}', '{new}']"), "64 hexadecimal digits"),
+        ] {
+            let error = parse(&format!("sha256 = {secrets}")).unwrap_err().to_string();
+            assert!(error.contains(expected) && !error.contains(&new), "{error}");
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::token::Token;
+use crate::token::Secret;
 use crate::{Grants, NoPrincipal, Patterns, Principal};
 
 /// The byte offset and the message of a parse error.
@@ -34,8 +34,8 @@ fn list<'a, 'i>(value: &'a Spanned<DeValue<'i>>) -> &'a [Spanned<DeValue<'i>>] {
 /// A `[KIND.NAME]` table, such as `[token.ci]` or `[group.shop]`.
 pub(crate) struct Table {
     pub(crate) name: String,
-    /// Set if the kind is `token`.
-    pub(crate) token: Option<Token>,
+    /// The secrets, sorted by hash. Set if the kind is `token`.
+    pub(crate) token: Option<Vec<Secret>>,
     /// Set if the table grants anything.
     pub(crate) grants: Option<(Principal, Grants)>,
 }
@@ -57,19 +57,14 @@ fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Tabl
     let (mut sha256, mut expires, mut grants) = (None, None, Grants::default());
     for (key, value) in fields {
         let at = key.span().start;
-        let text = || match value.get_ref() {
-            DeValue::String(text) => Ok(text.to_string()),
-            DeValue::Datetime(date) => Ok(date.to_string()),
-            _ => Err((at, format!("{:?} must be a quoted string", key.get_ref()))),
-        };
         match key.get_ref().as_ref() {
             "work" => grants.work = patterns("work", value)?,
             "submit" => grants.submit = patterns("submit", value)?,
             "run" => grants.run = patterns("run", value)?,
             "approve" => grants.approve = patterns("approve", value)?,
             "view" => grants.view = patterns("view", value)?,
-            "sha256" if is_token => sha256 = Some(text()?.to_ascii_lowercase()),
-            "expires" if is_token => expires = Some(text()?),
+            "sha256" if is_token => sha256 = Some(value),
+            "expires" if is_token => expires = Some(text("expires", value)?),
             other if is_token => {
                 return Err((
                     at,
@@ -81,8 +76,7 @@ fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Tabl
     }
     let mut table = Table { name: name.to_owned(), token: None, grants: None };
     if is_token {
-        let token = Token::new(sha256.ok_or_else(|| shape(kind, at))?, expires);
-        table.token = Some(token.map_err(|error| (at, format!("token {name:?}: {error}")))?);
+        table.token = Some(secrets(name, at, sha256.ok_or_else(|| shape(kind, at))?, expires.as_deref())?);
     }
     if !grants.is_empty() {
         let principal =
@@ -94,6 +88,56 @@ fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Tabl
         table.grants = Some((principal, grants));
     }
     Ok(table)
+}
+
+fn text(key: &str, value: &Spanned<DeValue<'_>>) -> Result<String, Slip> {
+    match value.get_ref() {
+        DeValue::String(text) => Ok(text.to_string()),
+        DeValue::Datetime(date) => Ok(date.to_string()),
+        _ => Err((value.span().start, format!("{key:?} must be a quoted string"))),
+    }
+}
+
+/// Reads the secrets of the token `name`, whose table is at `at`. `expires` applies to those without an expiry of their own.
+fn secrets(
+    name: &str,
+    at: usize,
+    sha256: &Spanned<DeValue<'_>>,
+    expires: Option<&str>,
+) -> Result<Vec<Secret>, Slip> {
+    let invalid = |error: &str| (at, format!("token {name:?}: {error}"));
+    let mut secrets = Vec::new();
+    for item in list(sha256) {
+        let (hash, own_expiry) = match item.get_ref() {
+            DeValue::Table(fields) => secret(item.span().start, fields)?,
+            _ => (text("sha256", item)?, None),
+        };
+        let expires = own_expiry.or_else(|| expires.map(str::to_owned));
+        secrets.push(Secret::new(hash.to_ascii_lowercase(), expires).map_err(|error| invalid(&error))?);
+    }
+    secrets.sort();
+    if secrets.is_empty() {
+        return Err(invalid("sha256 must list at least one hash; to revoke the token, remove its table"));
+    }
+    if secrets.windows(2).any(|pair| pair[0].sha256() == pair[1].sha256()) {
+        return Err(invalid("sha256 lists the same hash twice"));
+    }
+    Ok(secrets)
+}
+
+/// Reads the hash and the expiry of a secret that is written as a table.
+fn secret(at: usize, fields: &DeTable<'_>) -> Result<(String, Option<String>), Slip> {
+    let (mut hash, mut expires) = (None, None);
+    for (key, value) in fields {
+        match key.get_ref().as_ref() {
+            "value" => hash = Some(text("value", value)?),
+            "expires" => expires = Some(text("expires", value)?),
+            other => return Err((key.span().start, unknown_key(other, &["value", "expires"]))),
+        }
+    }
+    let missing =
+        || (at, "a secret needs its hash, as in { value = \"9f86…\", expires = 2027-03-01 }".to_owned());
+    Ok((hash.ok_or_else(missing)?, expires))
 }
 
 fn shape(kind: &str, at: usize) -> Slip {

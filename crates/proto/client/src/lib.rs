@@ -4,6 +4,7 @@
 
 pub mod compare;
 pub mod incidents;
+pub mod maintenance;
 pub mod net;
 pub mod workers;
 

@@ -26,6 +26,7 @@ pub(crate) const fn release_of(required: Option<Feature>) -> &'static str {
     match required {
         None => "",
         Some(feature) if feature.level() == level::THIRD => "0.3.0",
-        Some(_) => "0.4.0",
+        Some(feature) if feature.level() == level::FOURTH => "0.4.0",
+        Some(_) => "0.5.0",
     }
 }

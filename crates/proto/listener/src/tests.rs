@@ -1,5 +1,6 @@
 //! Tests of both sides of a connection, over loopback TCP and Unix sockets.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
@@ -18,6 +19,7 @@ use futures::future::BoxFuture;
 use proto::failsafe::{PromiseRequest, PromiseResponse};
 use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
 use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, NotLeading, OutcomeReport, Padding};
+use proto::vip::ServiceName;
 use proto::{AttemptId, ClusterId, NodeId};
 use tarpc::context::Context;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -76,6 +78,24 @@ impl LeaderRpc for Follower {
 
     async fn promise(self, _: Context, _: PromiseRequest) -> PromiseResponse {
         unreachable!("no test requests a promise")
+    }
+
+    async fn try_services(
+        self,
+        _: Context,
+        _: String,
+        _: bool,
+    ) -> Result<BTreeMap<ServiceName, Option<String>>, String> {
+        unreachable!("no test changes the configuration")
+    }
+
+    async fn connections(
+        self,
+        _: Context,
+        _: ServiceName,
+        _: u64,
+    ) -> Result<Option<Vec<(SocketAddr, SocketAddr)>>, String> {
+        unreachable!("no test has a virtual IP")
     }
 
     async fn outcomes(self, _: Context, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {

@@ -7,6 +7,7 @@ use crate::NodeId;
 use crate::backfill::BackfillRequest;
 use crate::bulk::BulkOrder;
 use crate::failures::{GroupAction, GroupScope};
+use crate::maintenance::MaintenanceRequest;
 use crate::operate::{Annotation, OperateOrder, Quota};
 use crate::schedule::ScheduleOrder;
 use crate::task::TaskSpec;
@@ -144,6 +145,13 @@ pub(super) fn pause_kind(kind: &str, pause: Option<&Annotation>) -> Description 
     on([kind]).detail(
         pause.map_or_else(|| "resume".to_owned(), |annotation| format!("pause{}", because(annotation))),
     )
+}
+
+pub(super) fn maintenance(node: &NodeId, request: Option<&MaintenanceRequest>) -> Description {
+    let enter = |request: &MaintenanceRequest| {
+        format!("enter{}{}", if request.force { " --force" } else { "" }, because(&request.annotation))
+    };
+    on([node]).detail(request.map_or_else(|| "exit".to_owned(), enter))
 }
 
 pub(super) fn config(text: &str) -> Description {

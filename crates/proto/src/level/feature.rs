@@ -115,7 +115,13 @@ features! {
     Workflows = 4, "workflows";
     Workspaces = 4, "workspaces";
 
+    ConnectionResets = 5, "connection resets (reset_connections)";
+    /// A node of an earlier release stays on the failsafe roster during its maintenance.
+    LeavingTheRoster = 5, "nodes that leave the failsafe roster";
+    ServiceTrials = 5, "trials of proposed services";
     StarvationReports = 5, "reports of starved nodes";
+    TokenUsage = 5, "reports of token usage";
+    WorkerTolerance = 5, "disconnect tolerances of worker tasks";
 }
 
 impl Feature {
@@ -161,7 +167,7 @@ mod tests {
             NodeByNode, PausedKinds, Permits, RepeatedRuns, RetainedIds, RunOptions, SelectorPlaceholders,
             SuccessOrSkipped, UnavailableNodes, Workflows, Workspaces,
         ]),
-        (5, &[StarvationReports]),
+        (5, &[ConnectionResets, LeavingTheRoster, ServiceTrials, StarvationReports, TokenUsage, WorkerTolerance]),
     ];
 
     #[test]

@@ -75,7 +75,6 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), Invalid
             out_of_range(rules.disconnect_tolerance_ms, TOLERANCE_MS_MAX),
             "disconnect_tolerance is out of range: expected 1ms to 30 days",
         ),
-        (is_tolerant && rules.worker, "disconnect_tolerance applies to tasks on nodes, not to worker tasks"),
         (
             is_tolerant && spec.on_lost == LostPolicy::RequeueNow,
             "cannot combine disconnect_tolerance with on_lost requeue-now",
@@ -127,6 +126,7 @@ fn check_workflow(spec: &TaskSpec) -> Result<(), InvalidRunOptions> {
         (rules.placing.as_ref().is_some_and(|placement| placement.slots != 1), "slots"),
         (rules.progress_timeout_ms.is_some(), "progress_timeout"),
         (rules.stop_grace_ms.is_some(), "stop_grace"),
+        (rules.disconnect_tolerance_ms.is_some(), "disconnect_tolerance"),
         (rules.keys.as_ref().is_some_and(|keys| keys.rate.is_some()), "rate"),
     ];
     match options.iter().find(|(is_set, _)| *is_set) {

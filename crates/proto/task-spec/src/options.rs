@@ -114,8 +114,8 @@ declare! {
         set: |task| task.on_lost = policy,
         get: |task| [task.on_lost],
     }
-    /// Time for which an attempt keeps running beyond `tasks.fence_after` when its node cannot reach a leader. If the node is
-    /// lost, the task is rescheduled and its locks are released that much later
+    /// Time for which an attempt keeps running beyond `tasks.fence_after` when its node or worker cannot reach a leader.
+    /// If that node or worker is lost, the task is rescheduled and its locks are released that much later
     disconnect_tolerance(tolerance: Duration): One(DURATION, "DURATION").third_level() {
         set: |task| rules(task).disconnect_tolerance_ms = Some(millis(tolerance)),
         get: |task| task.rules().disconnect_tolerance_ms.map(Duration::from_millis),

@@ -104,7 +104,10 @@ impl Driver {
             Observation::Clock(generation, ahead_ms) if generation == self.election.generation() => {
                 self.compare_clocks(ahead_ms);
             }
-            Observation::Cluster(..) | Observation::Clock(..) => {}
+            Observation::Maintenance(generation, nodes) if generation == self.election.generation() => {
+                self.maintenance = Some(nodes);
+            }
+            Observation::Cluster(..) | Observation::Clock(..) | Observation::Maintenance(..) => {}
         }
     }
 

@@ -40,6 +40,10 @@ impl Driver {
             view.members.sort_by_key(|member| member.sequence);
             view.exclusions.clone_from(&self.excluding.exclusions);
             view.absent = if self.leading.is_some() { self.absent.clone() } else { Vec::new() };
+            view.maintenance.clone_from(&self.maintenance);
+            for absent in &mut view.absent {
+                absent.stopped |= self.maintenance.as_ref().is_some_and(|nodes| nodes.contains(&absent.node));
+            }
             view.session = None;
             view.control = None;
             view.member = None;

@@ -4,6 +4,7 @@ use election::{Event, Seen};
 use tokio::time::Instant as Timer;
 
 use super::{Driver, TaskResult};
+use crate::calls::Calls;
 use crate::handle::Request;
 
 impl Driver {
@@ -14,7 +15,7 @@ impl Driver {
                 self.replies.insert(self.tickets, reply);
                 self.feed(Event::Handover { ticket: self.tickets, to });
             }
-            Request::SetPriority { node, priority, reply } => {
+            Request::ChangePriority { node, change, reply } => {
                 let failed = crate::error::PriorityError::Failed("no session with ZooKeeper".into());
                 let Some(calls) = self.calls() else {
                     let _ = reply.send(Err(failed));
@@ -23,9 +24,20 @@ impl Driver {
                 let generation = self.election.generation();
                 self.spawn("priority update", async move {
                     // Each call inside has its own deadline.
-                    let outcome = calls.set_priority(node, priority).await;
+                    let outcome = calls.change_priority(node, change).await;
                     let _ = reply.send(outcome);
                     TaskResult::Seen(generation, Seen::Stir)
+                });
+            }
+            Request::Members { reply } => {
+                let is_connected = |calls: &Calls| calls.link.state().borrow().connection().is_some();
+                let Some(calls) = self.calls().filter(is_connected) else { return };
+                let known = self.members.clone();
+                self.spawn("member query", async move {
+                    // Each call inside has its own deadline.
+                    let members = calls.members(known).await;
+                    let _ = reply.send(members.map(|members| members.into_values().collect()).map_err(drop));
+                    TaskResult::Nothing
                 });
             }
             Request::FinishUpgrade { without, reply } => {

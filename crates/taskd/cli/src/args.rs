@@ -11,6 +11,7 @@ mod events;
 mod history;
 mod incident;
 mod job;
+mod maintenance;
 mod operate;
 mod schedule;
 mod task;
@@ -45,6 +46,7 @@ pub(super) use self::history::{
 };
 pub(super) use self::incident::{FailureCommand, GroupArgs, KindCommand};
 pub(super) use self::job::{JobArgs, JobCommand, ResumeArgs, RunArgs, RunsArgs, StatusArgs, StepLogsArgs};
+pub(super) use self::maintenance::{MaintenanceArgs, MaintenanceCommand, NodeWait};
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,
 };
@@ -159,6 +161,8 @@ acknowledged writes.")]
     Doctor(DoctorArgs),
     /// List, drain and manage nodes
     Node(NodeArgs),
+    /// Take a machine out of service, or return it
+    Maintenance(MaintenanceArgs),
     /// List external workers and their backlog
     Worker(WorkerArgs),
     /// Pause or resume the tasks of one kind

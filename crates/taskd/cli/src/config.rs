@@ -92,11 +92,12 @@ pub(super) async fn diff(client: &Client, output: Output, file: &Path) -> Result
 async fn compare(client: &Client, output: Output, file: &Path) -> Result<Exit, Failure> {
     let (text, new) = read(file)?;
     let now = client.config(None).await?;
+    let preview = client.config_change(ConfigChange { text, dry_run: true, ..ConfigChange::default() }).await;
     let Applied { revision, changes, warnings, pending } = if has_workload(&now, &new) {
         // The actual schedules and quotas may differ from the revision's text, and only the leader has them.
-        client.config_change(ConfigChange { text, dry_run: true, ..ConfigChange::default() }).await?
+        preview?
     } else {
-        compare_texts(&now, &new)
+        preview.unwrap_or_else(|error| compare_texts(&now, &new, &error))
     };
     output.either(
         || {
@@ -126,7 +127,8 @@ async fn compare(client: &Client, output: Output, file: &Path) -> Result<Exit, F
 }
 
 /// Compares virtual IP services with those of the current revision. Needs only its text, which nodes of every release provide.
-fn compare_texts(now: &ConfigText, new: &ClusterConfig) -> Applied {
+/// `error` is the reason why the node has not compared them.
+fn compare_texts(now: &ConfigText, new: &ClusterConfig, error: &CallError) -> Applied {
     // The cluster's real timing is known only when the file is applied, so the defaults are used here.
     let usual = Coordination::default();
     let verdict = vips::check(&new.services, timing(usual.session_timeout, usual.tick));
@@ -134,7 +136,8 @@ fn compare_texts(now: &ConfigText, new: &ClusterConfig) -> Applied {
         let timeout = humantime::format_duration(usual.session_timeout);
         format!("a cluster with a session timeout of {timeout} would reject this file: {error}")
     });
-    let warnings = rejections.chain(verdict.warnings.iter().cloned()).collect();
+    let unchecked = format!("the effect on the nodes was not checked: {error}");
+    let warnings = rejections.chain(verdict.warnings.iter().cloned()).chain([unchecked]).collect();
     // If this release cannot parse the current configuration, everything in the new one counts as added.
     let before = parse(&now.text).unwrap_or_default();
     let changes = vips::diff(&before.services, &new.services).iter().map(ToString::to_string).collect();
@@ -170,8 +173,10 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
         return Err(Failure::new(Exit::Failure, message));
     }
     let whole = now.as_ref().map_or(!new.workload.is_empty(), |now| has_workload(now, &new));
-    let applied = if whole {
-        client.config_change(ConfigChange { text, expected, ..ConfigChange::default() }).await
+    let applied = if whole || args.force {
+        client
+            .config_change(ConfigChange { text, expected, force: args.force, ..ConfigChange::default() })
+            .await
     } else {
         client.config_apply(&text, expected).await
     };

@@ -29,6 +29,7 @@ mod incident;
 mod job;
 mod keeper;
 mod list;
+mod maintenance;
 mod node;
 mod node_file;
 mod notify;
@@ -143,6 +144,9 @@ pub fn main() -> Exit {
             NodeCommand::Forget(args) => node::remove(client, output, &args.node).await,
             NodeCommand::Release(args) => node::release(client, output, &args.nodes).await,
         }),
+        Command::Maintenance(args) => on_client(&args.common, async |client, output| {
+            maintenance::run(client, output, &args.command).await
+        }),
         Command::Worker(args) => on_client(&args.common, async |client, output| match &args.command {
             WorkerCommand::List => worker::list(client, output).await,
         }),
@@ -189,6 +193,7 @@ pub fn main() -> Exit {
         }
         Command::Token(args) => match &args.command {
             TokenCommand::New(new) => token::new(args.common.output.into(), new),
+            TokenCommand::List => on_client(&args.common, token::list),
         },
         Command::Config(args) => match &args.command {
             // `check` needs no client.

@@ -161,7 +161,24 @@ pub(super) async fn drain(client: &Client, output: Output, args: &DrainArgs) -> 
         };
         format!("node {} no longer accepts new tasks; {what}", args.node)
     };
-    report(output, &done, text)
+    let exit = report(output, &done, text)?;
+    if !output.is_json() {
+        mention_services(client, &args.node).await;
+    }
+    Ok(exit)
+}
+
+/// Prints a note if the node holds virtual IPs, which a drain of its tasks does not move.
+async fn mention_services(client: &Client, node: &NodeId) {
+    let services = client.vips().await.map(|page| page.services).unwrap_or_default();
+    let held = services.iter().filter(|service| service.holder.as_ref() == Some(node));
+    let held: Vec<_> = held.map(|service| service.service.to_string()).collect();
+    if !held.is_empty() {
+        output::eprint_line(&format!(
+            "note: {node} still holds the virtual IPs of {}; before you switch it off, run taskd maintenance enter {node}",
+            text::and(&held)
+        ));
+    }
 }
 
 pub(super) async fn undrain(client: &Client, output: Output, node: &NodeId) -> Result<Exit, Failure> {

@@ -1,11 +1,13 @@
-//! `taskd token new`: creates a bearer token without contacting a node. Tokens are defined only in the access rules file.
+//! `taskd token new` and `list`. Tokens are defined only in the access rules file, so creating one needs no node.
 
 use access::Rules;
+use client::Client;
+use proto::token::TokenSecret;
 use rand::RngExt as _;
 
 use super::args::NewTokenArgs;
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{self, Output, Tone, ago, clean, date, table};
 use crate::exit::Exit;
 
 pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> {
@@ -36,6 +38,9 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
         })
     };
     output.either(json, || {
+        if args.rotate {
+            return rotation(args, &secret, &sha256);
+        }
         format!(
             "{secret}\n\nThis token is shown only once. Add the following to access.toml on every \
              node{role}:\n\n{}",
@@ -43,4 +48,46 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
         )
     })?;
     Ok(Exit::Ok)
+}
+
+/// Explains how to replace the secret of an existing token.
+fn rotation(NewTokenArgs { name, expires, .. }: &NewTokenArgs, secret: &str, sha256: &str) -> String {
+    let entry = match expires {
+        Some(day) => format!("{{ value = \"{sha256}\", expires = {day:?} }}"),
+        None => format!("\"{sha256}\""),
+    };
+    format!(
+        "{secret}\n\nThis secret is shown only once. On every node, add its hash to the sha256 key of [token.{name}] in \
+         access.toml, and reload taskd:\n\nsha256 = [\"CURRENT HASH\", {entry}]\n\nThe token's expires key applies to each hash \
+         without its own. Deploy the new secret, wait until taskd token list shows no recent use of the old one, and remove the old \
+         hash."
+    )
+}
+
+pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {
+    let list = client::maintenance::tokens(client).await?;
+    let row = |secret: &TokenSecret| {
+        let is_expired = secret.expires_ms.is_some_and(|ms| ms <= output::now_ms());
+        let expires = secret.expires_ms.map_or_else(|| "never".to_owned(), date);
+        let cells = vec![
+            secret.token.clone(),
+            secret.id.clone(),
+            if is_expired { format!("{expires} (expired)") } else { expires },
+            secret.used_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", ago(ms))),
+        ];
+        (if is_expired { Tone::Bad } else { Tone::Plain }, cells)
+    };
+    let text = || {
+        let rows: Vec<_> = list.secrets.iter().map(row).collect();
+        let mut text = if rows.is_empty() {
+            "the access rules define no tokens; see taskd token new --help".to_owned()
+        } else {
+            table(&["TOKEN", "SECRET", "EXPIRES", "LAST USED"], &rows)
+        };
+        for (node, why) in &list.missing {
+            text.push_str(&format!("\nnote: the use on {node} is not included, because it {}", clean(why)));
+        }
+        text
+    };
+    output.finish(|| output::json(&list), text)
 }

@@ -15,6 +15,9 @@ use crate::suggestion::Suggestion;
 /// The time after which a pending node is reported. With the default fence, a sponsor that has just crashed needs half of it.
 const PENDING_MAX: Duration = Duration::from_secs(60);
 
+/// The time within which a new leader has read the list of known nodes.
+const LIST_READ_WITHIN: Duration = Duration::from_secs(3);
+
 /// Adds the nodes on the roster that are not `present` to the problem of `status`. An empty list means that the members are unknown.
 pub fn failsafe_status(mut status: FailsafeStatus, present: &[&NodeId], has_leader: bool) -> FailsafeStatus {
     // During an outage, promises prove that all nodes respond, including those that have started since and are not members.
@@ -94,6 +97,28 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
 pub(crate) fn pending_leader(input: &StatusInput) -> Option<&NodeId> {
     let (leader, _) = input.serving_leader()?;
     input.failsafe.as_ref()?.pending.contains(leader).then_some(leader)
+}
+
+/// Reports absent nodes that are on the roster, but not among the known nodes, as after `taskd node forget`. No other finding or note
+/// names them.
+pub(crate) fn forgotten(input: &StatusInput) -> Option<Finding> {
+    let FailsafeStatus { roster, awaited, .. } = input.failsafe.as_ref().filter(|it| it.enabled)?;
+    let is_unknown = |node: &&NodeId| {
+        input.member(node).is_none()
+            && !input.absent.iter().any(|it| it.node == **node)
+            && !awaited.contains(node)
+    };
+    let has_list =
+        input.serving.is_some() && input.leader.as_ref().is_some_and(|it| it.known_for >= LIST_READ_WITHIN);
+    let unknown: Vec<_> = roster.iter().filter(|node| has_list && is_unknown(node)).collect();
+    let line = unknown.iter().fold("taskd node release".to_owned(), |line, node| format!("{line} {node}"));
+    let (names, verb) = (names(unknown.iter().copied()), if unknown.len() == 1 { "is" } else { "are" });
+    (!unknown.is_empty()).then(|| {
+        Finding::new(
+            format!("virtual IPs and running tasks would not survive an outage of ZooKeeper, because {names} {verb} absent but on the failsafe roster"),
+            Suggestion::typed(line, |release| format!("make sure that {names} {verb} powered off, and then run {release}")),
+        )
+    })
 }
 
 /// Reports members that cannot take over because they are not admitted to the roster.

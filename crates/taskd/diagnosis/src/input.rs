@@ -1,6 +1,6 @@
 //! A snapshot of a node's view of the cluster as plain data, which is the only input of the diagnosis.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::archive::ArchiveStatus;
@@ -58,6 +58,8 @@ pub struct StatusInput {
     pub paused_kinds: BTreeMap<String, Annotation>,
     /// Nodes that get no new tasks because an operator has drained them.
     pub drained: BTreeMap<NodeId, Drain>,
+    /// Nodes that an operator has taken out of service, so that they may be switched off at any time.
+    pub maintenance: BTreeSet<NodeId>,
     /// Schedules that wait because a former leader's clock was ahead.
     pub schedules_ahead: Option<SchedulesAhead>,
     /// Schedules and tasks that do not start, as the leader reports them.

@@ -45,7 +45,8 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
             span(granted + tick + EXPIRY_SLACK)
         ));
     }
-    let stopped: Vec<_> = input.absent.iter().filter(|absent| absent.stopped).collect();
+    let stopped: Vec<_> =
+        input.absent.iter().filter(|it| it.stopped && !input.maintenance.contains(&it.node)).collect();
     if !stopped.is_empty() {
         let was = if stopped.len() == 1 { "was" } else { "were" };
         notes.push(format!("{} {was} stopped gracefully", names(stopped.iter().map(|absent| &absent.node))));
@@ -99,17 +100,28 @@ pub(crate) fn operator_settings(input: &StatusInput) -> Vec<Finding> {
             Suggestion::typed("taskd cluster resume", |resume| format!("to resume, run {resume}")),
         )
     });
-    let drained = input.drained.iter().map(|(node, drain)| {
+    let maintenance = input.maintenance.iter().map(|node| {
+        let said = input.drained.get(node).map(|drain| annotation(&drain.said)).unwrap_or_default();
+        let state = if input.member(node).is_some() { "" } else { " and is not running" };
         Finding::new(
-            format!("{node} is drained{} and receives no new tasks", annotation(&drain.said)),
-            Suggestion::typed(format!("taskd node undrain {node}"), |undrain| {
-                format!(
-                    "to undo the drain, run {undrain}; to see the tasks still running on the node, run \
-                     taskd node list"
-                )
+            format!("{node} was put into maintenance{said}{state}"),
+            Suggestion::typed(format!("taskd maintenance exit {node}"), |exit| {
+                format!("to return it to service, run {exit}")
             }),
         )
     });
+    let drained =
+        input.drained.iter().filter(|(node, _)| !input.maintenance.contains(*node)).map(|(node, drain)| {
+            Finding::new(
+                format!("{node} is drained{} and receives no new tasks", annotation(&drain.said)),
+                Suggestion::typed(format!("taskd node undrain {node}"), |undrain| {
+                    format!(
+                        "to undo the drain, run {undrain}; to see the tasks still running on the node, run \
+                     taskd node list"
+                    )
+                }),
+            )
+        });
     let kinds = input.paused_kinds.iter().map(|(kind, pause)| {
         Finding::new(
             format!("kind {kind} is paused{}: its tasks are accepted but do not start", annotation(pause)),
@@ -118,5 +130,5 @@ pub(crate) fn operator_settings(input: &StatusInput) -> Vec<Finding> {
             }),
         )
     });
-    paused.chain(kinds).chain(drained).collect()
+    paused.chain(kinds).chain(maintenance).chain(drained).collect()
 }

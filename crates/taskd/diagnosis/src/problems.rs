@@ -30,7 +30,9 @@ const RECENTLY_SEEN_MS: u64 = 3_000;
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let mut findings: Vec<_> = exclusion::findings(input).collect();
     findings.extend(crate::stalls::findings(input));
-    let included = || input.members.iter().filter(|member| !exclusion::covers(input, member));
+    let is_in_service = |member: &&MemberStatus| !input.maintenance.contains(&member.node);
+    let included =
+        || input.members.iter().filter(is_in_service).filter(|member| !exclusion::covers(input, member));
     if input.serving.as_ref().is_some_and(|(node, _)| *node != input.node)
         && (exclusion::own(input).is_none() || !input.is_connected())
         && let Some(condition) = own_condition(input)
@@ -76,6 +78,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     }
     findings.extend(crate::failsafe::finding(input));
     findings.extend(missing(input));
+    findings.extend(crate::failsafe::forgotten(input));
     findings.extend(input.sessionless.iter().filter(|node| **node != input.node).map(|node| {
         let hint = format!("on {node}: check the connection to ZooKeeper, and run taskd doctor");
         Finding::new(sessionless(node), hint)
@@ -174,21 +177,26 @@ fn missing(input: &StatusInput) -> Option<Finding> {
     let names = names(missing.iter().map(|absent| &absent.node));
     // Status shows only the first hint, and this finding precedes that of the waiting tasks.
     let has_fence = |node: &NodeId| input.fences.iter().any(|fence| fence.node == *node);
-    let release = missing.iter().map(|absent| &absent.node).find(|node| has_fence(node));
-    let release = release.map_or_else(String::new, |node| {
-        format!("; if {node} is powered off, run taskd node release {node}")
-    });
+    let is_listed =
+        |node: &NodeId| input.failsafe.as_ref().is_some_and(|it| it.enabled && it.roster.contains(node));
+    let nodes = || missing.iter().map(|absent| &absent.node);
+    let release = match (nodes().find(|node| has_fence(node)), nodes().find(|node| is_listed(node))) {
+        (Some(node), _) => format!("; if {node} is powered off, run taskd node release {node}"),
+        (None, Some(node)) => format!(
+            "; if {node} stays down, power it off and run taskd node release {node} to restore failsafe mode"
+        ),
+        (None, None) => String::new(),
+    };
     if let [absent] = missing.as_slice()
         && let Some(successor) =
             input.members.iter().find(|it| it.address == absent.address && it.node != absent.node)
     {
         let message =
             format!("{names} has been missing for {since}, and {} now has its address", successor.node);
-        let is_listed = input.failsafe.as_ref().is_some_and(|it| it.roster.contains(&absent.node));
         let roster = format!(
             "; failsafe mode also needs taskd node release {names}, once the old machine is powered off"
         );
-        let roster = if is_listed { roster.as_str() } else { "" };
+        let roster = if is_listed(&absent.node) { roster.as_str() } else { "" };
         let removal_hint =
             |removal_hint: &str| format!("if {names} was renamed or replaced, run {removal_hint}{roster}");
         return Some(Finding::new(

@@ -39,6 +39,7 @@ pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterSta
     status.schedules_ahead = input.schedules_ahead;
     status.stalled_work = input.stalled_work;
     status.notification_problems = input.notification_problems.into_iter().map(|it| it.finding).collect();
+    status.maintenance = input.maintenance.into_iter().collect();
     status.paused_kinds = input.paused_kinds;
     (status.paused, status.drained, status.absent) = (input.paused, input.drained, input.absent);
     status

@@ -98,6 +98,7 @@ fn healthy() -> StatusInput {
         paused_kinds: BTreeMap::new(),
         notification_problems: Vec::new(),
         drained: BTreeMap::new(),
+        maintenance: [].into(),
         schedules_ahead: None,
         stalled_work: None,
         absent: Vec::new(),

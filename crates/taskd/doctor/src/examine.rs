@@ -64,6 +64,10 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
         }
         _ => Report::default(),
     };
+    let tokens = match status {
+        Some(_) if settings.config.access.file.is_some() => examine_tokens(client).await,
+        _ => Report::default(),
+    };
     let cluster = match &cluster {
         Ok(status) => checks::cluster::cluster(status),
         Err(_) if settings.is_known() && own.has_run && own.daemon.is_none() => {
@@ -71,7 +75,16 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
         }
         Err(why) => Report::unchecked("cluster", why),
     };
-    Report::all([cluster, coordination.unwrap_or_default(), machine, archive, key_stores, owners])
+    Report::all([cluster, coordination.unwrap_or_default(), machine, archive, key_stores, owners, tokens])
+}
+
+/// Checks the expiry of the tokens. Only an operator can list them, and only on a node of release 0.5 or later.
+async fn examine_tokens(client: &Client) -> Report {
+    match tokio::time::timeout(STATUS_TIMEOUT, client::maintenance::tokens(client)).await {
+        Ok(Ok(list)) => checks::tokens::tokens(&list, ::clock::BootClock.wall().0),
+        Ok(Err(error)) => Report::unchecked(checks::tokens::CHECK, error.to_string()),
+        Err(_) => Report::unchecked(checks::tokens::CHECK, timed_out()),
+    }
 }
 
 /// Checks the owners of the schedules against the access rules in `file`. The error is the reason why that is not possible.

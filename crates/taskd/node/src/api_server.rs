@@ -8,11 +8,15 @@ mod audit;
 mod config;
 mod forward;
 mod history;
+mod impact;
 mod leadership;
+mod maintenance;
+mod members;
 mod restricted;
 mod rollback;
 mod stores;
 mod sync;
+mod tokens;
 mod upgrade;
 mod vips;
 mod workers;
@@ -37,6 +41,7 @@ use proto::failures::{FailureList, GroupScope};
 use proto::gate::{Signal, SignalReceipt};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::level::{self, Feature, FinishUpgrade, UpgradeFinished};
+use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
 use proto::notify::TargetStatus;
 use proto::operate::{Annotation, NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::permit::{Action, Permit};
@@ -45,6 +50,7 @@ use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::ClusterStatus;
 use proto::task::{TaskSpec, TaskView};
+use proto::token::TokenList;
 use proto::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
 use proto::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
@@ -297,7 +303,11 @@ impl Api for ApiServer {
 
     async fn vip_order(self, context: Context, via: Via, order: VipOrder) -> Result<String> {
         match &order {
-            VipOrder::Drain { .. } | VipOrder::Undrain { .. } => self.vip_order_here(context, order).await,
+            VipOrder::Drain { .. } => self.vip_order_here(context, order).await,
+            VipOrder::Undrain { node } => {
+                self.end_maintenance_of(node).await?;
+                self.vip_order_here(context, order).await
+            }
             VipOrder::Move { .. } | VipOrder::Release { .. } => {
                 at_leader!(self, context, via, Vip, vip_order(order), |_| {
                     self.vip_order_here(context, order.clone())
@@ -330,6 +340,9 @@ impl Api for ApiServer {
     }
 
     async fn operate(self, context: Context, via: Via, order: OperateOrder) -> Result<OperateDone> {
+        if let OperateOrder::Undrain { node } = &order {
+            self.end_maintenance_of(node).await?;
+        }
         at_leader!(self, context, via, Operate, operate(order))
     }
 
@@ -517,5 +530,26 @@ impl Api for ApiServer {
         at_leader!(self, context, via, Archive, adopt_archive(cluster), |_| {
             self.required_archive()?.adopt(cluster)
         })
+    }
+
+    async fn set_maintenance(
+        self,
+        context: Context,
+        _: Via,
+        node: NodeId,
+        request: Option<MaintenanceRequest>,
+    ) -> Result<MaintenanceStatus> {
+        match request {
+            Some(request) => Box::pin(self.enter_maintenance(context, node, request)).await,
+            None => Box::pin(self.exit_maintenance(context, node)).await,
+        }
+    }
+
+    async fn maintenance(self, context: Context, _: Via, node: NodeId) -> Result<MaintenanceStatus> {
+        Box::pin(self.progress(context, &node, self.is_in_maintenance(&node))).await
+    }
+
+    async fn tokens(self, _: Context, via: Via) -> Result<TokenList> {
+        Ok(self.token_list(via).await)
     }
 }

@@ -11,15 +11,19 @@ use proto::leader::{
     Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLeading, OutcomeReport, Padding,
 };
 use proto::placement::NODE_LABEL;
+use proto::vip::ServiceName;
 use proto::{AttemptId, NodeId};
 use quorum::{Marks, View};
 use runner::LinkError;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
+use vip::connections::{Connection, Table};
+use vip::impact::Trial;
 
 use crate::node_state::StateWatch;
 use crate::reach::MemberProbe;
 use crate::standby::{self, StandbyHandle};
+use crate::vips;
 use client::net::{Peers, evict_if_silent};
 
 /// Timeout of a runner's report of finished attempts. Long enough for the leader to write to disk.
@@ -196,6 +200,7 @@ pub(crate) struct LeaderServer {
     pub(crate) standby: StandbyHandle,
     pub(crate) probe: MemberProbe,
     pub(crate) failsafe: failsafe::Handle,
+    pub(crate) vip_connections: Table,
     pub(crate) marks: Arc<Marks>,
     pub(crate) clock: SharedClock,
 }
@@ -254,6 +259,19 @@ impl LeaderRpc for LeaderServer {
 
     async fn promise(self, _: Context, request: PromiseRequest) -> PromiseResponse {
         self.failsafe.promise(&request)
+    }
+
+    async fn try_services(self, _: Context, text: String, run_scripts: bool) -> Result<Trial, String> {
+        vips::try_services(&self.node_state, text, run_scripts).await
+    }
+
+    async fn connections(
+        self,
+        _: Context,
+        service: ServiceName,
+        known: u64,
+    ) -> Result<Option<Vec<Connection>>, String> {
+        vips::connections(&self.node_state, &self.vip_connections, &service, known).await
     }
 
     async fn outcomes(self, _: Context, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {

@@ -35,7 +35,7 @@ use crate::standby::Reader;
 use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::Watchdog;
 use crate::supervisor::{self, Components, StopReport, StopRequester, Supervisor};
-use crate::vips::AddressAccess;
+use crate::vips::{AddressAccess, ConnectionResetter};
 
 /// The maximum time to wait for the background tasks, such as the standby reader, after the rest of the node has stopped.
 const BACKGROUND_STOP_TIMEOUT: Duration = Duration::from_millis(200);
@@ -97,6 +97,13 @@ impl NodeTask {
         let notifiers = notifiers.run(servers.api.options.status.clone(), ending.clone());
         reading.spawn(stalls.notifier.watch("the term monitor", lifecycle::boxed(notifiers)));
         reading.spawn(stalls.quorum.watch("the prober", lifecycle::boxed(prober.run(ending.clone()))));
+        let resetter = ConnectionResetter {
+            node_state: servers.node_state.clone(),
+            peers: servers.api.options.peers.clone(),
+        };
+        reading.spawn(
+            stalls.vip.watch("the connection resetter", lifecycle::boxed(resetter.run(ending.clone()))),
+        );
         reading.spawn(servers.encryption.clone().keep(Arc::clone(&clock), ending.clone()));
         supervisor::record(&failpoints, &clock, "open", "listener");
         stalls.listener.phase("Listening", clock.now());

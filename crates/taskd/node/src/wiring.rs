@@ -280,6 +280,7 @@ impl Resources {
                 standby,
                 probe: prober.members.clone(),
                 failsafe: failsafe.clone(),
+                vip_connections: vip::connections::Table::default(),
                 marks,
                 clock: Arc::clone(clock),
             },

@@ -86,7 +86,7 @@ impl Ticker {
         none_left(self.ticks.to_str().unwrap(), SOON).await;
     }
 
-    async fn succeeds_in_its_first_attempt(&self, cluster: &Cluster) {
+    pub(crate) async fn succeeds_in_its_first_attempt(&self, cluster: &Cluster) {
         std::fs::write(self.ticks.with_extension("end"), "").unwrap();
         let task = cluster.reaches(&self.id, &["succeeded"]).await;
         assert_eq!(task["attempts"].as_array().unwrap().len(), 1, "{task:#}");

@@ -32,6 +32,7 @@ mod http;
 mod incident;
 mod jobs;
 mod library;
+mod maintenance;
 mod metrics;
 mod node_faults;
 mod nodes;

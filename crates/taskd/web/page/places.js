@@ -1,6 +1,7 @@
 // Where everything is: the nodes with their slots, and which of them holds which virtual IP.
 import { plural, span } from "./format.js";
 import { now } from "./api.js";
+import { maintenanceButton, maintenanceNote } from "./maintenance.js";
 import { head, named, some, toTasks, toVip } from "./parts.js";
 import { ofVip, state } from "./states.js";
 import { led, s } from "./store.js";
@@ -29,16 +30,18 @@ export function nodes() {
   return html`<section class=${s.nodes ? "" : "fresh"}>
   <h2>Nodes</h2>
   <table class="nodes">
-    ${head(["Node"], ["State"], ["Slots"], ["Labels", "wide"], ["Last seen", "wide number"])}
+    ${head(["Node"], ["State"], ["Slots"], ["Labels", "wide"], ["Last seen", "wide number"], [html`<span class="unseen">Actions</span>`])}
     <tbody>${repeat(shown, ({ node }) => node, (node) => html`<tr>
       <th scope="row"><a class="open" href=${toTasks({ node: node.node })}>${node.node}</a> <small>${s.status.leader?.node === node.node ? (led() ? "leader" : "former leader") : nothing}</small></th>
       <td>${state(node.state)}</td>
       <td>${node.state === "gone" ? gone(node) : slots(node)}</td>
       <td class="wide dim"><span class="clamp">${says(node) ?? Object.entries(node.labels).filter(([key]) => key !== "node").map((pair) => html`${named(pair.join("="))} `)}</span></td>
       <td class="wide number dim">${node.heard_ms === null || node.heard_ms === undefined ? "–" : `${span(node.heard_ms + now() - (s.known.nodes ?? s.known.status))} ago`}</td>
+      <td class="number">${s.nodes ? maintenanceButton(node.node) : nothing}</td>
     </tr>`)}</tbody>
   </table>
   ${more}
+  ${everyNode().filter(({ node }) => maintenanceNote(node)).map(({ node }) => html`<p class="maintenance"><b>${node}</b> is ${maintenanceNote(node)}</p>`)}
   ${s.status.failsafe ? html`<p class="dim">Failsafe mode: ${failsafe(s.status.failsafe)}</p>` : nothing}
 </section>`;
 }
@@ -50,9 +53,9 @@ function failsafe({ enabled, active, problem }) {
 }
 
 /** What is special about a node, in the words of whoever knows. */
-function says({ note, fault, drain }) {
+function says({ node, note, fault, drain }) {
   if (fault) return named(fault.words);
-  if (!drain) return note;
+  if (!drain || maintenanceNote(node)) return note;
   const { by, reason } = drain.said;
   return named(`drained${by ? ` by ${by}` : ""}${reason ? `: ${reason}` : ""}`);
 }

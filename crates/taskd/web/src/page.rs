@@ -47,6 +47,7 @@ files![
     "keys.js",
     "layout.js",
     "live.js",
+    "maintenance.js",
     "messages.js",
     "orders.js",
     "output.js",

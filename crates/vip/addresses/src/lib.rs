@@ -8,14 +8,17 @@
 //! | [`local_db`] | the file that records each address before it is added |
 //! | [`clean`] | removes the addresses that an earlier daemon left |
 //! | [`guard`] | a process that removes the addresses when the daemon is dead or hangs |
+//! | [`tcp`] | lists the connections of addresses, and makes their clients notice a takeover |
 //! | [`program`] | runs external programs without the daemon's capabilities |
 //!
 //! The crate `vip` decides which node holds an address; this crate has no knowledge of the cluster.
 
 pub mod announce;
+mod checksum;
 pub mod clean;
 pub mod guard;
 mod huge_pages;
 pub mod local_db;
 pub mod net;
 pub mod program;
+pub mod tcp;

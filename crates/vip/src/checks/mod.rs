@@ -17,8 +17,10 @@
 mod count;
 mod probe;
 mod results;
+mod trial;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -168,10 +170,7 @@ impl Checks {
                 weighted.extend((check.weight != 0).then(|| (id, check.key())));
             }
             before.iter().for_each(|running| running.task.abort());
-            let places = service.vips.iter().map(|vip| (vip.interface.clone(), vip.address.addr()));
-            let places =
-                places.chain(service.routes.iter().map(|route| (route.interface.clone(), route.source)));
-            rows.insert(name.clone(), Configured { places: places.collect(), checks, weighted });
+            rows.insert(name.clone(), Configured { places: places(service), checks, weighted });
         }
         old.values().flatten().for_each(|running| running.task.abort());
         // Configure the services first, because a result for an unknown check is discarded.
@@ -201,6 +200,12 @@ impl Checks {
     pub async fn finish(mut self) {
         self.tasks.shutdown().await;
     }
+}
+
+/// Returns the addresses that a service's interfaces or roles must be able to carry, including the sources of its routes.
+fn places(service: &Service) -> Vec<(String, IpAddr)> {
+    let vips = service.vips.iter().map(|vip| (vip.interface.clone(), vip.address.addr()));
+    vips.chain(service.routes.iter().map(|route| (route.interface.clone(), route.source))).collect()
 }
 
 /// Watches the interfaces, so that a lost carrier makes the node unhealthy immediately instead of at the next health check.

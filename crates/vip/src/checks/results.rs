@@ -85,6 +85,17 @@ impl CheckResults {
         }
     }
 
+    pub(super) fn state_of(&self, service: &ServiceName, check: CheckId) -> Option<State> {
+        let known = self.known.lock();
+        known
+            .services
+            .get(service)?
+            .checks
+            .iter()
+            .find(|(id, ..)| *id == check)
+            .map(|(.., state)| state.clone())
+    }
+
     /// Returns the failing weighted checks of a service with their reasons, or `None` until all checks have a result.
     pub(super) fn failed_checks(&self, service: &ServiceName) -> Option<BTreeMap<String, String>> {
         let known = self.known.lock();

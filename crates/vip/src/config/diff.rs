@@ -91,6 +91,7 @@ fn compare(old: &Service, new: &Service, lines: &mut Vec<String>) {
     setting("failback_delay", duration(old.failback_delay), duration(new.failback_delay));
     setting("hold_down", duration(old.hold_down), duration(new.hold_down));
     setting("takeover_grace", duration(old.takeover_grace), duration(new.takeover_grace));
+    setting("reset_connections", old.reset_connections.to_string(), new.reset_connections.to_string());
     entries("check", &old.checks, &new.checks, lines);
     entries("route", &old.routes, &new.routes, lines);
     let before = lines.len();

@@ -1,13 +1,13 @@
-//! Detects the service settings that release 0.2.0 rejects.
+//! Detects the service settings that earlier releases reject.
 
 use proto::level::Feature;
 use sections::Section;
 
-/// Returns a feature that the `[service.NAME]` sections use, or `None` if every release can read them.
+/// Returns the newest feature that the `[service.NAME]` sections use, or `None` if every release can read them.
 /// Examines the text rather than the parsed services, because an older node also rejects a key that has its default value.
 pub fn required_feature(root: &mut Section<'_, '_>) -> Option<Feature> {
     let services = root.take("service")?.value.get_ref().as_table()?;
-    services.values().find_map(|service| {
+    let features = services.values().filter_map(|service| {
         let service = service.get_ref();
         let entries = |key: &str| {
             let list = service.get(key).and_then(|list| list.get_ref().as_array());
@@ -17,6 +17,7 @@ pub fn required_feature(root: &mut Section<'_, '_>) -> Option<Feature> {
         let any_has = |list, key: &str| entries(list).any(|entry| entry.get(key).is_some());
         let mut addresses = entries("vips").filter_map(|vip| vip.get("address")?.get_ref().as_str());
         let features = [
+            (has("reset_connections"), Feature::ConnectionResets),
             (has("priority"), Feature::ServicePriorities),
             (has("failback_delay"), Feature::FailbackDelays),
             (has("routes"), Feature::ServiceRoutes),
@@ -27,5 +28,6 @@ pub fn required_feature(root: &mut Section<'_, '_>) -> Option<Feature> {
             (addresses.any(|address| !address.contains('/')), Feature::AddressesWithoutPrefix),
         ];
         features.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
-    })
+    });
+    features.min_by_key(|feature| std::cmp::Reverse(feature.level()))
 }

@@ -91,6 +91,8 @@ pub struct Service {
     pub routes: Vec<Route>,
     /// The scripts that run when the service's state on a node changes (`hook`).
     pub hooks: Vec<Hook>,
+    /// True if a new holder resets the TCP connections that clients had to the previous one (`reset_connections`, default false).
+    pub reset_connections: bool,
 }
 
 impl Service {
@@ -110,6 +112,7 @@ impl Service {
             failback_delay: Duration::ZERO,
             routes: Vec::new(),
             hooks: Vec::new(),
+            reset_connections: false,
         }
     }
 

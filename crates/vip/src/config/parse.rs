@@ -109,6 +109,7 @@ fn service(
     service.failback = section.flag(problems, "failback", service.failback);
     service.failback_delay =
         section.duration(problems, "failback_delay", Duration::ZERO, Duration::ZERO..=DAY);
+    service.reset_connections = section.flag(problems, "reset_connections", service.reset_connections);
     service.spread = section.take("spread").and_then(|field| short(&field, problems, "a group name"));
     service.hold_down = section.duration(problems, "hold_down", service.hold_down, Duration::ZERO..=DAY);
     service.takeover_grace =

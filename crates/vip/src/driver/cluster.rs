@@ -361,9 +361,7 @@ impl Driver {
             match self.services.get_mut(service) {
                 Some(local) => {
                     local.revision = self.cluster.config_revision;
-                    if local.define(definition.clone(), &facts) {
-                        changed.push((service.clone(), Event::Redefined));
-                    }
+                    self.define(service, definition.clone());
                     changed.push((service.clone(), Event::Grace(definition.takeover_grace)));
                 }
                 None => {

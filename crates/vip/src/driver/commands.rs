@@ -6,10 +6,12 @@ use clock::Instant;
 use promises::{SERVICE_GRACE, SharedLedger};
 use proto::vip::{Drained, ServiceName, VipOrder};
 use proto::{FencingToken, NodeId};
+use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, Seen};
 use super::{Driver, Mode};
-use crate::handle::{OrderError, Request};
+use crate::handle::OrderError;
+use crate::impact::Fleet;
 use crate::placer::{Assigned, ClusterState, Event, Known, Order, RunningPlacer};
 
 /// Placer of the current term of leadership: decides which nodes should hold each service. Exists only while this node is the
@@ -105,8 +107,7 @@ impl Driver {
         call(&mut active.placer, state.as_ref());
     }
 
-    pub(super) fn request(&mut self, request: Request) {
-        let Request { order, reply } = request;
+    pub(super) fn request(&mut self, order: VipOrder, reply: oneshot::Sender<Result<String, OrderError>>) {
         let order = match order {
             VipOrder::Move { service, to } => Order::Move(service, to),
             VipOrder::Release { service } => Order::Release(service),
@@ -171,6 +172,13 @@ fn aftermath(cluster: &Cluster, me: &NodeId, node: &NodeId) -> String {
         .filter(|(_, seen)| holds(seen))
         .map(|(service, _)| service.to_string())
         .collect();
+    let no_drains = BTreeMap::new();
+    let drained = cluster.drained.as_ref().unwrap_or(&no_drains);
+    let stranded =
+        Fleet { config: &cluster.config, reports: &cluster.reports, drained }.stranded_without(node);
+    if !stranded.is_empty() {
+        return format!("{}; to undo, run: taskd vip undrain {node}", stranded.join("; "));
+    }
     let takes_part = node == me || cluster.reports.contains_key(node);
     match (held.is_empty(), takes_part) {
         (false, _) => format!(
@@ -186,7 +194,7 @@ fn aftermath(cluster: &Cluster, me: &NodeId, node: &NodeId) -> String {
     }
 }
 
-fn no_session(node: &NodeId, reply: tokio::sync::oneshot::Sender<Result<String, OrderError>>) {
+fn no_session(node: &NodeId, reply: oneshot::Sender<Result<String, OrderError>>) {
     let what = format!(
         "nothing was changed: {node} has no session with the coordination service; check taskd \
          cluster status, or use --addr to connect to another node"

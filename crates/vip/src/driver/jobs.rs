@@ -34,6 +34,7 @@ pub(super) enum Job {
     /// The node's report was written, or the write failed.
     Reported(Result<Box<NodeReport>, String>),
     Ordered,
+    Tried,
     /// Services that this session holds according to the coordination service, or `None` if they could not be listed.
     Audited(Generation, Option<BTreeSet<ServiceName>>),
     Disowned,
@@ -83,6 +84,7 @@ impl Driver {
             Job::Reported(report) => self.reported(report),
             Job::Audited(generation, own) => self.audited(generation, own),
             Job::Disowned => {}
+            Job::Tried => self.trials_running = self.trials_running.saturating_sub(1),
             Job::Ordered => self.commands_running = self.commands_running.saturating_sub(1),
         }
     }

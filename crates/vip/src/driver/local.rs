@@ -17,8 +17,7 @@ use crate::announce::{Announcements, Port};
 use crate::checks::{Links, master, master_name};
 use crate::config::{HookEvent, Service};
 use crate::holder::timing::Remaining;
-use crate::holder::writer::{AddressWriter, AfterWrite, Step};
-use crate::holder::{Core, Effect, Event, PutDone, PutEnd};
+use crate::holder::{Core, Effect, Event, PutEnd};
 use crate::hooks::Moment;
 use crate::local_db::Entry;
 use crate::net::{BackendKind, Mac};
@@ -34,6 +33,8 @@ pub(super) struct Local {
     pub(super) revision: u64,
     /// Interface and address of each virtual IP of the service. Roles are already replaced by this machine's interfaces.
     pub(super) places: Vec<(String, IpNet)>,
+    /// The addresses that the latest change of the definition has added; see [`is_staged`](Self::is_staged).
+    pub(super) staged: BTreeSet<IpAddr>,
     pub(super) hold: Option<Holding>,
     /// IDs and versions from when this node took the service; needed to release it.
     pub(super) taken: Option<store::Taken>,
@@ -51,6 +52,8 @@ pub(super) struct Local {
     pub(super) state: HookEvent,
     /// The reason that a route could not be written.
     pub(super) route_error: Option<String>,
+    /// The latest failure of a hook since the addresses were added or removed, and its time.
+    pub(super) failed_hook: Option<(String, Instant)>,
 }
 
 impl Local {
@@ -67,6 +70,7 @@ impl Local {
             definition,
             revision: 0,
             places,
+            staged: BTreeSet::new(),
             hold: None,
             taken: None,
             announcements,
@@ -78,17 +82,13 @@ impl Local {
             failed_checks: None,
             state: HookEvent::Stop,
             route_error: None,
+            failed_hook: None,
         }
     }
 
-    /// Adopts the service's new configuration; returns whether its addresses, their interfaces or their labels changed.
-    pub(super) fn define(&mut self, definition: Service, facts: &Facts) -> bool {
-        let new = places(&definition, facts);
-        let labels = |service: &Service| service.vips.iter().map(|vip| vip.label.clone()).collect::<Vec<_>>();
-        let changed = new != self.places || labels(&definition) != labels(&self.definition);
-        self.definition = definition;
-        self.places = new;
-        changed
+    /// Returns true if the address was added to the held service, and may not be written to the kernel yet.
+    pub(super) fn is_staged(&self, address: IpAddr) -> bool {
+        self.core.is_amending() && self.staged.contains(&address)
     }
 
     /// Returns the remaining authority over the addresses. `now` has to be read just before the call.
@@ -103,9 +103,11 @@ impl Local {
         self.places.iter().any(|(on, _)| on == interface)
     }
 
-    /// Returns the interfaces on which the service's addresses are announced, each with its addresses.
-    fn ports(&self, links: &Links) -> Vec<(Port, Vec<IpAddr>)> {
-        ports(&self.places, links)
+    /// Returns the interfaces on which the service's addresses are announced, each with its addresses. With `staged`, returns the
+    /// [staged](Self::is_staged) addresses instead of the others.
+    fn ports(&self, links: &Links, staged: bool) -> Vec<(Port, Vec<IpAddr>)> {
+        let places = self.places.iter().filter(|(_, address)| self.is_staged(address.addr()) == staged);
+        ports(&places.cloned().collect::<Vec<_>>(), links)
     }
 
     /// Returns a warning if one of the service's interfaces is a port of a bridge or bond, because the bridge or bond should be
@@ -127,7 +129,7 @@ impl Local {
 
 /// Returns the interfaces on which these addresses are announced, each with its addresses. Skips interfaces that are missing or
 /// have no hardware address.
-fn ports(places: &[(String, IpNet)], links: &Links) -> Vec<(Port, Vec<IpAddr>)> {
+pub(super) fn ports(places: &[(String, IpNet)], links: &Links) -> Vec<(Port, Vec<IpAddr>)> {
     let mut ports: BTreeMap<&str, Vec<IpAddr>> = BTreeMap::new();
     for (interface, address) in places {
         ports.entry(interface).or_default().push(address.addr());
@@ -142,7 +144,7 @@ fn ports(places: &[(String, IpNet)], links: &Links) -> Vec<(Port, Vec<IpAddr>)> 
     ports.into_iter().filter_map(port).collect()
 }
 
-fn places(definition: &Service, facts: &Facts) -> Vec<(String, IpNet)> {
+pub(super) fn places(definition: &Service, facts: &Facts) -> Vec<(String, IpNet)> {
     let place = |vip: &crate::config::Vip| (facts.interface(&vip.interface).to_owned(), vip.address);
     definition.vips.iter().map(place).collect()
 }
@@ -227,7 +229,7 @@ impl Driver {
                 }
                 return Some(Event::Put(done));
             }
-            Effect::Remove => return Some(Event::Removed(self.remove(service))),
+            Effect::Remove => return Some(Event::Removed(self.remove_where(service, |_| true))),
             Effect::Announce => {
                 let now = self.options.clock.now();
                 if let Some(local) = self.services.get_mut(service) {
@@ -251,6 +253,12 @@ impl Driver {
                 if let Some(port) = self.services.get(service).and_then(|local| local.on_ports(&links)) {
                     self.note(Some(service), port);
                 }
+            }
+            Effect::Amended => {
+                self.listen(service);
+                self.hook(service, Moment::Take);
+                self.run_hooks(service, HookEvent::Take);
+                self.note(Some(service), "addresses changed".to_owned());
             }
             Effect::Removed => {
                 self.hook(service, Moment::Release);
@@ -281,7 +289,8 @@ impl Driver {
     /// Runs the operator's hook program for `moment`. A dry run only logs it, because the program would rely on addresses that do
     /// not exist.
     fn hook(&mut self, service: &ServiceName, moment: Moment) {
-        let Some(local) = self.services.get(service) else { return };
+        let Some(local) = self.services.get_mut(service) else { return };
+        local.failed_hook = None;
         let addresses: Vec<_> = local.places.iter().map(|(_, address)| *address).collect();
         if !self.dry() {
             self.hooks.run(service, moment, &addresses);
@@ -304,7 +313,10 @@ impl Driver {
         };
         let entries: Vec<_> = local.places.iter().map(entry).collect();
         local.recorded.extend(entries.iter().cloned());
-        let guarded: Vec<_> = entries.iter().map(|entry| (entry.link, entry.address)).collect();
+        // An address can be in the kernel with the prefix length of a single host.
+        let forms = |entry: &Entry| [(entry.link, entry.address), (entry.link, entry.address.addr().into())];
+        let mut guarded: Vec<_> = entries.iter().flat_map(forms).collect();
+        guarded.dedup();
         let now = self.options.clock.now();
         let until = now + local.remaining(now).longest();
         let name = service.clone();
@@ -328,7 +340,7 @@ impl Driver {
     fn probe(&mut self, service: &ServiceName, ticket: u64) {
         let links = self.links.borrow().clone();
         let Some(local) = self.services.get(service) else { return };
-        let ports = local.ports(&links);
+        let ports = local.ports(&links, local.core.is_amending());
         let (announcer, policy, name) = (self.options.announcer.clone(), self.options.probe, service.clone());
         let crashed = Err("the probe panicked".to_owned());
         self.spawn(
@@ -345,68 +357,6 @@ impl Driver {
         );
     }
 
-    /// Adds all addresses of a service to the kernel, or renews their lifetimes. Reads the clock before and after each write,
-    /// because an address that is written too late would stay too long.
-    fn put(&mut self, service: &ServiceName, grace: std::time::Duration) -> PutDone {
-        let (clock, backend, failpoints) =
-            (self.options.clock.clone(), self.options.backend.clone(), self.options.drill.clone());
-        let links = self.links.borrow().clone();
-        let nothing = PutDone { written: None, end: PutEnd::OutsideLease };
-        // The guard may still have an older deadline.
-        self.update_guard(service);
-        let Some(local) = self.services.get_mut(service) else { return nothing };
-        let fresh =
-            self.connected.as_ref().map(|connected| connected.control.timing.term()).unwrap_or_default();
-        let mut writer = AddressWriter::new(local.places.len(), grace, fresh, failpoints);
-        loop {
-            let now = clock.now();
-            match writer.next(now, local.remaining(now)) {
-                Step::Done(done) => return done,
-                Step::Write { index, valid_s } => {
-                    let Some((interface, address)) = local.places.get(index) else { return nothing };
-                    let Some(link) = links.get(interface).map(|link| link.link) else {
-                        let why = format!("interface {interface} not found");
-                        writer.after_write(Err(why), now, local.remaining(now));
-                        continue;
-                    };
-                    if !local.put.contains(&(link, *address)) {
-                        local.put.push((link, *address));
-                    }
-                    let result = match local.definition.vips.get(index).and_then(|vip| vip.label.as_deref()) {
-                        Some(label) => backend.put_labeled(link, *address, valid_s, label),
-                        None => backend.put(link, *address, valid_s),
-                    };
-                    if matches!(result, Err(crate::net::NetError::Foreign { .. })) {
-                        // The address belongs to another program, which has to remove it itself.
-                        local.put.retain(|put| *put != (link, *address));
-                    }
-                    let result = result.map_err(|error| error.to_string());
-                    let now = clock.now();
-                    if writer.after_write(result, now, local.remaining(now)) == AfterWrite::Remove
-                        && let Err(error) = backend.remove(link, *address)
-                    {
-                        // The core retries the removal.
-                        tracing::warn!(%error, "cannot immediately remove an address that was added after the lease expired");
-                    }
-                }
-            }
-        }
-    }
-
-    fn remove(&mut self, service: &ServiceName) -> Result<(), String> {
-        let backend = self.options.backend.clone();
-        let Some(local) = self.services.get_mut(service) else { return Ok(()) };
-        let mut failures = Vec::new();
-        local.put.retain(|(link, address)| match backend.remove(*link, *address) {
-            Ok(_) => false,
-            Err(error) => {
-                failures.push(format!("{address}: {error}"));
-                true
-            }
-        });
-        if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
-    }
-
     /// Sends the announcements of virtual IPs that are due.
     pub(super) fn announce_due(&mut self) {
         let (now, links) = (self.options.clock.now(), self.links.borrow().clone());
@@ -414,7 +364,7 @@ impl Driver {
             // Checked at the last moment: this process may have been stopped, and another node may hold the service now.
             let holds = !local.remaining(self.options.clock.now()).longest().is_zero();
             if local.announcements.due(now, &mut self.rng) && holds && local.core.may_announce() {
-                for (port, addresses) in local.ports(&links) {
+                for (port, addresses) in local.ports(&links, false) {
                     if let Err(error) = self.options.announcer.announce(&port, &addresses) {
                         tracing::warn!(%service, %error, "cannot announce the addresses");
                     }
@@ -428,7 +378,7 @@ impl Driver {
         let links = self.links.borrow().clone();
         let Some(local) = self.services.get_mut(service) else { return };
         local.stop_listening();
-        for (port, addresses) in local.ports(&links) {
+        for (port, addresses) in local.ports(&links, false) {
             let mut listening = match self.options.announcer.listen(&port, addresses) {
                 Ok(listening) => listening,
                 Err(error) => {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proto::vip::{Backend, LocalPhase, ServiceName};
 use tokio::time;
 
+use super::addresses::describe_copy;
 use super::jobs::Job;
 use super::local::Local;
 use super::{Driver, RESCAN_DELAY};
@@ -43,6 +44,10 @@ impl Driver {
     }
 
     fn address_gone(&mut self, gone: &Address) {
+        self.other_removed(gone.link, gone.address);
+        if self.own_removals.remove(&(gone.link, gone.address)) {
+            return;
+        }
         let has = |put: &[(u32, ipnet::IpNet)]| put.contains(&(gone.link, gone.address));
         let service =
             self.services.iter().find(|(_, local)| has(&local.put)).map(|(service, _)| service.clone());
@@ -56,6 +61,11 @@ impl Driver {
     /// Writes an address of this node again if another program gave it an unlimited lifetime or another owner's tag. Nothing
     /// would remove such an address after a crash of the daemon.
     fn address_set(&mut self, set: &Address) {
+        if self.is_other(set) {
+            self.other_added(set.link, set.address);
+        } else {
+            self.other_removed(set.link, set.address);
+        }
         let tagged = set.ours || !self.options.backend.keeps_tags();
         if tagged && set.valid_for.is_some() {
             return;
@@ -137,6 +147,12 @@ impl Driver {
             return;
         }
         self.take_links(interfaces.into_iter().map(|link| (link.name.clone(), link)).collect());
+        self.own_removals.clear();
+        let others = addresses.iter().filter(|address| self.is_other(address));
+        let others: BTreeSet<_> = others.map(|address| (address.link, address.address)).collect();
+        let gone: Vec<_> = self.others.iter().filter(|known| !others.contains(known)).collect();
+        gone.into_iter().for_each(|(link, address)| self.other_removed(link, address));
+        others.into_iter().for_each(|(link, address)| self.other_added(link, address));
         let missing = |(link, address): &&(u32, ipnet::IpNet)| {
             !addresses.iter().any(|there| there.link == *link && there.address == *address)
         };
@@ -153,6 +169,7 @@ impl Driver {
     pub(super) fn take_facts(&mut self) {
         let facts = self.facts.borrow_and_update().clone();
         self.hooks.configure(facts.hooks.clone());
+        self.services.values_mut().for_each(|local| local.failed_hook = None);
         self.options.facts = facts;
         self.note(None, "reloaded the node configuration file".to_owned());
         self.take_config();
@@ -182,6 +199,9 @@ impl Driver {
             && let Some(node) = self.real_node()
         {
             return Some(format!("this node is in dry-run mode and {node} is not"));
+        }
+        if let Some(copy) = self.stale_copy(&local.places, &local.put) {
+            return Some(describe_copy(&copy));
         }
         let holds = local.since.0 != LocalPhase::Idle;
         match self.health.borrow().get(service) {

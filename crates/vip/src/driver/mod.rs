@@ -3,6 +3,7 @@
 //! The loop awaits nothing but the next event. Slow calls (coordination service, disk, network) run in tasks that it joins, and
 //! their results come back as events. Writing and removing addresses are direct calls of about 50 µs each.
 
+mod addresses;
 mod cluster;
 mod commands;
 mod failsafe;
@@ -10,18 +11,21 @@ mod jobs;
 mod lease;
 mod local;
 mod machine;
+mod others;
 mod prepare;
 mod publish;
 mod repeats;
 mod routes;
 mod states;
+mod trial;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Instant;
 use coord::{Generation, GroupLease, LeaseState, LinkState};
+use ipnet::IpNet;
 use proto::vip::{NodeReport, ServiceName, VipEvent};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -50,6 +54,7 @@ use failsafe::PromiseRequests;
 use futures::future::OptionFuture;
 use jobs::Job;
 use local::Local;
+use others::OtherAddresses;
 pub(crate) use prepare::Prepared;
 
 /// Upper bound on the queued messages about leases and address conflicts. The tasks that send them wait while the queue is full.
@@ -131,8 +136,12 @@ pub(crate) struct Driver {
     watch: Option<Watch>,
     look_at: Option<time::Instant>,
     looking: bool,
-    /// Number of changes of interfaces so far. A list of interfaces that was requested before the latest change is discarded.
+    /// Number of changes of interfaces and other programs' addresses so far. A list that was requested before the latest change is
+    /// discarded.
     link_events: u64,
+    others: OtherAddresses,
+    /// The addresses that this node has removed, until the kernel has reported their removal.
+    own_removals: BTreeSet<(u32, IpNet)>,
     checks: Checks,
     health: watch::Receiver<Arc<Fitnesses>>,
     hooks: HookRunner,
@@ -148,6 +157,7 @@ pub(crate) struct Driver {
     jobs: JoinSet<Job>,
     /// Number of operator commands in progress.
     commands_running: usize,
+    trials_running: usize,
     /// Result to assume for each background task if it crashes.
     on_crash: HashMap<Id, Job>,
     passing_on: JoinSet<()>,
@@ -192,9 +202,11 @@ impl Driver {
             guard_status,
             links,
             watch: Some(watch),
-            look_at: None,
+            look_at: Some(time::Instant::now()),
             looking: false,
             link_events: 0,
+            others: OtherAddresses::default(),
+            own_removals: BTreeSet::new(),
             checks,
             health,
             hooks,
@@ -208,6 +220,7 @@ impl Driver {
             active_placer: None,
             jobs: JoinSet::new(),
             commands_running: 0,
+            trials_running: 0,
             on_crash: HashMap::new(),
             passing_on: JoinSet::new(),
             notices: mpsc::channel(NOTICES_MAX),
@@ -298,6 +311,7 @@ impl Driver {
         // Forwarding tasks have no result.
         while self.passing_on.try_join_next().is_some() {}
         self.dirty |= !matches!(event, Event::Commit(_) | Event::Due);
+        self.expire_hook_failures();
         match event {
             Event::Mode(mode) => {
                 self.mode = mode;
@@ -310,7 +324,10 @@ impl Driver {
                     self.feed_all(&HolderEvent::Stop);
                 }
             }
-            Event::Request(request) => self.request(request),
+            Event::Request(Request::Order { order, reply }) => self.request(order, reply),
+            Event::Request(Request::Trial { config, run_scripts, reply }) => {
+                self.try_services(&config, run_scripts, reply)
+            }
             Event::Control => self.take_control(),
             Event::Facts => self.take_facts(),
             Event::Change(Some(change)) => self.changes(change),
@@ -324,10 +341,7 @@ impl Driver {
             Event::Net(event) => self.net(event),
             Event::Health => self.refresh_health(),
             Event::Guard => self.guard_changed(),
-            Event::Hook(failure) => {
-                let service = failure.service.clone();
-                self.note(Some(&service), failure.what);
-            }
+            Event::Hook(failure) => self.hook_failed(failure),
             Event::Job(Ok((id, job))) => {
                 self.on_crash.remove(&id);
                 self.done(job);

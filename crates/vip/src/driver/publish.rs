@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::vip::{Backend, Conflict, LocalService, NodeReport, ServiceName};
+use proto::vip::{Backend, Conflict, LocalPhase, LocalService, NodeReport, ServiceName};
 use tokio::time;
 
 use super::cluster::{Cluster, Seen};
@@ -77,6 +77,9 @@ impl Driver {
                 let interface = on.map(|(interface, _)| interface.clone()).unwrap_or_default();
                 Conflict { address: foreign.address, mac: foreign.mac.to_string(), interface }
             });
+            let is_idle = local.since.0 == LocalPhase::Idle;
+            let conflict =
+                conflict.or_else(|| self.stale_copy(&local.places, &local.put).filter(|_| is_idle));
             let status = LocalService {
                 unfit: local.core.unhealthy().map(str::to_owned),
                 phase: local.since.0,
@@ -84,6 +87,7 @@ impl Driver {
                 note: local.core.note().map(str::to_owned).or_else(|| local.route_error.clone()),
                 conflict,
                 failed_checks: local.failed_checks.clone(),
+                failed_hook: local.failed_hook.as_ref().map(|(failure, _)| failure.clone()),
             };
             (service.clone(), status)
         };

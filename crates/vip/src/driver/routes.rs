@@ -21,7 +21,7 @@ impl Driver {
             Some(Route::new(route.to, route.via, link, route.metric))
         };
         let mut error = None;
-        for source in local.definition.addresses() {
+        for source in local.definition.addresses().filter(|source| !local.is_staged(*source)) {
             let routes = local.definition.routes.iter().filter(|route| route.source == source);
             let mut routes: Vec<_> = routes.filter_map(resolve).collect();
             // Direct routes are added first, because a gateway may be reachable only through one.

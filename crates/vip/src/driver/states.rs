@@ -5,14 +5,36 @@
 //!              └──► take
 //! ```
 
+use std::time::Duration;
+
 use proto::vip::ServiceName;
 
 use super::{Driver, Mode};
 use crate::checks::ServiceHealth;
 use crate::config::HookEvent;
-use crate::hooks::shown;
+use crate::hooks::{Failure, shown};
+
+/// The time for which a node without the addresses reports a failed hook. The holder reports one until it releases the service.
+const FAILURE_SHOWN: Duration = Duration::from_secs(3_600);
+
+/// The maximum length of a hook's failure in the node's report.
+const FAILURE_BYTES_MAX: usize = 300;
 
 impl Driver {
+    pub(super) fn hook_failed(&mut self, Failure { service, what }: Failure) {
+        if let Some(local) = self.services.get_mut(&service) {
+            local.failed_hook = Some((text::excerpt(&what, FAILURE_BYTES_MAX), self.options.clock.now()));
+        }
+        self.note(Some(&service), what);
+    }
+
+    pub(super) fn expire_hook_failures(&mut self) {
+        let now = self.options.clock.now();
+        for local in self.services.values_mut().filter(|local| local.state != HookEvent::Take) {
+            self.dirty |= local.failed_hook.take_if(|(_, at)| now.since(*at) >= FAILURE_SHOWN).is_some();
+        }
+    }
+
     /// Updates the state of a service whose addresses are not on this node.
     pub(super) fn update_idle_state(&mut self, service: &ServiceName) {
         let Some(local) = self.services.get(service).filter(|local| local.state != HookEvent::Take) else {
@@ -41,6 +63,12 @@ impl Driver {
     pub(super) fn enter_state(&mut self, service: &ServiceName, state: HookEvent) {
         let Some(local) = self.services.get_mut(service).filter(|local| local.state != state) else { return };
         local.state = state;
+        self.run_hooks(service, state);
+    }
+
+    /// Runs the scripts of a service for `state`.
+    pub(super) fn run_hooks(&mut self, service: &ServiceName, state: HookEvent) {
+        let Some(local) = self.services.get(service) else { return };
         let hooks: Vec<_> = local.definition.hooks.iter().filter(|hook| hook.on == state).cloned().collect();
         let addresses: Vec<_> = local.places.iter().map(|(_, address)| *address).collect();
         for hook in hooks {

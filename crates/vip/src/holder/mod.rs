@@ -173,8 +173,13 @@ pub(crate) enum Event {
     Conflict(Foreign),
     /// An interface of the service appeared, or regained its carrier.
     LinkUp,
-    /// The configuration changed the service's addresses or interfaces.
+    /// The configuration or the machine changed all of the service's addresses or their interfaces.
     Redefined,
+    /// The configuration changed some of the service's addresses. The others stay in the kernel. Renewals must omit the new ones
+    /// while [`Core::is_amending`] returns true.
+    Amended,
+    /// The addresses in the kernel have to be written again immediately, because the machine's own addresses changed.
+    Rewrite,
     /// The result of [`Effect::Release`]: whether the release was written to the coordination service.
     Released(Ticket, Result<(), WriteFailure>),
     /// The node is stopping: release the service and do not take it again.
@@ -217,6 +222,8 @@ pub(crate) enum Effect {
     StopAnnouncing,
     /// The addresses are in the kernel: run the operator's hook program for a taken service.
     Added,
+    /// The kernel has all addresses of the changed configuration, after [`Event::Amended`].
+    Amended,
     /// The addresses are gone: run the operator's hook program for a released service.
     Removed,
     /// Release the service. With `free`, the next holder need not wait, because the addresses are certainly gone from every node.

@@ -302,10 +302,10 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
             Some(conflict) => Diagnosis::problem(
                 ServiceState::Held,
                 format!(
-                    "held by {holder}, but {} is also using {} on {}: clients may reach either machine",
+                    "held by {holder}, but {} is using {} on {}: clients may reach that machine instead",
                     conflict.mac, conflict.address, conflict.interface
                 ),
-                evict(&conflict.mac, "until then, taskd keeps announcing the correct holder"),
+                evict(&conflict.mac, "until then, taskd announces the addresses that it has added"),
             ),
             None if dry => dry_run(input, holder),
             None => Diagnosis::fine(ServiceState::Held, format!("held by {holder}")),

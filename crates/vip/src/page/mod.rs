@@ -2,6 +2,7 @@
 
 pub(crate) mod diagnosis;
 mod failsafe;
+mod faults;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,8 @@ use proto::NodeId;
 use proto::vip::{Backend, NodeReport, ServiceName, ServiceState, ServiceView, VipPage, VipView, VipWhy};
 
 use self::diagnosis::{Diagnosis, StatusInput};
+use self::faults::faults;
+use crate::impact::Fleet;
 use crate::view::View;
 
 /// Returns the status of all virtual IPs as this node sees them. `leader` is the current leader, if the node knows it.
@@ -37,8 +40,11 @@ pub fn why(view: &View, leader: Option<&NodeId>, service: &ServiceName) -> Optio
     let input = StatusInput::of(view, &reports, leader, service);
     let diagnosis = diagnose(&input);
     let mut reasons = vec![diagnosis.message.clone()];
+    let faults = faults(&input);
+    reasons.extend(faults.iter().map(|fault| fault.words.clone()));
     reasons.extend(input.background(&diagnosis));
-    Some(VipWhy { service: service.clone(), state: diagnosis.state, reasons, remedy: diagnosis.hint })
+    let hint = diagnosis.hint.or_else(|| faults.into_iter().find_map(|fault| fault.remedy));
+    Some(VipWhy { service: service.clone(), state: diagnosis.state, reasons, remedy: hint })
 }
 
 /// A problem of a service, as `cluster status` shows it.
@@ -62,11 +68,14 @@ pub fn troubles(view: &View, leader: Option<&NodeId>) -> (Vec<(String, Option<St
 pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<ServiceProblem>, Vec<String>) {
     let reports = reports(view);
     let down = services(view).filter_map(|service| {
-        let diagnosis = diagnose(&StatusInput::of(view, &reports, leader, service));
+        let input = StatusInput::of(view, &reports, leader, service);
+        let diagnosis = diagnose(&input);
+        let has_conflict = input.held_by().is_some_and(|(_, local)| local.conflict.is_some());
         let word = match diagnosis.state {
             ServiceState::Down => "DOWN",
             ServiceState::Blocked => "BLOCKED",
             ServiceState::DryRun => "DRY RUN",
+            ServiceState::Held if has_conflict => "CONFLICT",
             _ => return None,
         };
         let message = format!("service {service}: {word}: {}", diagnosis.message);
@@ -83,7 +92,14 @@ pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<ServiceProblem>, V
         remedy: Some(hint),
         command: None,
     });
-    let problems = not_followed.into_iter().chain(down).collect();
+    let faults = view.config.services.keys().flat_map(|service| {
+        let faults = faults(&StatusInput::of(view, &reports, leader, service)).into_iter();
+        faults.map(move |fault| ServiceProblem {
+            words: format!("service {service}: {}", fault.words),
+            ..fault
+        })
+    });
+    let problems = not_followed.into_iter().chain(down).chain(faults).collect();
     if view.config.services.is_empty() {
         return (problems, Vec::new());
     }
@@ -94,7 +110,14 @@ pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<ServiceProblem>, V
              {node}"
         )
     });
-    (problems, dry_run(&reports).into_iter().chain(drained).collect())
+    (problems, dry_run(&reports).into_iter().chain(missing_standbys(view, &reports)).chain(drained).collect())
+}
+
+/// Returns a note for each held service that no other node could take over.
+fn missing_standbys(view: &View, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
+    let fleet = Fleet { config: &view.config, reports, drained: &view.drained };
+    let note = |service| Some(format!("service {service}: {}", fleet.missing_standby(service)?));
+    view.config.services.keys().filter(|_| view.connected).filter_map(note).collect()
 }
 
 /// Explains the state of a service in one sentence.
@@ -126,6 +149,11 @@ fn describe(
 ) -> ServiceView {
     let input = StatusInput::of(view, reports, leader, service);
     let diagnosis = diagnose(&input);
+    let fault = faults(&input).into_iter().next().filter(|_| !diagnosis.is_problem);
+    let (trouble, hint) = match fault {
+        Some(fault) => (Some(fault.words), fault.remedy),
+        None => (diagnosis.is_problem.then_some(diagnosis.message), diagnosis.hint),
+    };
     let is_superseded = failsafe::is_superseded(&input);
     let vips = input.config.map(|config| config.vips.as_slice()).unwrap_or_default();
     ServiceView {
@@ -142,8 +170,8 @@ fn describe(
         since_ms: input.held_by().filter(|_| !is_superseded).map(|(_, local)| local.since_ms),
         order: input.order().to_vec(),
         why: input.reason().map(|reason| reason.to_string()).unwrap_or_default(),
-        trouble: diagnosis.is_problem.then_some(diagnosis.message),
-        remedy: diagnosis.hint,
+        trouble,
+        remedy: hint,
         nodes: reports
             .iter()
             .filter_map(|(node, report)| Some((node.clone(), report.services.get(service)?.clone())))
@@ -176,6 +204,7 @@ fn notes(
         let sentences = input.priorities(true).into_iter().chain(input.pending_failback());
         notes.extend(sentences.map(|sentence| format!("service {name}: {sentence}")));
     }
+    notes.extend(missing_standbys(view, reports));
     notes.extend(not_followed(view));
     notes.extend(dry_run(reports));
     let unreadable = reports.values().filter_map(|report| Some((&report.node, report.unreadable.as_ref()?)));

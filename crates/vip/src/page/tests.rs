@@ -27,7 +27,15 @@ fn iscsi() -> ServiceName {
 }
 
 fn local(phase: LocalPhase) -> LocalService {
-    LocalService { unfit: None, phase, since_ms: 1_000, note: None, conflict: None, failed_checks: None }
+    LocalService {
+        unfit: None,
+        phase,
+        since_ms: 1_000,
+        note: None,
+        conflict: None,
+        failed_checks: None,
+        failed_hook: None,
+    }
 }
 
 fn report(name: &str, phase: LocalPhase) -> NodeReport {
@@ -371,5 +379,20 @@ fn a_revision_that_is_not_understood_is_trouble_and_a_drained_node_a_note() {
         notes,
         ["n3 is drained (kernel update) and is not eligible for virtual IPs; to undo, run: taskd vip \
              undrain n3"]
+    );
+}
+
+#[test]
+fn faults_on_single_nodes_are_findings_although_the_service_is_held() {
+    let mut view = held();
+    says(&mut view, "n1", |report| service(report).failed_hook = Some("hook `start` failed".to_owned()));
+    says(&mut view, "n3", |report| service(report).conflict = Some(conflict()));
+    let problems: Vec<_> = findings(&view, Some(&node("n1"))).0.into_iter().map(|it| it.words).collect();
+    assert_eq!(
+        problems,
+        [
+            "service iscsi: on n1, hook `start` failed",
+            "service iscsi: n3 has a stale copy of 172.0.20.241 on eth1, which taskd did not add: clients may reach that node"
+        ]
     );
 }

@@ -115,6 +115,7 @@ pub(crate) fn local(unhealthy: bool) -> LocalService {
         note: None,
         conflict: None,
         failed_checks: None,
+        failed_hook: None,
     }
 }
 

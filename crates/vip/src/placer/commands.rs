@@ -244,6 +244,10 @@ impl Placer {
             },
             Goal::Gone(node) if holder != Some(node) => Some(Ok(match holder {
                 Some(holder) => format!("{node} released {name}; {holder} now holds it"),
+                None if state.nodes.keys().all(|other| obstacle(&input, name, other).is_some()) => format!(
+                    "{node} released {name}; its addresses are on no node, because no other node is eligible; to \
+                     restore them, run: taskd vip move {name} --to {node}"
+                ),
                 None => format!("{node} released {name}"),
             })),
             Goal::Gone(node) if late => {

@@ -56,9 +56,9 @@ impl Store {
         self.change_drained(|nodes| nodes.remove(node).is_some()).await
     }
 
-    async fn change_drained(
+    pub(crate) async fn change_drained(
         &self,
-        change: impl Fn(&mut BTreeMap<NodeId, Drained>) -> bool,
+        mut change: impl FnMut(&mut BTreeMap<NodeId, Drained>) -> bool,
     ) -> Result<bool, StoreError> {
         let path = self.layout.drained();
         for _ in 0..CONTENDED_MAX {

@@ -10,7 +10,7 @@ impl Scenario {
     /// Returns all scenarios of a size.
     pub fn all(size: Size) -> Vec<Self> {
         let (service, attempt) = (Subject::Service, Subject::Attempt { tolerance: 0 });
-        let kinds: [(&str, Bounds); 13] = [
+        let kinds: [(&str, Bounds); 14] = [
             ("messages", messages),
             ("restarts", restarts),
             ("joining", joining),
@@ -18,6 +18,7 @@ impl Scenario {
             ("forgetting", forgetting),
             ("growing", growing),
             ("stopping", stopping),
+            ("leaving", leaving),
             ("renaming", renaming),
             ("cloning", cloning),
             ("reverting", reverting),
@@ -230,6 +231,23 @@ fn stopping(name: String, subject: Subject, size: Size) -> Scenario {
         Size::Large => {
             scenario.events(&[0], &[Start, Sync]).faults(3, ALL, &[Stop]).goals(&[Goal::RecoversAfterRelease])
         }
+    }
+}
+
+/// Nodes leave the roster for their maintenance, and return.
+fn leaving(name: String, subject: Subject, size: Size) -> Scenario {
+    let scenario = Scenario::new(name, subject, NODES, &[2])
+        .events(&[0], &[Round, Sync])
+        .events(&[1, 2], &[Sync, Leave])
+        .goals(&[Goal::KeptWithoutLeftNode]);
+    match size {
+        Size::Small => scenario.faults(2, &[1, 2], &[Resign]).faults(2, &[0], &[PowerOff]),
+        Size::Large => scenario
+            .events(ALL, &[Leave, Start])
+            .for_service(|it| {
+                it.events(&[1], &[Take]).events(&[2], &[Release, Round]).events(&[0], &[Resume])
+            })
+            .faults(2, ALL, &[Resign, Crash, Stop, Expire, Lag, PowerOff]),
     }
 }
 

@@ -29,6 +29,9 @@ impl Stepper<'_> {
             }
             return Some(());
         }
+        if node.is_leaving && self.scenario.bug != Some(Bug::ForgottenRemoval) {
+            return self.leave(index);
+        }
         node.has_session = true;
         let lagging = node.lagging.take();
         let found = lagging.unwrap_or(self.world.roster);
@@ -59,11 +62,35 @@ impl Stepper<'_> {
         (node.has_session && node.lagging.is_none()).then(|| node.lagging = Some(self.world.roster))
     }
 
+    /// Mirrors `failsafe::maintenance`, but also lets a node leave while it runs the attempt. A node stays out of service for as
+    /// long as its driver does not run.
+    pub(super) fn resign(&mut self, index: usize) -> Option<()> {
+        let name = self.own_row(index).filter(|own| own.identity == self.world.nodes[index].identity)?.name;
+        let may_leave = self.rules.may_leave(self.world.roster, name) || self.has(Bug::LeavesOneSponsor);
+        may_leave.then_some(())?;
+        if !self.has(Bug::LeavesWithService) {
+            self.call(index, Call::Resign)?;
+        }
+        if !self.has(Bug::LeavesAdmitted) {
+            self.world.nodes[index].history.standing = Standing::Unknown;
+        }
+        // The driver has read the current version.
+        (self.world.nodes[index].is_leaving, self.world.nodes[index].lagging) = (true, None);
+        self.set_copy(index, NO_NODES);
+        Some(())
+    }
+
+    pub(super) fn leave(&mut self, index: usize) -> Option<()> {
+        self.world.nodes[index].is_leaving.then_some(())?;
+        self.apply(Edit::Leave(self.world.nodes[index].name));
+        Some(())
+    }
+
     pub(super) fn expire(&mut self, index: usize) -> Option<()> {
         let node = &mut self.world.nodes[index];
         node.has_session.then_some(())?;
         (node.has_session, node.history.standing) = (false, Standing::Unknown);
-        (node.sponsored, node.lagging) = ([None; NODES], None);
+        (node.sponsored, node.lagging, node.is_leaving) = ([None; NODES], None, false);
         self.world.holder = self.world.holder.filter(|holder| *holder != index);
         for row in self.world.roster.iter_mut().flatten().filter(|row| row.member == Some(index)) {
             row.member = None;
@@ -189,6 +216,10 @@ impl Stepper<'_> {
     }
 
     pub(super) fn write(&mut self, roster: Table) {
+        if roster != self.world.roster {
+            // A write that is based on the previous version fails.
+            self.world.nodes.iter_mut().for_each(|node| node.is_leaving = false);
+        }
         self.world.roster = roster;
         for name in (0..NODES).filter(|name| find(&roster, *name).is_none_or(|row| row.member.is_some())) {
             self.world.absence[name] = 0;

@@ -24,6 +24,10 @@ pub(super) enum Event {
     Sync(usize),
     /// A read of the roster that the next pass uses, however old it is by then. That pass's write fails.
     Lag(usize),
+    /// A node in maintenance gives up taking over, and sends the removal of its entry.
+    Resign(usize),
+    /// ZooKeeper commits that removal.
+    Leave(usize),
     Expire(usize),
     Crash(usize),
     Stop(usize),
@@ -59,6 +63,8 @@ impl fmt::Display for Event {
             Self::Abandon(machine) => (machine, "leads and replaces the attempt on m1", None),
             Self::Sync(machine) => (machine, "reconciles the roster", None),
             Self::Lag(machine) => (machine, "reads the roster and stalls", None),
+            Self::Resign(machine) => (machine, "resigns for its maintenance", None),
+            Self::Leave(machine) => (machine, "leaves the roster", None),
             Self::Expire(machine) => (machine, "loses its session", None),
             Self::Crash(machine) => (machine, "crashes", None),
             Self::Stop(machine) => (machine, "stops gracefully", None),

@@ -69,6 +69,9 @@ impl Stepper<'_> {
         let left = self.rules.conclude(round.age, &answers, required)?;
         self.reach_if(round.age > 0, Goal::LateResponse);
         self.reach_if(round.asked != self.world.nodes[holder].history.copy, Goal::LearnsOfNode);
+        let omits_running_node =
+            self.world.nodes.iter().any(|node| node.is_up && round.asked[node.name] == 0);
+        self.reach_if(omits_running_node && self.scenario.members == NODES, Goal::KeptWithoutLeftNode);
         let has_stopped =
             self.world.roster.iter().flatten().any(|row| row.departure == Some(Departure::Stopped));
         self.reach_if(has_stopped, Goal::PromisesAfterStop);

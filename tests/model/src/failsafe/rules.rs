@@ -70,6 +70,7 @@ impl History {
 pub(super) enum Call {
     Promise { asked: Identities, is_own: bool },
     Claim,
+    Resign,
     GiveUp,
     BoundFor,
     AdmitsAfter,
@@ -113,6 +114,7 @@ pub(super) enum Edit {
     Depart { name: usize, has_copy: bool, bound_for: u8 },
     Forget { witness: usize, name: usize },
     Release(usize),
+    Leave(usize),
 }
 
 /// The production rules for one subject and one length of a tick.
@@ -170,6 +172,7 @@ impl Rules {
                 response.answers[0].as_ref().ok().map(|ms| Duration::from_millis(*ms))
             }
             Call::Claim => ledger.claim(&self.service, NOW).ok().map(|at| at.since(NOW)),
+            Call::Resign => ledger.resign().then_some(Duration::ZERO),
             Call::GiveUp => {
                 ledger.give_up(&self.names[0], INCARNATION, &[ATTEMPT], NOW).ok().map(|()| Duration::ZERO)
             }
@@ -198,6 +201,7 @@ impl Rules {
             }
             Edit::Forget { witness, name } => roster.remove(&names[witness], &names[name]),
             Edit::Release(name) => roster.release(&names[name]),
+            Edit::Leave(name) => roster.leave(&names[name]),
         }
         let edited = std::array::from_fn(|index| roster.nodes.get(index).map(|entry| self.row(entry)));
         self.edits.insert((table, edit), (edited, registration));
@@ -208,6 +212,11 @@ impl Rules {
     pub(super) fn is_last_sponsor(&self, table: Table, name: usize) -> bool {
         let (roster, name) = (self.roster(table), &self.names[name]);
         roster.is_admitted(name) && !roster.has_other_sponsor(name, &self.absent(table))
+    }
+
+    /// Returns true if a node may remove its own entry.
+    pub(super) fn may_leave(&self, table: Table, name: usize) -> bool {
+        self.roster(table).may_leave(&self.names[name], &self.absent(table))
     }
 
     /// Returns the names that the status tells the operator to release.

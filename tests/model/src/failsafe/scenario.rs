@@ -44,6 +44,8 @@ pub enum Goal {
     KeepsEntryAfterRename,
     /// A node that has stopped gracefully promises again without a session.
     PromisesAfterStop,
+    /// A holder obtains promises without asking a node that has left the roster.
+    KeptWithoutLeftNode,
     /// A state recovers only after `taskd node release`. A scenario without this goal must always recover unaided.
     RecoversAfterRelease,
 }
@@ -101,6 +103,14 @@ pub enum Bug {
     NoNewcomerWait,
     /// A node keeps promising after it has noticed a restore.
     IgnoredRestore,
+    /// A node leaves the roster, but may still take over.
+    LeavesAdmitted,
+    /// A node leaves the roster while it has taken the service.
+    LeavesWithService,
+    /// A node leaves the roster although only one sponsor remains.
+    LeavesOneSponsor,
+    /// A node returns to service while the removal of its entry can still be committed.
+    ForgottenRemoval,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -58,6 +58,8 @@ pub(super) struct Node {
     pub(super) sponsored: [Option<u8>; NODES],
     /// The version of the roster that the driver's next pass uses, if it lags.
     pub(super) lagging: Option<Table>,
+    /// True while the removal of the node's own entry can still be committed.
+    pub(super) is_leaving: bool,
     pub(super) tenure: Option<Tenure>,
     /// The time for which the address stays in the kernel without a renewal.
     pub(super) address: u8,
@@ -83,6 +85,7 @@ impl Node {
             must_wait: false,
             sponsored: [None; NODES],
             lagging: None,
+            is_leaving: false,
             tenure: None,
             address: 0,
             round: None,
@@ -205,6 +208,8 @@ impl Stepper<'_> {
             Event::Abandon(node) => self.abandon(node)?,
             Event::Sync(node) => self.sync(node)?,
             Event::Lag(node) => self.lag(node)?,
+            Event::Resign(node) => self.resign(node)?,
+            Event::Leave(node) => self.leave(node)?,
             Event::Expire(node) => self.expire(node)?,
             Event::Crash(node) => self.crash(node)?,
             Event::Stop(node) => self.stop(node)?,

@@ -36,6 +36,14 @@ impl Ledger {
         Ok(if until == Instant::default() { now } else { now.max(until + SERVICE_GRACE) })
     }
 
+    /// Gives up taking over, until the standing is set again. Returns false, and changes nothing, while the node claims a service.
+    pub fn resign(&mut self) -> bool {
+        if self.claims.is_empty() {
+            self.standing = Standing::Pending;
+        }
+        self.claims.is_empty()
+    }
+
     /// Returns the earliest time for adding an address to any service, including one that this node already holds. Until then, a
     /// holder with an older configuration may have the address in another service.
     pub fn addresses_free_at(&self) -> Instant {

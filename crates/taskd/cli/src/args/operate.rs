@@ -58,7 +58,8 @@ failed attempt. Tasks submitted with --on-lost fail finish as lost instead.
 Draining the node again replaces the deadline and the reason.
 
 A drained node remains a member and can be the leader; see taskd cluster
-handover. It also keeps its virtual IPs; use taskd vip drain to move them.")]
+handover. It also keeps its virtual IPs. To take the whole machine out of
+service, use taskd maintenance enter.")]
     Drain(DrainArgs),
     /// Allow a drained node to accept tasks again
     Undrain(NodeName),
@@ -66,7 +67,10 @@ handover. It also keeps its virtual IPs; use taskd vip drain to move them.")]
     #[command(after_help = "\
 If a node disappears without a graceful shutdown, taskd cluster status reports
 DEGRADED until the node returns, is removed with this command, or has been
-absent for a week. A removed node rejoins the cluster if it is started again.")]
+absent for a week. A removed node rejoins the cluster if it is started again.
+
+The command does not change the roster of failsafe mode. Power the machine off
+and run taskd node release first.")]
     Forget(NodeName),
     /// Release the tasks of a powered-off node without waiting for its fence to expire
     #[command(after_help = "\

@@ -21,6 +21,7 @@ Examples:
   taskd token new ci --expires 2027-03-01
   taskd token new shop --work 'shop.*' --submit 'shop.*'
   taskd token new helpdesk --run backup --run 'db-*'
+  taskd token new shop --rotate --expires 2028-03-01
   curl -H 'Authorization: Bearer taskd_…' http://127.0.0.1:10680/v1/status
 
 The token is shown only once and is not stored. On every node, add the printed
@@ -28,6 +29,15 @@ entry to access.toml, assign the token a role (submitter = [\"token:ci\"]), and
 reload the file with `systemctl reload taskd-node` or SIGHUP. A token with
 a grant such as --run needs no role, and cannot submit commands without one.")]
     New(NewTokenArgs),
+    /// List the secrets of all tokens with their expiry and last use
+    #[command(after_long_help = "\
+A secret is identified by the first 8 digits of its sha256. Each node retains
+the last use until it restarts.
+
+With -o json (stable: fields may be added, but are never renamed or removed):
+  {\"secrets\": [{\"token\", \"id\", \"expires_ms\", \"used_ms\"}…],
+   \"missing\": {NODE: reason why its use of the secrets is unknown}}")]
+    List,
 }
 
 #[derive(Debug, Args)]
@@ -38,6 +48,9 @@ pub(crate) struct NewTokenArgs {
     /// Last day on which the token is valid, for example 2027-03-01 [default: no expiry]
     #[arg(long, value_name = "DATE")]
     pub(crate) expires: Option<String>,
+    /// Create an additional secret for an existing token, which retains its name and rights
+    #[arg(long, conflicts_with_all = ["work", "submit", "run", "approve", "view"])]
+    pub(crate) rotate: bool,
     /// Allow the token to run workers for these kinds, such as 'shop.*'; can be repeated
     #[arg(long, value_name = "KIND")]
     pub(crate) work: Vec<String>,

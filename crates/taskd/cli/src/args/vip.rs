@@ -180,6 +180,7 @@ Example file, showing the default for every service key:
   hold_down = \"10s\"         # time to skip a node after it loses the service
   takeover_grace = \"2s\"     # time to wait for the addresses of a holder
                             # that did not release them to be removed
+  reset_connections = false # if true, a new holder resets old TCP connections
   routes = []               # such as { to = \"10.1.0.0/16\", via = \"10.0.0.1\" }
 
   [[service.iscsi.check]]   # repeatable; the carrier is always checked
@@ -311,6 +312,9 @@ pub(crate) struct ApplyArgs {
     /// Remove services, schedules and quotas that are in the current configuration but not in the file
     #[arg(long)]
     pub(crate) remove: bool,
+    /// Apply the file even if it leaves a held service without an eligible node, which takes its addresses down
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 /// Condition on the revision of the cluster's configuration that `config apply` may replace.

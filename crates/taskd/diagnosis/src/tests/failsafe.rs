@@ -53,14 +53,26 @@ fn a_node_without_promises_does_not_claim_that_addresses_are_kept() {
 }
 
 #[test]
-fn an_absent_node_makes_it_unavailable_without_changing_the_health() {
-    for active in [false, true] {
-        let input = with_roster(healthy(), |it| {
-            it.active = active;
-            it.roster.push(node("n4"));
-        });
-        assert_eq!(crate::failsafe::status(&input).unwrap().problem.as_deref(), Some("n4 is absent"));
-        assert_eq!(diagnose(&input).health, Health::Healthy);
+fn an_absent_node_makes_it_unavailable_and_the_hint_leads_to_its_release() {
+    let absent =
+        |stopped| vec![AbsentNode { node: node("n4"), address: String::new(), since_ms: 0, stopped }];
+    // The last row is the state after `node forget`.
+    for (absent, health) in
+        [(absent(true), Health::Healthy), (absent(false), Health::Degraded), (Vec::new(), Health::Degraded)]
+    {
+        for active in [false, true] {
+            let input = with_roster(StatusInput { absent: absent.clone(), ..healthy() }, |it| {
+                it.active = active;
+                it.roster.push(node("n4"));
+            });
+            assert_eq!(crate::failsafe::status(&input).unwrap().problem.as_deref(), Some("n4 is absent"));
+            let diagnosis = diagnose(&input);
+            assert_eq!(diagnosis.health, health, "{diagnosis:?}");
+            assert!(
+                diagnosis.hint.is_none_or(|it| it.message.contains("taskd node release n4")),
+                "{absent:?}"
+            );
+        }
     }
 }
 

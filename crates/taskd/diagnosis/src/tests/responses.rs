@@ -37,6 +37,7 @@ fn response(from: &str, members: Vec<MemberStatus>) -> ClusterStatus {
         schedules_ahead: None,
         stalled_work: None,
         absent: Vec::new(),
+        maintenance: Vec::new(),
         access: None,
         stalls: None,
         archive: None,

@@ -14,6 +14,7 @@ pub(crate) mod permissions;
 pub(crate) mod relays;
 pub(crate) mod running;
 pub(crate) mod server;
+pub(crate) mod tokens;
 pub(crate) mod unit;
 pub(crate) mod zookeeper;
 

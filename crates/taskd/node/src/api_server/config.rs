@@ -70,9 +70,31 @@ impl ApiServer {
         }
         let before = self.before(change.expected).await?;
         let old = self.parse(&before.text).await.unwrap_or_default();
-        if new.workload.is_empty() && old.workload.is_empty() {
-            return self.change_here(&change, None).await;
-        }
+        // A request with an outdated revision is rejected below.
+        let needs_check = via == Via::Client && change.expected.is_none_or(|it| it == before.revision);
+        let impact = if needs_check {
+            Box::pin(self.check_impact(&old.services, &new.services, &change)).await?
+        } else {
+            Vec::new()
+        };
+        let mut applied = if new.workload.is_empty() && old.workload.is_empty() {
+            self.change_here(&change, None).await?
+        } else {
+            self.change_with_workload(context, via, change, &new, &before).await?
+        };
+        applied.warnings.splice(..0, shortened(impact, NOTES_MAX));
+        Ok(applied)
+    }
+
+    /// Has the leader apply a configuration, and commits it without a leader if there is none.
+    async fn change_with_workload(
+        &self,
+        context: Context,
+        via: Via,
+        change: ConfigChange,
+        new: &ClusterConfig,
+        before: &ConfigText,
+    ) -> Result<Applied, ApiError> {
         let feature = new.workload_feature();
         if !new.workload.is_empty()
             && let Some(view) = self.node_state.view().filter(|view| view.cluster.is_some())
@@ -97,7 +119,7 @@ impl ApiServer {
                 self.change_here(&change, None).await
             }
             Err(error) if error.kind == ApiErrorKind::Unknown && !change.dry_run => {
-                self.recover_lost_apply(context, change, &before, error).await
+                self.recover_lost_apply(context, change, before, error).await
             }
             result => result,
         }
@@ -152,7 +174,7 @@ impl ApiServer {
         change: &ConfigChange,
         leader: Option<dispatcher::Handle>,
     ) -> Result<Applied, ApiError> {
-        let ConfigChange { text, expected, dry_run, owner, by } = change;
+        let ConfigChange { text, expected, dry_run, owner, by, force: _ } = change;
         let new = self.parse(text).await?;
         let verdict = vip::config::check(&new.services, self.timing());
         let mut errors = verdict.errors;

@@ -100,8 +100,11 @@ impl ApiServer {
 
     async fn drain(&self, node: NodeId, why: String) -> Result<String, ApiError> {
         let drained = Drained { since_ms: self.options.clock.wall().0, why };
+        let stranded =
+            self.vip_state().await.map(|state| state.fleet().stranded_without(&node)).unwrap_or_default();
         let new = self.vip_store()?.drain(&node, drained).await.map_err(|error| store_failed(&error))?;
-        Ok(if new { format!("{node} is drained") } else { format!("{node} is already drained") })
+        let done = if new { format!("{node} is drained") } else { format!("{node} is already drained") };
+        Ok([vec![done], stranded].concat().join("; "))
     }
 
     async fn undrain(&self, node: NodeId) -> Result<String, ApiError> {

@@ -1,17 +1,19 @@
 //! The access rules in effect, and the user behind a connection.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use access::{AccessError, BadToken, Caller, Grants, Opener, ProxyUser, Role, Rules, User};
+use access::{AccessError, BadToken, Caller, Grants, Opener, ProxyUser, Role, Rules, Secret, User};
 use client::net::{Origin, Peer};
 use clock::LogLimiter;
 use lifecycle::Mutex;
 use nix::unistd::geteuid;
 use proto::status::AccessStatus;
+use proto::token::TokenSecret;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -50,6 +52,8 @@ pub(crate) struct Gate {
     directory: Directory,
     log_limiter: Arc<Mutex<LogLimiter<Instant>>>,
     requests: Requests,
+    /// The last use of each secret in the rules, by its hash, in Unix milliseconds.
+    secrets_used: Arc<Mutex<BTreeMap<String, u64>>>,
     /// Whether processes on other machines need a certificate.
     certified: Arc<AtomicBool>,
     /// Values for the description in `cluster status`.
@@ -99,6 +103,7 @@ impl Gate {
             directory,
             log_limiter: Arc::new(Mutex::new(LogLimiter::new(WARNING_PERIOD))),
             requests: Requests::default(),
+            secrets_used: Arc::default(),
             certified: Arc::default(),
             facts: Facts { listen: config.node.listen, own_name, runs_as },
         }
@@ -115,6 +120,11 @@ impl Gate {
 
     /// Replaces the rules. They apply to open connections from their next call.
     pub(crate) fn set(&self, mode: Mode) {
+        if let Mode::File(_, rules) = &mode {
+            let mut used = self.secrets_used.lock();
+            let retained = rules.secrets().filter_map(|(_, secret)| used.remove_entry(secret.sha256()));
+            *used = retained.collect();
+        }
         self.mode.send_replace(Arc::new(mode));
     }
 
@@ -175,8 +185,29 @@ impl Gate {
         match &*self.mode() {
             Mode::Open => Ok(None),
             Mode::Private => Err(BadToken::Unknown),
-            Mode::File(_, rules) => rules.bearer(token, now_ms).map(Some),
+            Mode::File(_, rules) => {
+                let (name, secret) = rules.find_secret(token).ok_or(BadToken::Unknown)?;
+                self.secrets_used.lock().insert(secret.sha256().to_owned(), now_ms);
+                secret.check(name, now_ms)?;
+                Ok(Some(Caller::Token(name.to_owned())))
+            }
         }
+    }
+
+    /// Returns the secrets in the rules, each with its last use on this node.
+    pub(crate) fn secrets(&self) -> Vec<TokenSecret> {
+        let mode = self.mode();
+        let Mode::File(_, rules) = &*mode else { return Vec::new() };
+        let used = self.secrets_used.lock();
+        let describe = |(name, secret): (&str, &Secret)| {
+            let mut entry = TokenSecret::default();
+            name.clone_into(&mut entry.token);
+            secret.id().clone_into(&mut entry.id);
+            entry.expires_ms = secret.expires_ms();
+            entry.used_ms = used.get(secret.sha256()).copied();
+            entry
+        };
+        rules.secrets().map(describe).collect()
     }
 
     /// Waits until the node is no longer open.

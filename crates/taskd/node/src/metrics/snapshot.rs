@@ -16,6 +16,7 @@ use proto::operate::NodeState as State;
 use proto::status::{AbsentNode, LogStatus, Stalls, is_serving};
 use proto::vip::LocalPhase;
 use quorum::Role;
+use vip::impact::Fleet;
 
 use super::{ListenerKind, Sources, archive, workers};
 use crate::guard::Mode;
@@ -141,6 +142,13 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
         let services = view.own.services.iter().filter(move |(service, _)| enabled(service));
         services.map(|(service, local)| (service.as_str().to_owned(), yes(local.phase == LocalPhase::Held)))
     });
+    let standbys = vips.iter().filter(|view| view.leads).flat_map(|view| {
+        let fleet = Fleet { config: &view.config, reports: &view.reports, drained: &view.drained };
+        view.config
+            .services
+            .keys()
+            .filter_map(move |service| Some((service, number(fleet.standbys(service)? as u64))))
+    });
     // Only the leader has a current list of the members.
     let members = view.filter(|view| leads(view)).into_iter().flat_map(|view| &view.members);
     let members: Vec<_> = members.map(|member| &member.node).collect();
@@ -223,7 +231,31 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
             Some(yes(*sources.gate.mode() == Mode::Open)),
         ),
         by("vip_held", "1 if this node holds the addresses of the service", "service", held),
+        by(
+            "vip_standbys",
+            "Number of healthy nodes that could take over a held service",
+            "service",
+            standbys,
+        ),
+        by(
+            "token_expiry_timestamp_seconds",
+            "Earliest expiration time among the secrets of the token that clients use on this node",
+            "token",
+            token_expiries(sources),
+        ),
     ]
+}
+
+/// Returns the earliest expiry among the secrets of each token that are in use, in Unix seconds.
+fn token_expiries(sources: &Sources) -> BTreeMap<String, f64> {
+    let (mut expiries, now_ms) = (BTreeMap::new(), sources.clock.wall().0);
+    for secret in sources.gate.secrets().into_iter().filter(|secret| proto::token::is_in_use(secret, now_ms))
+    {
+        let Some(seconds) = secret.expires_ms.map(|ms| number(ms / 1_000)) else { continue };
+        let earliest = expiries.entry(secret.token).or_insert(seconds);
+        *earliest = seconds.min(*earliest);
+    }
+    expiries
 }
 
 /// Returns the gauges that only the leader has.

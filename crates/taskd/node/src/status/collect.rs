@@ -69,6 +69,7 @@ pub(super) fn input(
         schedules_ahead: None,
         stalled_work: None,
         absent: view.map_or_else(Vec::new, |view| view.absent.clone()),
+        maintenance: view.and_then(|view| view.maintenance.clone()).unwrap_or_default(),
         sessionless: Vec::new(),
         log: None,
         stalls: proto::status::Stalls::default(),

@@ -300,6 +300,7 @@ fn frame(identity: &Identity, published: &NodeState, now: Instant) -> ClusterSta
         stalls: None,
         archive: None,
         failsafe: None,
+        maintenance: Vec::new(),
     }
 }
 

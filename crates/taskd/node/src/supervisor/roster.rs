@@ -31,7 +31,13 @@ impl Supervisor {
 
     /// Passes the node's state to failsafe mode. Must be called before any other component receives the session or term of `view`.
     pub(super) fn feed_failsafe(&self, view: &View) {
-        let session = view.control.clone().zip(view.member.clone()).zip(view.cluster);
+        // A node in maintenance must not join the roster before it has read that.
+        let control = view.control.clone().filter(|_| view.maintenance.is_some());
+        let session = control.zip(view.member.clone()).zip(view.cluster);
+        // Running attempts need promises, and a leader has to abandon the attempts of failed nodes.
+        let is_idle =
+            || matches!(&self.runner, Slot::Running(it) if it.handle().status().borrow().running == 0);
+        let is_out_of_service = view.is_in_maintenance(&view.node) && view.role.term().is_none() && is_idle();
         let holds_lease = matches!(
             &view.role,
             Role::Elected(term) if Some(term.token.epoch) == self.term && term.lease.holds()
@@ -46,6 +52,7 @@ impl Supervisor {
                 cluster,
                 level: view.level,
                 restore_delay,
+                is_out_of_service,
             }),
             is_replaced: view.is_replaced,
             is_rolled_back: view.rollback.is_some(),

@@ -85,8 +85,15 @@ mod tests {
     use super::*;
 
     fn report(node: &str, phase: LocalPhase) -> NodeReport {
-        let local =
-            LocalService { unfit: None, phase, since_ms: 0, note: None, conflict: None, failed_checks: None };
+        let local = LocalService {
+            unfit: None,
+            phase,
+            since_ms: 0,
+            note: None,
+            conflict: None,
+            failed_checks: None,
+            failed_hook: None,
+        };
         NodeReport {
             node: node.parse().unwrap(),
             incarnation: Incarnation::from_u128(1),

@@ -150,6 +150,7 @@ mod tests {
                     note: None,
                     conflict: None,
                     failed_checks: None,
+                    failed_hook: None,
                 };
                 (format!("s{number}").parse().unwrap(), local)
             };

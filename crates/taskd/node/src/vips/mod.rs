@@ -2,6 +2,7 @@
 //! addresses if the process dies.
 
 mod namespace_lock;
+mod peers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use vip::net::netlink::{self, Netlink};
 use vip::net::{Backend, dry_run};
 
 pub(crate) use self::namespace_lock::NamespaceLock;
+pub(crate) use self::peers::{ConnectionResetter, connections, try_services};
 use crate::config::{Config, Problem, VipBackend};
 
 /// The timeout for acquiring the lock that keeps other processes from changing virtual IPs. The kernel needs a moment to release

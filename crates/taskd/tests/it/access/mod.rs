@@ -6,6 +6,7 @@
 //! | `calls` | every API call, with every role and every transport |
 //! | `execution` | every request that causes execution applies the current role and grants |
 //! | `rights` | error messages, the visibility of other users' tasks, and permissions on one's own |
+//! | `rotation` | a token with two secrets |
 //! | `local` | the cluster of `cargo xtask run` is private |
 //! | `modes` | the options at startup and reload determine who may use a node |
 
@@ -14,6 +15,7 @@ mod execution;
 mod local;
 mod modes;
 mod rights;
+mod rotation;
 
 use std::collections::BTreeSet;
 use std::fs::Permissions;

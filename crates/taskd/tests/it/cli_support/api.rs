@@ -15,6 +15,7 @@ use proto::config::ConfigChange;
 use proto::failures::{FailureList, GroupScope};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::level::{FinishUpgrade, UpgradeFinished};
+use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
 use proto::notify::TargetStatus;
 use proto::operate::{Annotation, NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::permit::{Action, Permit};
@@ -23,6 +24,7 @@ use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::status::ClusterStatus;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskState, TaskView};
+use proto::token::TokenList;
 use proto::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
 use proto::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
@@ -391,6 +393,24 @@ impl Api for Fake {
 
     async fn adopt_archive(self, _: Context, _: Via, _: ClusterId) -> Result<(), ApiError> {
         Ok(())
+    }
+
+    async fn set_maintenance(
+        self,
+        _: Context,
+        _: Via,
+        _: NodeId,
+        _: Option<MaintenanceRequest>,
+    ) -> Result<MaintenanceStatus, ApiError> {
+        Ok(MaintenanceStatus::default())
+    }
+
+    async fn maintenance(self, _: Context, _: Via, _: NodeId) -> Result<MaintenanceStatus, ApiError> {
+        Ok(MaintenanceStatus::default())
+    }
+
+    async fn tokens(self, _: Context, _: Via) -> Result<TokenList, ApiError> {
+        Ok(TokenList::default())
     }
 
     async fn restricted(

@@ -31,6 +31,7 @@ pub(super) fn status() -> ClusterStatus {
         archive: None,
         failsafe: None,
         absent: Vec::new(),
+        maintenance: Vec::new(),
         leader: Some(LeaderStatus {
             node: node(),
             address: "127.0.0.1:10601".to_owned(),
@@ -99,6 +100,7 @@ pub(super) fn vip_page() -> VipPage {
         note: None,
         conflict: None,
         failed_checks: None,
+        failed_hook: None,
     };
     let view = |name: &str, state, phase: LocalPhase, trouble: Option<&str>| ServiceView {
         service: name.parse().unwrap(),

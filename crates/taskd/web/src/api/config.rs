@@ -52,6 +52,9 @@ struct Options {
     /// Report the changes without applying them.
     #[serde(default)]
     dry_run: bool,
+    /// Apply the configuration even if it leaves a held virtual IP service without an eligible node.
+    #[serde(default)]
+    force: bool,
 }
 
 /// Replaces the cluster configuration: virtual IPs, schedules and quotas.
@@ -73,7 +76,7 @@ struct Options {
 ))]
 async fn apply(
     caller: Caller,
-    QueryParams(Options { dry_run }): QueryParams<Options>,
+    QueryParams(Options { dry_run, force }): QueryParams<Options>,
     headers: HeaderMap,
     Text(text): Text,
 ) -> ApiResult<JsonResponse> {
@@ -85,7 +88,7 @@ async fn apply(
     }
     let expected = headers.get(header::IF_MATCH).map(|tag| tag.to_str().unwrap_or("?")).map(revision);
     let expected = expected.transpose()?.flatten();
-    let change = ConfigChange { text, expected, dry_run, ..ConfigChange::default() };
+    let change = ConfigChange { text, expected, dry_run, force, ..ConfigChange::default() };
     let applied = caller.call(WRITE_WITHIN, rpc!(config_change(change))).await?;
     Ok(JsonResponse::new(&applied))
 }

@@ -9,8 +9,8 @@ use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
 use super::{
-    audit, cluster, config, events, incidents, jobs, login, nodes, output, schedules, submit, tasks, trends,
-    vips, workers,
+    audit, cluster, config, events, incidents, jobs, login, maintenance, nodes, output, schedules, submit,
+    tasks, trends, vips, workers,
 };
 use crate::problem::Problem;
 
@@ -46,6 +46,9 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         login::login,
         login::logout,
         login::me,
+        maintenance::enter,
+        maintenance::exit,
+        maintenance::show,
         nodes::drain,
         nodes::list,
         nodes::release,

@@ -11,6 +11,7 @@ mod events;
 mod incidents;
 mod jobs;
 mod login;
+mod maintenance;
 mod nodes;
 mod output;
 pub(crate) mod parse;
@@ -50,6 +51,7 @@ pub(crate) fn routes() -> Router {
         .merge(incidents::routes())
         .merge(jobs::routes())
         .merge(login::routes())
+        .merge(maintenance::routes())
         .merge(nodes::routes())
         .merge(output::routes())
         .merge(schedules::routes())

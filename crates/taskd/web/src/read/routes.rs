@@ -53,6 +53,7 @@ impl<'a> Route<'a> {
             ["cluster", "handover"] => ("handover", Right::Operate, None, OPTIONS_BYTES_MAX),
             ["vips", name, _] => ("vip_order", Right::Operate, Some(name), OPTIONS_BYTES_MAX),
             ["nodes", id, "release"] => ("release_node", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
+            ["nodes", id, "maintenance"] => ("set_maintenance", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
             ["nodes", id, _] => ("operate", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
             _ => ("operate", Right::Operate, None, OPTIONS_BYTES_MAX),
         };

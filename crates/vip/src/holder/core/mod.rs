@@ -221,6 +221,16 @@ impl Core {
         self.in_kernel.is_some() && matches!(&self.state, State::Taken(tenure) if tenure.may_have_addresses())
     }
 
+    /// Returns whether some addresses are in the kernel while those that the configuration has added are not ready yet.
+    pub(crate) fn is_amending(&self) -> bool {
+        matches!(&self.state, State::Taken(tenure) if tenure.is_amending())
+    }
+
+    /// Returns why this node could hold no service at present, whatever its configuration.
+    pub(crate) fn unadmitted(&self) -> Option<&'static str> {
+        self.is_pending.then_some(claim::PENDING)
+    }
+
     /// Returns whether the state machine still awaits the response to this request to take the service.
     pub(crate) fn awaits(&self, take: Ticket) -> bool {
         match &self.state {
@@ -232,7 +242,7 @@ impl Core {
 
     /// Returns why this node cannot hold the service, or `None` if it can.
     pub(crate) fn unhealthy(&self) -> Option<&str> {
-        self.fault().or(self.is_pending.then_some(claim::PENDING))
+        self.fault().or(self.unadmitted())
     }
 
     /// Returns the failed check or the recent local failure that keeps this node from having the addresses.

@@ -185,7 +185,7 @@ impl Simulation {
                 self.ask(n, Ask::Release { ticket, term_version, free });
             }
             Effect::Note(text) => self.log(format!("n{n} says: {text}")),
-            Effect::Added | Effect::Removed => self.counts.hooks += 1,
+            Effect::Added | Effect::Amended | Effect::Removed => self.counts.hooks += 1,
             Effect::Announce | Effect::StopAnnouncing => {}
         }
         None

@@ -46,6 +46,7 @@ impl Engine {
             response.retained_ms = Some(self.db.ids_retained_ms(now.wall_ms));
         }
         response.lease_ms = u64::try_from(self.settings.fence_after.as_millis()).unwrap_or(u64::MAX);
+        response.from_leader = true;
         Some((response, starts.unwrap_or_default()))
     }
 
@@ -155,6 +156,7 @@ impl Engine {
             task.checkpoint.as_deref().map(|kept| String::from_utf8_lossy(kept.as_bytes()).into_owned());
         bytes += START_BYTES + checkpoint.as_ref().map_or(0, String::len);
         bytes += source.body.as_ref().map_or(source.spec.payload.len(), |body| body.bytes() as usize);
+        let disconnect_tolerance_ms = task.spec.rules().disconnect_tolerance_ms;
         let start = WorkerStart {
             attempt,
             kind: task.spec.kind.clone(),
@@ -165,7 +167,11 @@ impl Engine {
             checkpoint,
             run_timeout_ms: task.spec.run_timeout_ms,
             progress_timeout_ms: task.spec.rules().progress_timeout_ms,
-            isolate: Some(task.isolated || task.spec.on_lost == LostPolicy::Fail),
+            disconnect_tolerance_ms,
+            // Other attempts in the same process would outlive their lease.
+            isolate: Some(
+                task.isolated || task.spec.on_lost == LostPolicy::Fail || disconnect_tolerance_ms.is_some(),
+            ),
             locked: self.is_locked(task),
             failure: failed.and_then(|_| inputs.pop()).map(Box::new),
             inputs,

@@ -4,7 +4,7 @@ use proto::task::{LostPolicy, TaskSpec, TaskState};
 use proto::worker::WorkerOutcome;
 
 use super::Leader;
-use crate::testing::workers::{Worker, task};
+use crate::testing::workers::{FENCE_MS, Worker, task};
 use crate::testing::{LeaderCore, set_budget};
 
 #[test]
@@ -22,6 +22,27 @@ fn a_suspect_is_isolated_on_every_worker_and_under_every_leader() {
     let start = leader.sync(&mut Worker::new("next", 2)).starts.remove(0);
     assert_eq!((start.attempt.task, start.isolate), (suspect, Some(true)));
     assert_eq!(leader.core.db().get(suspect).unwrap().lost, 0);
+}
+
+#[test]
+fn a_tolerant_attempt_is_isolated_and_not_repeated_before_its_tolerance_has_passed() {
+    const TOLERANCE_MS: u64 = 120_000;
+    for fails_over in [false, true] {
+        let (mut leader, mut spec) = (Leader::new(), task(&[]));
+        spec.rules.as_mut().unwrap().disconnect_tolerance_ms = Some(TOLERANCE_MS);
+        let id = leader.submit(spec);
+        let response = leader.sync(&mut Worker::new("silent", 1));
+        let start = &response.starts[0];
+        assert_eq!((start.disconnect_tolerance_ms, start.isolate), (Some(TOLERANCE_MS), Some(true)));
+        assert!(response.from_leader);
+        if fails_over {
+            leader.fail_over();
+        }
+        leader.pass(response.lease_ms + TOLERANCE_MS);
+        assert_eq!(leader.core.db().get(id).unwrap().lost, 0);
+        leader.pass(FENCE_MS);
+        assert_eq!(leader.core.db().get(id).unwrap().lost, 1);
+    }
 }
 
 #[test]

@@ -204,16 +204,7 @@ fn link_address(mut options: &[u8], wanted: u8) -> Option<Option<Mac>> {
 /// for a body that contains its correct checksum.
 fn sum(from: Ipv6Addr, to: Ipv6Addr, body: &[u8]) -> u16 {
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
-    let parts: [&[u8]; 5] = [&from.octets(), &to.octets(), &length, &[0, 0, 0, ICMPV6], body];
-    // Only the last part may have an odd length; it is padded. The sum of 64 KiB of ones does not overflow.
-    let values = parts.into_iter().flat_map(|part| part.chunks(2));
-    let total: u64 =
-        values.map(|word| u64::from(word[0]) << 8 | word.get(1).map_or(0, |&low| u64::from(low))).sum();
-    let mut folded = total;
-    while folded > 0xffff {
-        folded = (folded & 0xffff) + (folded >> 16);
-    }
-    folded as u16
+    crate::checksum::sum(&[&from.octets(), &to.octets(), &length, &[0, 0, 0, ICMPV6], body])
 }
 
 #[cfg(test)]

@@ -74,6 +74,15 @@ enum Probe {
     Occupied { again: Instant },
 }
 
+/// Progress of changing some addresses of a held service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Amendment {
+    /// The new addresses are being recorded and probed.
+    Preparing,
+    /// The new addresses are being written to the kernel.
+    Writing,
+}
+
 /// State of a service that this node has taken and not released yet.
 #[derive(Debug)]
 pub(super) struct Tenure {
@@ -109,6 +118,7 @@ pub(super) struct Tenure {
     probe_failures: u32,
     /// True if the addresses are in the kernel and should stay.
     up: bool,
+    amendment: Option<Amendment>,
     contested: Option<(Foreign, Instant)>,
     defended: Option<Instant>,
     restores: VecDeque<Instant>,
@@ -159,6 +169,7 @@ impl Tenure {
             probe: Probe::Idle { not_before: taken.acked },
             probe_failures: 0,
             up: false,
+            amendment: None,
             contested: None,
             defended: None,
             restores: VecDeque::new(),
@@ -201,6 +212,10 @@ impl Tenure {
         self.up && self.has_authority() && self.leaving.is_none()
     }
 
+    pub(super) fn is_amending(&self) -> bool {
+        self.amendment == Some(Amendment::Preparing)
+    }
+
     /// Returns whether the release is being written to the coordination service. The lease is expected to be lost then.
     pub(super) fn is_releasing(&self) -> bool {
         matches!(self.leaving, Some(Leaving::Writing { .. }))
@@ -209,6 +224,7 @@ impl Tenure {
     /// Marks the addresses for removal. Before they are added again, this node checks whether another machine has them.
     fn down(&mut self, now: Instant) {
         self.up = false;
+        self.amendment = None;
         self.contested = None;
         self.restore_at = None;
         self.probe = Probe::Idle { not_before: now };
@@ -263,9 +279,18 @@ impl Core {
             Event::LinkUp if tenure.may_have_addresses() => self.effects.push_back(Effect::Announce),
             // No other node can take over, and the failure was probably due to the interface.
             Event::LinkUp if tenure.is_suspended() => self.backoff = None,
-            Event::Redefined if tenure.leaving.is_none() => {
+            Event::Rewrite if tenure.may_have_addresses() => {
+                let grace = tenure.grace;
+                self.effects.extend([Effect::Put { grace }, Effect::Announce]);
+            }
+            Event::Redefined | Event::Amended if tenure.leaving.is_none() => {
+                if event == Event::Amended && tenure.may_have_addresses() {
+                    tenure.amendment = Some(Amendment::Preparing);
+                    tenure.probe = Probe::Idle { not_before: now };
+                } else {
+                    tenure.down(now);
+                }
                 // The old entries stay on disk until all of the service's entries are removed.
-                tenure.down(now);
                 if self.disk != Disk::Clear {
                     self.disk = Disk::Outdated;
                 }
@@ -325,7 +350,9 @@ impl Core {
             PutEnd::Done => {
                 let first = !tenure.up;
                 tenure.up = true;
-                if first {
+                if tenure.amendment.take_if(|it| *it == Amendment::Writing).is_some() {
+                    self.effects.extend([Effect::Announce, Effect::Amended]);
+                } else if first {
                     tenure.restores.clear();
                     self.reset_backoff();
                     self.note = None;
@@ -388,10 +415,13 @@ impl Core {
             let (term_version, mark) = (tenure.term_version, tenure.mark);
             return self.retake(term_version, mark, now);
         }
-        if tenure.up {
-            return self.hold(now);
+        let (is_up, is_amending) = (tenure.up, tenure.is_amending());
+        if is_up {
+            self.hold(now);
         }
-        self.put_when_ready(now);
+        if !is_up || is_amending {
+            self.put_when_ready(now);
+        }
     }
 
     /// Renews the lifetimes of the addresses, and restores addresses that another program removed.
@@ -432,7 +462,7 @@ impl Core {
             self.effects.push_back(Effect::Record(ticket));
         }
         let (takes, written, ticket) = (self.settings.probe_takes, self.disk == Disk::Written, self.ticket());
-        let gone = self.in_kernel.is_none();
+        let has_no_old_addresses = self.in_kernel.is_none() || self.is_amending();
         let State::Taken(tenure) = &mut self.state else { return };
         if let Some(ledger) = &self.settings.ledger {
             tenure.wait_until = tenure.wait_until.max(ledger.addresses_free_at());
@@ -459,7 +489,8 @@ impl Core {
                 // The result is too old, so probe again.
                 if now > at + CLEAR_MAX {
                     should_probe = true;
-                } else if now >= tenure.wait_until && written && gone {
+                } else if now >= tenure.wait_until && written && has_no_old_addresses {
+                    tenure.amendment = tenure.amendment.map(|_| Amendment::Writing);
                     let grace = tenure.grace;
                     self.effects.push_back(Effect::Put { grace });
                     return;

@@ -1,0 +1,46 @@
+//! Routine maintenance: taking nodes out of service, and the use of tokens.
+
+use std::time::Duration;
+
+use proto::NodeId;
+use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
+use proto::token::TokenList;
+
+use super::{CallError, Client, Repeat, TimeLimits};
+use crate::rpc;
+
+/// The first release that supports these calls.
+const SINCE: &str = "0.5.0";
+
+/// The time allowed for moving virtual IPs and the leadership, in addition to the usual call timeout.
+const MOVES: Duration = Duration::from_secs(20);
+
+/// Starts to take a node out of service, or returns it to service if `request` is `None`. The request is idempotent and is resent
+/// if the response is lost.
+///
+/// # Errors
+/// Returns an error if virtual IPs would be left on no node, or if the contacted node runs a release before 0.5.0. See
+/// [`CallError`] for other errors.
+pub async fn set(
+    client: &Client,
+    node: NodeId,
+    request: Option<MaintenanceRequest>,
+) -> Result<MaintenanceStatus, CallError> {
+    client.call_since(SINCE, TimeLimits::poll(MOVES), Repeat::Yes, rpc!(set_maintenance(node, request))).await
+}
+
+/// Returns the progress of [`set`].
+///
+/// # Errors
+/// Returns an error if the contacted node runs a release before 0.5.0. See [`CallError`] for other errors.
+pub async fn status(client: &Client, node: NodeId) -> Result<MaintenanceStatus, CallError> {
+    client.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(maintenance(node))).await
+}
+
+/// Lists the secrets of the tokens with their last use.
+///
+/// # Errors
+/// Returns an error if the contacted node runs a release before 0.5.0. See [`CallError`] for other errors.
+pub async fn tokens(client: &Client) -> Result<TokenList, CallError> {
+    client.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(tokens())).await
+}
