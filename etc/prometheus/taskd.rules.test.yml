@@ -323,6 +323,37 @@ tests:
         description: The node has no access rules.
         runbook: docs/guides/monitoring.md#taskdopen
 
+# The secret of shop expires after eight days. The cluster taskd-b has only one node.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_token_expiry_timestamp_seconds{job="taskd",instance="n1",token="shop"}', values: '691200x1500'}
+  - {series: 'taskd_token_expiry_timestamp_seconds{job="taskd",instance="n2",token="shop"}', values: '9691200x1500'}
+  - {series: 'taskd_vip_standbys{job="taskd",instance="n1",service="iscsi"}', values: '0x30'}
+  - {series: 'taskd_vip_standbys{job="taskd",instance="n1",service="nfs"}', values: '0x10 1x20'}
+  - {series: 'taskd_vip_standbys{job="taskd-b",instance="n1",service="web"}', values: '0x30'}
+  - {series: 'up{job="taskd",instance="n1"}', values: '1x30'}
+  - {series: 'up{job="taskd",instance="n2"}', values: '0x30'}
+  - {series: 'up{job="taskd-b",instance="n1"}', values: '1x30'}
+  alert_rule_test:
+  - {eval_time: 24h, alertname: TaskdTokenExpires, exp_alerts: []}
+  - eval_time: 24h1m
+    alertname: TaskdTokenExpires
+    exp_alerts:
+    - exp_labels: {job: taskd, token: shop, severity: warning}
+      exp_annotations:
+        summary: A secret of token shop that is in use expires within a week, or has expired
+        description: Requests with an expired secret are denied. Run taskd token list, and rotate the token.
+        runbook: docs/guides/monitoring.md#taskdtokenexpires
+  - {eval_time: 14m, alertname: TaskdVipNoStandby, exp_alerts: []}
+  - eval_time: 16m
+    alertname: TaskdVipNoStandby
+    exp_alerts:
+    - exp_labels: {job: taskd, service: iscsi, severity: warning}
+      exp_annotations:
+        summary: No other node could take over service iscsi
+        description: A failure of the holder would take the addresses down. Run taskd vip why SERVICE to find the cause.
+        runbook: docs/guides/monitoring.md#taskdvipnostandby
+
 # shop.charge has no worker for 15 minutes, shop.mail has a backlog and a worker, and shop.later has neither.
 - interval: 1m
   input_series:

@@ -220,6 +220,23 @@ groups:
       description: Exactly one node should hold the service. Run taskd vip why SERVICE to find the cause.
       runbook: docs/guides/monitoring.md#taskdvipnotonone
 
+  - alert: TaskdVipNoStandby
+    expr: max by (job, service) (taskd_vip_standbys) == 0 and on (job) count by (job) (up) > 1
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: No other node could take over service {{ $labels.service }}
+      description: A failure of the holder would take the addresses down. Run taskd vip why SERVICE to find the cause.
+      runbook: docs/guides/monitoring.md#taskdvipnostandby
+
+  - alert: TaskdTokenExpires
+    expr: min by (job, token) (taskd_token_expiry_timestamp_seconds) - time() < 604800
+    labels: {severity: warning}
+    annotations:
+      summary: A secret of token {{ $labels.token }} that is in use expires within a week, or has expired
+      description: Requests with an expired secret are denied. Run taskd token list, and rotate the token.
+      runbook: docs/guides/monitoring.md#taskdtokenexpires
+
   - alert: TaskdCertificateEnds
     expr: taskd_certificate_expiry_timestamp_seconds - time() < 604800
     labels: {severity: warning}
