@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from conformance import calls, features, isolation, stopping
+from conformance import calls, features, isolation, stopping, tolerance
 from conformance.site import CASES, Case, Site
 from harness.cluster import Settings, short_fence, single_node
 from harness.sdks import (
@@ -29,6 +29,7 @@ SETTINGS: dict[str, Settings] = {
     features.__name__: {},
     isolation.__name__: {},
     stopping.__name__: short_fence(stopping.LEASE_S),
+    tolerance.__name__: short_fence(tolerance.LEASE_S),
 }
 
 Outcomes = dict[tuple[Case, str], Future[None]]

@@ -116,6 +116,8 @@ def test_broken_code_does_not_cost_a_healthy_process(site: Site, pool: str) -> N
         assert hazards.pid.using(on_lost="fail").submit().result(60) == pid
         assert hazards.pid.submit().result(60) == pid
         until(lambda: "a_missing_module_name" in worker.log(), "the error")
+        assert hazards.pid.using(disconnect_tolerance="1h").submit().result(60) == pid
+        assert "runs without its disconnect tolerance" in worker.log()
 
 
 @both_pools
