@@ -139,7 +139,7 @@ pub enum OpenError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .problems.join("; "))]
 pub struct CloseError {
-    /// One message for each resource that was abandoned.
+    /// The descriptions of the resources that were abandoned.
     pub problems: Vec<String>,
 }
 

@@ -9,6 +9,9 @@ use crate::local::Local;
 use crate::options::Session;
 use crate::store::{Found, StoreError};
 
+/// The start of the problem in the status of a node that cannot write its file, and therefore cannot leave the roster.
+pub const CANNOT_STORE: &str = "this node cannot store the roster";
+
 /// The place of a node on the roster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listing {
@@ -61,7 +64,7 @@ impl Maintenance {
         if self.removal != current {
             let is_current =
                 own.is_some_and(|it| it.member == session.member && it.peer.identity == local.identity());
-            let is_due = session.is_out_of_service
+            let is_due = session.should_leave
                 && is_current
                 && found.roster.may_leave(node, &BTreeSet::new())
                 && found.roster.may_leave(node, &found.absent(&session.link, layout).await?);

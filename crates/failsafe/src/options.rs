@@ -88,8 +88,10 @@ pub struct Session {
     pub level: u32,
     /// Set in a restored cluster: the time within which a node of the replaced cluster notices the restore, if it can reach ZooKeeper.
     pub restore_delay: Option<Duration>,
-    /// True if the node is in maintenance, runs no attempts and does not lead, so that it should leave the roster.
+    /// True if the node is in maintenance and does not lead, so that it must not join the roster.
     pub is_out_of_service: bool,
+    /// True if the node is out of service and runs no attempts, so that it should leave the roster.
+    pub should_leave: bool,
 }
 
 impl Session {
@@ -98,7 +100,7 @@ impl Session {
     }
 
     /// Returns the values whose change the driver has to follow.
-    pub(crate) fn key(&self) -> (&str, u32, bool) {
-        (&self.member, self.level, self.is_out_of_service)
+    pub(crate) fn key(&self) -> (&str, u32, bool, bool) {
+        (&self.member, self.level, self.is_out_of_service, self.should_leave)
     }
 }

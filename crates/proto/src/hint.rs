@@ -207,7 +207,10 @@ impl fmt::Display for Hint {
                 write!(f, "if the attempt's processes have exited, run taskd node release {node}")
             }
             Self::ReleaseWorker(worker) => {
-                write!(f, "if the worker's machine is powered off, run taskd node release {worker}")
+                write!(
+                    f,
+                    "if the worker has exited or its machine is powered off, run taskd node release {worker}"
+                )
             }
             Self::KillProcesses(node) => write!(f, "kill the processes on {node} as root with kill -9"),
             Self::KillProcessesOrRelease(node) => {

@@ -35,13 +35,12 @@ pub trait LeaderRpc {
     /// without ZooKeeper. Since release 0.3.0.
     async fn promise(request: PromiseRequest) -> PromiseResponse;
 
-    /// Evaluates the virtual IP services that the cluster configuration `text` would change, without applying it. Returns for each
-    /// the reason why this node could not hold it, if there is one. New script checks run only with `run_scripts`. Every node
-    /// responds. Since release 0.5.0.
+    /// Evaluates the virtual IP services that the cluster configuration `text` would change, without applying it. New script checks
+    /// run only with `run_scripts`. Every node responds. Since release 0.5.0.
     async fn try_services(
         text: String,
         run_scripts: bool,
-    ) -> Result<BTreeMap<ServiceName, Option<String>>, String>;
+    ) -> Result<BTreeMap<ServiceName, ServiceTrial>, String>;
 
     /// Lists this node's TCP connections on the addresses of a service, each as its local and its remote address. Returns `None` if
     /// `known` is the digest of that list. Every node responds. Since release 0.5.0.
@@ -49,6 +48,17 @@ pub trait LeaderRpc {
         service: ServiceName,
         known: u64,
     ) -> Result<Option<Vec<(SocketAddr, SocketAddr)>>, String>;
+}
+
+/// A node's evaluation of a proposed virtual IP service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ServiceTrial {
+    /// The reason why this node could not hold the service, if there is one.
+    pub unhealthy: Option<String>,
+    /// A description of a new address that another machine uses, which would keep every node from taking the service.
+    pub conflict: Option<String>,
 }
 
 /// Filler bytes that increase the size of a message.

@@ -182,6 +182,10 @@ pub struct NodeView {
     /// A fault that prevents the node from running tasks. The node's state is `stopping` until the fault clears.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<NodeFault>,
+    /// Up to 10 runs that will start steps on the node although it is drained: those that have a cleanup to perform there, and those
+    /// that have reached it node by node. Empty if the node is not drained.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<crate::TaskId>,
 }
 
 /// The state of a node, as observed by the leader.

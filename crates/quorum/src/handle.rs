@@ -204,7 +204,7 @@ impl Handle {
         self.change_priority(node, PriorityChange::Priority(priority)).await
     }
 
-    /// Records whether a node is in maintenance. Such a node leads only if no other node can.
+    /// Records whether a node is in maintenance. Such a node has the lowest election priority.
     ///
     /// # Errors
     ///

@@ -203,7 +203,8 @@ async fn work(service: ServiceName, mut waiting: broadcast::Receiver<Run>, failu
             Err(why) => (Err(why), None),
         };
         if let Err(why) = result {
-            let what = format!("{} {why}", shown(&argv));
+            // Readers can see the failure, so it omits the arguments.
+            let what = format!("{} {why}", shown(argv.get(..1).unwrap_or_default()));
             report_failure(&failures, Failure { service: service.clone(), what });
         }
         if let Some(mut stuck) = stuck {
@@ -274,10 +275,7 @@ mod tests {
             "begin take iscsi 172.0.20.241 fd00::241\nend take\nbegin release iscsi 172.0.20.241 fd00::241\nend release\n"
         );
         let what = failures.recv().await.unwrap().what;
-        let expected = format!(
-            "hook `{} release iscsi 172.0.20.241 fd00::241` exited with code 7: no target",
-            on_release.display()
-        );
+        let expected = format!("hook `{}` exited with code 7: no target", on_release.display());
         assert_eq!((what, failures.recv().await), (expected, None));
     }
 

@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use proto::NodeId;
-use proto::vip::{Backend, Drained, LocalPhase, LocalService, NodeReport, ServiceName};
+use proto::leader::ServiceTrial;
+use proto::vip::{Backend, Conflict, Drained, LocalPhase, LocalService, NodeReport, ServiceName};
 use text::and;
 
 use crate::config::{Config, Service};
 use crate::placement::{Input, Obstacle, Standing, obstacle, place};
 use crate::store::{Store, StoreError};
 
-/// A node's health for each service that a configuration would change: the reason why it could not hold the service, if any.
-pub type Trial = BTreeMap<ServiceName, Option<String>>;
+/// A node's evaluation of each service that a configuration would change.
+pub type Trial = BTreeMap<ServiceName, ServiceTrial>;
 
 /// The services, and the state of the nodes that can hold them.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +79,11 @@ impl<'a> Fleet<'a> {
         self.reports.keys().filter(|node| self.obstacle(service, node).is_none()).collect()
     }
 
+    /// Returns true if any node can hold the service.
+    pub fn has_eligible_node(&self, service: &ServiceName) -> bool {
+        !self.eligible(service).is_empty()
+    }
+
     /// Returns the number of nodes that could take over a service, or `None` if it has no holder.
     pub fn standbys(&self, service: &ServiceName) -> Option<usize> {
         let holder = self.holder(service)?;
@@ -119,13 +125,21 @@ impl<'a> Fleet<'a> {
 
     /// Describes the services that no node can hold.
     pub fn stranded(&self) -> Vec<String> {
-        self.describe_stranded(|name| self.eligible(name).is_empty())
+        self.describe_stranded(|name| !self.has_eligible_node(name))
     }
 
-    /// Describes the services that only `node` can hold.
+    /// Describes the services that only `node` can hold, or that no other node could take from it because of a conflict.
     pub fn stranded_without(&self, node: &NodeId) -> Vec<String> {
         let is_real = self.reports.get(node).is_some_and(|report| report.backend == Backend::Netlink);
-        self.describe_stranded(|name| is_real && self.eligible(name) == [node])
+        let held = self.reports.get(node).into_iter().flat_map(|report| &report.services);
+        let conflicts =
+            held.filter(|(_, local)| local.phase == LocalPhase::Held).filter_map(|(name, local)| {
+                let Conflict { address, mac, .. } = local.conflict.as_ref()?;
+                Some(format!("no other node can take service {name} while {mac} is using {address}"))
+            });
+        let mut stranded = self.describe_stranded(|name| is_real && self.eligible(name) == [node]);
+        stranded.extend(conflicts);
+        stranded
     }
 
     fn describe_stranded(&self, filter: impl Fn(&ServiceName) -> bool) -> Vec<String> {
@@ -177,7 +191,7 @@ impl<'a> Fleet<'a> {
             .any(|(name, service)| service.enabled && self.config.services.get(name) != Some(service))
     }
 
-    /// Predicts the effect of applying `new`. A node without a result in `trials` retains its current health.
+    /// Predicts the effect of applying `new`.
     pub fn impact(&self, new: &Config, trials: &BTreeMap<NodeId, Trial>) -> Impact {
         let reports = self.projected(new, trials);
         let after = Fleet { config: new, reports: &reports, drained: self.drained };
@@ -198,6 +212,10 @@ impl<'a> Fleet<'a> {
             .iter()
             .filter(|(name, it)| it.enabled && self.config.services.get(*name) != Some(*it));
         for (name, service) in changed.filter(|_| !reports.is_empty()) {
+            if let Some(conflict) = trials.values().find_map(|trial| trial.get(name)?.conflict.as_ref()) {
+                impact.outages.push(format!("service {name} will have no eligible node, because {conflict}"));
+                continue;
+            }
             let (eligible, owner) = (after.eligible(name), self.owner(name));
             if eligible.is_empty() {
                 let addresses = listed(self.config.services.get(name).unwrap_or(service).addresses());
@@ -254,12 +272,30 @@ impl<'a> Fleet<'a> {
                     failed_checks: None,
                     failed_hook: None,
                 });
-                if let Some(unfit) = trials.get(node).and_then(|trial| trial.get(name)) {
-                    local.unfit.clone_from(unfit);
+                match trials.get(node).map(|trial| trial.get(name)) {
+                    Some(Some(result)) => local.unfit.clone_from(&result.unhealthy),
+                    None if self.fails_wherever_tried(name, trials) => {
+                        local.unfit = Some("the service was not checked, and probably fails too".to_owned());
+                    }
+                    _ => {}
                 }
             }
         }
         reports
+    }
+
+    /// Returns true if the changed service fails on every healthy node that has responded, which suggests a mistake in the file.
+    fn fails_wherever_tried(&self, service: &ServiceName, trials: &BTreeMap<NodeId, Trial>) -> bool {
+        let is_healthy = |node: &NodeId| {
+            self.reports
+                .get(node)
+                .and_then(|it| it.services.get(service))
+                .is_some_and(|it| it.unfit.is_none())
+        };
+        let tried = trials.iter().filter(|(node, _)| is_healthy(node));
+        let mut failures =
+            tried.map(|(_, trial)| trial.get(service).is_some_and(|it| it.unhealthy.is_some())).peekable();
+        failures.peek().is_some() && failures.all(|has_failed| has_failed)
     }
 }
 

@@ -125,7 +125,7 @@ pub(crate) fn is_on_all_nodes(run: &Run, step: StepId) -> bool {
 }
 
 /// Returns `None` if the task has certainly never started. Otherwise returns its node, unless it has run on a worker.
-fn place_of_start(task: &Task) -> Option<Option<NodeId>> {
+pub(crate) fn place_of_start(task: &Task) -> Option<Option<NodeId>> {
     // A full log trims the attempts, but not the counters.
     (task.starts().next().is_some() || task.failed > 0 || task.lost > 0).then(|| {
         let started =

@@ -13,6 +13,7 @@ use task_engine::{Control, Engine, Now};
 use task_store::{Database, Owner, RunRecord, Task};
 
 use crate::Runs;
+use crate::load::place_of_start;
 
 /// Time for which a task without a queue timeout waits for its node, in milliseconds. It covers a restart of the daemon.
 pub(crate) const UNAVAILABLE_MS: u64 = 30_000;
@@ -103,6 +104,16 @@ impl Roster {
 }
 
 impl Runs {
+    /// Returns the runs that will start steps on `node` even if it is drained: those that have reached it node by node, and those
+    /// that have a setup to undo there.
+    pub fn at_node(&self, engine: &Engine, node: &NodeId) -> impl Iterator<Item = TaskId> {
+        let has_run_here =
+            move |id| engine.db().get(id).and_then(place_of_start).flatten().as_ref() == Some(node);
+        let is_here =
+            move |run: &Run| run.for_node() == Some(node) || run.setups_in_effect().any(has_run_here);
+        self.active.iter().filter(move |(_, active)| is_here(&active.run)).map(|(id, _)| *id)
+    }
+
     /// Returns the nodes that match all of these steps, by name or in the order in which a parameter lists them.
     ///
     /// # Errors

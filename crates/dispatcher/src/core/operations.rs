@@ -11,6 +11,9 @@ use task_store::Used;
 
 use super::Core;
 
+/// The number of runs that the view of a node lists.
+const RUNS_SHOWN: usize = 10;
+
 impl Core {
     /// Applies an operator's command.
     pub(crate) fn operate(&mut self, now: Now, order: OperateOrder) -> Result<OperateDone, ApiError> {
@@ -74,6 +77,9 @@ impl Core {
             address: runner.map(|runner| runner.address.clone()).unwrap_or_default(),
             heard_ms: last_seen.map(|last_seen| u64::try_from(last_seen.as_millis()).unwrap_or(u64::MAX)),
             fault: runner.and_then(|runner| runner.fault().cloned()).filter(|_| fresh),
+            runs: drain
+                .map(|_| self.runs.at_node(&self.engine, node).take(RUNS_SHOWN).collect())
+                .unwrap_or_default(),
         }
     }
 }

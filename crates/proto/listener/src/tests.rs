@@ -18,7 +18,7 @@ use client::net::{
 use futures::future::BoxFuture;
 use proto::failsafe::{PromiseRequest, PromiseResponse};
 use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
-use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, NotLeading, OutcomeReport, Padding};
+use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, NotLeading, OutcomeReport, Padding, ServiceTrial};
 use proto::vip::ServiceName;
 use proto::{AttemptId, ClusterId, NodeId};
 use tarpc::context::Context;
@@ -85,7 +85,7 @@ impl LeaderRpc for Follower {
         _: Context,
         _: String,
         _: bool,
-    ) -> Result<BTreeMap<ServiceName, Option<String>>, String> {
+    ) -> Result<BTreeMap<ServiceName, ServiceTrial>, String> {
         unreachable!("no test changes the configuration")
     }
 

@@ -208,6 +208,8 @@ pub(super) async fn remove(client: &Client, output: Output, node: &NodeId) -> Re
 
 /// Releases each node, even if another one is rejected, and returns the first failure.
 pub(super) async fn release(client: &Client, output: Output, nodes: &[NodeId]) -> Result<Exit, Failure> {
+    // The list only determines the wording.
+    let workers = client::workers::list(client).await.unwrap_or_default().workers;
     let (mut total, mut lines) = (proto::operate::NodeReleased::default(), Vec::new());
     let mut failure = None;
     for node in nodes {
@@ -219,12 +221,16 @@ pub(super) async fn release(client: &Client, output: Output, nodes: &[NodeId]) -
             }
         };
         total.attempts += released.attempts;
+        let is_worker = workers.iter().any(|worker| worker.worker == *node);
+        let holder = if is_worker { "worker" } else { "node" };
         lines.push(match released.attempts {
-            0 => format!("released no attempts on node {node}"),
-            1 => format!("released 1 attempt on node {node}"),
-            count => format!("released {count} attempts on node {node}"),
+            0 => format!("released no attempts on {holder} {node}"),
+            1 => format!("released 1 attempt on {holder} {node}"),
+            count => format!("released {count} attempts on {holder} {node}"),
         });
-        lines.push(format!("note: the failsafe roster no longer waits for a stopped node named {node}"));
+        if !is_worker {
+            lines.push(format!("note: the failsafe roster no longer waits for a stopped node named {node}"));
+        }
     }
     if !lines.is_empty() {
         output.either(|| json!(total), || lines.join("\n"))?;

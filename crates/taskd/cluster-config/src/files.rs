@@ -28,7 +28,7 @@ pub struct File {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
 pub struct FileErrors(
-    /// One message for each error, beginning with its file and line if it has them.
+    /// The error messages, each beginning with its file and line if it has them.
     pub Vec<String>,
 );
 

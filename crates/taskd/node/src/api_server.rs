@@ -361,7 +361,7 @@ impl Api for ApiServer {
     async fn forget_node(self, context: Context, via: Via, node: NodeId) -> Result<()> {
         self.leader_supports(Feature::NodeDepartures, "forget nodes")?;
         // The leader removes the node itself, so that its own list is updated immediately.
-        at_leader!(self, context, via, Lead, forget_node(node), |_| self.remove_node(node.clone()))
+        at_leader!(self, context, via, Lead, forget_node(node), |_| self.forget(context, &node))
     }
 
     async fn release_node(self, context: Context, via: Via, node: NodeId) -> Result<NodeReleased> {

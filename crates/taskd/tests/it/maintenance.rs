@@ -30,7 +30,8 @@ async fn the_leader_is_taken_out_and_its_absence_leaves_failsafe_mode_available(
     assert_ne!(cluster.leader(cluster.node(others[0])).await.0, out);
 
     // The node stays out across a restart, and a power loss of its machine is no fault.
-    cluster.node_mut(&out).kill();
+    cluster.node_mut(&out).stop().await;
+    ready(&cluster, &others).await;
     cluster.node_mut(&out).spawn();
     cluster.healthy(3).await;
     cluster.node_mut(&out).kill();
@@ -82,4 +83,52 @@ async fn a_task_does_not_wait_for_its_own_node() {
     cluster.reaches(&id, &["failed"]).await;
     let output = cluster.cli(&["task", "logs", &id]).await;
     assert!(output.stdout.contains("would wait for itself; use --no-wait"), "{output:?}");
+}
+
+#[tokio::test]
+async fn runs_that_need_the_node_delay_it_and_forgetting_the_node_ends_its_maintenance() {
+    let mut cluster = Cluster::start(2).await;
+    let file = cluster.dir.path().join("jobs.toml");
+    let jobs = r#"
+        [job.roll]
+        node_by_node = true
+        step.first = { command = ["true"] }
+        step.wait = { sleep = "1h", after = ["first"] }
+
+        [job.copy]
+        step.first = { command = ["true"], labels = { node = "n1" } }
+        step.wait = { sleep = "1h", after = ["first"] }
+        step.undo = { command = ["true"], undoes = "first" }
+    "#;
+    std::fs::write(&file, jobs).unwrap();
+    cluster.cli(&["config", "apply", file.to_str().unwrap()]).await.refused(0, &[]);
+    let mut runs = Vec::new();
+    for job in ["roll", "copy"] {
+        runs.push(cluster.cli(&["job", "run", job]).await.stdout.trim().to_owned());
+    }
+    until("both runs sleep", SOON, async || {
+        let list =
+            cluster.cli(&["task", "list", "--steps", "--state", "succeeded", "-o", "json"]).await.stdout;
+        runs.iter().all(|run| list.contains(run)).then_some(())
+    })
+    .await;
+    for run in &runs {
+        cluster
+            .cli(&["maintenance", "enter", "n1", "--timeout", "1s"])
+            .await
+            .refused(1, &[&format!("run {run} to complete")]);
+        cluster.cli(&["task", "cancel", run]).await;
+    }
+    cluster.cli(&["maintenance", "enter", "n1"]).await.refused(0, &[]);
+
+    cluster.nodes[0].stop().await;
+    until("n1 is forgotten", SOON, async || {
+        (cluster.cli(&["node", "forget", "n1"]).await.code == 0).then_some(())
+    })
+    .await;
+    until("nothing refers to n1", SOON, async || {
+        let status = cluster.nodes[1].status().await?;
+        (!status["notes"].to_string().contains("n1") && status["maintenance"].is_null()).then_some(())
+    })
+    .await;
 }

@@ -142,7 +142,9 @@ struct Plan {
 fn plan(entries: &BTreeSet<Entry>, addresses: &[Address], tags: bool) -> Plan {
     let mut plan = Plan::default();
     for found in addresses {
-        let mut known = entries.iter().filter(|entry| entry.address == found.address);
+        // An address may have been added as a single host.
+        let is_found = |address: IpNet| [address, address.addr().into()].contains(&found.address);
+        let mut known = entries.iter().filter(|entry| is_found(entry.address));
         let here = known.clone().find(|entry| entry.interface == found.interface);
         // The interface may have been renamed; the service is the same.
         let service = here.or_else(|| known.next()).map(|entry| entry.service.clone());

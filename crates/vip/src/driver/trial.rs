@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use futures::future::{join_all, try_join_all};
 use ipnet::IpNet;
+use proto::leader::ServiceTrial;
 use proto::vip::ServiceName;
 use tokio::sync::oneshot;
 
@@ -42,7 +43,7 @@ impl Driver {
         name: &ServiceName,
         definition: &Service,
         run_scripts: bool,
-    ) -> impl Future<Output = (ServiceName, Option<String>)> + use<> {
+    ) -> impl Future<Output = (ServiceName, ServiceTrial)> + use<> {
         let local = self.services.get(name);
         let places = places(definition, &self.options.facts);
         let put = local.map_or(&[][..], |local| &local.put);
@@ -60,16 +61,19 @@ impl Driver {
         let ports = ports(&added, &self.links.borrow());
         let (announcer, policy, name) = (self.options.announcer.clone(), self.options.probe, name.clone());
         async move {
+            let mut trial = ServiceTrial::default();
             if obstacle.is_some() {
-                return (name, obstacle);
+                trial.unhealthy = obstacle;
+                return (name, trial);
             }
             let probes =
                 try_join_all(ports.iter().map(|(port, addresses)| announcer.probe(port, addresses, policy)));
             let (failure, probed) = tokio::join!(checks, probes);
             let conflict = probed.unwrap_or_default().into_iter().flatten().next();
-            let conflict =
+            trial.unhealthy = failure;
+            trial.conflict =
                 conflict.map(|foreign| format!("{} is in use by {}", foreign.address, foreign.mac));
-            (name, failure.or(conflict))
+            (name, trial)
         }
     }
 

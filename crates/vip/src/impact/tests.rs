@@ -14,16 +14,20 @@ fn fleet(cluster: &TestCluster) -> Fleet<'_> {
     Fleet { config: &cluster.config, reports: &cluster.nodes, drained: &cluster.drained }
 }
 
-/// Returns the effect of replacing service `a` by `new`, with which the nodes `unhealthy` fail their trials.
+/// Returns the effect of replacing service `a` by `new`, with which the nodes `unhealthy` fail their trials. The node `silent` does not
+/// respond.
 fn impact(nodes: &str, new: &str, unhealthy: &[&str]) -> Impact {
     let cluster = cluster(nodes, "a");
     let mut new = TestCluster::parse("", new, "").config;
     new.services.values_mut().for_each(|service| service.vips[0].interface = "changed".to_owned());
     let trial = |node: &NodeId| {
-        let failure = unhealthy.contains(&node.as_str()).then(|| "interface changed not found".to_owned());
-        (node.clone(), [("a".parse().unwrap(), failure)].into())
+        let mut result = ServiceTrial::default();
+        result.unhealthy =
+            unhealthy.contains(&node.as_str()).then(|| "interface changed not found".to_owned());
+        (node.clone(), [("a".parse().unwrap(), result)].into())
     };
-    fleet(&cluster).impact(&new, &cluster.nodes.keys().map(trial).collect())
+    fleet(&cluster)
+        .impact(&new, &cluster.nodes.keys().filter(|node| node.as_str() != "silent").map(trial).collect())
 }
 
 #[test]
@@ -39,6 +43,7 @@ fn a_held_service_that_remains_enabled_without_an_eligible_node_is_an_outage() {
         ("n1 n2", "a/site=typo", &[][..]),
         ("n1 n2:drained", "a", &["n1"]),
         ("n1 n2:dry", "a", &["n1"]),
+        ("n1 n2 silent", "a", &["n1", "n2"]),
         ("n1 n2:stopping", "a", &["n1"]),
     ] {
         assert_eq!(impact(nodes, new, unhealthy).outages.len(), 1, "{nodes} {new}");
@@ -51,6 +56,7 @@ fn other_effects_are_warnings() {
     for (nodes, new, unhealthy, expected) in [
         ("n1 n2", "a", &[][..], &[][..]),
         ("n1 n2:unfit", "a", &[], &[]),
+        ("n1 silent", "a", &[], &[]),
         ("n1 n2", "a", &["n1"], &["service a will move from n1 to n2", no_standby]),
         ("n1 n2", "a[n2]+", &[], &["service a will move from n1 to n2"]),
         (
@@ -88,4 +94,23 @@ fn only_a_node_that_could_really_add_the_addresses_is_a_standby() {
         assert_eq!(fleet.stranded_without(&n1).len(), usize::from(standbys == 0), "{nodes}");
         assert!(fleet.stranded().is_empty(), "{nodes}");
     }
+}
+
+#[test]
+fn an_address_that_another_machine_uses_blocks_an_apply_and_a_move() {
+    let mut cluster = cluster("n1 n2", "a");
+    let (a, n1): (ServiceName, NodeId) = ("a".parse().unwrap(), "n1".parse().unwrap());
+    let mut result = ServiceTrial::default();
+    result.conflict = Some("10.0.0.2 is in use".to_owned());
+    let trials = [(n1.clone(), [(a.clone(), result)].into())].into();
+    let impact = fleet(&cluster).impact(&TestCluster::parse("", "a+", "").config, &trials);
+    assert_eq!(impact.outages, ["service a will have no eligible node, because 10.0.0.2 is in use"]);
+
+    let conflict =
+        Conflict { address: "10.0.0.2".parse().unwrap(), mac: "0a:01".to_owned(), interface: "e".to_owned() };
+    cluster.nodes.get_mut(&n1).unwrap().services.get_mut(&a).unwrap().conflict = Some(conflict);
+    assert_eq!(
+        fleet(&cluster).stranded_without(&n1),
+        ["no other node can take service a while 0a:01 is using 10.0.0.2"]
+    );
 }

@@ -38,6 +38,19 @@ impl Run {
         (0..self.steps.len()).filter(|id| self.is_cleanup(*id) && self.not_undone(*id).next().is_some())
     }
 
+    /// Returns the tasks of setups for which a cleanup has yet to run on their node.
+    pub fn setups_in_effect(&self) -> impl Iterator<Item = TaskId> {
+        let unfinished = self.steps.iter().zip(&self.job.steps).filter(|(step, definition)| {
+            matches!(step.phase, Phase::Waiting | Phase::Released) && !definition.task.rules().worker
+        });
+        unfinished.flat_map(|(cleanup, _)| {
+            let tasks = cleanup.setup.into_iter().flat_map(|setup| &self.steps[setup].tasks);
+            tasks
+                .filter(|(index, _)| cleanup.tasks.get(index).is_none_or(|(_, end)| end.is_none()))
+                .map(|(_, (task, _))| *task)
+        })
+    }
+
     /// Returns the node, if any, of each task that a cleanup has not undone.
     pub fn not_undone(&self, id: StepId) -> impl Iterator<Item = Option<&NodeId>> {
         let step = &self.steps[id];

@@ -32,10 +32,10 @@ pub enum StepError {
     /// A result that the step refers to cannot be read.
     #[error(transparent)]
     Input(#[from] InputError),
-    /// This placeholder refers to neither a step nor a parameter with a value.
+    /// A placeholder refers to neither a step nor a parameter with a value.
     #[error("{0} has no value")]
     NoValue(String),
-    /// This placeholder refers to a step that the job does not have.
+    /// A placeholder refers to a step that the job does not have.
     #[error("{0} names an unknown step")]
     UnknownStep(String),
     /// A placeholder selects a part that the result does not have.
@@ -51,7 +51,7 @@ pub enum StepError {
         "the value of {0} makes the step larger than {PAYLOAD_BYTES_MAX} bytes: read it from the step's inputs instead"
     )]
     TooLarge(String),
-    /// This operand of a comparison is null or is not a placeholder.
+    /// An operand of a comparison is null or is not a placeholder.
     #[error("cannot evaluate when: {0} has no value")]
     NoOperand(String),
     /// The operand of a numeric comparison is not a number.

@@ -38,7 +38,7 @@ impl Run {
     }
 
     /// Returns the current node if the run proceeds node by node.
-    pub(super) fn for_node(&self) -> Option<&NodeId> {
+    pub fn for_node(&self) -> Option<&NodeId> {
         self.node().filter(|_| self.job.node_by_node)
     }
 

@@ -73,6 +73,14 @@ impl Engine {
             self.attempts.on_node(node).any(|it| self.attempts.get(it).is_some_and(|it| it.is_on_worker));
         let limit = if is_worker { self.worker_silence_max() } else { self.fleet.fresh };
         if let Some(silence) = fence.silence_of_node(node, now.at).filter(|it| *it <= limit) {
+            if is_worker {
+                let message = format!(
+                    "worker {node} was connected {} ago, so its tasks may still be running; if it has just exited, retry in {}",
+                    seconds(silence),
+                    seconds(limit.saturating_sub(silence))
+                );
+                return Err(ApiError::new(ApiErrorKind::Conflict, message));
+            }
             return rejected(format!("{node} sent a heartbeat {} ago", seconds(silence)));
         }
         if fence.serving_for(now.at) <= limit {

@@ -29,7 +29,7 @@ pub enum InvalidTask {
         /// Location of the earlier task, such as `line 2`.
         other: String,
     },
-    /// This name in `after` refers to a task that an earlier name refers to.
+    /// Two names in `after` refer to the same task. The value is the later name.
     #[error("\"after\" lists the same task twice, the second time as {0:?}")]
     RepeatedDependency(String),
     /// A name in `after` is neither a `ref` nor an ID.

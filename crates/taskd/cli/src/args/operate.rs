@@ -91,6 +91,9 @@ the same name, the command applies to its predecessor: it removes that node from
 the roster, and releases its attempts that have a disconnect tolerance. Make
 sure that their processes have exited.
 
+To release the tasks of a worker that has exited, pass its name as shown by taskd
+worker list.
+
 The command is safe to repeat. If the node returns, it terminates the released
 attempts and accepts new tasks.")]
     Release(NodeNames),

@@ -45,7 +45,7 @@ impl ApiServer {
             self.node_state.view().is_none_or(|view| view.absent.iter().any(|absent| absent.node == *node));
         if released.attempts == 0 && !is_absent && !self.options.failsafe.status().roster.contains(node) {
             let message = format!(
-                "node {node} is not missing and has no unfinished attempts; see taskd cluster status"
+                "node {node} is not missing and has no unfinished attempts; see taskd cluster status, or taskd worker list"
             );
             return Err(ApiError::new(ApiErrorKind::NotFound, message));
         }

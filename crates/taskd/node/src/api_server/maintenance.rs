@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use failsafe::Listing;
-use futures::future::try_join_all;
 use proto::NodeId;
 use proto::api::{Api as _, ApiError, ApiErrorKind, Via};
 use proto::level::Feature;
 use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
-use proto::operate::{NodeState, NodeView, OperateOrder};
+use proto::operate::{DEADLINE_MS_MAX, NodeState, NodeView, OperateOrder, REASON_BYTES_MAX};
+use proto::status::{ClusterStatus, CoordinationKind};
 use proto::vip::{Drained, LocalPhase, ServiceName, VipOrder};
 use quorum::Member;
 use tarpc::context::Context;
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use super::ApiServer;
 use super::impact::VipState;
 use super::leadership::priority_failed;
+use super::members::no_response;
 use super::stores::store_failed;
 
 /// The time within which another node must have added the addresses of a moved service. It covers the wait after an outage.
@@ -47,12 +48,19 @@ impl ApiServer {
         request: MaintenanceRequest,
     ) -> Result<MaintenanceStatus, ApiError> {
         let MaintenanceRequest { annotation, deadline_in_ms, force, .. } = request;
+        // The leader would reject these values only after the addresses have moved.
+        if annotation.reason.as_ref().is_some_and(|it| it.len() > REASON_BYTES_MAX) {
+            return Err(ApiError::new(
+                ApiErrorKind::Invalid,
+                format!("the reason exceeds {REASON_BYTES_MAX} bytes"),
+            ));
+        }
+        if deadline_in_ms > Some(DEADLINE_MS_MAX) {
+            return Err(ApiError::new(ApiErrorKind::Invalid, "the deadline is more than a year away"));
+        }
         let quorum = self.joined_quorum()?;
         let facts = self.facts(context, &node).await?;
-        let why = text::excerpt(
-            annotation.reason.as_deref().unwrap_or("maintenance"),
-            proto::operate::REASON_BYTES_MAX,
-        );
+        let why = annotation.reason.clone().unwrap_or_else(|| "maintenance".to_owned());
         let drain = Drained { since_ms: self.options.clock.wall().0, why };
         if force {
             self.vip_store()?.drain(&node, drain).await.map_err(|error| store_failed(&error))?;
@@ -79,11 +87,24 @@ impl ApiServer {
         node: NodeId,
     ) -> Result<MaintenanceStatus, ApiError> {
         self.facts(context, &node).await?;
-        self.clear_maintenance(&node).await?;
-        self.vip_store()?.undrain(&node).await.map_err(|error| store_failed(&error))?;
-        let order = OperateOrder::Undrain { node: node.clone() };
-        Box::pin(self.clone().operate(context, Via::Client, order)).await?;
+        self.undo_maintenance(context, &node).await?;
         self.progress(context, &node, false).await
+    }
+
+    /// Removes a node from the list of known nodes, and ends its maintenance.
+    pub(super) async fn forget(&self, context: Context, node: &NodeId) -> Result<(), ApiError> {
+        match self.remove_node(node.clone()).await {
+            Err(error) if error.kind != ApiErrorKind::NotFound => Err(error),
+            _ if self.is_in_maintenance(node) => self.undo_maintenance(context, node).await,
+            removed => removed,
+        }
+    }
+
+    async fn undo_maintenance(&self, context: Context, node: &NodeId) -> Result<(), ApiError> {
+        self.clear_maintenance(node).await?;
+        self.vip_store()?.undrain(node).await.map_err(|error| store_failed(&error))?;
+        let order = OperateOrder::Undrain { node: node.clone() };
+        Box::pin(self.clone().operate(context, Via::Client, order)).await.map(drop)
     }
 
     /// Removes the mark of a node that is about to be undrained, if this node knows of one.
@@ -102,8 +123,7 @@ impl ApiServer {
         self.node_state.view().is_some_and(|view| view.is_in_maintenance(node))
     }
 
-    /// Moves the services of `node` to other nodes, and drains it only once these have the addresses. Until then, the node remains
-    /// eligible and receives back a service that no other node can take.
+    /// Drains the virtual IPs of `node`, and undoes that unless other nodes add the addresses.
     async fn evacuate(
         &self,
         context: Context,
@@ -111,51 +131,50 @@ impl ApiServer {
         state: &VipState,
         drain: Drained,
     ) -> Result<(), ApiError> {
-        let rejected = |problems: Vec<String>| {
-            let message = format!(
-                "cannot take {node} out of service: {}\nhint: make another node eligible (see taskd vip why SERVICE), or repeat \
-                 the command with --force to take the addresses down",
-                problems.join("; ")
-            );
-            if problems.is_empty() { Ok(()) } else { Err(ApiError::new(ApiErrorKind::Conflict, message)) }
-        };
-        rejected(state.fleet().stranded_without(node))?;
-        // The leader is already moving the services of a drained node.
-        let services =
-            if state.drained.contains_key(node) { Vec::new() } else { state.fleet().services_of(node) };
-        let order = |service: &ServiceName| VipOrder::Move { service: service.clone(), to: None };
-        try_join_all(
-            services
-                .iter()
-                .map(|service| Box::pin(self.clone().vip_order(context, Via::Client, order(service)))),
-        )
-        .await?;
-        let deadline = Instant::now() + TAKEOVER_WITHIN;
-        let state = loop {
-            let state = self.vip_state_under(state.config.clone()).await?;
-            let mut pending = services.clone();
-            pending.retain(|service| state.fleet().holder(service).is_none_or(|holder| holder == node));
-            if pending.is_empty() {
-                break state;
-            }
-            if Instant::now() >= deadline {
-                for service in &pending {
-                    let order = VipOrder::Move { service: (*service).clone(), to: Some(node.clone()) };
-                    if let Err(error) = Box::pin(self.clone().vip_order(context, Via::Client, order)).await {
-                        tracing::warn!(%service, %error, "cannot return the service to its previous holder");
-                    }
+        if state.drained.contains_key(node) {
+            return Ok(());
+        }
+        let store = self.vip_store()?;
+        let mut problems = state
+            .fleet()
+            .drain_unless_stranded(&store, node, drain)
+            .await
+            .map_err(|error| store_failed(&error))?;
+        if problems.is_empty() {
+            for service in self.await_takeovers(node, state).await? {
+                problems.push(format!("no other node has added the addresses of service {service}"));
+                store.undrain(node).await.map_err(|error| store_failed(&error))?;
+                let order = VipOrder::Move { service: service.clone(), to: Some(node.clone()) };
+                if let Err(error) = Box::pin(self.clone().vip_order(context, Via::Client, order)).await {
+                    tracing::info!(%service, %error, "the service was not moved back to its previous holder");
                 }
-                return rejected(
-                    pending
-                        .iter()
-                        .map(|it| format!("no other node has added the addresses of service {it}"))
-                        .collect(),
-                );
+            }
+        }
+        let message = format!(
+            "cannot take {node} out of service: {}\nhint: make another node eligible (see taskd vip why SERVICE), or repeat the \
+             command with --force to take the addresses down",
+            problems.join("; ")
+        );
+        if problems.is_empty() { Ok(()) } else { Err(ApiError::new(ApiErrorKind::Conflict, message)) }
+    }
+
+    /// Waits until other nodes hold the services that `node` held in `before`. Returns those for which that has failed.
+    async fn await_takeovers<'a>(
+        &self,
+        node: &NodeId,
+        before: &'a VipState,
+    ) -> Result<Vec<&'a ServiceName>, ApiError> {
+        let deadline = Instant::now() + TAKEOVER_WITHIN;
+        loop {
+            let state = self.vip_state_under(before.config.clone()).await?;
+            let mut pending = before.fleet().services_of(node);
+            pending.retain(|service| state.fleet().holder(service).is_none_or(|holder| holder == node));
+            let is_hopeless = pending.iter().any(|service| !state.fleet().has_eligible_node(service));
+            if pending.is_empty() || is_hopeless || Instant::now() >= deadline {
+                return Ok(pending);
             }
             sleep(TAKEOVER_POLL).await;
-        };
-        let stranded = state.fleet().drain_unless_stranded(&self.vip_store()?, node, drain).await;
-        rejected(stranded.map_err(|error| store_failed(&error))?)
+        }
     }
 
     /// Returns what remains to be done until the node is out of service or, without `in_maintenance`, back in service.
@@ -176,14 +195,26 @@ impl ApiServer {
             facts => facts?,
         };
         if in_maintenance {
-            self.leaving(&facts, &mut status);
+            self.leaving(&facts, self.status_of(node).await, &mut status);
         } else {
             status.waiting_for.extend(returning(&facts));
         }
         Ok(status)
     }
 
-    fn leaving(&self, facts: &Facts<'_>, status: &mut MaintenanceStatus) {
+    /// Returns the status of a member as it sees itself, if it responds.
+    async fn status_of(&self, node: &NodeId) -> Option<ClusterStatus> {
+        if *node == self.options.node {
+            return Some(self.options.status.report(Via::Peer).await);
+        }
+        let query = |address: String, context| async move {
+            let client = self.options.peers.api(&address).await.map_err(no_response)?;
+            client.status(context, Via::Peer).await.map_err(no_response)?.map_err(no_response)
+        };
+        self.query_others(Feature::Failsafe, |other| other == node, query).await.pop()?.1.ok()
+    }
+
+    fn leaving(&self, facts: &Facts<'_>, own: Option<ClusterStatus>, status: &mut MaintenanceStatus) {
         let (Facts { node, runner, member, vips, listing }, MaintenanceStatus { waiting_for, warnings, .. }) =
             (facts, status);
         let attempts = runner.as_ref().map_or(0, |runner| runner.attempts);
@@ -191,10 +222,16 @@ impl ApiServer {
             let tasks = text::counted(attempts, "task");
             waiting_for.push(format!("{tasks} to finish (taskd task list --node {node} --state running)"));
         }
+        let runs = runner.iter().flat_map(|runner| &runner.runs);
+        waiting_for.extend(runs.map(|run| format!("run {run} to complete its steps on {node}")));
         let services = vips.reports.get(*node).into_iter().flat_map(|report| &report.services);
         let held = services.filter(|(_, local)| local.phase != LocalPhase::Idle);
         waiting_for.extend(held.map(|(service, _)| format!("service {service} to be released")));
         warnings.extend(vips.fleet().stranded());
+        let service = own.as_ref().and_then(|own| own.coordination.service.as_ref());
+        if service.is_some_and(|it| it.kind == CoordinationKind::EmbeddedKeeper) && self.has_successor(node) {
+            warnings.push(format!("{node} runs the keeper, so the cluster has no leader while it is off"));
+        }
         let is_last_leader = self.leads(node) && !self.has_successor(node);
         if is_last_leader {
             warnings
@@ -212,7 +249,11 @@ impl ApiServer {
                 format!("release {} cannot leave the roster", member.version)
             }
             (Listing::Present { may_leave: true, .. }, None) if !is_last_leader => {
-                return waiting_for.push(format!("{node} to leave the failsafe roster"));
+                let problem = own.and_then(|own| own.failsafe?.problem);
+                if !problem.is_some_and(|it| it.starts_with(failsafe::CANNOT_STORE)) {
+                    return waiting_for.push(format!("{node} to leave the failsafe roster"));
+                }
+                format!("it cannot write to its disk; once it is powered off, run taskd node release {node}")
             }
             (Listing::Present { .. }, None) => {
                 "fewer than two running nodes would remain on the roster".to_owned()

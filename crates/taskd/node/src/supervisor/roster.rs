@@ -37,7 +37,7 @@ impl Supervisor {
         // Running attempts need promises, and a leader has to abandon the attempts of failed nodes.
         let is_idle =
             || matches!(&self.runner, Slot::Running(it) if it.handle().status().borrow().running == 0);
-        let is_out_of_service = view.is_in_maintenance(&view.node) && view.role.term().is_none() && is_idle();
+        let is_out_of_service = view.is_in_maintenance(&view.node) && view.role.term().is_none();
         let holds_lease = matches!(
             &view.role,
             Role::Elected(term) if Some(term.token.epoch) == self.term && term.lease.holds()
@@ -53,6 +53,7 @@ impl Supervisor {
                 level: view.level,
                 restore_delay,
                 is_out_of_service,
+                should_leave: is_out_of_service && is_idle(),
             }),
             is_replaced: view.is_replaced,
             is_rolled_back: view.rollback.is_some(),
