@@ -78,6 +78,12 @@ pub struct LocalService {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub failed_hook: Option<String>,
+    /// True while hooks of the service are running or queued on the node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_hooks: bool,
+    /// True while the node is waiting for its admission to the roster, or for the first result of a check.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_starting: bool,
 }
 
 /// The phase of one service on one node.

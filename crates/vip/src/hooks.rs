@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ipnet::IpNet;
 use lifecycle::StallDetector;
 use proto::vip::ServiceName;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::{Notify, broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time;
 
@@ -74,11 +75,25 @@ struct Run {
     timeout: Duration,
 }
 
+/// A marker that all unfinished runs of one service share. Dropping it wakes [`HookRunner::became_idle`].
+#[derive(Debug)]
+struct Busy(Arc<Notify>);
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        self.0.notify_one();
+    }
+}
+
+type Queued = (Run, Arc<Busy>);
+
 /// Runs the operator's hook programs in the background, after this node took or released a service.
 #[derive(Debug)]
 pub struct HookRunner {
     programs: Hooks,
-    queues: BTreeMap<(ServiceName, Origin), broadcast::Sender<Run>>,
+    queues: BTreeMap<(ServiceName, Origin), broadcast::Sender<Queued>>,
+    busy: BTreeMap<ServiceName, Weak<Busy>>,
+    idle: Arc<Notify>,
     tasks: JoinSet<()>,
     failures: mpsc::Sender<Failure>,
     stalls: StallDetector,
@@ -88,7 +103,18 @@ impl HookRunner {
     /// Creates a runner for these programs. The receiver gets their failures, which are also logged.
     pub fn new(programs: Hooks, stalls: StallDetector) -> (Self, mpsc::Receiver<Failure>) {
         let (failures, receiver) = mpsc::channel(FAILURES_MAX);
-        (Self { programs, queues: BTreeMap::new(), tasks: JoinSet::new(), failures, stalls }, receiver)
+        (
+            Self {
+                programs,
+                queues: BTreeMap::new(),
+                busy: BTreeMap::new(),
+                idle: Arc::default(),
+                tasks: JoinSet::new(),
+                failures,
+                stalls,
+            },
+            receiver,
+        )
     }
 
     /// Replaces the hook programs. Hooks that run or wait already are not affected.
@@ -131,6 +157,12 @@ impl HookRunner {
 
     fn enqueue(&mut self, service: &ServiceName, origin: Origin, run: Run) {
         while self.tasks.try_join_next().is_some() {}
+        let busy = self
+            .busy
+            .get(service)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| Arc::new(Busy(Arc::clone(&self.idle))));
+        self.busy.insert(service.clone(), Arc::downgrade(&busy));
         let (tasks, failures, stalls) = (&mut self.tasks, &self.failures, &self.stalls);
         let queue =
             self.queues.entry((service.clone(), origin)).or_insert_with(|| {
@@ -145,7 +177,17 @@ impl HookRunner {
                 queue
             });
         // The receiver exists for as long as the sender does.
-        let _ = queue.send(run);
+        let _ = queue.send((run, busy));
+    }
+
+    /// Returns true while a hook of the service is running or queued.
+    pub(crate) fn is_running(&self, service: &ServiceName) -> bool {
+        self.busy.get(service).is_some_and(|busy| busy.strong_count() > 0)
+    }
+
+    /// Waits until the last hook of a service has finished.
+    pub(crate) async fn became_idle(&self) {
+        self.idle.notified().await;
     }
 
     /// Returns the command line that [`run`](Self::run) would start, so that a dry run can show it.
@@ -167,6 +209,7 @@ impl HookRunner {
     /// Removes the queues of the services that `keep` rejects. Hooks that wait in a removed queue still run.
     pub fn retain(&mut self, keep: impl Fn(&ServiceName) -> bool) {
         self.queues.retain(|(service, _), _| keep(service));
+        self.busy.retain(|_, busy| busy.strong_count() > 0);
     }
 
     /// Waits up to `within` until all hooks have finished, then kills those that still run. Returns whether all of them finished
@@ -183,9 +226,13 @@ impl HookRunner {
     }
 }
 
-async fn work(service: ServiceName, mut waiting: broadcast::Receiver<Run>, failures: mpsc::Sender<Failure>) {
+async fn work(
+    service: ServiceName,
+    mut waiting: broadcast::Receiver<Queued>,
+    failures: mpsc::Sender<Failure>,
+) {
     loop {
-        let Run { argv, env, user, withheld, timeout } = match waiting.recv().await {
+        let (Run { argv, env, user, withheld, timeout }, _busy) = match waiting.recv().await {
             Ok(run) => run,
             Err(RecvError::Lagged(count)) => {
                 let what = format!("the hook queue was full: skipped the oldest {count}");

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use proto::NodeId;
@@ -213,9 +213,10 @@ impl<'a> Fleet<'a> {
             .filter(|(name, it)| it.enabled && self.config.services.get(*name) != Some(*it));
         for (name, service) in changed.filter(|_| !reports.is_empty()) {
             if let Some(conflict) = trials.values().find_map(|trial| trial.get(name)?.conflict.as_ref()) {
-                impact.outages.push(format!("service {name} will have no eligible node, because {conflict}"));
+                impact.outages.push(format!("no node could take over service {name}, because {conflict}"));
                 continue;
             }
+            impact.warnings.extend(self.unknown_nodes(name, service));
             let (eligible, owner) = (after.eligible(name), self.owner(name));
             if eligible.is_empty() {
                 let addresses = listed(self.config.services.get(name).unwrap_or(service).addresses());
@@ -245,6 +246,19 @@ impl<'a> Fleet<'a> {
         impact
     }
 
+    /// Describes the nodes that a changed service names for the first time, and that are not running.
+    fn unknown_nodes(&self, name: &ServiceName, new: &Service) -> Option<String> {
+        let named = |service: &Service| {
+            service.preferred.iter().chain(service.priority.keys()).cloned().collect::<BTreeSet<_>>()
+        };
+        let old = self.config.services.get(name).map(named)?;
+        let unknown =
+            named(new).into_iter().filter(|node| !old.contains(node) && !self.reports.contains_key(node));
+        let unknown: Vec<_> = unknown.map(|node| node.to_string()).collect();
+        (!unknown.is_empty())
+            .then(|| format!("service {name} names nodes that are not running: {}", and(&unknown)))
+    }
+
     /// Describes the addresses in use that `new` removes or disables.
     fn removed_addresses(&self, new: &Config) -> Vec<String> {
         let held = self.config.services.iter().filter(|(name, _)| self.owner(name).is_some());
@@ -271,6 +285,8 @@ impl<'a> Fleet<'a> {
                     conflict: None,
                     failed_checks: None,
                     failed_hook: None,
+                    runs_hooks: false,
+                    is_starting: false,
                 });
                 match trials.get(node).map(|trial| trial.get(name)) {
                     Some(Some(result)) => local.unfit.clone_from(&result.unhealthy),

@@ -53,7 +53,7 @@ impl Secret {
             })?;
             Ok::<_, String>((end, text))
         };
-        Ok(Self { sha256, expires: expires.map(end).transpose()? })
+        Ok(Self { sha256, expires: expires.filter(|text| text != "never").map(end).transpose()? })
     }
 
     /// Returns the secret's hash. Comparing it need not take constant time, because a hash does not help to find the secret.
@@ -164,6 +164,9 @@ mod tests {
         assert!(matches!(rules.bearer(&old, MARCH_2), Err(BadToken::Expired { .. })));
         assert_eq!(rules.bearer(&new, MARCH_2), caller);
         assert!(rules.has_valid_token("ci", MARCH_2) && !rules.has_valid_token("ci", u64::MAX));
+
+        let unlimited = parse(&rotating.replace("2028-03-01", "'never'")).unwrap();
+        assert_eq!(unlimited.bearer(&new, u64::MAX), caller);
 
         let fingerprint = |secrets: String| parse(&format!("sha256 = {secrets}")).unwrap().fingerprint();
         assert_eq!(fingerprint(format!("['{old_hash}']")), fingerprint(format!("'{old_hash}'")));

@@ -1,4 +1,4 @@
-//! `taskd maintenance enter` and `exit`.
+//! `taskd maintenance enter`, `exit` and `status`.
 
 use std::env;
 use std::time::{Duration, Instant};
@@ -16,6 +16,9 @@ use crate::exit::Exit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The time for which the first request is repeated while the cluster has no leader.
+const ELECTION_MAX: Duration = Duration::from_secs(30);
+
 /// The time for which the wait continues while no node or no leader responds.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(120);
 
@@ -25,6 +28,10 @@ pub(super) async fn run(
     command: &MaintenanceCommand,
 ) -> Result<Exit, Failure> {
     let (args, request) = match command {
+        MaintenanceCommand::Status(args) => {
+            let status = client::maintenance::status(client, args.node.clone()).await?;
+            return print(output, &args.node, &status).map(|()| Exit::Ok);
+        }
         MaintenanceCommand::Exit(args) => (args, None),
         MaintenanceCommand::Enter(args) => {
             if !args.wait.no_wait && is_task_on(&args.wait.node) {
@@ -42,11 +49,24 @@ pub(super) async fn run(
         }
     };
     let (node, begun) = (&args.node, Instant::now());
-    let first = client::maintenance::set(client, node.clone(), request).await;
+    let first = loop {
+        let result = client::maintenance::set(client, node.clone(), request.clone()).await;
+        let has_no_leader =
+            matches!(&result, Err(CallError::Api(error)) if error.kind == ApiErrorKind::NoLeader);
+        if !has_no_leader || begun.elapsed() >= args.timeout.unwrap_or(ELECTION_MAX).min(ELECTION_MAX) {
+            break result;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
     let first = first.map_err(|error| {
         Failure::from(error).look("taskd cluster status; it is safe to repeat the command")
     })?;
     let status = if args.no_wait { first } else { wait(client, args, first, begun).await? };
+    print(output, node, &status)?;
+    Ok(if args.no_wait || status.waiting_for.is_empty() { Exit::Ok } else { Exit::Failure })
+}
+
+fn print(output: Output, node: &NodeId, status: &MaintenanceStatus) -> Result<(), Failure> {
     if !output.is_json() {
         status.warnings.iter().for_each(|it| output::eprint_line(&format!("taskd: warning: {}", clean(it))));
     }
@@ -54,12 +74,11 @@ pub(super) async fn run(
         (true, true) => format!(
             "{node} is in maintenance and can be switched off; to return it to service, run taskd maintenance exit {node}"
         ),
-        (true, false) => format!("{node} is entering maintenance and must stay on; {}", waiting(&status)),
+        (true, false) => format!("{node} is entering maintenance and must stay on; {}", waiting(status)),
         (false, true) => format!("{node} is in service"),
-        (false, false) => format!("{node} is returning to service; {}", waiting(&status)),
+        (false, false) => format!("{node} is returning to service; {}", waiting(status)),
     };
-    output.either(|| json(&status), text)?;
-    Ok(if args.no_wait || status.waiting_for.is_empty() { Exit::Ok } else { Exit::Failure })
+    Ok(output.either(|| json(status), text)?)
 }
 
 /// Returns whether this process belongs to a task that runs on `node`.

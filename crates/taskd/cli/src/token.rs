@@ -28,8 +28,11 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
     let role =
         if grants.is_empty() { format!(", and assign a role to \"token:{name}\"") } else { String::new() };
     // Validate the entry now, because the nodes would reject the whole file if it were invalid.
-    Rules::parse(&format!("operator = [\"user:root\"]\n{lines}"))
+    let rules = Rules::parse(&format!("operator = [\"user:root\"]\n{lines}"))
         .map_err(|error| Failure::new(Exit::Usage, error.message))?;
+    if !rules.has_valid_token(name, output::now_ms()) {
+        output::eprint_line("taskd: warning: the date of --expires has already passed");
+    }
     let json = || {
         serde_json::json!({
             "name": name, "token": secret, "sha256": sha256, "expires": args.expires,
@@ -52,10 +55,8 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
 
 /// Explains how to replace the secret of an existing token.
 fn rotation(NewTokenArgs { name, expires, .. }: &NewTokenArgs, secret: &str, sha256: &str) -> String {
-    let entry = match expires {
-        Some(day) => format!("{{ value = \"{sha256}\", expires = {day:?} }}"),
-        None => format!("\"{sha256}\""),
-    };
+    // Without an expiry of its own, the new secret would expire together with the old one.
+    let entry = format!("{{ value = \"{sha256}\", expires = {:?} }}", expires.as_deref().unwrap_or("never"));
     format!(
         "{secret}\n\nThis secret is shown only once. On every node, add its hash to the sha256 key of [token.{name}] in \
          access.toml, and reload taskd:\n\nsha256 = [\"CURRENT HASH\", {entry}]\n\nThe token's expires key applies to each hash \

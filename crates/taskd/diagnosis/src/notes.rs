@@ -102,11 +102,17 @@ pub(crate) fn operator_settings(input: &StatusInput) -> Vec<Finding> {
     });
     let maintenance = input.maintenance.iter().map(|node| {
         let said = input.drained.get(node).map(|drain| annotation(&drain.said)).unwrap_or_default();
-        let state = if input.member(node).is_some() { "" } else { " and is not running" };
+        let is_listed = input.failsafe.as_ref().is_some_and(|it| it.enabled && it.roster.contains(node));
+        let state = match input.member(node) {
+            Some(member) if member.slots.as_ref().is_some_and(|it| it.free < it.total) => ", but still runs tasks".to_owned(),
+            Some(_) => String::new(),
+            None if is_listed => format!(" and is not running; failsafe mode is unavailable until it returns, or until you power it off and run taskd node release {node}"),
+            None => " and is not running".to_owned(),
+        };
         Finding::new(
             format!("{node} was put into maintenance{said}{state}"),
             Suggestion::typed(format!("taskd maintenance exit {node}"), |exit| {
-                format!("to return it to service, run {exit}")
+                format!("to see whether it can be switched off, run taskd maintenance status {node}; to return it to service, run {exit}")
             }),
         )
     });

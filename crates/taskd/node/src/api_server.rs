@@ -305,8 +305,11 @@ impl Api for ApiServer {
         match &order {
             VipOrder::Drain { .. } => self.vip_order_here(context, order).await,
             VipOrder::Undrain { node } => {
-                self.end_maintenance_of(node).await?;
-                self.vip_order_here(context, order).await
+                if !self.is_in_maintenance(node) {
+                    return self.vip_order_here(context, order).await;
+                }
+                Box::pin(self.undo_maintenance(context, node)).await?;
+                Ok(format!("{node} is no longer in maintenance"))
             }
             VipOrder::Move { .. } | VipOrder::Release { .. } => {
                 at_leader!(self, context, via, Vip, vip_order(order), |_| {
@@ -340,8 +343,10 @@ impl Api for ApiServer {
     }
 
     async fn operate(self, context: Context, via: Via, order: OperateOrder) -> Result<OperateDone> {
-        if let OperateOrder::Undrain { node } = &order {
-            self.end_maintenance_of(node).await?;
+        if let OperateOrder::Undrain { node } = &order
+            && self.is_in_maintenance(node)
+        {
+            Box::pin(self.unmark(node)).await?;
         }
         at_leader!(self, context, via, Operate, operate(order))
     }

@@ -3,7 +3,7 @@
 use harness::{Keeper, until};
 use serde_json::json;
 
-use crate::failsafe::{PAST_THE_FENCE, Ticker, ready, reports, short_fence};
+use crate::failsafe::{PAST_THE_FENCE, Ticker, ready, reports, short_fence, summary_with};
 use crate::support::node::TASKD;
 use crate::support::{Cluster, SOON};
 
@@ -21,6 +21,7 @@ async fn the_leader_is_taken_out_and_its_absence_leaves_failsafe_mode_available(
     waiting.refused(1, &["waiting for 1 task to finish"]);
     assert!(waiting.stdout.contains("must stay on"), "{waiting:?}");
     reports(&cluster, json!({ "roster": ["n1", "n2", "n3"] })).await;
+    summary_with(&cluster, "but still runs tasks").await;
     task.succeeds_in_its_first_attempt(&cluster).await;
     let entered = cluster.cli(&["maintenance", "enter", &out]).await;
     assert!(
@@ -63,7 +64,7 @@ async fn one_of_two_nodes_stays_on_the_roster_and_says_so() {
     let last = cluster.cli(&["maintenance", "enter", "n1"]).await;
     last.refused(0, &["no other node in service can lead"]);
 
-    // A released command that returns a part of the node to service ends its maintenance.
+    // A released command that undrains the node ends its whole maintenance.
     for (command, node, remaining) in [("node", "n1", json!(["n2"])), ("vip", "n2", json!([]))] {
         assert_eq!(cluster.cli(&[command, "undrain", node]).await.code, 0);
         until("the mark is removed", SOON, async || {
@@ -72,6 +73,10 @@ async fn one_of_two_nodes_stays_on_the_roster_and_says_so() {
             (json!(marked) == remaining).then_some(())
         })
         .await;
+        let status = cluster.cli(&["maintenance", "status", node]).await;
+        assert_eq!(status.stdout.trim(), format!("{node} is in service"), "{status:?}");
+        let vips = cluster.cli(&["vip", "list", "-o", "json"]).await.json();
+        assert!(vips["drained"][node].is_null(), "{vips:#}");
     }
 }
 

@@ -95,6 +95,8 @@ enum Event {
     Health,
     Guard,
     Hook(hooks::Failure),
+    /// The hooks of a service have finished.
+    HooksIdle,
     Job(Result<(Id, Job), JoinError>),
     /// As the leader, this node has finished a write that assigns a service to nodes.
     Placed(placer::Event),
@@ -303,6 +305,7 @@ impl Driver {
             Some(request) = self.requests.recv() => Event::Request(request),
             Ok(()) = self.guard_status.changed() => Event::Guard,
             Some(failure) = self.hook_failures.recv() => Event::Hook(failure),
+            () = self.hooks.became_idle() => Event::HooksIdle,
             () = time::sleep_until(wake) => Event::Due,
         }
     }
@@ -342,6 +345,8 @@ impl Driver {
             Event::Health => self.refresh_health(),
             Event::Guard => self.guard_changed(),
             Event::Hook(failure) => self.hook_failed(failure),
+            // Only the report changes.
+            Event::HooksIdle => tracing::debug!("the hooks of a service have finished"),
             Event::Job(Ok((id, job))) => {
                 self.on_crash.remove(&id);
                 self.done(job);

@@ -11,6 +11,7 @@ use super::cluster::{Cluster, Seen};
 use super::jobs::Job;
 use super::local::Local;
 use super::{Driver, Mode};
+use crate::checks::ServiceHealth;
 use crate::net::BackendKind;
 use crate::options::Options;
 use crate::view::{Documents, View};
@@ -88,6 +89,9 @@ impl Driver {
                 conflict,
                 failed_checks: local.failed_checks.clone(),
                 failed_hook: local.failed_hook.as_ref().map(|(failure, _)| failure.clone()),
+                runs_hooks: self.hooks.is_running(service),
+                is_starting: local.core.unadmitted().is_some()
+                    || matches!(self.health.borrow().get(service), Some(ServiceHealth::Unknown(_))),
             };
             (service.clone(), status)
         };

@@ -65,6 +65,7 @@ fn other_effects_are_warnings() {
             &["n3"],
             &["service a will have fewer eligible nodes: on n3, interface changed not found"],
         ),
+        ("n1 n2", "a[n01]", &[], &["service a names nodes that are not running: n01"]),
         ("n1 n2", "a!", &[], &["10.0.0.1 of service a will be on no node"]),
         ("n1 n2", "", &[], &["10.0.0.1 of service a will be on no node"]),
     ] {
@@ -104,7 +105,7 @@ fn an_address_that_another_machine_uses_blocks_an_apply_and_a_move() {
     result.conflict = Some("10.0.0.2 is in use".to_owned());
     let trials = [(n1.clone(), [(a.clone(), result)].into())].into();
     let impact = fleet(&cluster).impact(&TestCluster::parse("", "a+", "").config, &trials);
-    assert_eq!(impact.outages, ["service a will have no eligible node, because 10.0.0.2 is in use"]);
+    assert_eq!(impact.outages, ["no node could take over service a, because 10.0.0.2 is in use"]);
 
     let conflict =
         Conflict { address: "10.0.0.2".parse().unwrap(), mac: "0a:01".to_owned(), interface: "e".to_owned() };

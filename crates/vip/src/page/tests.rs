@@ -35,6 +35,8 @@ fn local(phase: LocalPhase) -> LocalService {
         conflict: None,
         failed_checks: None,
         failed_hook: None,
+        runs_hooks: false,
+        is_starting: false,
     }
 }
 

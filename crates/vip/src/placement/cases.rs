@@ -116,6 +116,8 @@ pub(crate) fn local(unhealthy: bool) -> LocalService {
         conflict: None,
         failed_checks: None,
         failed_hook: None,
+        runs_hooks: false,
+        is_starting: false,
     }
 }
 

@@ -6,13 +6,14 @@ use clap::{Args, Subcommand};
 use proto::NodeId;
 
 use super::Common;
+use super::operate::NodeName;
 use super::values::duration;
 
 #[derive(Debug, Args)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 #[command(after_long_help = "\
 With -o json (stable: fields may be added, but are never renamed or removed):
-  enter, exit  {\"in_maintenance\": bool, \"waiting_for\": [TEXT…],
+  all commands {\"in_maintenance\": bool, \"waiting_for\": [TEXT…],
                 \"warnings\": [TEXT…]}")]
 pub(crate) struct MaintenanceArgs {
     #[command(flatten)]
@@ -35,14 +36,16 @@ finish, and it leaves the roster of failsafe mode. The command is rejected if no
 other node can hold one of the addresses.
 
 Maintenance continues if you interrupt the command, and persists across restarts
-until you run `taskd maintenance exit`. The command is safe to repeat, which
-replaces the deadline and the reason.")]
+until you run `taskd maintenance exit`. The command is safe to repeat. It
+retains the deadline and the reason unless you pass new ones.")]
     Enter(EnterArgs),
     /// Return a node to service, and wait until it can run tasks and hold virtual IPs
     #[command(after_help = "\
 The command also removes drains that were set with `taskd node drain` or `taskd
 vip drain`. Virtual IPs move back only if their service sets failback = true.")]
     Exit(NodeWait),
+    /// Show whether a node can be switched off, or what it is waiting for
+    Status(NodeName),
 }
 
 #[derive(Debug, Args)]

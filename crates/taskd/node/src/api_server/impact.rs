@@ -92,8 +92,7 @@ impl ApiServer {
         let outages = match (change.dry_run, change.force) {
             (false, false) if !impact.outages.is_empty() => {
                 let message = format!(
-                    "{}; no changes were made\nhint: correct the configuration, or repeat the command with --force to take the \
-                     addresses down",
+                    "{}; no changes were made\nhint: correct the configuration, or repeat the command with --force",
                     impact.outages.join("; ")
                 );
                 return Err(ApiError::new(ApiErrorKind::Conflict, message));

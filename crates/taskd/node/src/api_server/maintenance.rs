@@ -2,8 +2,10 @@
 //!
 //! Maintenance consists of three records: the drain of the node's virtual IPs, the drain of its tasks, and a mark in the election
 //! priorities. Everything else follows from them without the caller: the node hands over its leadership, and leaves the failsafe
-//! roster when it is idle. The mark is written last and removed first, so a node in maintenance always has both drains.
+//! roster when it is idle. The mark is written last and removed first, so a node in maintenance always has both drains. Removing
+//! either drain ends the maintenance.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use failsafe::Listing;
@@ -13,7 +15,7 @@ use proto::level::Feature;
 use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
 use proto::operate::{DEADLINE_MS_MAX, NodeState, NodeView, OperateOrder, REASON_BYTES_MAX};
 use proto::status::{ClusterStatus, CoordinationKind};
-use proto::vip::{Drained, LocalPhase, ServiceName, VipOrder};
+use proto::vip::{Drained, LocalPhase, LocalService, ServiceName, VipOrder};
 use quorum::Member;
 use tarpc::context::Context;
 use tokio::time::{Instant, sleep};
@@ -40,6 +42,41 @@ struct Facts<'a> {
     listing: Listing,
 }
 
+impl Facts<'_> {
+    fn services(&self) -> impl Iterator<Item = (&ServiceName, &LocalService)> {
+        self.vips.reports.get(self.node).into_iter().flat_map(|report| &report.services)
+    }
+
+    /// Returns the services whose hooks may be part of a move: all on this node, and the held ones on other nodes.
+    fn hooks(&self) -> impl Iterator<Item = (&NodeId, &ServiceName, &LocalService)> {
+        let all =
+            self.vips.reports.iter().flat_map(|(node, report)| {
+                report.services.iter().map(move |(name, local)| (node, name, local))
+            });
+        all.filter(|(node, _, local)| *node == self.node || local.phase == LocalPhase::Held)
+    }
+
+    /// Describes the tasks, runs, services and hooks that switching the node off would harm.
+    fn unfinished_work(&self) -> Vec<String> {
+        let (node, mut work) = (self.node, Vec::new());
+        if let Some(NodeView { attempts, runs, .. }) = &self.runner {
+            let tasks = text::counted(*attempts, "task");
+            work.extend((*attempts > 0).then(|| match self.member {
+                Some(_) => format!("{tasks} to finish (taskd task list --node {node} --state running)"),
+                None => format!(
+                    "{tasks} to be rescheduled (if {node} is powered off, run taskd node release {node})"
+                ),
+            }));
+            work.extend(runs.iter().map(|run| format!("run {run} to complete its steps on {node}")));
+        }
+        let held = self.services().filter(|(_, local)| local.phase != LocalPhase::Idle);
+        work.extend(held.map(|(service, _)| format!("service {service} to be released")));
+        let running = self.hooks().filter(|(_, _, local)| local.runs_hooks);
+        work.extend(running.map(|(on, service, _)| format!("the hooks of service {service} on {on}")));
+        work
+    }
+}
+
 impl ApiServer {
     pub(super) async fn enter_maintenance(
         &self,
@@ -47,7 +84,7 @@ impl ApiServer {
         node: NodeId,
         request: MaintenanceRequest,
     ) -> Result<MaintenanceStatus, ApiError> {
-        let MaintenanceRequest { annotation, deadline_in_ms, force, .. } = request;
+        let MaintenanceRequest { mut annotation, mut deadline_in_ms, force, .. } = request;
         // The leader would reject these values only after the addresses have moved.
         if annotation.reason.as_ref().is_some_and(|it| it.len() > REASON_BYTES_MAX) {
             return Err(ApiError::new(
@@ -60,12 +97,17 @@ impl ApiServer {
         }
         let quorum = self.joined_quorum()?;
         let facts = self.facts(context, &node).await?;
+        let now_ms = self.options.clock.wall().0;
+        if let Some(earlier) = facts.runner.as_ref().and_then(|runner| runner.drain.as_ref()) {
+            annotation.reason = annotation.reason.or_else(|| earlier.said.reason.clone());
+            deadline_in_ms = deadline_in_ms.or(earlier.deadline_ms.map(|ms| ms.saturating_sub(now_ms)));
+        }
         let why = annotation.reason.clone().unwrap_or_else(|| "maintenance".to_owned());
-        let drain = Drained { since_ms: self.options.clock.wall().0, why };
+        let drain = Drained { since_ms: now_ms, why };
         if force {
             self.vip_store()?.drain(&node, drain).await.map_err(|error| store_failed(&error))?;
         } else {
-            self.evacuate(context, &node, &facts.vips, drain).await?;
+            self.evacuate(context, &node, facts.vips, drain).await?;
         }
         let order =
             OperateOrder::Drain { node: node.clone(), deadline_in_ms, absent: true, said: annotation };
@@ -88,7 +130,14 @@ impl ApiServer {
     ) -> Result<MaintenanceStatus, ApiError> {
         self.facts(context, &node).await?;
         self.undo_maintenance(context, &node).await?;
-        self.progress(context, &node, false).await
+        match self.progress(context, &node, false).await {
+            // Only its maintenance referred to the node.
+            Err(error) if error.kind == ApiErrorKind::NotFound => Err(ApiError::new(
+                error.kind,
+                format!("the maintenance has ended, but {node} is not in the cluster"),
+            )),
+            status => status,
+        }
     }
 
     /// Removes a node from the list of known nodes, and ends its maintenance.
@@ -100,23 +149,19 @@ impl ApiServer {
         }
     }
 
-    async fn undo_maintenance(&self, context: Context, node: &NodeId) -> Result<(), ApiError> {
-        self.clear_maintenance(node).await?;
-        self.vip_store()?.undrain(node).await.map_err(|error| store_failed(&error))?;
+    pub(super) async fn undo_maintenance(&self, context: Context, node: &NodeId) -> Result<(), ApiError> {
+        self.unmark(node).await?;
         let order = OperateOrder::Undrain { node: node.clone() };
         Box::pin(self.clone().operate(context, Via::Client, order)).await.map(drop)
     }
 
-    /// Removes the mark of a node that is about to be undrained, if this node knows of one.
-    pub(super) async fn end_maintenance_of(&self, node: &NodeId) -> Result<(), ApiError> {
-        if self.is_in_maintenance(node) { self.clear_maintenance(node).await } else { Ok(()) }
-    }
-
-    async fn clear_maintenance(&self, node: &NodeId) -> Result<(), ApiError> {
+    /// Removes the mark of a node and the drain of its virtual IPs.
+    pub(super) async fn unmark(&self, node: &NodeId) -> Result<(), ApiError> {
         self.joined_quorum()?
             .set_maintenance(node.clone(), false)
             .await
-            .map_err(|error| priority_failed(&error))
+            .map_err(|error| priority_failed(&error))?;
+        self.vip_store()?.undrain(node).await.map(drop).map_err(|error| store_failed(&error))
     }
 
     pub(super) fn is_in_maintenance(&self, node: &NodeId) -> bool {
@@ -128,12 +173,16 @@ impl ApiServer {
         &self,
         context: Context,
         node: &NodeId,
-        state: &VipState,
+        mut state: VipState,
         drain: Drained,
     ) -> Result<(), ApiError> {
         if state.drained.contains_key(node) {
             return Ok(());
         }
+        // The report of a node that has just failed remains until its session expires.
+        let mut statuses = self.statuses(|other| other != node && state.reports.contains_key(other)).await;
+        statuses.retain(|_, status| status.coordination.state == "connected");
+        state.reports.retain(|other, _| other == node || statuses.contains_key(other));
         let store = self.vip_store()?;
         let mut problems = state
             .fleet()
@@ -141,8 +190,8 @@ impl ApiServer {
             .await
             .map_err(|error| store_failed(&error))?;
         if problems.is_empty() {
-            for service in self.await_takeovers(node, state).await? {
-                problems.push(format!("no other node has added the addresses of service {service}"));
+            for service in self.await_takeovers(node, &state).await? {
+                problems.push(format!("service {service} was interrupted and is moving back, because no other node added its addresses"));
                 store.undrain(node).await.map_err(|error| store_failed(&error))?;
                 let order = VipOrder::Move { service: service.clone(), to: Some(node.clone()) };
                 if let Err(error) = Box::pin(self.clone().vip_order(context, Via::Client, order)).await {
@@ -186,48 +235,43 @@ impl ApiServer {
     ) -> Result<MaintenanceStatus, ApiError> {
         let mut status = MaintenanceStatus::default();
         status.in_maintenance = in_maintenance;
-        let facts = match self.facts(context, node).await {
-            // An absent node is unknown as soon as it is no longer drained.
-            Err(error) if error.kind == ApiErrorKind::NotFound && !in_maintenance => {
-                status.waiting_for.push(format!("{node} to join the cluster"));
-                return Ok(status);
-            }
-            facts => facts?,
-        };
+        let facts = self.facts(context, node).await?;
         if in_maintenance {
-            self.leaving(&facts, self.status_of(node).await, &mut status);
+            self.leaving(&facts, self.statuses(|other| other == node).await.remove(node), &mut status);
         } else {
             status.waiting_for.extend(returning(&facts));
+            let unhealthy = facts.services().filter(|(_, local)| !local.is_starting);
+            let warning = |(service, local): (&ServiceName, &LocalService)| {
+                Some(format!("{node} cannot hold service {service}: {}", local.unfit.as_ref()?))
+            };
+            status.warnings.extend(unhealthy.filter_map(warning));
         }
         Ok(status)
     }
 
-    /// Returns the status of a member as it sees itself, if it responds.
-    async fn status_of(&self, node: &NodeId) -> Option<ClusterStatus> {
-        if *node == self.options.node {
-            return Some(self.options.status.report(Via::Peer).await);
-        }
+    /// Returns the status of each responding member that `filter` selects, as that member sees it.
+    async fn statuses(&self, filter: impl Fn(&NodeId) -> bool) -> BTreeMap<NodeId, ClusterStatus> {
         let query = |address: String, context| async move {
             let client = self.options.peers.api(&address).await.map_err(no_response)?;
             client.status(context, Via::Peer).await.map_err(no_response)?.map_err(no_response)
         };
-        self.query_others(Feature::Failsafe, |other| other == node, query).await.pop()?.1.ok()
+        let others = self.query_others(Feature::Failsafe, &filter, query).await.into_iter();
+        let mut statuses: BTreeMap<_, _> =
+            others.filter_map(|(node, status)| Some((node, status.ok()?))).collect();
+        if filter(&self.options.node) {
+            statuses.insert(self.options.node.clone(), self.options.status.report(Via::Peer).await);
+        }
+        statuses
     }
 
     fn leaving(&self, facts: &Facts<'_>, own: Option<ClusterStatus>, status: &mut MaintenanceStatus) {
-        let (Facts { node, runner, member, vips, listing }, MaintenanceStatus { waiting_for, warnings, .. }) =
+        let (Facts { node, member, vips, listing, .. }, MaintenanceStatus { waiting_for, warnings, .. }) =
             (facts, status);
-        let attempts = runner.as_ref().map_or(0, |runner| runner.attempts);
-        if attempts > 0 {
-            let tasks = text::counted(attempts, "task");
-            waiting_for.push(format!("{tasks} to finish (taskd task list --node {node} --state running)"));
-        }
-        let runs = runner.iter().flat_map(|runner| &runner.runs);
-        waiting_for.extend(runs.map(|run| format!("run {run} to complete its steps on {node}")));
-        let services = vips.reports.get(*node).into_iter().flat_map(|report| &report.services);
-        let held = services.filter(|(_, local)| local.phase != LocalPhase::Idle);
-        waiting_for.extend(held.map(|(service, _)| format!("service {service} to be released")));
+        waiting_for.extend(facts.unfinished_work());
         warnings.extend(vips.fleet().stranded());
+        warnings.extend(facts.hooks().filter_map(|(other, service, local)| {
+            Some(format!("service {service}: on {other}, {}", local.failed_hook.as_ref()?))
+        }));
         let service = own.as_ref().and_then(|own| own.coordination.service.as_ref());
         if service.is_some_and(|it| it.kind == CoordinationKind::EmbeddedKeeper) && self.has_successor(node) {
             warnings.push(format!("{node} runs the keeper, so the cluster has no leader while it is off"));
@@ -281,16 +325,22 @@ impl ApiServer {
     /// Reads the state of a node. Rejects a name that nothing refers to, as a likely typing error.
     async fn facts<'a>(&self, context: Context, node: &'a NodeId) -> Result<Facts<'a>, ApiError> {
         self.joined_quorum()?.refresh();
-        let operations = Box::pin(self.clone().operations(context, Via::Client)).await?;
+        let operations = Box::pin(self.clone().operations(context, Via::Client)).await.map_err(|error| {
+            match error.kind {
+                ApiErrorKind::NoLeader => {
+                    ApiError::new(error.kind, "maintenance requires a leader; see taskd cluster status")
+                }
+                _ => error,
+            }
+        })?;
         let listing = self.options.failsafe.listing(node).await;
         let listing = listing.map_err(|error| ApiError::new(ApiErrorKind::NoLeader, error.to_string()))?;
         let runner = operations.nodes.into_iter().find(|runner| runner.node == *node);
         let member = self.members().await.into_iter().find(|member| member.node == *node);
-        if runner.is_none()
-            && member.is_none()
-            && listing == Listing::Unlisted
-            && !self.is_in_maintenance(node)
-        {
+        let is_known = self.node_state.view().is_some_and(|view| {
+            view.is_in_maintenance(node) || view.absent.iter().any(|it| it.node == *node)
+        });
+        if runner.is_none() && member.is_none() && listing == Listing::Unlisted && !is_known {
             return Err(ApiError::new(
                 ApiErrorKind::NotFound,
                 format!("node {node} not found; see taskd node list"),
@@ -301,7 +351,8 @@ impl ApiServer {
 }
 
 /// Returns the first condition for being in service that the node does not meet.
-fn returning(Facts { node, runner, member, listing, .. }: &Facts<'_>) -> Option<String> {
+fn returning(facts: &Facts<'_>) -> Option<String> {
+    let Facts { node, runner, member, listing, .. } = facts;
     if member.is_none() {
         return Some(format!("{node} to join the cluster"));
     }
@@ -313,5 +364,9 @@ fn returning(Facts { node, runner, member, listing, .. }: &Facts<'_>) -> Option<
     }
     let has_roster = member.as_ref().is_some_and(|member| Feature::Failsafe.is_available_at(member.level));
     let is_admitted = matches!(listing, Listing::Present { is_admitted: true, .. });
-    (has_roster && !is_admitted).then(|| format!("{node} to be admitted to the failsafe roster"))
+    if has_roster && !is_admitted {
+        return Some(format!("{node} to be admitted to the failsafe roster"));
+    }
+    let starting = facts.services().find(|(_, local)| local.is_starting);
+    starting.map(|(service, _)| format!("{node} to become eligible for service {service}"))
 }

@@ -93,6 +93,8 @@ mod tests {
             conflict: None,
             failed_checks: None,
             failed_hook: None,
+            runs_hooks: false,
+            is_starting: false,
         };
         NodeReport {
             node: node.parse().unwrap(),

@@ -151,6 +151,8 @@ mod tests {
                     conflict: None,
                     failed_checks: None,
                     failed_hook: None,
+                    runs_hooks: false,
+                    is_starting: false,
                 };
                 (format!("s{number}").parse().unwrap(), local)
             };

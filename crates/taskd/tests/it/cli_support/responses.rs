@@ -101,6 +101,8 @@ pub(super) fn vip_page() -> VipPage {
         conflict: None,
         failed_checks: None,
         failed_hook: None,
+        runs_hooks: false,
+        is_starting: false,
     };
     let view = |name: &str, state, phase: LocalPhase, trouble: Option<&str>| ServiceView {
         service: name.parse().unwrap(),

@@ -98,7 +98,7 @@ async fn a_standby_with_a_stale_copy_is_ineligible_until_the_copy_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_hook_is_reported_until_it_succeeds() {
+async fn failed_and_running_hooks_are_reported() {
     let coordinator = harness::coordinator().await;
     let mut cluster = Cluster::start(coordinator.hosts()).await;
     let hook = cluster.nodes[0].dir.path().join("hook");
@@ -115,5 +115,14 @@ async fn a_failed_hook_is_reported_until_it_succeeds() {
         cluster.until("it has moved", |nodes| nodes[to].is(LocalPhase::Held)).await;
     }
     assert_eq!(failure(&cluster.nodes), None);
+
+    let runs_hooks = |nodes: &[Node]| nodes[0].says().is_some_and(|it| it.runs_hooks);
+    cluster.until("the hook has finished", |nodes| !runs_hooks(nodes)).await;
+    std::fs::write(&hook, "#!/bin/sh\nuntil [ -e $0.end ]; do sleep 0.1; done\n").unwrap();
+    cluster.nodes[2].handle.order(VipOrder::Release { service: iscsi() }).await.unwrap();
+    cluster.until("n1 has released it", |nodes| nodes[0].is(LocalPhase::Idle)).await;
+    assert!(runs_hooks(&cluster.nodes));
+    std::fs::write(hook.with_extension("end"), "").unwrap();
+    cluster.until("the release hook has finished", |nodes| !runs_hooks(nodes)).await;
     cluster.end().await;
 }
