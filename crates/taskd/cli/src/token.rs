@@ -85,6 +85,9 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
         } else {
             table(&["TOKEN", "SECRET", "EXPIRES", "LAST USED"], &rows)
         };
+        if list.secrets.iter().any(|secret| secret.used_ms.is_none()) {
+            text.push_str("\nnote: each node knows only the use since its last start");
+        }
         for (node, why) in &list.missing {
             text.push_str(&format!("\nnote: the use on {node} is not included, because it {}", clean(why)));
         }

@@ -65,8 +65,8 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
         _ => Report::default(),
     };
     let tokens = match status {
-        Some(_) if settings.config.access.file.is_some() => examine_tokens(client).await,
-        _ => Report::default(),
+        Some(_) => examine_tokens(client, settings.config.access.file.is_some()).await,
+        None => Report::default(),
     };
     let cluster = match &cluster {
         Ok(status) => checks::cluster::cluster(status),
@@ -78,10 +78,12 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
     Report::all([cluster, coordination.unwrap_or_default(), machine, archive, key_stores, owners, tokens])
 }
 
-/// Checks the expiry of the tokens. Only an operator can list them, and only on a node of release 0.5 or later.
-async fn examine_tokens(client: &Client) -> Report {
+/// Checks the expiry of the tokens. Only an operator can list them, and only on a node of release 0.5 or later. A failure is
+/// reported only if this machine `has_rules`.
+async fn examine_tokens(client: &Client, has_rules: bool) -> Report {
     match tokio::time::timeout(STATUS_TIMEOUT, client::maintenance::tokens(client)).await {
         Ok(Ok(list)) => checks::tokens::tokens(&list, ::clock::BootClock.wall().0),
+        _ if !has_rules => Report::default(),
         Ok(Err(error)) => Report::unchecked(checks::tokens::CHECK, error.to_string()),
         Err(_) => Report::unchecked(checks::tokens::CHECK, timed_out()),
     }

@@ -37,7 +37,7 @@ async fn the_leader_is_taken_out_and_its_absence_leaves_failsafe_mode_available(
     cluster.healthy(3).await;
     cluster.node_mut(&out).kill();
     let status = cluster.healthy(2).await;
-    assert!(status["notes"].to_string().contains("new disk"), "{status:#}");
+    assert!(status["summary"].to_string().contains("new disk"), "{status:#}");
     ready(&cluster, &others).await;
     let task = Ticker::start(&cluster, others[0]).await;
     keeper.kill().await;
@@ -133,7 +133,7 @@ async fn runs_that_need_the_node_delay_it_and_forgetting_the_node_ends_its_maint
     .await;
     until("nothing refers to n1", SOON, async || {
         let status = cluster.nodes[1].status().await?;
-        (!status["notes"].to_string().contains("n1") && status["maintenance"].is_null()).then_some(())
+        (!status["summary"].to_string().contains("n1") && status["maintenance"].is_null()).then_some(())
     })
     .await;
 }
