@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use chaos::{Interrupted, archive, failsafe, planted, progress, soak, tasks, vips};
+use chaos::{Interrupted, archive, failsafe, ordinary, planted, progress, soak, tasks, vips};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use harness::cluster::Kind;
 use tooling::workspace::{Profile, Workspace};
@@ -78,7 +78,7 @@ struct Options {
     /// Switch something on with `--parts network,tasks,jobs,progress,failsafe` in every node, as in `plant:early-unlock`; the run has to fail then
     #[arg(long, value_name = "SPEC")]
     failpoints: Option<String>,
-    /// Inject only these kinds, or with `--parts vips` scenarios; an unknown name lists them. With `--parts progress`, patterns
+    /// Inject only these kinds, with `--parts vips` scenarios, or with `--parts ordinary` operations; an unknown name lists them. With `--parts progress`, patterns
     /// of case names, as in `leader-*/mtu`
     #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
     only: Vec<String>,
@@ -104,10 +104,10 @@ struct Options {
     /// Short for `--parts planted`: which test finds which planted bug, and in how many seconds
     #[arg(long, conflicts_with = "parts")]
     planted: bool,
-    /// Test this binary instead of building one. Except for `--parts soak`, it must be built with `--features failpoints/enabled`
+    /// Test this binary instead of building one. Except for `--parts soak,ordinary,resets`, it must be built with `--features failpoints/enabled`
     #[arg(long, value_name = "FILE")]
     taskd: Option<PathBuf>,
-    /// With `--parts progress`: run only the sample for CI, with a fence of 15 s
+    /// With `--parts progress,ordinary`: run only the sample for CI, which for `progress` has a fence of 15 s
     #[arg(long, requires = "parts")]
     sample: bool,
     /// With `--parts progress,failsafe`: run with each related planted bug, and fail unless each is detected
@@ -136,6 +136,8 @@ enum Part {
     Network,
     /// Real processes with virtual IPs, seen by an observer outside
     Vips,
+    /// Clients that are blocked on connections to a virtual IP, and have to notice its takeover
+    Resets,
     /// Thousands of tasks with retries, graphs, locks, schedules and cancels, while everything is done to their cluster
     Tasks,
     /// Scheduled pipelines with notifications, and maintenance jobs that are cancelled and resumed, under the same faults
@@ -148,6 +150,8 @@ enum Part {
     Outage,
     /// Short outages combined with partitions, kills, pauses, restarts and changes of the machines, one for each seed from `--seed` on
     Failsafe,
+    /// Routine operations on a cluster with every kind of work, which may harm nothing
+    Ordinary,
     /// Every state that the election can reach, within large bounds
     Model,
     /// Planted bugs, each of which has to be found
@@ -187,6 +191,11 @@ impl Options {
     fn taskd(&self, workspace: &Workspace) -> Result<PathBuf> {
         self.taskd.clone().map_or_else(|| prepare(workspace, self.profile()), Ok)
     }
+
+    /// Like [`taskd`](Self::taskd), but builds no failpoints.
+    fn production_taskd(&self, workspace: &Workspace) -> Result<PathBuf> {
+        self.taskd.clone().map_or_else(|| workspace.build_taskd(self.profile()), Ok)
+    }
 }
 
 fn main() -> ExitCode {
@@ -206,6 +215,7 @@ fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
         let done = match part {
             Part::Network => network(workspace, options),
             Part::Vips => virtual_ips(workspace, options),
+            Part::Resets => resets(workspace, options),
             Part::Tasks => workload(workspace, options, options.tasks, &tasks::run),
             Part::Jobs => workload(workspace, options, options.runs, &tasks::pipelines::run),
             Part::History => history(workspace, options),
@@ -216,6 +226,7 @@ fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
             Part::Failsafe => workload(workspace, options, options.runs, &|suite| {
                 failsafe::runs(suite, options.labs, options.each_bug)
             }),
+            Part::Ordinary => ordinary_days(workspace, options),
             Part::Model => model(workspace, options),
             Part::Planted => planted::run(workspace),
             Part::Soak => soak(workspace, options),
@@ -290,7 +301,7 @@ fn soak(workspace: &Workspace, options: &Options) -> Result<()> {
     install_network_tools();
     unless_missing(chaos::missing(), || {
         let options = soak::Options {
-            taskd: options.taskd.clone().map_or_else(|| workspace.build_taskd(options.profile()), Ok)?,
+            taskd: options.production_taskd(workspace)?,
             length: Duration::from_secs(60) * options.minutes,
             seed: options.seed,
             keep_logs: options.keep_logs.clone(),
@@ -302,6 +313,29 @@ fn soak(workspace: &Workspace, options: &Options) -> Result<()> {
         println!("\n{}", results.table());
         ensure!(results.violations().is_empty(), "the soak found {} violations", results.violations().len());
         Ok(())
+    })
+}
+
+fn ordinary_days(workspace: &Workspace, options: &Options) -> Result<()> {
+    install_network_tools();
+    unless_missing(vips::missing(&vips::Options::default()), || {
+        let options = ordinary::Options {
+            taskd: options.production_taskd(workspace)?,
+            only: options.only.clone(),
+            sample: options.sample,
+            keep_logs: options.keep_logs.clone(),
+        };
+        let results = ordinary::run(workspace, &options)?;
+        report(results.table(), results.violations())
+    })
+}
+
+fn resets(workspace: &Workspace, options: &Options) -> Result<()> {
+    install_network_tools();
+    unless_missing(vips::missing(&vips::Options::default()), || {
+        let taskd = options.production_taskd(workspace)?;
+        let results = vips::resets::run(&tasks::Options::of(&taskd, options.keep_logs.as_deref()))?;
+        report(results.table(), results.violations())
     })
 }
 
@@ -414,6 +448,8 @@ mod tests {
             "faults --dev --faults 40 --only node-cut,pair --keep-logs logs",
             "faults --parts model,planted",
             "faults --parts outage --outage 40",
+            "faults --dev --parts ordinary,resets --sample",
+            "faults --parts ordinary --only typo,repair",
             "faults --parts soak --minutes 3 --seed 2 --taskd taskd",
             "faults --dev --parts failsafe --runs 8 --each-bug",
             "faults --parts jobs --runs 500 --retention 10",

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use harness::cluster::{self, Host, NodeConfig};
 use harness::{Interrupt, forget_clock, process, usage};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::history::{End, Life, Timing};
 use crate::lab::ZOOKEEPER_PORT;
@@ -253,6 +254,21 @@ impl Node {
             self.ends.push(End::Killed);
         }
         self.node.process.kill()
+    }
+
+    /// Kills every process on its host. All are paused first, so that none sees the end of another.
+    pub(crate) fn kill_all(&mut self) -> Result<()> {
+        self.signal_all(Signal::SIGSTOP);
+        self.signal_all(Signal::SIGKILL);
+        self.kill()
+    }
+
+    /// Sends a signal to every process on its host.
+    pub(crate) fn signal_all(&self, signal: Signal) {
+        for pid in self.node.host.pids() {
+            // The process may have just exited.
+            let _ = kill(Pid::from_raw(pid), signal);
+        }
     }
 
     /// Returns the exit status, if the node has ended by itself.

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::plan::{NEW_NODE, Outage, Plan, Step};
+use super::plan::{Maintenance, NEW_NODE, Outage, Plan, Step};
 
 /// The time for which the faults last after a change. It covers a session's expiry, the fence and the tolerance, so that a wrong
 /// takeover happens before the repair.
@@ -15,6 +15,8 @@ const LASTS_MS: u64 = 22_000;
 const EMPTY_MS: u64 = 6_000;
 /// The number of consecutive seeds that include every change.
 const BLOCK: u64 = 20;
+/// The seeds of two blocks that have a maintenance: with a total outage, a partial one, and the partition of a holder.
+const MAINTENANCE: [u64; 3] = [0, 10, 17];
 
 /// A change of the set of machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,11 +33,20 @@ pub(super) enum Change {
     Release,
     /// The operator restores a snapshot.
     Restore,
+    /// The operator takes a machine out, powers it off, and later brings it back.
+    Maintenance,
 }
 
 impl Change {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Rename, Self::Wipe, Self::Replace, Self::Clone, Self::Release, Self::Restore];
+    pub(super) const ALL: [Self; 7] = [
+        Self::Rename,
+        Self::Wipe,
+        Self::Replace,
+        Self::Clone,
+        Self::Release,
+        Self::Restore,
+        Self::Maintenance,
+    ];
 }
 
 /// The condition of the old machines when the spare one starts.
@@ -50,10 +61,13 @@ enum Fate {
     Unreachable,
 }
 
-/// Returns the change of a seed, if it has one, and whether it affects all three nodes. Each block of [`BLOCK`] seeds has the same
-/// changes in another order.
+/// Returns the change of a seed, if it has one, and whether it affects all three nodes. Apart from the maintenance, each block of
+/// [`BLOCK`] seeds has the same changes in another order.
 pub(super) fn deal(seed: u64) -> Option<(Change, bool)> {
     use Change::{Clone, Release, Rename, Replace, Restore, Wipe};
+    if MAINTENANCE.contains(&(seed % (2 * BLOCK))) {
+        return Some((Change::Maintenance, false));
+    }
     let of_one = [Rename, Wipe, Replace, Clone, Release].map(|change| (change, false));
     let of_all =
         [Rename, Wipe, Replace, Replace, Clone, Clone, Restore, Restore].map(|change| (change, true));
@@ -90,6 +104,7 @@ pub(super) fn add(plan: &mut Plan, (change, affects_all): (Change, bool), at_ms:
         Change::Replace | Change::Clone => script.add_machine(node, change == Change::Clone),
         Change::Release => script.release(node),
         Change::Restore => script.restore(),
+        Change::Maintenance => script.maintain(node),
     }
     plan.steps.sort_by_key(|(at_ms, _)| *at_ms);
 }
@@ -173,6 +188,23 @@ impl Script<'_> {
         self.push(Step::Release(node));
         if self.random.random_bool(0.5) {
             self.plan.in_service.retain(|other| *other != node);
+        }
+    }
+
+    fn maintain(&mut self, node: usize) {
+        self.reserve_victims();
+        let is_early = self.plan.outage.is_total() || self.random.random_ratio(1, 3);
+        self.plan.maintenance = Some(Maintenance { node, is_early });
+        if !is_early {
+            // The power is cut whether or not the node is ready for it.
+            self.push(Step::TakeOut(node));
+            self.pause(2_500..9_000);
+            self.push(Step::PowerOff(node));
+        }
+        if self.random.random_ratio(2, 3) {
+            self.pause(200..8_000);
+            self.push(Step::Start(node));
+            self.push(Step::BringBack(node));
         }
     }
 

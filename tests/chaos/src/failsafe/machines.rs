@@ -102,7 +102,7 @@ impl Site {
     /// Kills the daemon, the guard, the shims and the tasks.
     pub(super) fn kill_all(&mut self, node: usize) -> Result<()> {
         self.machines[node].is_enabled = false;
-        self.cluster.kill_all(node)
+        self.cluster.nodes[node].kill_all()
     }
 
     pub(super) fn power_off(&mut self, node: usize) -> Result<()> {

@@ -22,6 +22,7 @@ use failpoints::Bug;
 use harness::{Interrupt, lock};
 
 use self::change::Change;
+pub(crate) use self::operator::names;
 use self::plan::Plan;
 use self::run::{COUNTS, Outcome};
 use crate::batch::copy_logs;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use harness::process;
 use serde_json::Value;
 
@@ -94,6 +94,29 @@ pub(super) fn retire(site: &mut Site, plan: &Plan) -> Result<Result<(), String>>
     })
 }
 
+/// Takes a machine out and powers it off. Its tasks are requeued, and must be running elsewhere when this returns.
+pub(super) fn take_out(site: &mut Site, node: usize, eyes: &Observer) -> Result<()> {
+    let (name, client) = (&site.machines[node].name, &site.cluster.client);
+    let mut command = client.command(&client.addresses, &["maintenance", "enter", name, "--deadline", "1s"]);
+    let output = process::output(&mut command, WITHIN)?;
+    ensure!(output.status.success(), "taskd maintenance enter {name} failed: {}", output.stderr.trim());
+    site.power_off(node)?;
+    let moved = site.wait(&mut |site| Ok(site.check_held(eyes).and(site.check_running()?)))?;
+    moved.map_err(|reason| anyhow!("the work did not move off the machine that was taken out: {reason}"))
+}
+
+/// Repeats `taskd maintenance exit` until it succeeds.
+pub(super) fn bring_back(site: &mut Site, node: usize) -> Result<Result<(), String>> {
+    site.wait(&mut |site| {
+        let is_back = site.succeeds(&["maintenance", "exit", &site.machines[node].name], COMMAND_WITHIN);
+        Ok(if is_back {
+            Ok(())
+        } else {
+            Err(format!("taskd maintenance exit fails: {}", site.status()["summary"]))
+        })
+    })
+}
+
 pub(super) fn save_snapshot(site: &mut Site) -> Result<()> {
     snapshot(site, &["save"])
 }
@@ -116,7 +139,7 @@ fn snapshot(site: &mut Site, args: &[&str]) -> Result<()> {
 }
 
 /// Returns the nodes in a list of names, or of objects with the field `node`.
-fn names(list: &Value) -> BTreeSet<&str> {
+pub(crate) fn names(list: &Value) -> BTreeSet<&str> {
     let entries = list.as_array().into_iter().flatten();
     entries.filter_map(|entry| entry.as_str().or_else(|| entry["node"].as_str())).collect()
 }

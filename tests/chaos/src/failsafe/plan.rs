@@ -68,10 +68,22 @@ pub(super) enum Step {
     Install { from: usize, copies_disk: bool, keeps_name: bool },
     /// Repeats `taskd node release` until it succeeds or the faults end.
     Release(usize),
+    /// Repeats `taskd maintenance enter` likewise, without waiting for the node.
+    TakeOut(usize),
+    /// Repeats `taskd maintenance exit` likewise.
+    BringBack(usize),
     /// Ends the outage with a coordination service that has lost its data.
     LoseData,
     /// Restores the snapshot from before the outage.
     LoadSnapshot,
+}
+
+/// A machine that is taken out. The repair brings it back at the latest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Maintenance {
+    pub(super) node: usize,
+    /// True if the machine is out and powered off before the outage begins.
+    pub(super) is_early: bool,
 }
 
 /// A run. The outage begins at time zero, and everything is repaired at `end_ms`.
@@ -88,6 +100,7 @@ pub(super) struct Plan {
     pub(super) steps: Vec<(u64, Step)>,
     pub(super) end_ms: u64,
     pub(super) change: Option<Change>,
+    pub(super) maintenance: Option<Maintenance>,
     /// The machines that the repair reconnects and starts. The operator eventually retires all others.
     pub(super) in_service: Vec<usize>,
     /// True if no admitted node may remain. Otherwise, the cluster must recover without an operator.
@@ -164,6 +177,7 @@ impl Plan {
             steps,
             end_ms: from_ms + length_ms,
             change: None,
+            maintenance: None,
             in_service: (0..NEW_NODE + usize::from(joins)).collect(),
             may_need_release: false,
         };
@@ -188,7 +202,11 @@ impl Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let service = if self.has_zookeeper { "ZooKeeper" } else { "keeper" };
-        write!(f, "n{} leads; {service} ", self.leader + 1)?;
+        write!(f, "n{} leads; ", self.leader + 1)?;
+        if let Some(Maintenance { node, is_early: true }) = self.maintenance {
+            write!(f, "n{} is taken out; ", node + 1)?;
+        }
+        write!(f, "{service} ")?;
         match self.outage {
             Outage::Killed => f.write_str("killed")?,
             Outage::Paused => f.write_str("paused")?,
@@ -221,6 +239,8 @@ impl fmt::Display for Plan {
                     write!(f, "{verb} n{} as n{}", from + 1, if keeps_name { from } else { NEW_NODE } + 1)
                 }
                 Step::Release(node) => write!(f, "release n{}", node + 1),
+                Step::TakeOut(node) => write!(f, "take-out n{}", node + 1),
+                Step::BringBack(node) => write!(f, "bring-back n{}", node + 1),
                 Step::LoseData => f.write_str("lose-data"),
                 Step::LoadSnapshot => f.write_str("restore"),
             }?;
@@ -240,7 +260,8 @@ mod tests {
         assert_eq!(plans[6], Plan::new(7));
         assert!(plans.iter().all(|plan| plan.steps.iter().all(|(at_ms, _)| *at_ms < plan.end_ms)));
         let words = "ZooKeeper,keeper killed,keeper paused,cut from n1 n2 n3,cut from n2;,block,unblock,kill n,kill-all,pause n,\
-                     stop n,leave n,start n1,start n4,handover,power-off,isolate,rename,wipe,release,lose-data,restore";
+                     stop n,leave n,start n1,start n4,handover,power-off,isolate,rename,wipe,release,lose-data,restore,\
+                     is taken out,take-out,bring-back";
         for word in words.split(',') {
             assert!(plans.iter().any(|plan| plan.to_string().contains(word)), "{word}");
         }
@@ -248,7 +269,7 @@ mod tests {
             let mut steps = plans.iter().flat_map(|plan| &plan.steps);
             assert!(steps.any(|(_, step)| matches!(*step, Step::Install { copies_disk, keeps_name, .. } if (copies_disk, keeps_name) == expected)));
         }
-        assert_eq!(plans.iter().filter(|plan| plan.change.is_some()).count(), 65);
+        assert_eq!(plans.iter().filter(|plan| plan.change.is_some()).count(), 73);
         for change in [Change::Rename, Change::Wipe, Change::Replace, Change::Clone] {
             for may_need_release in [false, true] {
                 let is_covered =

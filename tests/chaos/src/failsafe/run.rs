@@ -28,11 +28,11 @@ const TOLERANCE: &str = "5s";
 const LEASE_MS: u64 = 4_500;
 /// The interval at which the addresses of all nodes are read.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval at which exited daemons are restarted and a release is tried again, while the faults last.
+/// The interval at which exited daemons are restarted and a command is tried again, while the faults last.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The names of the events that prove that the runs exercise failsafe mode, in the order of [`Outcome::counts`].
-pub(super) const COUNTS: [&str; 9] = [
+pub(super) const COUNTS: [&str; 10] = [
     "services kept beyond the lease",
     "attempts kept beyond the fence by promises",
     "attempts kept by their tolerance",
@@ -42,6 +42,7 @@ pub(super) const COUNTS: [&str; 9] = [
     "joins",
     "releases during the faults",
     "recoveries by the command in the status",
+    "services kept while a machine was out",
 ];
 
 /// The result of a run.
@@ -85,6 +86,10 @@ pub(super) fn run(
         &["cluster", "handover", "--to", &site.cluster.nodes[plan.leader].name],
         Duration::from_secs(10),
     );
+    let early = plan.maintenance.filter(|maintenance| maintenance.is_early);
+    if let Some(maintenance) = early {
+        operator::take_out(&mut site, maintenance.node, &eyes)?;
+    }
     let epoch = |site: &Site| site.status()["leader"]["epoch"].as_u64().unwrap_or_default();
     let first_epoch = epoch(&site);
 
@@ -98,6 +103,9 @@ pub(super) fn run(
     let releases = inject(&mut site, plan, begun_ns)?;
     let repaired_ns = repair(&mut site, plan)?;
     let (mut outcome, mut commands, mut failed) = (Outcome::default(), BTreeSet::new(), BTreeSet::new());
+    if let Some(maintenance) = plan.maintenance {
+        outcome.violations.extend(operator::bring_back(&mut site, maintenance.node)?.err());
+    }
     let recovered = operator::recover(&mut site, plan, &eyes, &mut commands, &mut failed)?;
     let with: String = commands.iter().map(|line| format!(" with `{line}`")).collect();
     match &recovered {
@@ -146,6 +154,7 @@ pub(super) fn run(
         joins,
         releases,
         commands.len(),
+        if early.is_some() { services } else { 0 },
     ];
 
     let sights = record
@@ -173,6 +182,8 @@ fn begin(site: &mut Site, outage: Outage) -> Result<()> {
 /// Applies the steps of a plan until its end. Returns the number of nodes that were released.
 fn inject(site: &mut Site, plan: &Plan, begun_ns: u64) -> Result<usize> {
     let (mut unreleased, mut releases) = (Vec::<String>::new(), 0);
+    // The action and the node of a `taskd maintenance` command that has not succeeded yet.
+    let mut maintenance: Option<(&str, String)> = None;
     for (at_ms, step) in plan.steps.iter().copied().chain([(plan.end_ms, Step::Unblock)]) {
         let remaining = || between(boot_ns(), begun_ns + at_ms * MS);
         while remaining() > RETRY_INTERVAL {
@@ -181,10 +192,16 @@ fn inject(site: &mut Site, plan: &Plan, begun_ns: u64) -> Result<usize> {
             let before = unreleased.len();
             unreleased.retain(|name| !site.succeeds(&["node", "release", name], RETRY_INTERVAL));
             releases += before - unreleased.len();
+            maintenance.take_if(|(action, name)| {
+                site.succeeds(&["maintenance", action, name, "--no-wait"], RETRY_INTERVAL)
+            });
         }
         site.cluster.interrupt.sleep(remaining())?;
-        if let Step::Release(node) = step {
-            unreleased.push(site.machines[node].name.clone());
+        match step {
+            Step::Release(node) => unreleased.push(site.machines[node].name.clone()),
+            Step::TakeOut(node) => maintenance = Some(("enter", site.machines[node].name.clone())),
+            Step::BringBack(node) => maintenance = Some(("exit", site.machines[node].name.clone())),
+            _ => {}
         }
         apply(site, step)?;
     }
@@ -230,7 +247,7 @@ fn apply(site: &mut Site, step: Step) -> Result<()> {
         Step::Wipe(node) => site.wipe(node),
         Step::Install { from, copies_disk, keeps_name } => site.install(from, copies_disk, keeps_name),
         // The caller repeats the command.
-        Step::Release(_) => Ok(()),
+        Step::Release(_) | Step::TakeOut(_) | Step::BringBack(_) => Ok(()),
         Step::LoseData => {
             removal::remove(cluster.dir.join("keeper"))?;
             cluster.servers.spawn()

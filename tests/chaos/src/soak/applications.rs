@@ -63,7 +63,7 @@ impl Applications {
         command.args(["-m", "soak", "--seed", &seed.to_string(), "--directory"]).arg(dir.join(NAME));
         command.arg("--archived").arg(dir.join(COPY)).arg("--postgres").arg(tools.postgres.path(""));
         // The program withholds the variables of taskd from its children.
-        command.env("SSL_CERT_FILE", sdks.certificate()).env("NODE_EXTRA_CA_CERTS", sdks.certificate());
+        command.env("SSL_CERT_FILE", &sdks.certificate).env("NODE_EXTRA_CA_CERTS", &sdks.certificate);
         // PostgreSQL's data is then removed with the run's directory, even if the program is killed.
         command.env("TMPDIR", &dir);
         let mut daemon = sdks.daemon(NAME);

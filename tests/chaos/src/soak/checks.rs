@@ -9,8 +9,8 @@ use harness::lock;
 
 use super::applications;
 use super::history::{Record, children};
-use super::journal::Journal;
 use super::loads::{Loads, PRINTER};
+use crate::installed::journal::Journal;
 use crate::tasks::pipelines::check as jobs;
 use crate::tasks::{self, Evidence, Rule, ScheduleView, View, facts};
 use crate::vips::ground::VIPS;

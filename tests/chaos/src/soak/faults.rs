@@ -10,9 +10,10 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
-use super::journal::Journal;
-use super::site::{STEADY, Site};
+use super::site::STEADY;
 use super::workers::Workers;
+use crate::installed::Site;
+use crate::installed::journal::Journal;
 use crate::tasks::Fault as Basic;
 use crate::vips::ground::CLIENT;
 

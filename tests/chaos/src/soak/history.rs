@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use harness::Client;
 use serde::Deserialize;
 
-use super::journal::Journal;
+use crate::installed::journal::Journal;
 use crate::tasks::pipelines::query;
 use crate::tasks::{Attempt, Origin, Spec, View};
 

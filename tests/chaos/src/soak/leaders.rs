@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use harness::{Interrupt, lock};
 
-use super::journal::Journal;
-use super::site::HTTP_PORT;
+use crate::installed::HTTP_PORT;
+use crate::installed::journal::Journal;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a request. It exceeds every pause, so that a request is waiting when a paused leader resumes.

@@ -16,9 +16,9 @@ use rand::rngs::StdRng;
 
 use super::cancellations::Cancellations;
 use super::history::History;
-use super::journal::Journal;
-use super::site::{PEOPLE_ADDRESS, Site};
 use super::workers::Submissions;
+use crate::installed::journal::Journal;
+use crate::installed::{PEOPLE_ADDRESS, Site};
 use crate::tasks::pipelines::receiver::{self, Receiver};
 use crate::tasks::workload::{TASKS_PER_TURN, Workload};
 use crate::tasks::{self, ScheduleView, pipelines};

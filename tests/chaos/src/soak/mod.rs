@@ -8,7 +8,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | [`site`], [`faults`] | The cluster, its upgrade and its faults |
+//! | [`site`], [`faults`] | The cluster's settings, its upgrade and its faults |
 //! | [`loads`], [`workers`], [`sdks`] | The workloads that both releases support, most of which come from the other suites |
 //! | [`cancellations`], [`applications`] | Cancelled pipelines, failing backlogs, crashing handlers, the outbox and workflows |
 //! | [`leaders`], [`history`], [`resources`] | Observations of the leaders, the archive and the resource usage |
@@ -21,7 +21,6 @@ mod cancellations;
 mod checks;
 mod faults;
 mod history;
-mod journal;
 mod leaders;
 mod levels;
 mod loads;
@@ -47,17 +46,16 @@ use tooling::workspace::Workspace;
 use self::applications::{Applications, Tools};
 use self::checks::Schedules;
 use self::faults::Faults;
-use self::journal::Journal;
 use self::loads::Loads;
 use self::monitor::Monitor;
 use self::sdks::Sdks;
-use self::site::Site;
 use self::workers::Workers;
+use crate::installed::journal::Journal;
+use crate::installed::{OLD_RELEASE, Site};
 use crate::node::Program;
 use crate::tasks::pipelines::{self, StopOnDrop};
 use crate::tasks::{self, TaskResults};
 
-const OLD_RELEASE: &str = "tests/released/4/taskd.lzma";
 /// The length from which resource usage is checked. In a shorter run, caches and logs are still filling up in the middle third.
 const JUDGED_FROM: Duration = Duration::from_secs(30 * 60);
 /// The shortest age limit of the archive. The suite must be able to read a file that an outage has delayed.
@@ -90,16 +88,7 @@ pub fn run(workspace: &Workspace, options: &Options) -> Result<TaskResults> {
     install::programs(&[("xz", "xz-utils"), ("gzip", "gzip"), ("python3", "python3")])?;
     sdks::build(workspace)?;
     let tools = Tools::install(workspace)?;
-    let Options { taskd, seed, keep_logs, .. } = options.clone();
-    let scratch = tasks::Options {
-        taskd,
-        seed,
-        keep_logs,
-        tasks: 0,
-        retention: None,
-        only: Vec::new(),
-        failpoints: String::new(),
-    };
+    let scratch = tasks::Options::of(&options.taskd, options.keep_logs.as_deref());
     tasks::in_scratch_dir(&scratch, &|_, program, dir, interrupt| {
         play(&workspace.root, &tools, options, program, dir, interrupt)
     })
@@ -114,7 +103,7 @@ fn play(
     interrupt: &Interrupt,
 ) -> Result<TaskResults> {
     let archive_age = (options.length / 7).max(ARCHIVE_AGE_MIN);
-    let mut site = Site::start(dir, &root.join(OLD_RELEASE), program, archive_age, interrupt)?;
+    let mut site = site::start(dir, &root.join(OLD_RELEASE), program, archive_age, interrupt)?;
     let sdks = Sdks::copy(root, &site)?;
     let (mut workers, submissions) = workers::prepare(&sdks)?;
     let journal = &Journal::create(dir)?;
@@ -136,18 +125,19 @@ fn play(
         scope.spawn(move || loads.webhook.serve(seed, stop));
         scope.spawn(move || loads.mail.serve(!seed, stop));
 
-        site.apply(&loads.jobs_config)?;
+        site::apply(&site, &loads.jobs_config)?;
         workers.supervise(journal)?;
         let mut submitters = vec![
             scope.spawn(move || loads.feed_workers(seed, journal, stop_loads)),
             scope.spawn(|| loads.print(stop_loads)),
             scope.spawn(|| pipelines::resume(&loads.client, &dir.join("jobs"), &loads.resumed, stop_loads)),
         ];
-        site.upgrade((options.length / 180).max(UPGRADE_PAUSE_MIN), journal).context("the upgrade failed")?;
+        site::upgrade(&mut site, (options.length / 180).max(UPGRADE_PAUSE_MIN), journal)
+            .context("the upgrade failed")?;
         journal.say("all nodes are upgraded, and the upgrade is finished");
         monitor.follow(&site);
 
-        site.apply(&format!("{}\n{}", loads.jobs_config, loads.cancellations.config))?;
+        site::apply(&site, &format!("{}\n{}", loads.jobs_config, loads.cancellations.config))?;
         let _worker = loads.cancellations.start_worker(&sdks)?;
         let applications = Applications::start(&sdks, tools, seed)?;
         submitters.extend(cancellations::JOBS.map(|job| {

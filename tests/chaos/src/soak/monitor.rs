@@ -9,11 +9,11 @@ use anyhow::Result;
 use harness::{Interrupt, lock};
 
 use super::checks::{self, Counts, Schedules};
-use super::journal::Journal;
 use super::leaders::Leaders;
 use super::loads::Loads;
 use super::resources::Resources;
-use super::site::{self, Site};
+use crate::installed::journal::Journal;
+use crate::installed::{self, Site};
 use crate::vips::observer::Observer;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ impl<'a> Monitor<'a> {
     pub(super) fn sample(&self, stop: &Interrupt) {
         while stop.sleep(SAMPLE_INTERVAL).is_ok() {
             let (at, daemons) = (self.journal.elapsed(), lock(&self.daemons).clone());
-            self.held.fetch_add(usize::from(site::is_held(&self.eyes)), Ordering::Relaxed);
+            self.held.fetch_add(usize::from(installed::is_held(&self.eyes)), Ordering::Relaxed);
             let sampled = lock(&self.resources).sample(at, &daemons, self.leaders.current());
             self.journal.tolerate("sample the resources", sampled);
         }

@@ -9,7 +9,7 @@ use harness::{Daemon, process};
 use tooling::workspace::{self, Workspace};
 use tooling::{install, shell};
 
-use super::site::{HTTP_PORT, Site};
+use crate::installed::Site;
 use crate::vips::ground::CLIENT;
 
 /// The directories that `copy_sdks.sh` creates.
@@ -34,19 +34,20 @@ pub(super) struct Sdks {
     host: Host,
     urls: String,
     token: String,
+    /// The certificate of the HTTP API.
+    pub(super) certificate: PathBuf,
 }
 
 impl Sdks {
     pub(super) fn copy(root: &Path, site: &Site) -> Result<Self> {
         let (dir, mut copy) = (site.lab.dir.clone(), Command::new("sh"));
         process::run(copy.args(["-c", include_str!("copy_sdks.sh"), "sh"]).arg(root).current_dir(&dir), "")?;
-        let urls: Vec<_> =
-            site.ground.nodes.iter().map(|(_, ip)| format!("https://{ip}:{HTTP_PORT}")).collect();
         Ok(Self {
             dir,
             host: Host::on(&site.ground.net, CLIENT),
-            urls: urls.join(","),
-            token: site.token.clone(),
+            urls: site.urls(),
+            token: site.credentials.application.token.clone(),
+            certificate: site.credentials.http_certificate(),
         })
     }
 
@@ -56,13 +57,8 @@ impl Sdks {
         command.current_dir(tree.join("apps")).env_remove("PYTHONDONTWRITEBYTECODE");
         command.env("PYTHONPATH", tree.join("clients/python/src"));
         command.env("TASKD_URL", &self.urls).env("TASKD_BEARER", &self.token);
-        command.env("TASKD_CA_FILE", self.certificate());
+        command.env("TASKD_CA_FILE", &self.certificate);
         command
-    }
-
-    /// Returns the certificate of the HTTP API.
-    pub(super) fn certificate(&self) -> PathBuf {
-        self.dir.join("tls/http.crt")
     }
 
     /// Returns a process that has not started, whose log is retained after a failure.

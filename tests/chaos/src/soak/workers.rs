@@ -16,8 +16,8 @@ use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use super::checks::{Counts, complete_lines};
-use super::journal::Journal;
 use super::sdks::{CURRENT, RELEASED, Sdks};
+use crate::installed::journal::Journal;
 use crate::tasks::Job;
 
 #[derive(Debug)]

@@ -95,6 +95,21 @@ pub struct Options {
     pub keep_logs: Option<PathBuf>,
 }
 
+impl Options {
+    /// Returns the options of a suite that has its own workload, and needs only a scratch directory with the daemon.
+    pub fn of(taskd: &Path, keep_logs: Option<&Path>) -> Self {
+        Self {
+            taskd: taskd.to_owned(),
+            keep_logs: keep_logs.map(Path::to_owned),
+            seed: 0,
+            tasks: 0,
+            retention: None,
+            only: Vec::new(),
+            failpoints: String::new(),
+        }
+    }
+}
+
 /// Results of a run.
 #[derive(Debug, Default)]
 pub struct TaskResults {

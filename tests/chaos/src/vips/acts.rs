@@ -66,7 +66,7 @@ impl Side for Cluster {
             Scenario::AddressRemoved => self.address_removed(hold, &mut played)?,
             Scenario::Foreign => self.foreign(eyes, hold, &mut played)?,
             Scenario::Restart => {
-                self.kill_all(victim)?;
+                self.nodes[victim].kill_all()?;
                 played.gone_from_ns = Some(boot_ns());
                 self.start_node(victim)?;
                 self.back(eyes, &mut played)?;
@@ -95,9 +95,9 @@ impl Cluster {
         match scenario {
             Scenario::Stop | Scenario::Opposite => played.wrong.extend(self.stop(victim)?),
             Scenario::KillDaemon => self.nodes[victim].kill()?,
-            Scenario::KillAll => self.kill_all(victim)?,
+            Scenario::KillAll => self.nodes[victim].kill_all()?,
             Scenario::PauseDaemon => self.nodes[victim].signal(Signal::SIGSTOP)?,
-            Scenario::PauseAll => self.signal_all(victim, Signal::SIGSTOP),
+            Scenario::PauseAll => self.nodes[victim].signal_all(Signal::SIGSTOP),
             Scenario::LinkDown => self.ground.link(victim, false)?,
             Scenario::CarrierLoss => self.ground.carrier(victim, false)?,
             Scenario::Partition => self.ground.isolate(victim, true)?,
@@ -112,7 +112,7 @@ impl Cluster {
         played.healed_ns = boot_ns();
         match scenario {
             Scenario::PauseDaemon => self.nodes[victim].signal(Signal::SIGCONT)?,
-            Scenario::PauseAll => self.signal_all(victim, Signal::SIGCONT),
+            Scenario::PauseAll => self.nodes[victim].signal_all(Signal::SIGCONT),
             Scenario::LinkDown => self.ground.link(victim, true)?,
             Scenario::CarrierLoss => self.ground.carrier(victim, true)?,
             Scenario::Partition => self.ground.isolate(victim, false)?,
@@ -180,7 +180,7 @@ impl Cluster {
 
     fn removed_while_down(&mut self, eyes: &Observer, hold: Duration, played: &mut Played) -> Result<()> {
         let victim = played.victim;
-        self.kill_all(victim)?;
+        self.nodes[victim].kill_all()?;
         self.apply(Services::OnlySecond)?;
         played.gone_from_ns = Some(boot_ns());
         self.start_node(victim)?;

@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use harness::cluster::Service;
 use harness::{Client, Interrupt, Network, process};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
 use super::ground::{FIRST, Ground, INTERFACE, SECOND, VIPS};
 use super::observer::Observer;
@@ -136,7 +135,7 @@ impl Cluster {
     }
 
     /// Runs a command of the command line, again and again until it succeeds.
-    fn order(&self, args: &[&str]) -> Result<()> {
+    pub(crate) fn order(&self, args: &[&str]) -> Result<()> {
         let mut last = String::new();
         let done = self.interrupt.until(WHOLE, || {
             let mut command = self.command(args);
@@ -201,26 +200,6 @@ impl Cluster {
             last += &format!("; {}", page.words());
         }
         Ok(whole.ok_or(last))
-    }
-
-    /// Every process of a node; the daemon is one of them.
-    fn pids(&self, node: usize) -> Vec<i32> {
-        self.net().pids(&self.nodes[node].name)
-    }
-
-    /// SIGSTOP or SIGCONT for everything on a node.
-    pub(crate) fn signal_all(&self, node: usize, signal: Signal) {
-        for pid in self.pids(node) {
-            // One that has just ended by itself is as good.
-            let _ = kill(Pid::from_raw(pid), signal);
-        }
-    }
-
-    /// `kill -9` of everything on a node, so that nobody of them sees another's end.
-    pub(crate) fn kill_all(&mut self, node: usize) -> Result<()> {
-        self.signal_all(node, Signal::SIGSTOP);
-        self.signal_all(node, Signal::SIGKILL);
-        self.nodes[node].kill()
     }
 
     /// SIGTERM, and what is wrong with how it ended.

@@ -30,7 +30,8 @@ mod page;
 mod play;
 pub(crate) mod record;
 mod report;
-mod scenario;
+pub mod resets;
+pub(crate) mod scenario;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -124,9 +124,9 @@ pub(crate) fn prepare(dir: &Path, webhook: &Receiver, mail: &Receiver) -> Result
 }
 
 /// Stops the threads of a scope, also after an error.
-pub(crate) struct StopOnDrop<'a>(pub(crate) [&'a Interrupt; 2]);
+pub(crate) struct StopOnDrop<'a, const N: usize>(pub(crate) [&'a Interrupt; N]);
 
-impl Drop for StopOnDrop<'_> {
+impl<const N: usize> Drop for StopOnDrop<'_, N> {
     fn drop(&mut self) {
         self.0.into_iter().for_each(Interrupt::set);
     }

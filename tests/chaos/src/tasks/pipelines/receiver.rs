@@ -47,15 +47,25 @@ impl Receiver {
         let mut random = StdRng::seed_from_u64(seed);
         while stop.sleep(POLL).is_ok() {
             // The sender has to repeat a delivery that fails.
-            let _ = self.listener.accept().and_then(|(stream, _)| self.receive(stream, &mut random));
+            let _ = self.listener.accept().and_then(|(stream, _)| self.receive(stream, Some(&mut random)));
         }
     }
 
-    fn receive(&self, stream: TcpStream, random: &mut StdRng) -> io::Result<()> {
+    /// Like [`serve`](Self::serve), but accepts every delivery.
+    pub(crate) fn accept_all(&self, stop: &Interrupt) {
+        while stop.sleep(POLL).is_ok() {
+            let _ = self.listener.accept().and_then(|(stream, _)| self.receive(stream, None));
+        }
+    }
+
+    /// Receives one message. With `random`, the message may be refused.
+    fn receive(&self, stream: TcpStream, random: Option<&mut StdRng>) -> io::Result<()> {
         stream.set_read_timeout(Some(SILENCE_MAX))?;
         let mut stream = BufReader::new(stream);
         let (message, [accept, refuse]) = (self.protocol)(&mut stream)?;
-        let response = if random.random_ratio(1, 4) {
+        let response = if let Some(random) = random
+            && random.random_ratio(1, 4)
+        {
             lock(&self.inbox).refused += 1;
             if random.random_ratio(1, 2) { refuse } else { "" }
         } else {

@@ -1,0 +1,200 @@
+//! The cluster, its application and its monitoring, with the actions and checks that the operations share.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use harness::process::{self, Output};
+use serde_json::Value;
+
+use super::addresses::{self, Move, Window};
+use super::alerts::Prometheus;
+use super::application::Application;
+use super::notifications::Notifications;
+use super::{Tools, status};
+use crate::installed::Site;
+use crate::installed::journal::Journal;
+use crate::lateness::Lateness;
+use crate::node::Node;
+use crate::tasks::pipelines::{self, receiver::Receiver};
+use crate::time::boot_ns;
+use crate::vips::cluster::Services;
+use crate::vips::ground::ASKED;
+
+/// The deadline of a command, and of each wait for its effect. It includes the minute in which nodes load new certificates.
+pub(super) const WITHIN: Duration = Duration::from_secs(90);
+const QUERY_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Everything that an operation can act on.
+#[derive(Debug)]
+pub(super) struct Day<'a> {
+    pub(super) application: Application,
+    pub(super) prometheus: Prometheus,
+    pub(super) site: Site,
+    pub(super) journal: &'a Journal,
+    /// The cluster configuration, which every operation restores.
+    pub(super) config: String,
+    /// The nodes that are in maintenance.
+    pub(super) taken_out: BTreeSet<usize>,
+    /// The operations that violations are attributed to.
+    pub(super) activity: String,
+    notifications: Notifications<'a>,
+    /// The periods in which an operation may move addresses.
+    windows: Vec<Window>,
+}
+
+/// Gives a node the slots for all held commands, and a boot ID of its own.
+pub(super) fn prepare(node: &mut Node, dir: &Path) -> Result<()> {
+    node.configure(&|config| config.set("node.slots", "16"))?;
+    node.bind(&new_boot_id(dir, &node.name)?, Path::new("/proc/sys/kernel/random/boot_id"));
+    Ok(())
+}
+
+/// Changes the boot ID that a node reads, and returns its file.
+pub(super) fn new_boot_id(dir: &Path, node: &str) -> Result<PathBuf> {
+    let file = dir.join(format!("{node}.boot"));
+    fs::write(&file, fs::read("/proc/sys/kernel/random/uuid")?)?;
+    Ok(file)
+}
+
+impl<'a> Day<'a> {
+    /// Configures the cluster, and starts the application and Prometheus.
+    pub(super) fn start(
+        site: Site,
+        tools: &Tools,
+        webhook: &'a Receiver,
+        journal: &'a Journal,
+    ) -> Result<Self> {
+        let (application, prometheus) = (Application::start(&site, tools)?, Prometheus::start(&site, tools)?);
+        let rest = include_str!("cluster.toml")
+            .replace("@DIR@", &site.lab.dir.to_string_lossy())
+            .replace("@WEBHOOK@", &webhook.address.to_string());
+        let mut day = Self {
+            application,
+            prometheus,
+            site,
+            journal,
+            config: Services::Both.text() + &rest,
+            taken_out: BTreeSet::new(),
+            activity: "start".to_owned(),
+            notifications: Notifications::new(webhook),
+            windows: Vec::new(),
+        };
+        // A node that joins after the services exist would find them taken, whatever they prefer.
+        day.wait(|day| status::check_members(day, &day.status()?))?;
+        day.site.apply(&day.config)?;
+        day.application.deploy(&day.site.credentials.application.token)?;
+        day.expect_healthy("at the start")?;
+        day.site.eyes.begin();
+        day.notifications.take()?;
+        Ok(day)
+    }
+
+    pub(super) fn violation(&self, text: &str) {
+        self.journal.violation(format!("{}: {text}", self.activity));
+    }
+
+    /// Runs a command once, and returns its output even if it fails.
+    pub(super) fn attempt(&self, args: &[&str]) -> Result<Output> {
+        let client = &self.site.lab.client;
+        let output = process::output(&mut client.command(&client.addresses, args), WITHIN)?;
+        let Output { status, stdout, stderr } = &output;
+        if !args.contains(&"json") {
+            self.journal.note(&format!("$ taskd {} ({status})\n{stdout}{stderr}", args.join(" ")));
+        }
+        Ok(output)
+    }
+
+    /// Runs a command once, and returns its standard output. The command must succeed.
+    pub(super) fn run(&self, args: &[&str]) -> Result<String> {
+        let output = self.attempt(args)?;
+        ensure!(output.status.success(), "taskd {} failed: {}", args.join(" "), output.stderr.trim());
+        Ok(output.stdout)
+    }
+
+    /// Returns the JSON output of a command, whatever its exit code.
+    pub(super) fn query(&self, args: &[&str]) -> Result<Value> {
+        let output = self.attempt(&[args, &["-o", "json"]].concat())?;
+        serde_json::from_str(&output.stdout)
+            .with_context(|| format!("taskd {} failed: {}", args.join(" "), output.stderr.trim()))
+    }
+
+    pub(super) fn status(&self) -> Result<Value> {
+        self.query(&["cluster", "status"])
+    }
+
+    pub(super) fn name(&self, node: usize) -> String {
+        self.site.lab.nodes[node].name.clone()
+    }
+
+    /// Returns the node whose kernel has the addresses of a service.
+    pub(super) fn holder(&self, service: usize) -> Result<usize> {
+        self.site.eyes.owners(ASKED[service]).first().copied().context("no node has the address")
+    }
+
+    pub(super) fn sleep(&self, time: Duration) -> Result<()> {
+        self.site.lab.interrupt.sleep(time)
+    }
+
+    /// Repeats `check` until it succeeds, and returns its last error after the deadline. Fails as soon as a node exits.
+    pub(super) fn wait<T>(&mut self, mut check: impl FnMut(&Self) -> Result<T>) -> Result<T> {
+        let begun = Instant::now();
+        loop {
+            for node in &mut self.site.lab.nodes {
+                let status = node.ended()?;
+                ensure!(
+                    status.is_none(),
+                    "{} exited ({status:?}): {}",
+                    node.name,
+                    process::tail(node.log(), 1)
+                );
+            }
+            match check(self) {
+                Err(_) if begun.elapsed() < WITHIN => self.sleep(QUERY_INTERVAL)?,
+                result => return result.with_context(|| format!("timed out after {WITHIN:?}")),
+            }
+        }
+    }
+
+    /// Waits until the status is healthy and true, and no alert would fire if this state lasted. `step` names the state. A timeout
+    /// is a violation, after which the operation continues.
+    pub(super) fn expect_healthy(&mut self, step: &str) -> Result<()> {
+        let begun = Instant::now();
+        let checked = self.wait(status::check).and_then(|()| {
+            self.journal.note(&format!("the status was true {step}, after {:.1?}", begun.elapsed()));
+            self.prometheus.wait_quiet(&self.site.lab.interrupt)
+        });
+        self.site.lab.interrupt.check()?;
+        checked.unwrap_or_else(|error| self.violation(&format!("{step}: {error:#}")));
+        Ok(())
+    }
+
+    /// Calls `step`, during which the addresses of `node` may move once.
+    pub(super) fn vacating(&mut self, node: usize, step: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+        let from_ns = boot_ns();
+        let result = step(self);
+        self.windows.push(Window { node, from_ns, to_ns: boot_ns() });
+        result
+    }
+
+    /// Checks the addresses, the notifications and the alerts since the last call, and returns the moves. `causes` are the events
+    /// and alerts that are justified.
+    pub(super) fn check_reports(&mut self, causes: &[&str], lateness: &mut Lateness) -> Result<Vec<Move>> {
+        let record = self.site.eyes.record()?;
+        self.site.eyes.begin();
+        let lost = &|from_ns, to_ns| self.site.noise.within(from_ns, to_ns);
+        let (moves, mut harm) = addresses::check(&record, &std::mem::take(&mut self.windows), lateness, lost);
+        harm.iter().for_each(|text| self.violation(text));
+        self.wait(|day| {
+            pipelines::is_delivered(&day.site.lab.client).then_some(()).context("notifications are pending")
+        })?;
+        harm = self.notifications.check(causes, &moves)?;
+        let fired =
+            self.prometheus.take_fired()?.into_iter().filter(|alert| !causes.contains(&alert.as_str()));
+        harm.extend(fired.map(|alert| format!("the alert {alert} fired without a cause")));
+        harm.iter().for_each(|text| self.violation(text));
+        Ok(moves)
+    }
+}

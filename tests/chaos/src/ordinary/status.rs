@@ -1,0 +1,48 @@
+//! Compares the status with the processes and the kernels.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+
+use super::day::Day;
+use crate::failsafe::names;
+use crate::vips::cluster::SERVICES;
+
+/// Succeeds if the cluster is reported as healthy and protected, with the true members, holders and nodes in maintenance.
+pub(super) fn check(day: &Day<'_>) -> Result<()> {
+    let status = day.status()?;
+    check_members(day, &status)?;
+    for name in day.taken_out.iter().map(|node| day.name(*node)) {
+        ensure!(status["leader"]["node"] != name, "{name} leads although it is in maintenance");
+        let mut notes = status["notes"].as_array().into_iter().flatten().map(Value::to_string);
+        let is_noted = notes.any(|note| note.contains(&name) && note.contains("maintenance"));
+        ensure!(is_noted, "no note says that {name} is in maintenance: {}", status["notes"]);
+    }
+    let page = day.query(&["vip", "list"])?;
+    for (index, name) in SERVICES.into_iter().enumerate() {
+        let holder = day.name(day.holder(index)?);
+        let mut services = page["services"].as_array().into_iter().flatten();
+        let is_true =
+            services.any(|it| it["service"] == name && it["state"] == "held" && it["holder"] == holder);
+        ensure!(is_true, "{holder} has the addresses of {name}, but the list shows {}", page["services"]);
+    }
+    Ok(())
+}
+
+/// Succeeds if the cluster is healthy, the running nodes are its members, and those in service are admitted to the roster.
+pub(super) fn check_members(day: &Day<'_>, status: &Value) -> Result<()> {
+    ensure!(status["health"] == "healthy" && status["leader"]["serving"] == true, "{}", status["summary"]);
+    let nodes = || day.site.lab.nodes.iter().enumerate();
+    let running: BTreeSet<_> = nodes().filter(|(_, it)| it.runs()).map(|(_, it)| it.name.as_str()).collect();
+    let members = names(&status["members"]);
+    ensure!(members == running, "the members are {members:?}, but {running:?} are running");
+    let in_service = nodes().filter(|(index, _)| !day.taken_out.contains(index));
+    let failsafe = &status["failsafe"];
+    let is_ready = failsafe["problem"].is_null()
+        && failsafe["active"] == false
+        && names(&failsafe["pending"]).is_empty()
+        && names(&failsafe["roster"]) == in_service.map(|(_, node)| node.name.as_str()).collect();
+    ensure!(is_ready, "failsafe mode is not ready with exactly the nodes in service: {failsafe}");
+    Ok(())
+}

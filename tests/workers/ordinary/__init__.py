@@ -1,0 +1,1 @@
+"""The application of `cargo xtask faults --parts ordinary`."""

@@ -1,0 +1,231 @@
+"""The kinds of work. A piece of each kind begins before an operation, and must finish unharmed after it.
+
+`begin` and `finish` run in different processes, each with the token of the current deployment.
+"""
+
+import functools
+import json
+import os
+import time
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import psycopg
+from harness.processes import poll, run
+from taskd_worker import Step, Task, chain
+
+from . import ledger, shop
+
+# The deadline of each wait. It exceeds the longest backoff of a suspended workflow.
+WITHIN_S = 90
+FIRST_TO_LAST = ["first", "start", "end", "last"]
+
+
+class Kind(NamedTuple):
+    name: str
+    # Takes the subject of the ledger, waits until the work is in its state, and returns a JSON value.
+    begin: Callable[[str], Any]
+    # Takes the subject and that value. The work is released, and harm raises an exception.
+    finish: Callable[[str, Any], None]
+    # The feature level that the work requires.
+    level: int = 4
+
+
+def taskd(*args: str) -> Any:
+    """Runs the command line as an operator, and returns its JSON output."""
+    env = {"TASKD_ADDR": os.environ["SUITE_ADDR"], "TASKD_CERT": os.environ["SUITE_CERT"]}
+    return json.loads(run([os.environ["SUITE_TASKD"], *args[:2], "-o", "json", *args[2:]], env=env))
+
+
+def expect(what: str, found: object, expected: object) -> None:
+    if found != expected:
+        raise AssertionError(f"{what}: expected {expected!r}, found {found!r}")
+
+
+def wait_for(subject: str, event: str) -> None:
+    poll(f"the event {event!r} of {subject}", lambda: event in ledger.events(subject), WITHIN_S)
+
+
+def finishes(*events: str) -> Callable[[str, str], None]:
+    """Returns the check that a worker task or a workflow has exactly these effects, and returns the last."""
+
+    def finish(subject: str, id: str) -> None:
+        expect("result", shop.app.handle(id).result(WITHIN_S), events[-1])
+        expect("effects", ledger.events(subject), list(events))
+
+    return finish
+
+
+def reaches(event: str, step: Callable[[str], Step[Any]]) -> Callable[[str], str]:
+    """Returns a function that submits a step, and waits for one of its effects."""
+
+    def begin(subject: str) -> str:
+        id = step(subject).submit().id
+        wait_for(subject, event)
+        return id
+
+    return begin
+
+
+def succeeds(id: str, subject: str, events: list[str]) -> None:
+    """Checks the outcome and the effects of a command or a run."""
+
+    def outcome() -> Any:
+        task = taskd("task", "show", id)
+        return task["finished_ms"] and task["state"]
+
+    poll(f"the last event of {subject}", lambda: events[-1] in ledger.events(subject) or outcome(), WITHIN_S)
+    expect(f"state of {subject}", poll(f"the end of {subject}", outcome, WITHIN_S), "succeeded")
+    expect(f"effects of {subject}", ledger.events(subject), events)
+
+
+def begin_commands(subject: str) -> dict[str, str]:
+    ids, directory = {}, str(ledger.DIRECTORY)
+    for node in taskd("node", "list")["nodes"]:
+        name = f"{subject}.{node['node']}"
+        command = ["sh", f"{directory}/command.sh", directory, name, "hold"]
+        options = ["--require", f"node={node['node']}", "--on-lost", "fail"]
+        ids[name] = taskd("task", "submit", *options, "--", *command)["id"]
+    for name in ids:
+        wait_for(name, "start")
+    return ids
+
+
+def finish_commands(_: str, ids: dict[str, str]) -> None:
+    for name, id in ids.items():
+        succeeds(id, name, ["start", "end"])
+
+
+def begin_ticks(schedule: str, _: str) -> int:
+    return max(map(int, poll(f"a tick of {schedule}", lambda: ledger.events(schedule), WITHIN_S)))
+
+
+def finish_ticks(schedule: str, _: str, first: int) -> None:
+    due = set(range(first, int(time.time()), shop.TICK_S))
+
+    def missing() -> list[int]:
+        return sorted(due - set(map(int, ledger.events(schedule))))
+
+    try:
+        poll("all ticks", lambda: not missing(), WITHIN_S / 3)
+    except TimeoutError:
+        expect("missing ticks", missing(), [])
+
+
+def ticks(schedule: str) -> Kind:
+    return Kind(schedule, functools.partial(begin_ticks, schedule), functools.partial(finish_ticks, schedule))
+
+
+def three_steps(subject: str) -> Step[Any]:
+    first, last = (shop.perform.step(subject, event) for event in ("first", "last"))
+    return chain(first, shop.hold.step(subject), last)
+
+
+def begin_retrying(subject: str) -> str:
+    handle = shop.deliver.submit(subject)
+    poll("a retry", lambda: handle.status().state == "retrying", WITHIN_S)
+    return handle.id
+
+
+def begin_run(job: str, event: str, subject: str) -> Any:
+    id = taskd("job", "run", job, "--param", f"subject={subject}")["id"]
+    wait_for(subject, event)
+    return id
+
+
+def finish_pipeline(subject: str, id: str) -> None:
+    succeeds(id, subject, ["setup", "start", "end", "cleanup"])
+
+
+def begin_approval(subject: str) -> Any:
+    id = begin_run("release", "setup", subject)
+    poll("the open gate", lambda: "signal" in taskd("task", "why", id)["reason"], WITHIN_S)
+    return id
+
+
+def finish_approval(subject: str, id: str) -> None:
+    expect("effects before the approval", ledger.events(subject), ["setup"])
+    taskd("task", "signal", id, "ship")
+    succeeds(id, subject, ["setup", "shipped", "cleanup"])
+
+
+def finish_waiting(subject: str, id: str) -> None:
+    shop.waiting.handle(id).signal("continue", "signalled")
+    finishes("first", "signalled")(subject, id)
+
+
+def begin_suspended(subject: str) -> str:
+    id = reaches("first", shop.suspended.step)(subject)
+    poll("the suspension", lambda: "a bug" in taskd("task", "why", id)["reason"], WITHIN_S)
+    return id
+
+
+def add_row(step: Step[Any]) -> str:
+    with psycopg.connect(shop.DATABASE) as connection:
+        return shop.outbox.add(connection, step).id
+
+
+def keyed(subject: str) -> Step[Any]:
+    return shop.charge.using(key=subject).step(subject)
+
+
+def finish_key(subject: str, id: str) -> None:
+    """Repeats the submission, directly and through the outbox."""
+    repeated = keyed(subject).submit()
+    repeated.result(WITHIN_S)
+    shop.app.handle(add_row(keyed(subject))).result(WITHIN_S)
+    expect("effects", ledger.events(subject), ["charged"])
+    expect("task of the key", repeated.id, id)
+
+
+def begin_future_rows(subject: str) -> list[str]:
+    """Adds a row that becomes due during the operation, and one that stays in the table."""
+    due = [(shop.remind.using(delay=delay), time.time() + delay) for delay in (4, 86_400)]
+    return [add_row(task.step(subject, at)) for task, at in due]
+
+
+def finish_future_rows(subject: str, ids: list[str]) -> None:
+    finishes("reminded")(subject, ids[0])
+    distant = shop.app.handle(ids[1])
+    expect("state of the distant row", distant.status().state, "scheduled")
+    distant.cancel()
+
+
+def count_orders(_: str) -> int:
+    return len(ledger.lines(ledger.ORDERS))
+
+
+def finish_orders(subject: str, before: int) -> None:
+    """Checks that the shop still takes orders, and that each one is charged and has its receipt."""
+    now = count_orders(subject)
+    poll("a new order", lambda: count_orders(subject) > now, WITHIN_S)
+    orders = ledger.lines(ledger.ORDERS)[before:]
+    due = {f"{order} {event}" for order in orders for event in ("charged", "receipt")}
+    try:
+        poll("all orders", lambda: due.issubset(ledger.lines(ledger.EFFECTS)), WITHIN_S / 2)
+    except TimeoutError:
+        expect("missing effects", sorted(due.difference(ledger.lines(ledger.EFFECTS))), [])
+
+
+def unrepeatable(task: Task[[str], str], **options: Any) -> Callable[[str], str]:
+    return reaches("start", lambda subject: task.using(on_lost="fail", **options).step(subject))
+
+
+KINDS = [
+    Kind("long-command", begin_commands, finish_commands),
+    ticks("command-schedule"),
+    ticks("worker-schedule"),
+    Kind("long-task", unrepeatable(shop.hold), finishes("start", "end")),
+    Kind("tolerant-task", unrepeatable(shop.render, disconnect_tolerance="5m"), finishes("start", "end"), 5),
+    Kind("chain", reaches("start", three_steps), finishes(*FIRST_TO_LAST)),
+    Kind("retrying-task", begin_retrying, finishes("delivered")),
+    Kind("pipeline", functools.partial(begin_run, "backup", "start"), finish_pipeline),
+    Kind("approval", begin_approval, finish_approval),
+    Kind("workflow-in-step", reaches("start", shop.in_step.step), finishes(*FIRST_TO_LAST)),
+    Kind("workflow-asleep", reaches("first", shop.asleep.step), finishes("first", "last")),
+    Kind("workflow-waiting", reaches("first", shop.waiting.step), finish_waiting),
+    Kind("workflow-suspended", begin_suspended, finishes("first", "last")),
+    Kind("idempotency-key", reaches("charged", keyed), finish_key),
+    Kind("future-rows", begin_future_rows, finish_future_rows),
+    Kind("orders", count_orders, finish_orders),
+]
