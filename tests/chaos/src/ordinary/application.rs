@@ -19,6 +19,8 @@ use crate::vips::ground::{CLIENT, FOREIGN};
 
 /// The host of the worker whose tasks have a disconnect tolerance. Everything else runs on [`CLIENT`].
 pub(super) const REMOTE: &str = FOREIGN;
+/// The kind of the workflow that is suspended on purpose, which degrades the cluster while the work is held.
+pub(super) const SUSPENDED: &str = "shop.suspended";
 /// The flags of all workers. A deployment waits for long tasks, as it must for those with `on_lost = fail`.
 const WORKER: &str = "-m taskd_worker run ordinary.shop:app --pool process --shutdown-timeout 10m";
 /// The deadline of the checks of one round, each of which has its own deadline.

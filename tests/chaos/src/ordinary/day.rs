@@ -23,9 +23,9 @@ use crate::time::boot_ns;
 use crate::vips::cluster::Services;
 use crate::vips::ground::ASKED;
 
-/// The deadline of a command, and of each wait for its effect. It includes the minute in which nodes load new certificates.
-pub(super) const WITHIN: Duration = Duration::from_secs(90);
-const QUERY_INTERVAL: Duration = Duration::from_millis(300);
+/// The deadline of a command, and of each wait for its effect.
+pub(super) const WITHIN: Duration = Duration::from_secs(45);
+const QUERY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Everything that an operation can act on.
 #[derive(Debug)]
@@ -99,7 +99,9 @@ impl<'a> Day<'a> {
     /// Runs a command once, and returns its output even if it fails.
     pub(super) fn attempt(&self, args: &[&str]) -> Result<Output> {
         let client = &self.site.lab.client;
-        let output = process::output(&mut client.command(&client.addresses, args), WITHIN)?;
+        let (options, program) =
+            args.split_at(args.iter().position(|arg| *arg == "--").unwrap_or(args.len()));
+        let output = process::output(client.command(&client.addresses, options).args(program), WITHIN)?;
         let Output { status, stdout, stderr } = &output;
         if !args.contains(&"json") {
             self.journal.note(&format!("$ taskd {} ({status})\n{stdout}{stderr}", args.join(" ")));
@@ -110,8 +112,9 @@ impl<'a> Day<'a> {
     /// Runs a command once, and returns its standard output. The command must succeed.
     pub(super) fn run(&self, args: &[&str]) -> Result<String> {
         let output = self.attempt(args)?;
-        ensure!(output.status.success(), "taskd {} failed: {}", args.join(" "), output.stderr.trim());
-        Ok(output.stdout)
+        let Output { status, stdout, stderr } = output;
+        ensure!(status.success(), "taskd {} failed: {stdout}{stderr}", args.join(" "));
+        Ok(stdout)
     }
 
     /// Returns the JSON output of a command, whatever its exit code.
@@ -139,7 +142,16 @@ impl<'a> Day<'a> {
     }
 
     /// Repeats `check` until it succeeds, and returns its last error after the deadline. Fails as soon as a node exits.
-    pub(super) fn wait<T>(&mut self, mut check: impl FnMut(&Self) -> Result<T>) -> Result<T> {
+    pub(super) fn wait<T>(&mut self, check: impl FnMut(&Self) -> Result<T>) -> Result<T> {
+        self.wait_within(WITHIN, check)
+    }
+
+    /// Like [`wait`](Self::wait), with another deadline.
+    pub(super) fn wait_within<T>(
+        &mut self,
+        within: Duration,
+        mut check: impl FnMut(&Self) -> Result<T>,
+    ) -> Result<T> {
         let begun = Instant::now();
         loop {
             for node in &mut self.site.lab.nodes {
@@ -152,8 +164,8 @@ impl<'a> Day<'a> {
                 );
             }
             match check(self) {
-                Err(_) if begun.elapsed() < WITHIN => self.sleep(QUERY_INTERVAL)?,
-                result => return result.with_context(|| format!("timed out after {WITHIN:?}")),
+                Err(_) if begun.elapsed() < within => self.sleep(QUERY_INTERVAL)?,
+                result => return result.with_context(|| format!("timed out after {within:?}")),
             }
         }
     }

@@ -175,6 +175,8 @@ fn play_round(day: &mut Day<'_>, round: &Round, pass: Pass) -> Result<Round> {
     // These accumulate over the run, and the journal reports each text once.
     verdict.repeated.iter().for_each(|effect| day.journal.violation(format!("a repeated effect: {effect}")));
     operated?;
+    let healthy = day.wait(|day| day.run(&["cluster", "status"]));
+    day.journal.tolerate(&format!("become healthy after {names}"), healthy);
     day.check_reports(&[], &mut Lateness::new(Pass::Repeat))?;
     day.journal.say(&format!(
         "{names}: {} of {} kinds of work are unharmed",

@@ -7,11 +7,9 @@ use harness::lock;
 use serde::Deserialize;
 
 use super::addresses::Move;
+use super::application::SUSPENDED;
 use crate::tasks::pipelines::receiver::Receiver;
 use crate::vips::cluster::SERVICES;
-
-/// The kind of the workflow that the application suspends on purpose.
-const SUSPENDED: &str = "shop.suspended";
 
 #[derive(Debug, Deserialize)]
 struct Message {
@@ -67,6 +65,7 @@ impl<'a> Notifications<'a> {
         match event.event.as_str() {
             "approval" | "recovered" => true,
             "failed" => event.subject.contains(SUSPENDED),
+            "degraded" => event.reason.split("; ").all(|problem| problem.contains(SUSPENDED)),
             "vip_moved" => {
                 let service = SERVICES.iter().position(|name| event.service.as_deref() == Some(name));
                 let unreported = service.map(|service| &mut self.unreported[service]);

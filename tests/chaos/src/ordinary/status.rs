@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
+use super::application::SUSPENDED;
 use super::day::Day;
 use crate::failsafe::names;
 use crate::vips::cluster::SERVICES;
@@ -30,9 +31,20 @@ pub(super) fn check(day: &Day<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Succeeds if the cluster is healthy, the running nodes are its members, and those in service are admitted to the roster.
+/// Returns the problems in a status, except for the suspended workflow.
+pub(super) fn problems(status: &Value) -> Vec<&str> {
+    let findings = status["findings"].as_array().into_iter().flatten();
+    findings
+        .map(|it| it["problem"].as_str().unwrap_or_default())
+        .filter(|it| !it.contains(SUSPENDED))
+        .collect()
+}
+
+/// Succeeds if the cluster has no [`problems`], the running nodes are its members, and those in service are admitted to the roster.
 pub(super) fn check_members(day: &Day<'_>, status: &Value) -> Result<()> {
-    ensure!(status["health"] == "healthy" && status["leader"]["serving"] == true, "{}", status["summary"]);
+    let is_healthy =
+        status["health"] != "no_leader" && status["leader"]["serving"] == true && problems(status).is_empty();
+    ensure!(is_healthy, "{}", status["summary"]);
     let nodes = || day.site.lab.nodes.iter().enumerate();
     let running: BTreeSet<_> = nodes().filter(|(_, it)| it.runs()).map(|(_, it)| it.name.as_str()).collect();
     let members = names(&status["members"]);

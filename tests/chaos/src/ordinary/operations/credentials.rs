@@ -9,9 +9,12 @@ use nix::sys::signal::Signal;
 use crate::installed::credentials::APPLICATION;
 use crate::lab::PEOPLE;
 use crate::ordinary::day::Day;
+use crate::ordinary::status;
 
 /// The lifetime of the new secret. It is too long for a warning.
 const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The minute in which a node loads a new bundle, and the time until its metrics are scraped.
+const LOADED_WITHIN: Duration = Duration::from_secs(70);
 const EXPIRY: &str = "taskd_certificate_expiry_timestamp_seconds{use=\"node\"}";
 
 /// Replaces the application's secret. One deployment with each secret takes orders until the old one is stopped.
@@ -25,7 +28,7 @@ pub(super) fn rotate_token(day: &mut Day<'_>) -> Result<()> {
     day.wait(|day| {
         let status = day.status()?;
         ensure!(
-            status["health"] == "degraded",
+            !status::problems(&status).is_empty(),
             "the nodes' rules differ, but the status is {}",
             status["summary"]
         );
@@ -65,7 +68,7 @@ pub(super) fn renew_certificates(day: &mut Day<'_>) -> Result<()> {
         Ok(old)
     })?;
     day.site.lab.nodes.iter().try_for_each(|node| day.site.credentials.issue(&node.name))?;
-    day.wait(|day| {
+    day.wait_within(LOADED_WITHIN, |day| {
         let new = day.prometheus.query(EXPIRY, "instance")?;
         let stale: Vec<_> = old.iter().filter(|(node, expiry)| new.get(*node) <= Some(expiry)).collect();
         ensure!(stale.is_empty(), "these nodes still have their old certificates: {stale:?}");

@@ -87,8 +87,13 @@ pub(super) fn add_node(day: &mut Day<'_>) -> Result<()> {
         day.site.add_node(&|node| day::prepare(node, &dir))?;
     }
     day.expect_healthy("with the new node")?;
-    let requirement = format!("node={}", day.name(day.site.lab.nodes.len() - 1));
-    day.run(&["task", "submit", "--wait", "--require", &requirement, "--", "true"]).map(drop)
+    run_on(day, day.site.lab.nodes.len() - 1)
+}
+
+/// Checks that a node runs commands.
+fn run_on(day: &Day<'_>, node: usize) -> Result<()> {
+    day.run(&["task", "submit", "--wait", "--require", &format!("node={}", day.name(node)), "--", "true"])
+        .map(drop)
 }
 
 /// Runs `taskd maintenance enter`, which must wait for the node's long command, and say so.
@@ -128,11 +133,9 @@ fn take_out(day: &mut Day<'_>, node: usize) -> Result<()> {
 }
 
 fn bring_back(day: &mut Day<'_>, node: usize) -> Result<()> {
-    let name = day.name(node);
-    day.run(&["maintenance", "exit", &name])?;
+    day.run(&["maintenance", "exit", &day.name(node)])?;
     day.taken_out.remove(&node);
-    let requirement = format!("node={name}");
-    day.run(&["task", "submit", "--wait", "--require", &requirement, "--", "true"]).map(drop)
+    run_on(day, node)
 }
 
 /// Disconnects a machine, and kills its processes.
