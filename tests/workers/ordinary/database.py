@@ -20,6 +20,7 @@ def main() -> None:
     restart = threading.Event()
     # The signal can interrupt this thread while it holds the event's lock.
     signal.signal(signal.SIGHUP, lambda *_: threading.Thread(target=restart.set).start())
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     with contextlib.ExitStack() as stack:
         server = Postgres(stack, Path(sys.argv[1]), Path(sys.argv[2]))
         while True:

@@ -31,10 +31,11 @@ class Kind(NamedTuple):
     level: int = 4
 
 
-def taskd(*args: str) -> Any:
+def taskd(*args: str, check: bool = True) -> Any:
     """Runs the command line as an operator, and returns its JSON output."""
     env = {"TASKD_ADDR": os.environ["SUITE_ADDR"], "TASKD_CERT": os.environ["SUITE_CERT"]}
-    return json.loads(run([os.environ["SUITE_TASKD"], *args[:2], "-o", "json", *args[2:]], env=env))
+    command = [os.environ["SUITE_TASKD"], *args[:2], "-o", "json", *args[2:]]
+    return json.loads(run(command, env=env, check=check))
 
 
 def expect(what: str, found: object, expected: object) -> None:
@@ -69,31 +70,35 @@ def reaches(event: str, step: Callable[[str], Step[Any]]) -> Callable[[str], str
 
 def succeeds(id: str, subject: str, events: list[str]) -> None:
     """Checks the outcome and the effects of a command or a run."""
-
-    def outcome() -> Any:
-        task = taskd("task", "show", id)
-        return task["finished_ms"] and task["state"]
-
-    poll(f"the last event of {subject}", lambda: events[-1] in ledger.events(subject) or outcome(), WITHIN_S)
-    expect(f"state of {subject}", poll(f"the end of {subject}", outcome, WITHIN_S), "succeeded")
+    (task,) = taskd("task", "wait", id, "--timeout", f"{WITHIN_S}s", check=False)
+    expect(f"state of {subject}", task["state"], "succeeded")
     expect(f"effects of {subject}", ledger.events(subject), events)
 
 
-def begin_commands(subject: str) -> dict[str, str]:
-    ids, directory = {}, str(ledger.DIRECTORY)
-    for node in taskd("node", "list")["nodes"]:
-        name = f"{subject}.{node['node']}"
-        command = ["sh", f"{directory}/command.sh", directory, name, "hold"]
-        options = ["--require", f"node={node['node']}", "--on-lost", "fail"]
-        ids[name] = taskd("task", "submit", *options, "--", *command)["id"]
-    for name in ids:
-        wait_for(name, "start")
-    return ids
+def on_each_node(name: str, submit: Callable[[str, str], Any], events: list[str]) -> Kind:
+    """Returns a kind with one held command or run on each node. `submit` takes the subject and the node."""
+
+    def begin(subject: str) -> dict[str, str]:
+        nodes = {f"{subject}.{node['node']}": node["node"] for node in taskd("node", "list")["nodes"]}
+        ids = {each: submit(each, node)["id"] for each, node in nodes.items()}
+        for each in ids:
+            wait_for(each, "start")
+        return ids
+
+    def finish(_: str, ids: dict[str, str]) -> None:
+        for each, id in ids.items():
+            succeeds(id, each, events)
+
+    return Kind(name, begin, finish)
 
 
-def finish_commands(_: str, ids: dict[str, str]) -> None:
-    for name, id in ids.items():
-        succeeds(id, name, ["start", "end"])
+def submit_command(subject: str, node: str) -> Any:
+    command = ["sh", f"{ledger.DIRECTORY}/command.sh", str(ledger.DIRECTORY), subject, "hold"]
+    return taskd("task", "submit", "--require", f"node={node}", "--on-lost", "fail", "--", *command)
+
+
+def submit_pipeline(subject: str, node: str) -> Any:
+    return taskd("job", "run", "backup", "--param", f"subject={subject}", "--param", f"place={node}")
 
 
 def begin_ticks(schedule: str, _: str) -> int:
@@ -127,26 +132,17 @@ def begin_retrying(subject: str) -> str:
     return handle.id
 
 
-def begin_run(job: str, event: str, subject: str) -> Any:
-    id = taskd("job", "run", job, "--param", f"subject={subject}")["id"]
-    wait_for(subject, event)
-    return id
-
-
-def finish_pipeline(subject: str, id: str) -> None:
-    succeeds(id, subject, ["setup", "start", "end", "cleanup"])
-
-
 def begin_approval(subject: str) -> Any:
-    id = begin_run("release", "setup", subject)
+    id = taskd("job", "run", "release", "--param", f"subject={subject}")["id"]
+    wait_for(subject, "built")
     poll("the open gate", lambda: "signal" in taskd("task", "why", id)["reason"], WITHIN_S)
     return id
 
 
 def finish_approval(subject: str, id: str) -> None:
-    expect("effects before the approval", ledger.events(subject), ["setup"])
+    expect("effects before the approval", ledger.events(subject), ["built"])
     taskd("task", "signal", id, "ship")
-    succeeds(id, subject, ["setup", "shipped", "cleanup"])
+    succeeds(id, subject, ["built", "shipped"])
 
 
 def finish_waiting(subject: str, id: str) -> None:
@@ -212,14 +208,14 @@ def unrepeatable(task: Task[[str], str], **options: Any) -> Callable[[str], str]
 
 
 KINDS = [
-    Kind("long-command", begin_commands, finish_commands),
+    on_each_node("long-command", submit_command, ["start", "end"]),
     ticks("command-schedule"),
     ticks("worker-schedule"),
     Kind("long-task", unrepeatable(shop.hold), finishes("start", "end")),
     Kind("tolerant-task", unrepeatable(shop.render, disconnect_tolerance="5m"), finishes("start", "end"), 5),
     Kind("chain", reaches("start", three_steps), finishes(*FIRST_TO_LAST)),
     Kind("retrying-task", begin_retrying, finishes("delivered")),
-    Kind("pipeline", functools.partial(begin_run, "backup", "start"), finish_pipeline),
+    on_each_node("pipeline", submit_pipeline, ["setup", "start", "end", "cleanup"]),
     Kind("approval", begin_approval, finish_approval),
     Kind("workflow-in-step", reaches("start", shop.in_step.step), finishes(*FIRST_TO_LAST)),
     Kind("workflow-asleep", reaches("first", shop.asleep.step), finishes("first", "last")),

@@ -161,6 +161,11 @@ impl Application {
         Ok(fs::read_to_string(self.dir.join("effects"))?.lines().filter(|line| line.ends_with(event)).count())
     }
 
+    /// Returns true if the round's pipeline on a node has run its cleanup.
+    pub(super) fn is_cleaned_up(&self, node: &str) -> Result<bool> {
+        Ok(self.count(&format!("r{}.pipeline.{node} cleanup", self.round))? > 0)
+    }
+
     /// Lets the held work on a node or a worker finish.
     pub(super) fn release(&self, place: &str) -> Result<()> {
         Ok(fs::write(self.dir.join(format!("release/r{}.{place}", self.round)), "")?)
@@ -188,6 +193,13 @@ impl Application {
         self.interrupt.check()?;
         serde_json::from_str(&output.stdout)
             .with_context(|| format!("ordinary {line} failed: {}", output.stderr))
+    }
+}
+
+impl Drop for Application {
+    fn drop(&mut self) {
+        // A killed server would leave its shared memory behind.
+        let _ = self.database.stop(WITHIN);
     }
 }
 

@@ -170,8 +170,11 @@ fn verdict(group: &Group, connections: &[Connection], taken_ns: u64) -> (String,
     let mut line =
         format!("{} of {} clients were reset, and {blocked} stayed blocked", times.len(), connections.len());
     if let Some(slowest) = times.last() {
-        line +=
-            &format!("; after the takeover, median {:.0?}, maximum {slowest:.0?}", times[times.len() / 2]);
+        line += &format!(
+            "; after the takeover, median {} ms, maximum {} ms",
+            times[times.len() / 2].as_millis(),
+            slowest.as_millis()
+        );
     }
     let is_prompt = times.len() == connections.len() && times.last() <= Some(&BOUND);
     (line, if group.is_reset { is_prompt } else { returned.is_empty() })

@@ -96,7 +96,7 @@ fn run_on(day: &Day<'_>, node: usize) -> Result<()> {
         .map(drop)
 }
 
-/// Runs `taskd maintenance enter`, which must wait for the node's long command, and say so.
+/// Runs `taskd maintenance enter`, which must wait for the node's long command and its pipeline, and say so.
 fn take_out(day: &mut Day<'_>, node: usize) -> Result<()> {
     let (name, client) = (day.name(node), day.site.lab.client.clone());
     let mut enter = Daemon::new("taskd maintenance enter", day.site.lab.dir.join("maintenance.log"));
@@ -126,6 +126,9 @@ fn take_out(day: &mut Day<'_>, node: usize) -> Result<()> {
     })?;
     day.journal.note(&format!("$ {} {name}\n{}", enter.name(), enter.last_words()));
     day.taken_out.insert(node);
+    if !day.application.is_cleaned_up(&name)? {
+        day.violation(&format!("{name} is taken out, but a run has yet to undo its setup there"));
+    }
     for vip in (0..VIPS.len()).filter(|vip| day.site.eyes.owners(*vip).contains(&node)) {
         day.violation(&format!("{name} is taken out, but still has {}", VIPS[vip]));
     }
