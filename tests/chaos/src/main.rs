@@ -321,6 +321,7 @@ fn ordinary_days(workspace: &Workspace, options: &Options) -> Result<()> {
     unless_missing(vips::missing(&vips::Options::default()), || {
         let options = ordinary::Options {
             taskd: options.production_taskd(workspace)?,
+            profile: options.profile(),
             only: options.only.clone(),
             sample: options.sample,
             keep_logs: options.keep_logs.clone(),

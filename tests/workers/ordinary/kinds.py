@@ -3,6 +3,7 @@
 `begin` and `finish` run in different processes, each with the token of the current deployment.
 """
 
+import contextlib
 import functools
 import json
 import os
@@ -156,6 +157,16 @@ def begin_suspended(subject: str) -> str:
     return id
 
 
+def finish_suspended(subject: str, id: str) -> None:
+    """Ends the workflow's backoff, as an operator would after deploying the fix."""
+    for group in taskd("failure", "list")["groups"]:
+        # The group disappears if the workflow continues on its own.
+        with contextlib.suppress(RuntimeError):
+            if group["kind"] == shop.suspended.kind:
+                taskd("failure", "retry", group["id"], "--yes")
+    finishes("first", "last")(subject, id)
+
+
 def add_row(step: Step[Any]) -> str:
     with psycopg.connect(shop.DATABASE) as connection:
         return shop.outbox.add(connection, step).id
@@ -220,7 +231,7 @@ KINDS = [
     Kind("workflow-in-step", reaches("start", shop.in_step.step), finishes(*FIRST_TO_LAST)),
     Kind("workflow-asleep", reaches("first", shop.asleep.step), finishes("first", "last")),
     Kind("workflow-waiting", reaches("first", shop.waiting.step), finish_waiting),
-    Kind("workflow-suspended", begin_suspended, finishes("first", "last")),
+    Kind("workflow-suspended", begin_suspended, finish_suspended),
     Kind("idempotency-key", reaches("charged", keyed), finish_key),
     Kind("future-rows", begin_future_rows, finish_future_rows),
     Kind("orders", count_orders, finish_orders),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tooling::workspace::Profile;
+
 use crate::lateness::Lateness;
 use crate::time::between;
 use crate::vips::DEFAULT;
@@ -34,10 +36,20 @@ struct Removal {
     next: Option<(usize, u64)>,
 }
 
+/// Returns the bound of a planned move. The documented one applies to an optimized build. That of a debug build is still far below
+/// the 2 s of any takeover without a release.
+pub(super) fn gap_max(profile: Profile) -> Duration {
+    match profile {
+        Profile::Release => Scenario::Stop.bounds(DEFAULT).gap.unwrap_or_default(),
+        Profile::Dev => Duration::from_millis(500),
+    }
+}
+
 /// Returns the planned moves and the harm in a record. `lost` returns the machine's delay between two instants.
 pub(super) fn check(
     record: &Record,
     windows: &[Window],
+    gap_max: Duration,
     lateness: &mut Lateness,
     lost: &dyn Fn(u64, u64) -> Duration,
 ) -> (Vec<Move>, Vec<String>) {
@@ -54,11 +66,10 @@ pub(super) fn check(
                 unused.iter().position(|it| it.node == node && (it.from_ns..=it.to_ns).contains(&at_ns));
             if let Some(window) = window.filter(|_| next.is_some_and(|(next, _)| next != node)) {
                 unused.remove(window);
-                let bound = Scenario::Stop.bounds(DEFAULT).gap.unwrap_or_default();
                 harm.extend(lateness.check(
                     &format!("the move of {address}"),
                     gap,
-                    bound,
+                    gap_max,
                     lost(at_ns, until_ns),
                 ));
                 moves.push(Move { service, gap });
@@ -105,7 +116,10 @@ mod tests {
             holders.iter().map(|(at_ms, has)| Sight { at_ns: at_ms * MS, has: has.to_vec() }).collect();
         let record = Record { sights, end_ns: 1_000 * MS, ..Record::default() };
         let windows = [Window { node: 0, from_ns: 100 * MS, to_ns: 500 * MS }];
-        let (moves, harm) = check(&record, &windows, &mut Lateness::new(Pass::First), &|_, _| Duration::ZERO);
+        let (moves, harm) =
+            check(&record, &windows, gap_max(Profile::Release), &mut Lateness::new(Pass::First), &|_, _| {
+                Duration::ZERO
+            });
         (moves.len(), harm.join("; "))
     }
 

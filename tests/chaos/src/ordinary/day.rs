@@ -43,6 +43,8 @@ pub(super) struct Day<'a> {
     notifications: Notifications<'a>,
     /// The periods in which an operation may move addresses.
     windows: Vec<Window>,
+    /// The bound of a planned move.
+    gap_max: Duration,
 }
 
 /// Gives a node the slots for all held commands, and a boot ID of its own.
@@ -64,6 +66,7 @@ impl<'a> Day<'a> {
     pub(super) fn start(
         site: Site,
         tools: &Tools,
+        gap_max: Duration,
         webhook: &'a Receiver,
         journal: &'a Journal,
     ) -> Result<Self> {
@@ -81,6 +84,7 @@ impl<'a> Day<'a> {
             activity: "start".to_owned(),
             notifications: Notifications::new(webhook),
             windows: Vec::new(),
+            gap_max,
         };
         // A node that joins after the services exist would find them taken, whatever they prefer.
         day.wait(|day| status::check_members(day, &day.status()?))?;
@@ -197,7 +201,8 @@ impl<'a> Day<'a> {
         let record = self.site.eyes.record()?;
         self.site.eyes.begin();
         let lost = &|from_ns, to_ns| self.site.noise.within(from_ns, to_ns);
-        let (moves, mut harm) = addresses::check(&record, &std::mem::take(&mut self.windows), lateness, lost);
+        let (moves, mut harm) =
+            addresses::check(&record, &std::mem::take(&mut self.windows), self.gap_max, lateness, lost);
         harm.iter().for_each(|text| self.violation(text));
         self.wait(|day| {
             pipelines::is_delivered(&day.site.lab.client).then_some(()).context("notifications are pending")

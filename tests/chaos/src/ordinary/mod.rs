@@ -32,7 +32,7 @@ use std::thread;
 use anyhow::{Context, Result};
 use harness::Interrupt;
 use tooling::install::{self, Unpacked};
-use tooling::workspace::Workspace;
+use tooling::workspace::{Profile, Workspace};
 
 use self::connections::Connections;
 use self::day::Day;
@@ -54,6 +54,8 @@ use crate::vips::observer::Observer;
 pub struct Options {
     /// The daemon. It needs no failpoints.
     pub taskd: PathBuf,
+    /// The profile of the daemon, which determines the bound of a planned move.
+    pub profile: Profile,
     /// The names of the operations to perform; all if this is empty.
     pub only: Vec<String>,
     /// Performs only the sample for CI, with one set of work for all of its operations.
@@ -88,7 +90,7 @@ pub fn run(workspace: &Workspace, options: &Options) -> Result<TaskResults> {
     };
     let scratch = tasks::Options::of(&options.taskd, options.keep_logs.as_deref());
     tasks::in_scratch_dir(&scratch, &|_, program, dir, interrupt| {
-        play(&tools, &rounds, program, dir, interrupt)
+        play(&tools, &rounds, options.profile, program, dir, interrupt)
     })
 }
 
@@ -98,6 +100,7 @@ type Round = Vec<&'static Operation>;
 fn play(
     tools: &Tools,
     rounds: &[Round],
+    profile: Profile,
     program: &Program,
     dir: &Path,
     interrupt: &Interrupt,
@@ -120,7 +123,7 @@ fn play(
     let performed = thread::scope(|scope| {
         let _stop = StopOnDrop([stop]);
         scope.spawn(|| webhook.accept_all(stop));
-        let mut day = Day::start(site, tools, webhook, journal)?;
+        let mut day = Day::start(site, tools, addresses::gap_max(profile), webhook, journal)?;
         journal.say(&format!("the cluster and the application are running; logs are in {}", dir.display()));
         let performed = perform(&mut day, rounds);
         journal.tolerate("repeat the inconclusive stops", day.site.repeat_stops(journal));
@@ -155,7 +158,9 @@ fn perform(day: &mut Day<'_>, rounds: &[Round]) -> usize {
 fn play_round(day: &mut Day<'_>, round: &Round, pass: Pass) -> Result<Round> {
     let names = round.iter().map(|operation| operation.name).collect::<Vec<_>>().join(", ");
     if pass == Pass::Repeat {
-        pace::admit_repetition(&names, &day.site.lab.interrupt)?;
+        day.journal.say(&format!("inconclusive, repeating: {names}"));
+        // The cluster itself keeps the machine too busy for `admit_repetition`.
+        pace::admit(&day.site.lab.interrupt)?;
     }
     day.activity.clone_from(&names);
     let level = day.status()?["level"].as_u64().context("the status has no feature level")?;
