@@ -8,10 +8,13 @@ use harness::Daemon;
 use nix::sys::signal::Signal;
 
 use crate::ordinary::day::{self, Day, WITHIN};
+use crate::ordinary::status;
 use crate::vips::ground::{INTERFACE, VIPS};
 
 /// The time for which ZooKeeper is stopped. It exceeds the session timeout and the fence of 10 s.
 const OUTAGE: Duration = Duration::from_secs(12);
+/// The deadline of ZooKeeper's own election, which includes one `initLimit` of 40 s.
+const ELECTED_WITHIN: Duration = Duration::from_secs(90);
 /// The time for which `maintenance enter` must keep waiting for a running command.
 const WAITS: Duration = Duration::from_secs(2);
 
@@ -34,8 +37,7 @@ pub(super) fn restart(day: &mut Day<'_>) -> Result<()> {
 
 /// Takes out the node that leads and holds a service, and brings it back.
 pub(super) fn maintain(day: &mut Day<'_>) -> Result<()> {
-    let node = day.holder(0)?;
-    day.site.hand_over(node, day.journal)?;
+    let node = leading_holder(day)?;
     take_out(day, node)?;
     day.expect_healthy("during the maintenance")?;
     bring_back(day, node)
@@ -57,12 +59,15 @@ pub(super) fn reboot(day: &mut Day<'_>) -> Result<()> {
 
 /// Takes the leader's machine out and cuts its power. The remaining ZooKeeper servers are then stopped for a while.
 pub(super) fn repair(day: &mut Day<'_>) -> Result<()> {
-    let node = day.holder(0)?;
-    day.site.hand_over(node, day.journal)?;
+    let node = leading_holder(day)?;
     take_out(day, node)?;
     power_off(day, node)?;
     day.expect_healthy("while the machine is off")?;
 
+    // A leader that outlived its follower would log writes that the follower lacks, after which ZooKeeper 3.8.0 can stall for a whole
+    // `initLimit` when it returns.
+    let leader = day.site.lab.ensemble_leader()?;
+    day.site.lab.servers[leader].process.stop(WITHIN)?;
     day.site.lab.servers.stop()?;
     day.sleep(OUTAGE)?;
     let status = day.status()?;
@@ -75,6 +80,7 @@ pub(super) fn repair(day: &mut Day<'_>) -> Result<()> {
     for (_, server) in day.site.lab.servers.iter_mut().enumerate().filter(|(index, _)| *index != node) {
         server.start()?;
     }
+    day.wait_within(ELECTED_WITHIN, |day| day.site.lab.ensemble_leader())?;
     day.expect_healthy("after the return of ZooKeeper")?;
     power_on(day, node)?;
     bring_back(day, node)
@@ -88,6 +94,14 @@ pub(super) fn add_node(day: &mut Day<'_>) -> Result<()> {
     }
     day.expect_healthy("with the new node")?;
     run_on(day, day.site.lab.nodes.len() - 1)
+}
+
+/// Makes the holder of the first service the leader, and returns it.
+fn leading_holder(day: &mut Day<'_>) -> Result<usize> {
+    let node = day.holder(0)?;
+    day.site.hand_over(node, day.journal)?;
+    day.wait(|day| status::check_members(day, &day.status()?))?;
+    Ok(node)
 }
 
 /// Checks that a node runs commands.
