@@ -131,7 +131,7 @@ pub(super) const SUITES: &[Suite] = &[
         "Five minutes without ZooKeeper"),
     suite("failsafe", 9, 80, Production, "faults --parts failsafe --runs 200",
         "200 outages combined with other faults and changes of machines"),
-    suite("ordinary", 8, ALONE, Production, "faults --parts ordinary",
+    suite("ordinary", 9, ALONE, Production, "faults --parts ordinary",
         "Routine operations on a cluster with every kind of work"),
     suite("soak", 48, 50, Production, "faults --parts soak",
         "All features together under faults for 45 minutes, after a rolling upgrade"),
