@@ -36,7 +36,9 @@ def taskd(*args: str, check: bool = True) -> Any:
     """Runs the command line as an operator, and returns its JSON output."""
     env = {"TASKD_ADDR": os.environ["SUITE_ADDR"], "TASKD_CERT": os.environ["SUITE_CERT"]}
     command = [os.environ["SUITE_TASKD"], *args[:2], "-o", "json", *args[2:]]
-    return json.loads(run(command, env=env, check=check))
+    if not (output := run(command, env=env, check=check)):
+        raise RuntimeError(f"taskd {' '.join(args)} printed nothing")
+    return json.loads(output)
 
 
 def expect(what: str, found: object, expected: object) -> None:
