@@ -127,10 +127,10 @@ async fn runs_that_need_the_node_delay_it_and_forgetting_the_node_ends_its_maint
     cluster.cli(&["maintenance", "enter", "n1"]).await.refused(0, &[]);
 
     cluster.nodes[0].stop().await;
-    until("n1 is forgotten", SOON, async || {
-        (cluster.cli(&["node", "forget", "n1"]).await.code == 0).then_some(())
-    })
-    .await;
+    for command in ["release", "forget"] {
+        until(command, SOON, async || (cluster.cli(&["node", command, "n1"]).await.code == 0).then_some(()))
+            .await;
+    }
     until("nothing refers to n1", SOON, async || {
         let status = cluster.nodes[1].status().await?;
         (!status["summary"].to_string().contains("n1") && status["maintenance"].is_null()).then_some(())
