@@ -41,7 +41,7 @@ mod store;
 mod verify;
 
 pub use handle::Handle;
-pub use maintenance::{CANNOT_STORE, Listing};
+pub use maintenance::Listing;
 pub use options::{Observation, Options, RevisionDecoder, Session, Transport, TransportError};
 pub use phase::{EDGES, Edge, Failsafe, MERMAID, Phase, PhaseId, Ready, Running, Stopped};
 pub use store::StoreError;

@@ -9,7 +9,6 @@ use proto::{ClusterId, NodeId};
 
 use crate::file::{File, Stored};
 use crate::handle::Handle;
-use crate::maintenance::CANNOT_STORE;
 
 /// The interval at which a lasting disk error is logged again.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -190,7 +189,8 @@ impl Local {
             may_be_outdated: self.may_be_outdated,
         };
         let error = self.file.write(content).await.err();
-        self.handle.published().disk_error = error.as_ref().map(|error| format!("{CANNOT_STORE}: {error}"));
+        self.handle.published().disk_error =
+            error.as_ref().map(|error| format!("this node cannot store the roster: {error}"));
         if let Some(error) = &error
             && self.warnings.due(options.clock.now()).is_some()
         {

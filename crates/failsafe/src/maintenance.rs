@@ -9,9 +9,6 @@ use crate::local::Local;
 use crate::options::Session;
 use crate::store::{Found, StoreError};
 
-/// The start of the problem in the status of a node that cannot write its file, and therefore cannot leave the roster.
-pub const CANNOT_STORE: &str = "this node cannot store the roster";
-
 /// The place of a node on the roster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listing {

@@ -168,7 +168,7 @@ mod tests {
             (
                 &["list"],
                 Some(
-                    "use `taskd task list`, or `taskd schedule list`, `taskd job list`, `taskd node list`, `taskd worker list`, `taskd failure list`, `taskd quota list`, `taskd vip list`, `taskd notify list`",
+                    "use `taskd task list`, or `taskd schedule list`, `taskd job list`, `taskd node list`, `taskd worker list`, `taskd failure list`, `taskd quota list`, `taskd vip list`, `taskd notify list`, `taskd token list`",
                 ),
             ),
             (&["drain", "n1"], Some("use `taskd node drain n1`, or `taskd vip drain`")),

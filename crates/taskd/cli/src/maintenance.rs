@@ -111,6 +111,10 @@ async fn wait(
                 );
                 return Err(Failure::new(Exit::Failure, message));
             }
+            // The returning node has not joined the cluster yet.
+            Err(CallError::Api(error)) if error.kind == ApiErrorKind::NotFound && !status.in_maintenance => {
+                responded = Instant::now()
+            }
             Err(error) if is_transient(&error) && responded.elapsed() < UNAVAILABLE_MAX => {}
             Err(error) => return Err(error.into()),
         }

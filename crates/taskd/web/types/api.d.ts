@@ -280,3 +280,10 @@ interface WorkerList {
   total: number;
   oldest_result_ms?: number | null;
 }
+
+/** The progress of taking a node out of service, or of returning it. */
+interface MaintenanceStatus {
+  in_maintenance: boolean;
+  waiting_for: string[];
+  warnings: string[];
+}

@@ -13,8 +13,8 @@ declare module "*/api.js" {
   export function now(): number;
   export function get<T>(path: string, query?: Query): Promise<T>;
   export function post<T>(path: string, body?: object): Promise<T>;
-  export function put(path: string, json: string): Promise<unknown>;
-  export function remove(path: string): Promise<unknown>;
+  export function put<T>(path: string, json: string): Promise<T>;
+  export function remove<T>(path: string): Promise<T>;
   export function part(name: string): string;
 }
 
@@ -134,7 +134,7 @@ type LoadedTrends = { key: string } & ((Trends & { failure?: undefined }) | { fa
 declare module "*/store.js" {
   export const s: {
     me: { who: string; role: string } | null;
-    status: { archive?: object | null } | null;
+    status: { archive?: object | null; maintenance?: string[] } | null;
     known: Partial<Record<string, number>>;
     view: string;
     filter: Record<string, string>;

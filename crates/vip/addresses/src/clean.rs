@@ -202,7 +202,8 @@ mod tests {
             (no(),      "eth1",   HERE,              false, true,  false,  false, None),
             (no(),      "eth1",   HERE,              false, false, false,  false, None),
             (renamed(), "eth1",   HERE,              false, false, false,  false, None),
-            (here(),    "eth1",   "172.0.20.241/32", false, false, false,  false, None),
+            (here(),    "eth1",   "172.0.20.241/32", false, false, true,   false, Some("iscsi")),
+            (here(),    "eth1",   "172.0.20.241/25", false, false, false,  false, None),
             (here(),    "eth1",   "172.0.20.242/24", false, false, false,  false, None),
         ];
         for (number, (entry, interface, address, ours, tags, removed, foreign, of)) in

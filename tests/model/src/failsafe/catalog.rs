@@ -241,7 +241,7 @@ fn leaving(name: String, subject: Subject, size: Size) -> Scenario {
         .events(&[1, 2], &[Sync, Leave])
         .goals(&[Goal::KeptWithoutLeftNode]);
     match size {
-        Size::Small => scenario.faults(2, &[1, 2], &[Resign]).faults(2, &[0], &[PowerOff]),
+        Size::Small => scenario.faults(2, &[1, 2], &[Resign]).faults(3, &[0], &[PowerOff]),
         Size::Large => scenario
             .events(ALL, &[Leave, Start])
             .for_service(|it| {

@@ -53,7 +53,8 @@ fn a_certificate_of_any_common_kind_says_what_it_is() {
         );
         assert_eq!(node.names, ["node.taskd", "n1"]);
         assert_eq!((node.usages.server, node.usages.client), (true, false));
-        assert_eq!(node.not_after_ms - node.not_before_ms, 30 * 86_400_000);
+        // OpenSSL reads the clock separately for each end of the period.
+        assert!((node.not_after_ms - node.not_before_ms).abs_diff(30 * 86_400_000) <= 5_000, "{kind}");
         assert!(node.is_signed_by(&ca) && !ca.is_signed_by(&node), "{kind}");
         let seconds =
             sh(dir.path(), "date -d \"$(openssl x509 -noout -enddate -in n1.pem | cut -d= -f2)\" +%s");

@@ -131,11 +131,12 @@ impl ApiServer {
         self.facts(context, &node).await?;
         self.undo_maintenance(context, &node).await?;
         match self.progress(context, &node, false).await {
-            // Only its maintenance referred to the node.
-            Err(error) if error.kind == ApiErrorKind::NotFound => Err(ApiError::new(
-                error.kind,
-                format!("the maintenance has ended, but {node} is not in the cluster"),
-            )),
+            // A node that is starting, or has been absent for long, is unknown once its maintenance has ended.
+            Err(error) if error.kind == ApiErrorKind::NotFound => {
+                let mut status = MaintenanceStatus::default();
+                status.waiting_for.push(format!("{node} to join the cluster"));
+                Ok(status)
+            }
             status => status,
         }
     }
@@ -265,7 +266,7 @@ impl ApiServer {
     }
 
     fn leaving(&self, facts: &Facts<'_>, own: Option<ClusterStatus>, status: &mut MaintenanceStatus) {
-        let (Facts { node, member, vips, listing, .. }, MaintenanceStatus { waiting_for, warnings, .. }) =
+        let (Facts { node, runner, member, vips, listing }, MaintenanceStatus { waiting_for, warnings, .. }) =
             (facts, status);
         waiting_for.extend(facts.unfinished_work());
         warnings.extend(vips.fleet().stranded());
@@ -293,11 +294,17 @@ impl ApiServer {
                 format!("release {} cannot leave the roster", member.version)
             }
             (Listing::Present { may_leave: true, .. }, None) if !is_last_leader => {
-                let problem = own.and_then(|own| own.failsafe?.problem);
-                if !problem.is_some_and(|it| it.starts_with(failsafe::CANNOT_STORE)) {
-                    return waiting_for.push(format!("{node} to leave the failsafe roster"));
+                // A node that cannot write to its disk cannot give up taking over.
+                let has_fault = runner.as_ref().is_some_and(|runner| runner.fault.is_some());
+                match own.and_then(|own| own.failsafe?.problem) {
+                    Some(problem) if has_fault => format!(
+                        "it reports that {problem}; once it is powered off, run taskd node release {node}"
+                    ),
+                    problem => {
+                        let report = problem.map(|it| format!(" (it reports that {it})")).unwrap_or_default();
+                        return waiting_for.push(format!("{node} to leave the failsafe roster{report}"));
+                    }
                 }
-                format!("it cannot write to its disk; once it is powered off, run taskd node release {node}")
             }
             (Listing::Present { .. }, None) => {
                 "fewer than two running nodes would remain on the roster".to_owned()

@@ -24,7 +24,8 @@ async fn both_secrets_act_as_one_caller_and_their_use_and_expiry_are_reported() 
     };
     let submit = async |secret: &Value| {
         let bearer = format!("Authorization: Bearer {}", secret["token"].as_str().unwrap());
-        let task = r#"{ "kind": "shop.charge", "worker": true, "payload": "[7]", "key": "order-7" }"#;
+        let task =
+            r#"{ "kind": "shop.charge", "worker": true, "payload": "[7]", "idempotency_key": "order-7" }"#;
         ask_with(&http, "POST /v1/tasks", &[&bearer], task).await
     };
     let list = async || run_at(&address, &["token", "list", "-o", "json"]).await.json()["secrets"].take();

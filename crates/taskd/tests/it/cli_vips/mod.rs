@@ -127,7 +127,9 @@ fn json_forms() {
     assert_eq!((&applied["revision"], &applied["changes"][0]), (&1.into(), &"service iscsi: new".into()));
     assert!(applied["warnings"][0].is_string());
     let diff = json(&["config", "diff", file]);
-    assert_eq!(diff, serde_json::json!({ "revision": 1, "changes": [], "warnings": [] }));
+    let unchecked =
+        "the effect on the nodes was not checked: a configuration of virtual IPs needs no such call";
+    assert_eq!(diff, serde_json::json!({ "revision": 1, "changes": [], "warnings": [unchecked] }));
     let history = json(&["config", "history"]);
     assert_eq!(history[0]["revision"], 1);
     let text = json(&["config", "history", "--show", "1"]);

@@ -38,7 +38,7 @@ fn a_move_to_who_was_released_a_moment_ago_gives_it_back() {
     assert_eq!(said(&effects), "a:n2");
     desk.commit(effects);
     desk.released("a");
-    assert_eq!(said(&desk.after(ms(20))), "1: n1 released a");
+    assert!(said(&desk.after(ms(20))).starts_with("1: n1 released a; its addresses are on no node"));
     // A move without a target does not return the service.
     let answer = said(&desk.step(Event::Order(2, Order::Move(service("a"), None))));
     assert_eq!(

@@ -1,11 +1,12 @@
 //! Isolation, declining, log records and reminders.
 
+use proto::level::Feature;
 use proto::task::{LostPolicy, TaskSpec, TaskState};
 use proto::worker::WorkerOutcome;
 
 use super::Leader;
 use crate::testing::workers::{FENCE_MS, Worker, task};
-use crate::testing::{LeaderCore, set_budget};
+use crate::testing::{LeaderCore, levels, set_budget};
 
 #[test]
 fn a_suspect_is_isolated_on_every_worker_and_under_every_leader() {
@@ -28,7 +29,8 @@ fn a_suspect_is_isolated_on_every_worker_and_under_every_leader() {
 fn a_tolerant_attempt_is_isolated_and_not_repeated_before_its_tolerance_has_passed() {
     const TOLERANCE_MS: u64 = 120_000;
     for fails_over in [false, true] {
-        let (mut leader, mut spec) = (Leader::new(), task(&[]));
+        let (mut leader, mut spec) =
+            (Leader::with(|it| it.levels = levels(Feature::WorkerTolerance.level())), task(&[]));
         spec.rules.as_mut().unwrap().disconnect_tolerance_ms = Some(TOLERANCE_MS);
         let id = leader.submit(spec);
         let response = leader.sync(&mut Worker::new("silent", 1));
