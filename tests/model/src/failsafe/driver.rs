@@ -218,7 +218,10 @@ impl Stepper<'_> {
     pub(super) fn write(&mut self, roster: Table) {
         if roster != self.world.roster {
             // A write that is based on the previous version fails.
-            self.world.nodes.iter_mut().for_each(|node| node.is_leaving = false);
+            // A leaving node that has read that version only repeats its write.
+            for node in self.world.nodes.iter_mut().filter(|node| node.is_leaving) {
+                (node.is_leaving, node.lagging) = (false, None);
+            }
         }
         self.world.roster = roster;
         for name in (0..NODES).filter(|name| find(&roster, *name).is_none_or(|row| row.member.is_some())) {
