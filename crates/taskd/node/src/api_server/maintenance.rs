@@ -310,7 +310,8 @@ impl ApiServer {
                 "fewer than two running nodes would remain on the roster".to_owned()
             }
         };
-        if self.options.failsafe.status().enabled {
+        // If no other node can lead, the warning about that already says more.
+        if self.options.failsafe.status().enabled && !is_last_leader {
             warnings.push(format!("failsafe mode is unavailable while {node} is off, because {obstacle}"));
         }
     }
