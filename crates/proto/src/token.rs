@@ -20,7 +20,7 @@ pub struct TokenList {
     pub missing: BTreeMap<NodeId, String>,
 }
 
-/// One of the secrets that authenticate a token.
+/// A secret that authenticates a token. A token can have several.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

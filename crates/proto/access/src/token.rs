@@ -14,7 +14,7 @@ const PREFIX: &str = "taskd_";
 /// The number of hexadecimal digits by which a secret's hash is displayed.
 const ID_DIGITS: usize = 8;
 
-/// One of the secrets of a bearer token in the access rules.
+/// A secret of a bearer token in the access rules. A token can have several.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Secret {
     sha256: String,

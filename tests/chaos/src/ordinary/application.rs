@@ -30,7 +30,7 @@ const CHECK_WITHIN: Duration = Duration::from_secs(300);
 #[derive(Debug, Deserialize)]
 pub(super) struct Verdict {
     pub(super) kinds: usize,
-    /// One error for each kind of work that was harmed.
+    /// An error for each kind of work that was harmed.
     pub(super) harm: Vec<String>,
     /// The effects that have occurred twice since the start of the run.
     pub(super) repeated: Vec<String>,
