@@ -40,6 +40,7 @@ use crate::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPag
 use crate::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
 };
+use crate::workflow::{Message, MessageReceipt};
 use crate::{ClusterId, Incarnation, NodeId, TaskId};
 
 declare_api! {
@@ -287,8 +288,8 @@ declare_api! {
     #[rpc(CancelWithoutCleanup, need = Operate, audit = on([id]))]
     async fn cancel_without_cleanup(via: Via, id: String) -> Result<TaskView, ApiError>;
 
-    /// Resumes a run of a job from chosen steps or with the job's current definition, or only returns the plan for doing so.
-    /// Requires feature level 4.
+    /// Resumes a run of a job from chosen steps or with the job's current definition, or retries a workflow with options. Can
+    /// also only return the plan for doing so. Requires feature level 4.
     #[rpc(ResumeRun, need = Operate, audit = (!options.dry_run).then(|| describe::resume(id, options)), denied = on([id]))]
     async fn resume_run(via: Via, id: String, options: Resume) -> Result<ResumePlan, ApiError>;
 
@@ -296,6 +297,15 @@ declare_api! {
     /// Repeating the call is safe unless the run waits for the same signal again. Requires feature level 4.
     #[rpc(Signal, need = Signal, audit = describe::signal(id, signal))]
     async fn signal(via: Via, id: String, signal: Signal) -> Result<SignalReceipt, ApiError>;
+
+    /// Stores a message for a workflow. Repeating the call is safe. Requires feature level 5.
+    #[rpc(SendMessage, need = Signal, audit = on([id]).detail(format!("topic {:.128}", message.topic)))]
+    async fn send_message(via: Via, id: String, message: Message) -> Result<MessageReceipt, ApiError>;
+
+    /// Ends a sleep early, and returns its task. `id` is that of the sleep or of its run, and `step` selects one of several sleeps.
+    /// Repeating the call can end the run's next sleep. Releases before 0.5.0 do not support it.
+    #[rpc(Wake, need = Operate, audit = on([id]).detail(step.as_ref().map(|step| format!("step {step:.128}"))))]
+    async fn wake(via: Via, id: String, step: Option<String>) -> Result<TaskView, ApiError>;
 
     /// Records that a task's failure needs no further attention. Repeating the call is safe. Requires feature level 3.
     #[rpc(Acknowledge, need = OwnTask, audit = on([id]).detail(said.reason.clone()))]

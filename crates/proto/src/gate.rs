@@ -1,4 +1,5 @@
-//! Gates and signals. A *gate* is a step that the leader finishes without an attempt: after a time, or when a signal arrives.
+//! Gates and signals. A *gate* is a step that the leader finishes without an attempt: after a time, or when a signal or a
+//! message arrives.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -18,16 +19,19 @@ pub const NAME_BYTES_MAX: usize = 128;
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Gate {
-    /// The name of the awaited signal. Not set for a sleep.
+    /// The name of the awaited signal. Not set for a sleep or a message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<String>,
-    /// The duration of the sleep or the timeout for the signal, in milliseconds from the creation of the task.
+    /// The topic of the awaited message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
+    /// The duration of the sleep or the timeout of the wait, in milliseconds from the creation of the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
     /// Whether the owner of the run cannot approve the step.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub excludes_owner: bool,
-    /// The signal that has finished the step.
+    /// The signal or message that has finished the step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received: Option<Received>,
 }
@@ -37,9 +41,30 @@ pub fn gate(signal: Option<String>, wait_ms: Option<u64>) -> Gate {
     Gate { signal, wait_ms, ..Gate::default() }
 }
 
+/// Returns a gate that waits for a message.
+pub fn for_message(topic: String, wait_ms: Option<u64>) -> Gate {
+    Gate { topic: Some(topic), wait_ms, ..Gate::default() }
+}
+
+/// Describes the signal or message that a gate waits for, such as `signal release`. Returns `None` for a sleep.
+pub fn event(gate: &Gate) -> Option<String> {
+    let message = || gate.topic.as_ref().map(|topic| format!("a message on topic {topic}"));
+    gate.signal.as_ref().map(|name| format!("signal {name}")).or_else(message)
+}
+
+/// Returns the record of a message from `by`.
+pub const fn received(by: Option<String>, at_ms: u64, sequence: u64) -> Received {
+    Received { by, at_ms, rejected: false, sequence: Some(sequence) }
+}
+
 /// Returns the task of a gate, without its position in the run.
 pub fn task(gate: &Gate) -> TaskSpec {
-    TaskSpec::new(if gate.signal.is_some() { "signal" } else { "sleep" }, Vec::new())
+    let kind = match gate {
+        Gate { signal: Some(_), .. } => "signal",
+        Gate { topic: Some(_), .. } => "message",
+        _ => "sleep",
+    };
+    TaskSpec::new(kind, Vec::new())
 }
 
 /// Returns true if the gate accepts an approval from the caller `by`, in a run that belongs to `owner`.
@@ -47,7 +72,7 @@ pub fn accepts_approval(gate: &Gate, owner: Option<&str>, by: Option<&str>) -> b
     !gate.excludes_owner || by.is_some() && by != owner
 }
 
-/// The sender and the time of a signal.
+/// The sender and the time of a signal or a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -60,6 +85,9 @@ pub struct Received {
     /// Whether the signal fails the step.
     #[serde(default)]
     pub rejected: bool,
+    /// The position among the events of a workflow, if it was assigned before a step received the signal or message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<u64>,
 }
 
 /// A signal for a run.
@@ -97,7 +125,7 @@ impl Signal {
 
     /// Returns the record of this signal if it is stored at the given time.
     pub fn received(&self, at_ms: u64) -> Received {
-        Received { by: self.by.clone(), at_ms, rejected: self.reject }
+        Received { by: self.by.clone(), at_ms, rejected: self.reject, sequence: None }
     }
 
     /// Returns true if this signal repeats a stored one. The sender, white space and the order of keys do not matter.

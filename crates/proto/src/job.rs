@@ -19,6 +19,7 @@ use crate::ids::label_id;
 use crate::progress::Progress;
 use crate::schedule::ScheduleName;
 use crate::task::{Condition, TaskSpec, TaskState, TaskView};
+use crate::workflow::WorkflowView;
 use crate::{NodeId, TaskId};
 
 /// The kind of the tasks that run a job. Their payload is a JSON object that maps parameter names to strings.
@@ -32,7 +33,7 @@ pub const PARAMS_MAX: usize = 64;
 /// The maximum number of tasks that one step fans out to.
 pub const ITEMS_MAX: usize = 10_000;
 /// The maximum size of the parameters of a run, and of the payload of a step after substitution, in bytes. Both are stored in the
-/// task's record.
+/// task's record. In a workflow, a larger payload is stored separately.
 pub const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
 label_id!(
@@ -306,6 +307,9 @@ pub struct StepOf {
     /// The node for which the task runs, if the job runs node by node. It is also set if the task runs on a worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_node: Option<NodeId>,
+    /// The digest of the arguments with which a workflow has added the step. Its SDK compares it in later replays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<u32>,
 }
 
 /// Returns the position of a plain step's task in the first round of a run. This is a free function because [`StepOf`] is public API.
@@ -322,6 +326,7 @@ pub const fn step_of(run: TaskId, job: Option<JobName>, step: String) -> StepOf 
         gate: None,
         workflow: None,
         for_node: None,
+        digest: None,
     }
 }
 
@@ -428,6 +433,9 @@ pub struct RunQuery {
     /// The index of the first item to list, if `step` is set.
     #[serde(default)]
     pub offset: u32,
+    /// Omits the steps and the version of a workflow that has not been purged.
+    #[serde(default)]
+    pub omits_steps: bool,
 }
 
 /// A run with the states of its steps.
@@ -442,6 +450,9 @@ pub struct RunView {
     pub round: u32,
     /// The steps, in the order of the run's definition.
     pub steps: Vec<StepView>,
+    /// The further state of a workflow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<Box<WorkflowView>>,
 }
 
 /// The state of one step of a run.

@@ -51,6 +51,10 @@ pub fn of_task(spec: &TaskSpec) -> Option<Feature> {
     let has_timing = rules.jitter_ms.or(rules.stop_grace_ms).or(rules.warn_after_ms).is_some();
     let features = [
         (rules.worker && rules.disconnect_tolerance_ms.is_some(), Feature::WorkerTolerance),
+        (
+            rules.workflow && spec.payload.len() > crate::job::PAYLOAD_BYTES_MAX,
+            Feature::LargeWorkflowPayloads,
+        ),
         (rules.workflow, Feature::Workflows),
         (rules.on_failure_kind.is_some(), Feature::FailureCallbacks),
         (rules.repeats.is_some(), Feature::RepeatedRuns),

@@ -1,10 +1,13 @@
 //! Workflows: runs whose next steps a worker decides. `docs/reference/worker-protocol.md` specifies the JSON.
 
+mod messages;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub use self::messages::{MESSAGE_BYTES_MAX, MESSAGES_MAX, Message, MessageReceipt};
 use crate::TaskId;
 use crate::gate::Gate;
 use crate::task::{TaskSpec, TaskState};
@@ -22,9 +25,18 @@ pub const HISTORY_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The maximum size of a decision's JSON, in bytes.
 pub const DECISION_BYTES_MAX: usize = 1024 * 1024;
 
+/// The maximum number of a workflow's published values.
+pub const PUBLISHED_MAX: usize = 32;
+
+/// The maximum total size of a workflow's published values, in bytes.
+pub const PUBLISHED_BYTES_MAX: usize = 64 * 1024;
+
+/// The maximum number of a workflow's ancestors.
+pub const DEPTH_MAX: usize = 8;
+
 /// Returns the message with which a workflow fails if it exceeds [`STEPS_MAX`].
 pub fn too_many_steps() -> String {
-    format!("the workflow has too many steps (maximum {STEPS_MAX}): continue its work in another workflow")
+    format!("the workflow has too many steps (maximum {STEPS_MAX}): restart it, or use child workflows")
 }
 
 /// The recorded state from which a worker replays a workflow.
@@ -42,6 +54,30 @@ pub struct Replay {
     pub cleanups: Vec<String>,
     /// The finished steps in the order in which they finished, followed by the others.
     pub steps: Vec<ReplayedStep>,
+    /// The cluster's feature level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<u32>,
+    /// The time of the workflow's submission or latest restart, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+    /// The sequence numbers of the signals that no step has received, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unread_signals: BTreeMap<String, u64>,
+    /// The sequence number of the oldest unread message, by topic.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unread_messages: BTreeMap<String, u64>,
+    /// The number of finished steps that the previous decision has seen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<u32>,
+    /// Whether a retry was forced, so that the code may skip recorded steps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forced: bool,
+    /// The name of this state of the history. A worker that retains the history returns it as `cached`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// The earlier `cursor` to which the values, cleanups and steps are additions. Not set if they are complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<String>,
 }
 
 /// A step in a [`Replay`].
@@ -50,7 +86,7 @@ pub struct Replay {
 pub struct ReplayedStep {
     /// The name of the step.
     pub name: String,
-    /// The kind of the step's task, which is `sleep` or `signal` for a gate.
+    /// The kind of the step's task, which is `sleep`, `signal` or `message` for a gate.
     pub kind: String,
     /// The ID of the step's task.
     pub id: TaskId,
@@ -66,6 +102,15 @@ pub struct ReplayedStep {
     /// The reason why the result is omitted, if it was discarded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unavailable: Option<Unavailable>,
+    /// The position of the outcome among the workflow's events. For a signal or a message, it is that of its arrival.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<u64>,
+    /// The time of the outcome, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_ms: Option<u64>,
+    /// The digest of the arguments with which the step was added.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<u32>,
 }
 
 /// A decision as a worker sent it over HTTP. The receiving node converts it to a [`Decision`].
@@ -92,6 +137,18 @@ pub struct Decision {
     pub steps: Vec<NewStep>,
     /// The awaited steps, or the final outcome.
     pub then: Continuation,
+    /// The published values as JSON text, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub published: BTreeMap<String, String>,
+    /// The failed steps after whose errors the code has requested nothing, if the workflow fails.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unhandled: Vec<String>,
+    /// The number of finished steps that the replay has seen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<u32>,
+    /// The [`Replay::cursor`] of the history that the worker retains. It is not stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cached: Option<String>,
 }
 
 /// The parts of a [`Decision`] that outlive it.
@@ -136,15 +193,18 @@ pub struct NewStep {
     pub name: String,
     /// The task or the gate to create.
     pub work: Work,
+    /// The worker's digest of the task's arguments.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<u32>,
 }
 
 /// The work of a [`NewStep`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Work {
-    /// A worker task.
+    /// A worker task, which can be a workflow.
     Task(#[serde(serialize_with = "crate::task::without_defaults")] Box<TaskSpec>),
-    /// A sleep, or a wait for the signal with the step's name.
+    /// A sleep, or a wait for a message or for the signal with the step's name.
     Gate(Gate),
 }
 
@@ -160,9 +220,57 @@ pub enum Continuation {
     Succeed(Option<String>),
     /// The workflow has raised this error, because of the failure of this step if it names one.
     Fail(TaskError, Option<String>),
+    /// The workflow continues with an empty history. Requires level 5.
+    Restart(Successor),
+    /// The worker lacks the [`Replay::base`], so the decision is repeated. Requires level 5.
+    Repeat,
+}
+
+/// The start of a workflow after its restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Successor {
+    /// The payload that its decisions receive.
+    pub payload: String,
+    /// The signals that the code has read. The successor receives all others.
+    #[serde(default)]
+    pub read_signals: Vec<String>,
+}
+
+/// The state of a workflow besides its steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct WorkflowView {
+    /// The version of the code that began the current history. Not set before its first decision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<u32>,
+    /// The number of times that the workflow has restarted.
+    pub restarts: u32,
+    /// The names of the signals that no step has received.
+    pub unread_signals: Vec<String>,
+    /// The number of unread messages, by topic.
+    pub unread_messages: BTreeMap<String, u32>,
+    /// The published values as JSON text, by name.
+    pub published: BTreeMap<String, String>,
+    /// Whether the signals, messages and values are omitted, because the caller may not read the workflow's content.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_hidden: bool,
 }
 
 impl Decision {
+    /// Creates a decision that only adds steps.
+    pub fn new(steps: Vec<NewStep>, then: Continuation) -> Self {
+        Self {
+            registers: Registration::default(),
+            steps,
+            then,
+            published: BTreeMap::new(),
+            unhandled: Vec::new(),
+            seen: None,
+            cached: None,
+        }
+    }
+
     /// Returns the names and tasks of the new steps and cleanups, without gates.
     pub fn tasks(&self) -> impl Iterator<Item = (&str, &TaskSpec)> {
         let steps = self.steps.iter().filter_map(|step| match &step.work {

@@ -25,6 +25,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::Cancel(result)
         | ApiResponse::CancelWithoutCleanup(result)
         | ApiResponse::Retry(result)
+        | ApiResponse::Wake(result)
         | ApiResponse::Acknowledge(result) => of(result, |task| (task_names(task), None)),
         ApiResponse::RetryWithDependents(result) | ApiResponse::RetryIgnoringDependencies(result) => {
             of(result, |tasks| {
@@ -35,6 +36,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         }
         ApiResponse::ResumeRun(result) => of(result, |plan| (vec![plan.run.to_string()], None)),
         ApiResponse::Signal(result) => of(result, |receipt| (vec![receipt.run.to_string()], None)),
+        ApiResponse::SendMessage(result) => of(result, |receipt| (vec![receipt.run.to_string()], None)),
         ApiResponse::Backfill(result) => {
             of(result, |plan| (Vec::new(), Some(format!("{} runs", plan.backfill.total))))
         }

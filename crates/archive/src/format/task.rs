@@ -16,6 +16,7 @@ use proto::task::{
     Attempt, AttemptEnd, Dependency, ExecPayload, LostPolicy, Retries, Rules, TaskSpec, TaskState, TaskView,
 };
 use proto::worker::TaskError;
+use proto::workflow::WorkflowView;
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
@@ -197,6 +198,8 @@ struct Written<'a> {
     round: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     steps: Option<&'a [StepView]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    workflow: Option<&'a WorkflowView>,
 }
 
 /// Writes a task that has been scrubbed.
@@ -251,6 +254,7 @@ pub(super) fn write(to: &mut Vec<u8>, finished: &FinishedTask) -> serde_json::Re
         params: run.as_ref().map(|run| &run.params),
         round: run.as_ref().map(|run| run.round),
         steps: run.as_ref().map(|run| run.steps.as_slice()),
+        workflow: run.as_ref().and_then(|run| run.workflow.as_deref()),
     };
     serde_json::to_writer(to, &row)
 }
@@ -305,6 +309,7 @@ struct Read {
     #[serde(default)]
     round: u32,
     steps: Option<Vec<StepView>>,
+    workflow: Option<Box<WorkflowView>>,
 }
 
 pub(super) fn read(line: &str) -> serde_json::Result<FinishedTask> {
@@ -348,8 +353,9 @@ pub(super) fn read(line: &str) -> serde_json::Result<FinishedTask> {
         acknowledged: row.acknowledged,
         archived: true,
     };
-    let (params, round) = (row.params, row.round);
-    let run = row.steps.map(|steps| Box::new(RunView { task: outline(&task), params, round, steps }));
+    let (params, round, workflow) = (row.params, row.round, row.workflow);
+    let run =
+        row.steps.map(|steps| Box::new(RunView { task: outline(&task), params, round, steps, workflow }));
     Ok(FinishedTask {
         task,
         run,

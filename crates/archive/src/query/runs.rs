@@ -46,6 +46,7 @@ pub fn run_view(task: &FinishedTask, query: &RunQuery) -> Result<RunView, ApiErr
         params: run.params.clone(),
         round: run.round,
         steps: steps.collect(),
+        workflow: run.workflow.clone(),
     })
 }
 

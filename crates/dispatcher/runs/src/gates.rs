@@ -1,13 +1,14 @@
-//! Signals for runs, and descriptions of their open gates.
+//! Requests that finish the gates of runs, and descriptions of open gates.
 
 use std::time::Duration;
 
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::gate::{Received, Signal, SignalReceipt, accepts_approval};
+use proto::gate::{self, Received, Signal, SignalReceipt, accepts_approval};
 use proto::hint::Hint;
 use proto::level::Feature;
 use proto::progress::Progress;
+use proto::task::TaskState;
 use task_engine::{Control, Engine, Explanation, Now, invalid, span};
 use task_store::Task;
 
@@ -26,6 +27,9 @@ pub fn signal(
     engine.require(Feature::Gates)?;
     signal.check().map_err(invalid)?;
     let target = engine.db().find(prefix)?;
+    let (target, parent) = (target.id(), target.step_of().filter(|_| target.run.is_none()).map(|of| of.run));
+    engine.expire_gates(now, parent.unwrap_or(target));
+    let target = engine.db().get(target).ok_or_else(|| proto::message::task_not_found(target))?;
     let is_awaited =
         |task: &&Task| task.gate().is_some_and(|gate| gate.signal.as_ref() == Some(&signal.name));
     let (run, gates): (_, Vec<_>) = match engine.db().run_of(target) {
@@ -77,6 +81,44 @@ pub fn signal(
     };
     let Received { by, at_ms, rejected, .. } = received;
     Ok(SignalReceipt { run: id, name: signal.name.clone(), by, at_ms, rejected })
+}
+
+/// Ends a sleep early, and returns its task. `prefix` selects the sleep or its run, and `step` one of the run's sleeps.
+///
+/// # Errors
+/// No such sleep is in progress, or several are.
+pub fn wake(
+    engine: &mut Control<'_>,
+    now: Now,
+    prefix: &str,
+    step: Option<&str>,
+) -> Result<TaskId, ApiError> {
+    let (db, target) = (engine.db(), engine.db().find(prefix)?);
+    let id = target.id();
+    let tasks = db.unfinished_steps(id).filter_map(|id| db.get(id)).chain([target]);
+    let is_sleeping =
+        |task: &&Task| !task.state().is_final() && task.gate().is_some_and(|it| gate::event(it).is_none());
+    let sleeps =
+        tasks.filter(is_sleeping).filter_map(|task| Some((task.id(), task.step_of()?.step.as_str())));
+    let sleeps: Vec<_> = sleeps.filter(|(_, name)| step.is_none_or(|step| step == *name)).collect();
+    let message = match (&sleeps[..], step) {
+        (&[(sleep, _)], _) => {
+            engine.abort(now, sleep, TaskState::Succeeded, "an operator ended the sleep early");
+            return Ok(sleep);
+        }
+        ([], Some(step)) => format!(
+            "task {id} is not sleeping in step {:?}; see taskd task why {id}",
+            text::excerpt(step, 128)
+        ),
+        ([], None) => format!("task {id} is not sleeping; see taskd task why {id}"),
+        ([(_, first), ..], _) => {
+            format!(
+                "run {id} has {} sleeps; name one of them, such as {first:?}, or see taskd job status {id}",
+                sleeps.len()
+            )
+        }
+    };
+    Err(ApiError::new(ApiErrorKind::Conflict, message))
 }
 
 /// Rejects a signal that may repeat the one for an earlier node of a node-by-node run. `selected` has all gates that it could mean.
@@ -135,11 +177,14 @@ pub fn why_gate(now: Now, task: &Task) -> Option<Explanation> {
     let left = gate.wait_ms.map(|ms| {
         span(Duration::from_millis(ms.saturating_sub(now.wall_ms.saturating_sub(task.submitted_ms))))
     });
+    let timeout = left.as_ref().map(|left| format!(", which times out in {left}")).unwrap_or_default();
     let Some(name) = &gate.signal else {
-        return Some(Explanation::without_hint(format!("sleeping for another {}", left?)));
+        return Some(Explanation::without_hint(match gate::event(gate) {
+            Some(message) => format!("waiting for {message}{timeout}"),
+            None => format!("sleeping for another {}", left?),
+        }));
     };
     let from = if gate.excludes_owner { " from a caller other than the run's owner" } else { "" };
-    let timeout = left.map(|left| format!(", which times out in {left}")).unwrap_or_default();
     // The name of a workflow's signal is not safe in a shell command.
     let hint = Hint::Signal { gate: task.id(), name: jobs::is_step_name(name).then(|| name.clone()) };
     Some(Explanation::new(format!("waiting for signal {name}{from}{timeout}"), hint))

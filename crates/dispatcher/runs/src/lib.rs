@@ -51,10 +51,10 @@ use self::workflows::Workflows;
 use self::workspaces::Exits;
 
 pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
-pub use self::gates::{signal, why_gate};
+pub use self::gates::{signal, wake, why_gate};
 pub use self::nodes::{Health, NodeLoss};
 pub use self::views::{archived_run, job_list};
-pub use self::workflows::{ExceededLimit, replay, review_decisions, workflow_problems};
+pub use self::workflows::{ExceededLimit, workflow_problems};
 pub use self::workspaces::workspace_states;
 
 /// A run's position in the order of submission, and its ID.

@@ -73,7 +73,7 @@ impl Runs {
             // A node that was skipped halfway begins again.
             record.valid_from = vec![record.round; active.run.job().steps.len()];
         }
-        engine.annotate(id, Annotation::Round(RunRecord { is_placed: true, ..record }));
+        engine.annotate(id, Annotation::Round(Box::new(RunRecord { is_placed: true, ..record })));
         if has_moved && is_by_node {
             // The node has no tasks that count, and a search would visit those of all earlier nodes.
             let run = Run::new(active.run.job().clone(), active.run.params().clone()).on_node(node);

@@ -80,7 +80,7 @@ pub(crate) fn next_record(engine: &Engine, task: &Task) -> (RunRecord, bool) {
 }
 
 impl Runs {
-    /// Resumes a run of a job with options, or only returns the plan for doing so.
+    /// Resumes a run of a job or a workflow with options, or only returns the plan for doing so.
     ///
     /// # Errors
     /// The task is not a run of a job that can be retried, or the options do not apply to it.
@@ -91,6 +91,11 @@ impl Runs {
         prefix: &str,
         options: &Resume,
     ) -> Result<ResumePlan, ApiError> {
+        if let Some(id) =
+            engine.db().find(prefix).ok().filter(|task| task.spec.rules().workflow).map(Task::id)
+        {
+            return self.resume_workflow(engine, now, id, options);
+        }
         let (plan, resumption) = plan_resume(engine, prefix, options)?;
         if !options.dry_run {
             engine.retry(now, plan.run)?;
@@ -127,7 +132,7 @@ impl Resumption {
                 engine.put_entry(owner, &nodes_entry(&record, step), nodes);
             }
         }
-        engine.annotate(self.id, Annotation::Round(record));
+        engine.annotate(self.id, Annotation::Round(Box::new(record)));
     }
 }
 
@@ -145,8 +150,15 @@ fn plan_resume(
     let id = task.id();
     let Some(name) = &task.spec.rules().job else {
         let run = task.step_of().map_or(id, |of| of.run);
-        return Err(invalid(format!("task {id} is not a run of a job; use taskd task retry {run}")));
+        return Err(invalid(format!(
+            "task {id} is not a run of a job or a workflow; use taskd task retry {run}"
+        )));
     };
+    if options.force {
+        return Err(invalid(format!(
+            "task {id} is a run of a job, and only a workflow can be forced; see taskd job resume"
+        )));
+    }
     engine.check_retry(task, Unmet::Reject)?;
     let old = load_as(engine, task, Mode::Abandoned);
     let mut record = task.run.as_deref().cloned().unwrap_or_default();
@@ -200,6 +212,7 @@ fn plan_resume(
         steps: steps.collect(),
         nodes: if run.job().node_by_node && !record.starts_over { pending_nodes } else { Vec::new() },
         outdated: engine.job(name).is_ok_and(|job| job != run.job()),
+        risk: None,
     };
     Ok((plan, Resumption { id, record, replacement }))
 }

@@ -50,7 +50,7 @@ impl Runs {
                 }
                 TaskEvent::RunRetried(id) => retried.push(*id),
                 TaskEvent::StepFinished(id) => self.ended.push(*id),
-                TaskEvent::Finished(id, _) => self.due.extend(self.workflows.finished(engine.db(), *id)),
+                TaskEvent::Finished(id, _) => self.workflows.finished(engine.db(), *id, &mut self.due),
                 TaskEvent::Moved(_, Moved { task, to: TaskState::Retrying | TaskState::Queued, .. }) => {
                     self.due.extend(self.workflows.backed_off(engine.db(), *task))
                 }
@@ -80,7 +80,7 @@ impl Runs {
         (self.next_scan <= now.at).then(|| {
             self.next_scan = now.at + SCAN_PAUSE;
             self.due.append(&mut self.postponed);
-            self.scan_workflows(engine, now);
+            self.due.extend(self.workflows.waiting());
             self.scan_nodes(engine, now)
         })
     }
@@ -179,6 +179,7 @@ impl Runs {
         if task.spec.rules().workflow {
             let (account, deadline) =
                 (workflows::account_of_steps(task), task.spec.run_timeout_ms.map(deadline));
+            workflows::recover_events(engine, id);
             return self.workflows.activate(position, account, engine.claim_run(now, id, deadline));
         }
         let run = load_run(engine, task);
@@ -200,7 +201,7 @@ impl Runs {
         }
         self.prune_nodes(engine, id);
         if let Some((record, _)) = engine.db().get(id).map(|task| next_record(engine, task)) {
-            engine.annotate(id, Annotation::Round(record));
+            engine.annotate(id, Annotation::Round(Box::new(record)));
         }
     }
 }

@@ -130,7 +130,7 @@ impl Runs {
         if has_timed_out && (0..active.run.job().steps.len()).any(|step| active.run.is_cleanup(step)) {
             // The stop must be in the log before a cleanup is, or the next leader could start the step after the cleanup.
             let obstacle = active.obstacle.take().map(|(obstacle, _)| obstacle);
-            engine.annotate(id, Annotation::Round(RunRecord { obstacle, ..parent.record }));
+            engine.annotate(id, Annotation::Round(Box::new(RunRecord { obstacle, ..parent.record })));
             _ = engine.cancel(now, id);
         } else if has_timed_out {
             return finish_run(engine, now, id, *active, End::Incomplete);
@@ -147,7 +147,7 @@ impl Runs {
             match next.filter(|(_, repeats)| *repeats || !has_succeeded) {
                 Some((record, _)) if is_running => {
                     active.visits = Visits::load(engine, id, &record);
-                    engine.annotate(id, Annotation::Round(record));
+                    engine.annotate(id, Annotation::Round(Box::new(record)));
                     if let Some(task) = engine.db().get(id) {
                         active.set_run(engine, load_run(engine, task));
                     }

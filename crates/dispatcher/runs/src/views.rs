@@ -64,7 +64,10 @@ impl Runs {
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         };
         if task.spec.rules().workflow {
-            return workflow_view(engine, task, query.step.as_deref());
+            return match query.omits_steps {
+                true => Ok(workflows::workflow_summary(engine, task)),
+                false => workflow_view(engine, task, query.step.as_deref()),
+            };
         }
         let loaded;
         let run = match self.active.get(&task.id()) {
@@ -101,7 +104,13 @@ impl Runs {
         if !task.state().is_final() {
             view.note = view.note.or(listing.skip_note.clone());
         }
-        Ok(RunView { task: view, params: run.params().clone(), round: record.round, steps: steps.collect() })
+        Ok(RunView {
+            task: view,
+            params: run.params().clone(),
+            round: record.round,
+            steps: steps.collect(),
+            workflow: None,
+        })
     }
 
     /// Explains the state of a run that is queued or has started.
@@ -232,7 +241,13 @@ pub fn archived_run(engine: &Engine, task: &Task) -> RunView {
         left = left.saturating_sub(tasks.len());
         step_view(engine, &listing, step, tasks)
     });
-    RunView { task: task.view(false), params: run.params().clone(), round, steps: steps.collect() }
+    RunView {
+        task: task.view(false),
+        params: run.params().clone(),
+        round,
+        steps: steps.collect(),
+        workflow: None,
+    }
 }
 
 /// Returns the outline of a step. In a job that runs node by node, every step has tasks for all nodes.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  start ─▶ decision ─┬─ steps, wait ─▶ awaited steps finished ─▶ next decision
-//!                     └─ outcome ─▶ cancel the open steps ─▶ cleanups ─▶ final state
+//!                     └─ outcome or restart ─▶ cancel the open steps ─▶ cleanups ─▶ final state, or start
 //!                        cancellation, timeout, limit ─┘
 //! ```
 //!
@@ -12,43 +12,50 @@
 //! **Invariant:** a workflow can act on a task's outcome in the turn of that outcome, unlike other runs. It then has the outcome
 //! written before the consequences.
 //!
-//! **Invariant:** the outcomes of steps, and their order, never change within a round.
+//! **Invariant:** the outcomes of steps, and their order, never change within a round, except for a timeout that a
+//! message has [overtaken](messages::overtaken).
 
 mod advance;
+mod cache;
 mod ending;
-mod growth;
+mod events;
 mod history;
+mod lanes;
+mod ledger;
+mod messages;
 mod plan;
+mod published;
+mod replay;
+mod retry;
 mod review;
 mod signals;
 mod tasks;
-mod throttle;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::TaskId;
-use task_engine::{Engine, RunClaim};
+use task_engine::{Engine, RunClaim, Shortage};
 use task_store::{Account, Database, Returned, Task};
 
-use self::growth::Growth;
-use self::throttle::{Lane, Stage, Throttle};
+use self::cache::Cache;
+use self::lanes::{Lane, Lanes, Stage};
 use crate::Position;
 
-pub(crate) use self::ending::next_round;
-pub use self::history::{ExceededLimit, replay};
-pub use self::review::review_decisions;
+pub(crate) use self::events::recover as recover_events;
+pub use self::history::ExceededLimit;
+pub(crate) use self::retry::next_round;
 pub(crate) use self::signals::{is_replaced, signal_without_gate};
 pub(crate) use self::tasks::account_of_steps;
 pub use self::views::workflow_problems;
-pub(crate) use self::views::{why, workflow_view};
+pub(crate) use self::views::{why, workflow_summary, workflow_view};
 
 /// The workflows that have started and not finished.
 #[derive(Debug, Default)]
 pub(crate) struct Workflows {
     active: BTreeMap<TaskId, Box<Workflow>>,
-    throttle: Throttle,
-    growth: Growth,
+    lanes: Lanes,
+    cache: Cache,
     /// The kinds for which the log has reported that a workflow approaches a limit.
     warned: BTreeSet<String>,
 }
@@ -59,13 +66,28 @@ struct Workflow {
     order: u64,
     /// The account of the workflow's steps and decisions.
     account: Account,
-    /// The size of the registrations that [`Growth`] has charged to the account, in bytes.
-    registered_bytes: u64,
     awaited: Awaited,
     /// The number of tasks that can finish until the progress and the size of the history are evaluated again.
     slack: usize,
-    /// The lane in which the workflow waits before it creates a task.
-    parked: Option<(Lane, Stage)>,
+    /// The reason why the workflow waits in a lane, and its stage there.
+    parked: Option<(Obstacle, Stage)>,
+}
+
+/// The reason why a workflow cannot create its next task.
+#[derive(Debug)]
+enum Obstacle {
+    Space(Shortage),
+    /// See [`Lane::Quota`].
+    Quota(String, bool),
+}
+
+impl Obstacle {
+    fn lane(&self, account: Account) -> Lane {
+        match self {
+            Self::Space(_) => Lane::Space(account),
+            Self::Quota(kind, is_oversized) => Lane::Quota(kind.clone(), *is_oversized),
+        }
+    }
 }
 
 /// The unfinished tasks that a workflow waits for.
@@ -77,10 +99,8 @@ struct Awaited {
 
 impl Workflows {
     pub(crate) fn activate(&mut self, (order, id): Position, account: Account, claim: RunClaim) {
-        let awaited = Awaited::default();
         let workflow =
-            Workflow { claim, order, account, registered_bytes: 0, awaited, slack: 0, parked: None };
-        self.growth.join(account);
+            Workflow { claim, order, account, awaited: Awaited::default(), slack: 0, parked: None };
         self.active.insert(id, Box::new(workflow));
     }
 
@@ -93,10 +113,22 @@ impl Workflows {
         (!self.active.is_empty()).then(|| db.get(id).filter(|task| task.is_in_workflow())).flatten()
     }
 
-    /// Records that a task has finished. Returns its workflow if that has to be advanced.
-    pub(crate) fn finished(&mut self, db: &Database, id: TaskId) -> Option<Position> {
-        let task = self.child(db, id)?;
-        let run = task.step_of()?.run;
+    /// Returns the first of the workflows that wait for each account's space or each quota.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = Position> {
+        self.lanes.heads().map(|(_, position)| position)
+    }
+
+    /// Records that a task has finished, and adds the workflows that have to be advanced to `due`.
+    pub(crate) fn finished(&mut self, db: &Database, id: TaskId, due: &mut BTreeSet<Position>) {
+        if let Some(task) = self.child(db, id) {
+            due.extend(self.lanes.behind(task));
+            due.extend(self.step_finished(task));
+        }
+    }
+
+    /// Returns the workflow of a finished task if that has to be advanced.
+    fn step_finished(&mut self, task: &Task) -> Option<Position> {
+        let (id, run) = (task.id(), task.step_of()?.run);
         let Workflow { awaited, slack, order, .. } = &mut **self.active.get_mut(&run)?;
         let count = awaited.tasks.len();
         awaited.tasks.retain(|it| *it != id);

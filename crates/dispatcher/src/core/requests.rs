@@ -11,6 +11,7 @@ use proto::notify::{DeliveryError, TargetState};
 use proto::permit::Permit;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::task::TaskView;
+use proto::workflow::{Message, MessageReceipt};
 use proto::{NodeId, TaskId};
 use task_engine::{Now, Unmet};
 use task_spec::authorize;
@@ -45,6 +46,20 @@ impl Core {
         signal: &Signal,
     ) -> Result<SignalReceipt, ApiError> {
         runs::signal(&mut self.engine.control(), now, prefix, signal)
+    }
+
+    pub(crate) fn send_message(
+        &mut self,
+        now: Now,
+        prefix: &str,
+        message: Message,
+    ) -> Result<MessageReceipt, ApiError> {
+        self.runs.send_message(&mut self.engine.control(), now, prefix, message)
+    }
+
+    pub(crate) fn wake(&mut self, now: Now, prefix: &str, step: Option<&str>) -> Result<TaskView, ApiError> {
+        let id = runs::wake(&mut self.engine.control(), now, prefix, step)?;
+        self.engine.view(id)
     }
 
     pub(crate) fn authorize_schedule_order(

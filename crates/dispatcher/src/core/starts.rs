@@ -69,7 +69,7 @@ impl Core {
         log: LogState,
     ) -> Result<(), ApiError> {
         if log == LogState::Writable {
-            runs::review_decisions(&mut self.engine.control(), &mut sync);
+            self.runs.review_decisions(&mut self.engine.control(), &mut sync);
         }
         self.engine.begin_sync(now, sync, log)
     }
@@ -85,11 +85,11 @@ impl Core {
         let (response, attempts) = self.engine.begin_response(now, name, log)?;
         let (mut sync, mut bytes) = (Incomplete { response, bodies: Vec::new() }, 0);
         for attempt in attempts {
-            let Some(task) = self.db().get(attempt.task).filter(|_| bytes < RESPONSE_BYTES_MAX) else {
+            let Some(task) = self.engine.db().get(attempt.task).filter(|_| bytes < RESPONSE_BYTES_MAX) else {
                 break;
             };
             let inputs = self.runs.worker_step_inputs(&self.engine, task);
-            let replay = runs::replay(&self.engine, task).transpose();
+            let replay = self.runs.replay(&self.engine, task).transpose();
             let replay = replay.map_err(|limit| self.engine.fail_unsendable(now, attempt, limit.to_string()));
             let added = replay.ok().and_then(|replay| {
                 let start_bytes = self.engine.add_start(now, attempt, inputs, &mut sync)?;

@@ -9,6 +9,7 @@ use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::{DeliveryError, Notice, TargetState};
 use proto::operate::Annotation;
 use proto::task::TaskView;
+use proto::workflow::{Message, MessageReceipt};
 
 use super::{Handle, immediately};
 use crate::driver::{Class, Driver};
@@ -56,6 +57,22 @@ impl Handle {
     /// The run does not accept the signal, or there is one of the errors of [`show`](Self::show).
     pub async fn signal(&self, id: String, signal: Signal) -> Result<SignalReceipt, ApiError> {
         self.change(move |driver, now| driver.core.signal(now, &id, &signal)).await
+    }
+
+    /// Stores a message for a workflow. Returns once that is stored durably.
+    ///
+    /// # Errors
+    /// The workflow does not accept the message, or there is one of the errors of [`show`](Self::show).
+    pub async fn send_message(&self, id: String, message: Message) -> Result<MessageReceipt, ApiError> {
+        self.change(move |driver, now| driver.core.send_message(now, &id, message)).await
+    }
+
+    /// Ends a sleep early. Returns its task once that is stored durably.
+    ///
+    /// # Errors
+    /// The arguments select no single sleep, or there is one of the errors of [`show`](Self::show).
+    pub async fn wake(&self, id: String, step: Option<String>) -> Result<TaskView, ApiError> {
+        self.change(move |driver, now| driver.core.wake(now, &id, step.as_deref())).await
     }
 
     /// Acknowledges the failure of a task. Returns the task once that is stored durably.

@@ -57,8 +57,8 @@ fn final_reason(task: &Task) -> String {
         }
         TaskState::Succeeded if let Some(gate) = task.gate() => {
             let by = gate.received.as_ref().and_then(|it| it.by.as_ref()).map(|by| format!(" from {by}"));
-            let signal = |name| format!("signal {name} arrived{}", by.unwrap_or_default());
-            gate.signal.as_ref().map_or_else(|| "the sleep has ended".to_owned(), signal)
+            let arrival = |event| format!("{event} arrived{}", by.unwrap_or_default());
+            proto::gate::event(gate).map_or_else(|| "the sleep has ended".to_owned(), arrival)
         }
         TaskState::Succeeded if task.spec.rules().workflow => "the workflow succeeded".to_owned(),
         TaskState::Succeeded if task.run.is_some() => "the run succeeded".to_owned(),

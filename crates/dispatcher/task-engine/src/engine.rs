@@ -21,6 +21,7 @@ pub(crate) mod log_space;
 mod node_shutdown;
 pub(crate) mod operations;
 mod outcomes;
+mod payloads;
 mod quotas;
 mod rate_limits;
 mod release;
@@ -41,6 +42,7 @@ mod unique;
 mod unplaceable;
 mod why_queued;
 pub(crate) mod workers;
+pub(crate) mod workflow_space;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -106,6 +108,8 @@ pub struct Engine {
     requeue_due: Option<Instant>,
     /// The held locks of jobs and schedules that have been removed; see [`renames`].
     removed_keys: BTreeSet<String>,
+    /// The kinds for whose quotas the steps of workflows wait. New submissions must not overtake them.
+    reserved_quotas: BTreeSet<String>,
     rng: StdRng,
 }
 
@@ -132,6 +136,7 @@ impl Engine {
             rates: Box::default(),
             jobs: BTreeMap::new(),
             removed_keys: BTreeSet::new(),
+            reserved_quotas: BTreeSet::new(),
             cursor: EventCursor::default(),
             hook_slots: Box::default(),
             measured: None,

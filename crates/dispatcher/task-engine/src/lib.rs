@@ -78,6 +78,7 @@ pub use self::engine::restore::{RestoreOptions, deferral};
 pub use self::engine::testing;
 pub use self::engine::workers::WorkerSync;
 pub use self::engine::workers::outcomes::error_summary;
+pub use self::engine::workflow_space::{Applicant, Shortage};
 pub use self::engine::{Engine, FRESH_HEARTBEATS};
 pub use self::errors::{Rejection, UnsupportedKind, invalid, superseded};
 pub use self::incomplete::{InStart, InView, Incomplete};

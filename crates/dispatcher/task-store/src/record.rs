@@ -45,7 +45,7 @@ pub use self::meta::{Meta, Revocation};
 pub(crate) use self::page::Page;
 pub use self::page::{record_bytes, rules_bytes};
 pub use self::returned::Returned;
-pub use self::run::RunRecord;
+pub use self::run::{Restarted, RunRecord};
 pub use self::schedule::{BackfillRecord, Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindPause, KindQuota, Pause};
 pub use self::task::{Spared, Task, Transition};

@@ -8,6 +8,7 @@ use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::TargetStatus;
 use proto::operate::Annotation;
 use proto::task::TaskView;
+use proto::workflow::{Message, MessageReceipt};
 
 use super::{CallError, Client, Repeat, TimeLimits};
 use crate::rpc;
@@ -36,6 +37,16 @@ pub trait JobCalls {
 
     /// Sends a signal to a run or to its waiting step. The node sets [`Signal::by`] to the caller. Requires release 0.4.0.
     fn signal(&self, id: &str, signal: Signal) -> impl Future<Output = Result<SignalReceipt, CallError>>;
+
+    /// Sends a message to a workflow. The node sets [`Message::by`] to the caller. Requires release 0.5.0.
+    fn send_message(
+        &self,
+        id: &str,
+        message: Message,
+    ) -> impl Future<Output = Result<MessageReceipt, CallError>>;
+
+    /// Ends a sleep early, and returns its task. Requires release 0.5.0.
+    fn wake(&self, id: &str, step: Option<String>) -> impl Future<Output = Result<TaskView, CallError>>;
 
     /// Records that a task's failure needs no further attention. The node sets [`Annotation::by`] to the caller.
     fn acknowledge(
@@ -78,6 +89,16 @@ impl JobCalls for Client {
     async fn signal(&self, id: &str, signal: Signal) -> Result<SignalReceipt, CallError> {
         // A resent signal could approve the next gate with this name.
         self.call_since("0.4.0", TimeLimits::short(), Repeat::No, rpc!(signal(id.to_owned(), signal))).await
+    }
+
+    async fn send_message(&self, id: &str, message: Message) -> Result<MessageReceipt, CallError> {
+        self.call_since("0.5.0", TimeLimits::short(), Repeat::Yes, rpc!(send_message(id.to_owned(), message)))
+            .await
+    }
+
+    async fn wake(&self, id: &str, step: Option<String>) -> Result<TaskView, CallError> {
+        // A resent request could end the next sleep.
+        self.call_since("0.5.0", TimeLimits::short(), Repeat::No, rpc!(wake(id.to_owned(), step))).await
     }
 
     async fn acknowledge(&self, id: &str, annotation: Annotation) -> Result<TaskView, CallError> {

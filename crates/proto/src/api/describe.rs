@@ -79,6 +79,7 @@ pub(super) fn resume(id: &str, options: &crate::job::Resume) -> Description {
         (options.current_definition, "--current-definition"),
         (options.start_over, "--start-over"),
         (options.skip_cleanup, "--skip-cleanup"),
+        (options.force, "--force"),
     ];
     let flags = from.chain(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned()));
     on([id]).detail(flags.reduce(|all, flag| format!("{all} {flag}")))

@@ -16,6 +16,8 @@ pub struct Resume {
     pub start_over: bool,
     /// Whether the pending cleanups count as done without running.
     pub skip_cleanup: bool,
+    /// Whether a workflow continues although later steps or its cleanups may have compensated for the failure.
+    pub force: bool,
     /// Whether to return the plan without resuming the run.
     pub dry_run: bool,
 }
@@ -36,6 +38,9 @@ pub struct ResumePlan {
     pub nodes: Vec<NodeId>,
     /// Whether the job's current definition differs from the one with which the run continues.
     pub outdated: bool,
+    /// The reason why the retry of a workflow has to be forced, if it has to be.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub risk: Option<String>,
 }
 
 /// One step of a [`ResumePlan`].

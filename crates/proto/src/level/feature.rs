@@ -116,11 +116,19 @@ features! {
     Workspaces = 4, "workspaces";
 
     ConnectionResets = 5, "connection resets (reset_connections)";
+    ChildWorkflows = 5, "child workflows";
+    ForcedRetries = 5, "forced retries of workflows";
+    IncrementalHistories = 5, "incremental histories of workflows";
+    LargeWorkflowPayloads = 5, "payloads above 16 KiB in workflows";
     /// A node of an earlier release stays on the failsafe roster during its maintenance.
     LeavingTheRoster = 5, "nodes that leave the failsafe roster";
+    Messages = 5, "messages for workflows";
+    PublishedValues = 5, "published values of workflows";
+    Restarts = 5, "restarts of workflows";
     ServiceTrials = 5, "trials of proposed services";
     StarvationReports = 5, "reports of starved nodes";
     TokenUsage = 5, "reports of token usage";
+    Waking = 5, "requests to end a sleep";
     WorkerTolerance = 5, "disconnect tolerances of worker tasks";
 }
 
@@ -167,7 +175,11 @@ mod tests {
             NodeByNode, PausedKinds, Permits, RepeatedRuns, RetainedIds, RunOptions, SelectorPlaceholders,
             SuccessOrSkipped, UnavailableNodes, Workflows, Workspaces,
         ]),
-        (5, &[ConnectionResets, LeavingTheRoster, ServiceTrials, StarvationReports, TokenUsage, WorkerTolerance]),
+        (5, &[
+            ChildWorkflows, ConnectionResets, ForcedRetries, IncrementalHistories, LargeWorkflowPayloads,
+            LeavingTheRoster, Messages, PublishedValues, Restarts, ServiceTrials, StarvationReports, TokenUsage, Waking,
+            WorkerTolerance,
+        ]),
     ];
 
     #[test]

@@ -100,11 +100,9 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), Invalid
         return Err(InvalidRunOptions::Rule(message));
     }
     let bytes = spec.payload.len();
-    if job::is_run(spec) && bytes > PAYLOAD_BYTES_MAX {
+    if job::is_run(spec) && !rules.workflow && bytes > PAYLOAD_BYTES_MAX {
         let what = if rules.job.is_some() {
             "the parameters of a run"
-        } else if rules.workflow {
-            "the payload of a workflow"
         } else {
             "the command or payload of a task on all nodes"
         };

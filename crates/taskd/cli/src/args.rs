@@ -52,7 +52,8 @@ pub(super) use self::operate::{
 };
 pub(super) use self::schedule::{AddArgs, BackfillArgs, ScheduleArgs, ScheduleCommand};
 pub(super) use self::task::{
-    AckArgs, CancelArgs, LogsArgs, RetryArgs, SignalArgs, SubmitArgs, TaskArgs, TaskCommand, TaskId, WaitArgs,
+    AckArgs, CancelArgs, LogsArgs, RetryArgs, SendArgs, SignalArgs, SubmitArgs, TaskArgs, TaskCommand,
+    TaskId, WaitArgs, WakeArgs,
 };
 pub(super) use self::token::{NewTokenArgs, TokenArgs, TokenCommand};
 use self::values::{duration, path};

@@ -244,7 +244,14 @@ async fn status(client: &Client, output: Output, args: &StatusArgs) -> Result<Ex
 
 async fn resume(client: &Client, output: Output, args: &ResumeArgs) -> Result<Exit, Failure> {
     let &ResumeArgs { current_definition, start_over, skip_cleanup, dry_run, .. } = args;
-    let options = Resume { from: args.from.clone(), current_definition, start_over, skip_cleanup, dry_run };
+    let options = Resume {
+        from: args.from.clone(),
+        current_definition,
+        start_over,
+        skip_cleanup,
+        force: false,
+        dry_run,
+    };
     let plan = client.resume_run(&args.run, options).await?;
     output.either(|| json(&plan), || describe::plan(&plan))?;
     if !output.is_json() {

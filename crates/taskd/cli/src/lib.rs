@@ -56,6 +56,7 @@ mod trends;
 mod vip;
 mod wait;
 mod worker;
+mod workflow;
 
 use ::client::{Addresses, Client};
 use clap::Parser;
@@ -103,6 +104,8 @@ pub fn main() -> Exit {
             TaskCommand::Retry(args) => task::retry(client, output, args).await,
             TaskCommand::Ack(args) => task::acknowledge(client, output, args).await,
             TaskCommand::Signal(args) => task::signal(client, output, args).await,
+            TaskCommand::Send(args) => workflow::send(client, output, args).await,
+            TaskCommand::Wake(args) => workflow::wake(client, output, args).await,
         }),
         Command::Job(args) => {
             on_client(&args.common, async |client, output| job::main(client, output, &args.command).await)

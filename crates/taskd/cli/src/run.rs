@@ -40,7 +40,9 @@ async fn tasks(client: &Client, run: &str, step: &StepView) -> Result<Vec<StepTa
     let (mut tasks, mut offset) = (Vec::new(), 0);
     // The items of a cleanup are those of its setup that have started, so their indices can exceed their number.
     while tasks.len() < step.total as usize {
-        let page = client.run(run, RunQuery { step: Some(step.step.name.clone()), offset }).await?;
+        let page = client
+            .run(run, RunQuery { step: Some(step.step.name.clone()), offset, omits_steps: false })
+            .await?;
         let page = page.steps.into_iter().find(|other| other.step.name == step.step.name);
         let page = page.map(|step| step.tasks).unwrap_or_default();
         let Some(last) = page.last().filter(|last| last.index >= offset) else { break };

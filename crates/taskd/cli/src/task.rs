@@ -343,6 +343,9 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
         // Include steps in the filter: the leader does not retry them, but reports those that match.
         return bulk::run(client, output, &args.tasks.many, true, Some(args)).await;
     };
+    if args.force || args.tasks.many.dry_run {
+        return crate::workflow::retry(client, output, id, args).await;
+    }
     if args.with_dependents {
         let ids = if args.ignore_dependencies {
             client.retry_ignoring_dependencies(id, true).await?

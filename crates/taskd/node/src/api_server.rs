@@ -55,6 +55,7 @@ use proto::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPag
 use proto::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
 };
+use proto::workflow::{Message, MessageReceipt};
 use proto::{ClusterId, Incarnation, NodeId, TaskId};
 use tarpc::context::Context;
 
@@ -500,6 +501,22 @@ impl Api for ApiServer {
     async fn signal(self, context: Context, via: Via, id: String, signal: Signal) -> Result<SignalReceipt> {
         self.require_feature(&context, via, CallKind::Write, Feature::Gates).await?;
         at_leader!(self, context, via, Write, signal(id, signal), "signalled")
+    }
+
+    async fn send_message(
+        self,
+        context: Context,
+        via: Via,
+        id: String,
+        message: Message,
+    ) -> Result<MessageReceipt> {
+        self.require_feature(&context, via, CallKind::Write, Feature::Messages).await?;
+        at_leader!(self, context, via, Write, send_message(id, message), "sent messages")
+    }
+
+    async fn wake(self, context: Context, via: Via, id: String, step: Option<String>) -> Result<TaskView> {
+        self.leader_supports(Feature::Waking, "end a sleep early")?;
+        at_leader!(self, context, via, Write, wake(id, step), "woken")
     }
 
     async fn acknowledge(

@@ -29,6 +29,7 @@ const verb = ({ rejected }) => (rejected ? "rejected" : isWorkflow() ? "sent" : 
 export function gateState({ tasks, state, total }) {
   const open = tasks.find(isOpen);
   if (open?.gate?.signal) return isWorkflow() ? { state: "blocked", label: "waiting for signal" } : { state: "approval", label: "needs approval" };
+  if (open?.gate?.topic) return { state: "blocked", label: "waiting for message" };
   if (open) return { state: "scheduled", label: `${timeLeft(open)} left` };
   const received = total === 1 ? tasks[0]?.gate?.received : undefined;
   if (received) return { state, label: verb(received) };
@@ -41,10 +42,13 @@ const decision = (received) => html`${verb(received)}${received.by ? html` by ${
 /** Describes what a gate waits for, or how it has finished.
  * @type {(task: StepTask) => Html} */
 export function gateDetails(task) {
-  const { signal, wait_ms, received } = task.gate ?? {};
+  const { signal, topic, wait_ms, received } = task.gate ?? {};
   const until = typeof wait_ms === "number" && moment(task.submitted_ms + wait_ms);
+  if (received && topic) return html`A message on topic <code>${named(topic)}</code> was ${decision(received)}.`;
   if (received) return html`Signal <code>${named(signal)}</code> was ${decision(received)}.`;
-  if (!isOpen(task)) return task.reason ? named(task.reason) : task.state === "succeeded" ? html`Slept for ${span(wait_ms ?? 0)}.` : html`The wait has ended.`;
+  const sleptMs = Math.min(wait_ms ?? 0, (task.finished_ms ?? Infinity) - task.submitted_ms);
+  if (!isOpen(task)) return task.reason ? named(task.reason) : task.state === "succeeded" ? html`Slept for ${span(sleptMs)}.` : html`The wait has ended.`;
+  if (topic) return html`Waiting for a message on topic <code>${named(topic)}</code>${until ? ` until ${until}` : ""}.`;
   if (!signal) return html`Sleeping until ${until}, for another ${timeLeft(task)}.`;
   return html`Waiting for signal <code>${named(signal)}</code>${until ? ` until ${until}` : ""}.`;
 }
@@ -56,6 +60,22 @@ const signalSteps = () => (s.run?.steps ?? []).flatMap(({ step, tasks }) => task
 /** Returns the facts about the signals that a job's run has received.
  * @type {() => [string, Html][]} */
 export const approvalFacts = () => signalSteps().flatMap(({ name, task }) => (task.gate?.received && !isWorkflow() ? [["Approval", html`${name}: ${decision(task.gate.received)}`]] : []));
+
+/** Returns the facts about a workflow's version, key and unread events.
+ * @type {() => [string, unknown][]} */
+export function workflowFacts() {
+  if (!s.run?.workflow) return [];
+  const { version, restarts, unread_signals: signals, unread_messages: messages } = s.run.workflow;
+  const key = s.run.task.spec.idempotency_key;
+  const topics = Object.entries(messages).map(([topic, count]) => `${count} on topic ${topic}`);
+  return [
+    ["Version", version !== undefined && String(version)],
+    ["Key", key && named(key)],
+    ["Restarts", restarts > 0 && String(restarts)],
+    ["Unread signals", signals.length > 0 && named(signals.join(", "))],
+    ["Unread messages", topics.length > 0 && named(topics.join(", "))],
+  ];
+}
 
 /** Explains why the caller has no buttons.
  * @type {(task: StepTask) => string} */

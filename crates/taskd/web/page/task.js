@@ -4,7 +4,7 @@ import { chosen, outcome, result, tries } from "./attempts.js";
 import { reads, seek } from "./cluster.js";
 import { again, command, quote } from "./command.js";
 import { clock, duration, isReboot, isRun, moment, plural, span, title, when } from "./format.js";
-import { approvalFacts, openSignals } from "./gates.js";
+import { approvalFacts, openSignals, workflowFacts } from "./gates.js";
 import { isRunAction, splitSuspensionHint } from "./messages.js";
 import { show } from "./output.js";
 import { advice, archivedTag, copy, factList, loading, named, nothing as empty, order, progress, retry, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
@@ -124,6 +124,7 @@ function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_, 
     ["Duration", duration({ started_ms: run_started_ms, finished_ms }, now())],
     ["Workspace", workspace()],
     ...approvalFacts(),
+    ...workflowFacts(),
     ["Resumed", s.run?.round > 0 && plural(s.run.round, "time")],
     ["Tasks", isRun(spec) && !delegated() && html`<a href=${(finished_ms && s.status?.archive ? toHistory : toTasks)({ run: id })}>All tasks of this run</a>`],
     ["Not before", ["scheduled", "retrying"].includes(now_) && not_before_ms && `${clock(not_before_ms)}, in ${span(not_before_ms - now())}`],

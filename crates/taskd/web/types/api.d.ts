@@ -34,6 +34,7 @@ interface Attempt {
 }
 
 interface TaskSpec {
+  idempotency_key?: string | null;
   origin?: { schedule: string; tick_ms: number; backfill?: boolean } | null;
   owner?: string | null;
   rules?: { job?: string | null; worker?: boolean; workflow?: boolean; fan_out?: object | null; step?: { job?: string; node?: string | null } | null } | null;
@@ -155,7 +156,7 @@ interface Received {
 
 interface StepTask extends Timed {
   submitted_ms: number;
-  gate?: { signal?: string; wait_ms?: number; excludes_owner?: boolean; received?: Received };
+  gate?: { signal?: string; topic?: string; wait_ms?: number; excludes_owner?: boolean; received?: Received };
   may_signal?: boolean;
   id: string;
   index: number;
@@ -182,6 +183,7 @@ interface RunView {
   round: number;
   params: Record<string, string>;
   steps: StepView[];
+  workflow?: { version?: number; restarts: number; unread_signals: string[]; unread_messages: Record<string, number> };
 }
 
 interface Figures {

@@ -232,7 +232,10 @@ async fn trends_report_percentiles_and_what_they_lack() {
 fn runs_are_sampled_and_paged() {
     let mut run = task(1, Failed, NOW_MS);
     let view = |run: &FinishedTask, step: Option<&str>, offset| {
-        let view = crate::query::run_view(run, &RunQuery { step: step.map(str::to_owned), offset })?;
+        let view = crate::query::run_view(
+            run,
+            &RunQuery { step: step.map(str::to_owned), offset, omits_steps: false },
+        )?;
         Ok::<Vec<u32>, proto::api::ApiError>(view.steps[0].tasks.iter().map(|task| task.index).collect())
     };
     assert_eq!(view(&run, None, 0).unwrap_err().kind, ApiErrorKind::Invalid);
@@ -246,7 +249,13 @@ fn runs_are_sampled_and_paged() {
         "total": 30, "running": 0, "succeeded": 29, "failed": 1, "tasks": (0..30).map(item).collect::<Vec<_>>(),
     });
     let steps = vec![serde_json::from_value(step).unwrap()];
-    run.run = Some(Box::new(RunView { task: run.task.clone(), params: Default::default(), round: 0, steps }));
+    run.run = Some(Box::new(RunView {
+        task: run.task.clone(),
+        params: Default::default(),
+        round: 0,
+        steps,
+        workflow: None,
+    }));
     assert_eq!(view(&run, None, 0).unwrap(), [25].into_iter().chain(0..19).collect::<Vec<_>>());
     assert_eq!(view(&run, Some("copy"), 28).unwrap(), [28, 29]);
     assert_eq!(view(&run, Some("cpoy"), 0).unwrap_err().kind, ApiErrorKind::NotFound);

@@ -3,15 +3,16 @@
 use proto::TaskId;
 use proto::progress::Progress;
 use proto::task::{TaskSpec, TaskState};
-use task_engine::{Annotation, Control, Engine, Now};
-use task_store::{Account, Database, Owner, RunRecord, record_bytes};
+use task_engine::{Annotation, Applicant, Control, Engine, Now, Shortage};
+use task_store::{Account, Owner, RunRecord, Task, record_bytes};
 
 use super::ending::Conclusion;
 use super::history::History;
+use super::lanes::{Lane, Stage};
+use super::ledger::REGISTERED;
 use super::plan::{Action, plan};
-use super::signals::deliver_early_signal;
-use super::throttle::{Lane, Stage};
-use super::{Awaited, Workflow, Workflows, views};
+use super::signals::{self, deliver_early_signal};
+use super::{Awaited, Obstacle, Workflow, messages, published, views};
 use crate::steps::create_task;
 use crate::{Position, Runs};
 
@@ -29,19 +30,37 @@ struct Turn<'a> {
     now: Now,
     position: Position,
     account: Account,
-    stage: Stage,
+    standing: Standing,
+    has_waited: bool,
     room: &'a mut u64,
     work: &'a mut usize,
 }
 
-impl Runs {
-    /// Rechecks the workflows that wait for space or for a quota.
-    pub(crate) fn scan_workflows(&mut self, engine: &mut Control<'_>, now: Now) {
-        let Workflows { growth, throttle, .. } = &mut self.workflows;
-        growth.raise_limits(engine, now.at, throttle);
-        self.due.extend(throttle.scan(now.at));
-    }
+/// The facts about a workflow that determine whether it may grow.
+#[derive(Clone, Copy, Debug)]
+struct Standing {
+    stage: Stage,
+    /// The task of the latest decision.
+    decider: Option<TaskId>,
+    /// True if a step of that decision exists. The others then follow at any fill level, because the workflow needs all of them.
+    is_admitted: bool,
+}
 
+impl Standing {
+    fn of(history: &History<'_>) -> Self {
+        let (last, run) = (history.steps().next_back(), history.run);
+        let stage = Stage {
+            has_begun: last.is_some() || run.is_child_workflow() || history.record.restarted.is_some(),
+            finished_steps: history.ledger.finished.len(),
+            has_decision: history.decider.is_some(),
+        };
+        let is_admitted =
+            last.zip(history.decider).is_some_and(|(step, decider)| step.task.order() > decider.order());
+        Self { stage, decider: history.decider.map(Task::id), is_admitted }
+    }
+}
+
+impl Runs {
     /// Performs the next action of an active workflow, and creates up to `work` tasks.
     pub(crate) fn advance_workflow(
         &mut self,
@@ -52,64 +71,53 @@ impl Runs {
         work: &mut usize,
     ) {
         let id = position.1;
-        let Some((action, stage)) = self.prepare_action(engine, id) else { return };
+        let Some((action, standing)) = self.prepare_action(engine, id) else { return };
         let Some(mut workflow) = self.workflows.active.remove(&id) else { return };
         *work = work.saturating_sub(HISTORY_WORK * (1 + workflow.slack));
-        let (account, left) = (workflow.account, workflow.parked.take());
-        left.iter().for_each(|(lane, stage)| self.workflows.throttle.unpark(lane, *stage, position));
-        let turn = &mut Turn { now, position, account, stage, room, work };
-        let parked = if let Action::Finish(conclusion) = action {
-            self.workflows.growth.leave(account, workflow.registered_bytes);
+        let account = workflow.account;
+        let left = workflow.parked.take().map(|(obstacle, stage)| (obstacle.lane(account), stage));
+        left.iter().for_each(|(lane, stage)| self.workflows.lanes.leave(lane, *stage, position));
+        let mut entered = None;
+        if let Action::Finish(conclusion) = action {
+            self.workflows.cache.remove(id);
             finish(engine, now, id, *workflow, *conclusion);
-            self.due.extend(self.workflows.throttle.finish(account, id, stage));
-            None
         } else {
-            match self.perform(engine, turn, action) {
-                Ok(awaited) => workflow.awaited = awaited,
-                Err(lane) => (workflow.awaited, workflow.parked) = (Awaited::default(), Some((lane, stage))),
-            }
-            let parked = workflow.parked.clone().map(|(lane, _)| lane);
+            let turn = &mut Turn { now, position, account, standing, has_waited: left.is_some(), room, work };
+            workflow.awaited = self.perform(engine, turn, action).unwrap_or_else(|obstacle| {
+                entered = Some((obstacle.lane(account), turn.standing.stage));
+                workflow.parked = Some((obstacle, turn.standing.stage));
+                Awaited::default()
+            });
             self.workflows.active.insert(id, workflow);
-            parked
-        };
-        let next = left.map(|(lane, _)| lane).filter(|lane| parked.as_ref() != Some(lane));
-        self.due.extend(next.and_then(|lane| self.workflows.throttle.first(&lane)));
-        let Workflows { growth, throttle, .. } = &mut self.workflows;
-        match parked {
-            Some(lane) => throttle.park(lane, stage, position),
-            // The workflow may have freed space.
-            None if engine.limits_workflows() => self.due.extend(throttle.first(&Lane::Space(account))),
-            None => {}
         }
-        growth.apply_limit(engine, account, throttle);
-    }
-
-    /// Returns the next action and the stage, after making the changes that have to precede it in the log.
-    fn prepare_action(&mut self, engine: &mut Control<'_>, id: TaskId) -> Option<(Action, Stage)> {
-        let history = History::load(engine, engine.db().get(id)?)?;
-        let (action, progress) = (plan(engine, &history), self.evaluate(&history));
-        let stage = engine.db().steps_of(history.run).next().map(|_| history.finished_count());
-        let tasks = history.tasks().chain(history.cleanups.values().copied());
-        let finished = tasks.filter(|task| task.state().is_final()).map(|task| task.id());
-        let causes: Vec<_> = finished.filter(|id| engine.db().is_unwritten(*id)).collect();
-        let History { unstored, superseded, .. } = history;
-        causes.into_iter().for_each(|id| engine.annotate(id, Annotation::WriteFirst));
-        superseded.into_iter().for_each(|id| engine.discard(id));
-        if let Some((name, registration)) = unstored {
-            engine.put_entry(Owner::Task(id), &name, &registration);
-            if let Some(workflow) = self.workflows.active.get_mut(&id).filter(|_| engine.limits_workflows()) {
-                let bytes = Database::entry_bytes(&registration);
-                workflow.registered_bytes += bytes;
-                self.workflows.growth.charge(workflow.account, bytes);
+        let lanes = &mut self.workflows.lanes;
+        entered.iter().for_each(|(lane, stage)| lanes.enter(lane.clone(), *stage, position));
+        let next = left.as_ref().filter(|_| left != entered).and_then(|(lane, _)| lanes.first(lane));
+        self.due.extend(next);
+        for (lane, _) in left.iter().chain(&entered) {
+            if let Lane::Quota(kind, false) = lane {
+                engine.reserve_quota(kind, lanes.first(lane).is_some());
             }
         }
-        engine.annotate(id, Annotation::Progress(progress));
-        Some((action, stage))
     }
 
-    /// Returns the progress of a workflow, and warns if it approaches a limit.
-    fn evaluate(&mut self, history: &History<'_>) -> Progress {
-        let (id, kind, warned) = (history.run.id(), &history.run.spec.kind, &mut self.workflows.warned);
+    /// Returns the next action, after making the changes that have to precede it in the log.
+    fn prepare_action(&mut self, engine: &mut Control<'_>, id: TaskId) -> Option<(Action, Standing)> {
+        let mut history = self.workflows.cache.history(engine, id)?;
+        if let Some(decision) = history.decision.as_ref().filter(|_| messages::overtaken(&history).is_none())
+        {
+            let values = published::merged(engine.db(), id, &decision.published);
+            let registration =
+                history.unstored().map(|new| (history.ledger.next_entry_name(history.record), new));
+            if values.is_some() || registration.is_some() {
+                values.iter().for_each(|values| published::store(engine, id, values));
+                registration.iter().for_each(|(name, new)| engine.put_entry(Owner::Task(id), name, new));
+                history = self.workflows.cache.history(engine, id)?;
+            }
+        }
+        let (action, standing) = (plan(engine, &history), Standing::of(&history));
+        let (progress, causes) = (views::progress(&history), unwritten_outcomes(&history));
+        let (kind, warned) = (&history.run.spec.kind, &mut self.workflows.warned);
         if let Some(warning) = history.warning()
             && warned.len() < WARNINGS_MAX
             && warned.insert(kind.clone())
@@ -117,39 +125,53 @@ impl Runs {
             tracing::warn!(target: "dispatcher::workflows", workflow = %id, kind, "workflow has used {warning}");
         }
         if let Some(workflow) = self.workflows.active.get_mut(&id) {
-            workflow.slack = history.steps.len() / EVALUATIONS;
+            workflow.slack = history.ledger.steps.len() / EVALUATIONS;
         }
-        views::progress(history)
+        let History { superseded, .. } = history;
+        causes.into_iter().for_each(|id| engine.annotate(id, Annotation::WriteFirst));
+        superseded.into_iter().for_each(|id| engine.discard(id));
+        engine.annotate(id, Annotation::Progress(progress));
+        Some((action, standing))
     }
 
     /// Returns the tasks to wait for.
     ///
     /// # Errors
-    /// A task cannot be created until the workflow's turn in the returned lane.
+    /// A task cannot be created yet.
     fn perform(
         &mut self,
         engine: &mut Control<'_>,
         turn: &mut Turn<'_>,
         action: Action,
-    ) -> Result<Awaited, Lane> {
-        let (now, id) = (turn.now, turn.position.1);
+    ) -> Result<Awaited, Obstacle> {
+        let (now, id, decider) = (turn.now, turn.position.1, turn.standing.decider);
         let all = |tasks| Ok(Awaited { tasks, needs_all: true });
         match action {
-            Action::Wait(awaited) => Ok(self.wait(engine, turn, awaited)),
+            Action::Wait(awaited) => Ok(awaited),
+            Action::Deliver(deliveries) => {
+                messages::deliver(engine, now, id, deliveries);
+                self.again(turn)
+            }
             Action::Decide(spec) => {
-                let previous = engine.db().get(id).and_then(|run| {
-                    engine.db().steps_of(run).filter(|task| task.is_decision()).last().map(|task| task.id())
-                });
-                let task = self.admit(engine, turn, *spec)?;
-                previous.into_iter().for_each(|id| engine.discard(id));
+                // A decision that replaces another one needs no further space, and may finish the workflow.
+                if decider.is_none() {
+                    self.check_space(engine, turn, &spec).map_err(Obstacle::Space)?;
+                }
+                let task = create(engine, turn, *spec);
+                decider.into_iter().for_each(|id| engine.discard(id));
                 all(vec![task])
             }
-            Action::Create(specs) => {
-                for spec in specs.into_iter().take((*turn.work).max(1)) {
-                    let task = self.admit(engine, turn, spec)?;
-                    deliver_early_signal(engine, now, task);
-                }
-                Ok(self.continue_after_steps(engine, turn))
+            Action::Reconsider(spec, record) => {
+                let task = create(engine, turn, *spec);
+                // Without the new decision, the next leader would find the old one without its obstacle, and finish the workflow.
+                engine.annotate(task, Annotation::WriteFirst);
+                engine.annotate(id, Annotation::Round(record));
+                all(vec![task])
+            }
+            Action::Create(specs) => self.add_steps(engine, turn, specs),
+            Action::Resume(children, round) => {
+                children.into_iter().for_each(|child| engine.resume_child(now, child, round));
+                self.again(turn)
             }
             Action::CancelRun => {
                 _ = engine.cancel(now, id);
@@ -164,10 +186,20 @@ impl Runs {
                 }
                 all(tasks)
             }
-            Action::CleanUp(spec) => {
-                // A cleanup is always admitted. Its registration already occupies about the same space.
-                *turn.room = turn.room.saturating_sub(task_bytes(&spec));
-                all(vec![create_task(engine, now, *spec)])
+            // A cleanup is always admitted. Its registration already occupies about the same space.
+            Action::CleanUp(spec) => all(vec![create(engine, turn, *spec)]),
+            Action::Restart(successor) => {
+                // The decision can be deleted only once it has been written.
+                if let Some(decider) = decider.filter(|id| !engine.db().is_unwritten(*id)) {
+                    signals::carry_over(engine, id, &successor.read_signals);
+                    let names = engine.db().entry_suffixes(Owner::Task(id), REGISTERED);
+                    for name in Vec::from_iter(names.map(|suffix| format!("{REGISTERED}{suffix}"))) {
+                        engine.remove_entry(Owner::Task(id), &name);
+                    }
+                    engine.restart_workflow(id, &successor.payload);
+                    engine.discard(decider);
+                }
+                self.again(turn)
             }
             Action::AwaitAttempts | Action::Finish(_) => {
                 self.postponed.insert(turn.position);
@@ -176,90 +208,97 @@ impl Runs {
         }
     }
 
-    /// Begins to wait for the steps that were just created. Any other action follows in the next turn, after them in the log.
-    fn continue_after_steps(&mut self, engine: &mut Control<'_>, turn: &Turn<'_>) -> Awaited {
-        let id = turn.position.1;
-        let history = engine.db().get(id).and_then(|run| History::load(engine, run));
-        match history.map(|history| (plan(engine, &history), views::progress(&history))) {
-            Some((Action::Wait(awaited), progress)) => {
-                engine.annotate(id, Annotation::Progress(progress));
-                self.wait(engine, turn, awaited)
-            }
-            _ => {
-                self.due.insert(turn.position);
-                Awaited::default()
-            }
-        }
+    /// Continues in the next turn, so that the next action follows this one in the log.
+    fn again<E>(&mut self, turn: &Turn<'_>) -> Result<Awaited, E> {
+        self.due.insert(turn.position);
+        Ok(Awaited::default())
     }
 
-    fn wait(&mut self, engine: &Engine, turn: &Turn<'_>, awaited: Awaited) -> Awaited {
-        if awaited.tasks.iter().filter_map(|id| engine.db().get(*id)).all(|task| task.gate().is_some()) {
-            self.due.extend(self.workflows.throttle.return_pass(turn.account, turn.position.1));
-        }
-        awaited
-    }
-
-    /// Creates the task of a step or a decision, if there is room for it or the workflow gets a pass.
-    fn admit(
+    /// Creates the steps of the latest decision, and begins to wait for them.
+    fn add_steps(
         &mut self,
         engine: &mut Control<'_>,
         turn: &mut Turn<'_>,
-        spec: TaskSpec,
-    ) -> Result<TaskId, Lane> {
-        let bytes = task_bytes(&spec);
-        // The quota of the workflow's own kind has admitted its decisions.
-        let is_work = spec.rules().step.as_ref().is_some_and(|of| of.gate.is_none() && !of.step.is_empty());
-        if is_work && engine.check_quota(&spec.kind, spec.payload.len() as u64).is_err() {
-            let bytes_max = engine.db().settings().quota(&spec.kind).and_then(|quota| quota.bytes);
-            let is_oversized = bytes_max.is_some_and(|max| spec.payload.len() as u64 > max);
-            return Err(Lane::Quota(spec.kind, is_oversized));
+        specs: Vec<TaskSpec>,
+    ) -> Result<Awaited, Obstacle> {
+        let first = specs.first().filter(|_| !turn.standing.is_admitted);
+        if let Some(Err(shortage)) = first.map(|spec| self.check_space(engine, turn, spec)) {
+            // The decisions of the waiting workflows could otherwise fill the log. A later decision requests the steps again.
+            if let Some(decider) = turn.standing.decider.filter(|_| engine.is_over_budget()) {
+                if engine.db().is_unwritten(decider) {
+                    return self.again(turn);
+                }
+                engine.discard(decider);
+                turn.standing.stage.has_decision = engine.db().get(decider).is_some();
+            }
+            return Err(Obstacle::Space(shortage));
         }
-        let left = engine.admit_bytes(*turn.room, &spec, bytes).filter(|_| !engine.is_congested(&spec));
-        if !self.workflows.may_create(engine, turn, left.is_none()) {
-            return Err(Lane::Space(turn.account));
+        for spec in specs.into_iter().take((*turn.work).max(1)) {
+            check_quota(engine, &spec)?;
+            let task = create(engine, turn, spec);
+            deliver_early_signal(engine, turn.now, task);
         }
-        *turn.room = left.unwrap_or(turn.room.saturating_sub(bytes));
-        *turn.work = turn.work.saturating_sub(1);
-        let task = create_task(engine, turn.now, spec);
-        if left.is_none() {
-            engine.annotate(task, Annotation::Unheld);
+        let id = turn.position.1;
+        let history = self.workflows.cache.history(engine, id);
+        match history.map(|history| (plan(engine, &history), views::progress(&history))) {
+            Some((Action::Wait(awaited), progress)) => {
+                engine.annotate(id, Annotation::Progress(progress));
+                Ok(awaited)
+            }
+            // A short timeout must not expire before the gate has received a message that is already there.
+            Some((action @ Action::Deliver(_), _)) => self.perform(engine, turn, action),
+            _ => self.again(turn),
         }
-        Ok(task)
+    }
+
+    fn check_space(&self, engine: &Engine, turn: &Turn<'_>, spec: &TaskSpec) -> Result<(), Shortage> {
+        let Turn {
+            account,
+            has_waited,
+            standing: Standing { stage: Stage { has_begun, .. }, decider, .. },
+            ..
+        } = *turn;
+        if !has_begun && !has_waited && self.workflows.lanes.first(&Lane::Space(account)).is_some() {
+            return Err(Shortage::Budget);
+        }
+        let decision_bytes = decider.and_then(|id| engine.db().get(id)).map_or(0, Task::charged_bytes);
+        engine.check_workflow_space(Applicant { account, has_begun, has_waited, decision_bytes }, spec)
     }
 }
 
-impl Workflows {
-    /// Returns true if a workflow may create a task now. Issues its pass if it needs one.
-    fn may_create(&mut self, engine: &Engine, turn: &Turn<'_>, needs_pass: bool) -> bool {
-        let Self { growth, throttle, .. } = self;
-        let (account, id, begins) = (turn.account, turn.position.1, turn.stage.is_none());
-        let mut is_deferred = false;
-        if engine.overfull_reserve().is_some() {
-            if !growth.has_room(engine, account, begins) || begins && throttle.is_contended(account) {
-                // The furthest workflow needs a pass once there is room again.
-                throttle.return_pass(account, id);
-                return false;
-            }
-        } else if begins {
-            if engine.is_exempt(id) {
-                return true;
-            }
-            is_deferred = engine.is_crowded(account);
-        }
-        (!is_deferred || throttle.take_opening(account))
-            && (!needs_pass || throttle.take_pass(turn.now.at, account, id))
-    }
+/// Returns the tasks that have finished since the last write, with the steps in the order of their outcomes.
+fn unwritten_outcomes(history: &History<'_>) -> Vec<TaskId> {
+    let is_unwritten = |task: &&Task| task.state().is_final() && history.db.is_unwritten(task.id());
+    let mut steps: Vec<_> =
+        history.finished_steps().rev().map(|step| step.task).take_while(is_unwritten).collect();
+    steps.reverse();
+    let others = history.decider.into_iter().chain(history.cleanups.values().copied()).filter(is_unwritten);
+    steps.into_iter().chain(others).map(Task::id).collect()
 }
 
-fn task_bytes(spec: &TaskSpec) -> u64 {
-    record_bytes(spec) + spec.payload.len() as u64
+fn check_quota(engine: &Engine, spec: &TaskSpec) -> Result<(), Obstacle> {
+    let bytes = spec.payload.len() as u64;
+    let is_gate = spec.rules().step.as_ref().is_some_and(|of| of.gate.is_some());
+    if is_gate || engine.check_quota(&spec.kind, bytes).is_ok() {
+        return Ok(());
+    }
+    let bytes_max = engine.db().settings().quota(&spec.kind).and_then(|quota| quota.bytes);
+    Err(Obstacle::Quota(spec.kind.clone(), bytes_max.is_some_and(|max| bytes > max)))
+}
+
+/// Creates a task that has been admitted.
+fn create(engine: &mut Control<'_>, turn: &mut Turn<'_>, spec: TaskSpec) -> TaskId {
+    *turn.room = turn.room.saturating_sub(record_bytes(&spec) + spec.payload.len() as u64);
+    *turn.work = turn.work.saturating_sub(1);
+    create_task(engine, turn.now, spec)
 }
 
 fn finish(engine: &mut Control<'_>, now: Now, id: TaskId, workflow: Workflow, conclusion: Conclusion) {
     let Conclusion { state, note, result, error, retry_blocker } = conclusion;
     let record = engine.db().get(id).and_then(|run| run.run.as_deref());
     if let Some(record) = record.filter(|_| retry_blocker.is_some()).cloned() {
-        engine.annotate(id, Annotation::Round(RunRecord { retry_refusal: retry_blocker, ..record }));
+        engine
+            .annotate(id, Annotation::Round(Box::new(RunRecord { retry_refusal: retry_blocker, ..record })));
     }
     engine.annotate(id, if result.is_some() { Annotation::Result(result) } else { Annotation::Error(error) });
     engine.annotate(id, Annotation::Progress(Progress::default()));

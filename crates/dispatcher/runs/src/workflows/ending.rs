@@ -1,15 +1,15 @@
-//! The final state of a workflow, and the round that a retry begins.
+//! The final state of a workflow.
 
 use std::time::Duration;
 
-use proto::TaskId;
 use proto::task::TaskState;
 use proto::worker::{RESULT_BYTES_MAX, TaskError};
-use proto::workflow::{Continuation, STEPS_MAX};
-use task_engine::{Annotation, Control, Engine, span};
-use task_store::{RunRecord, Task};
+use proto::workflow::{Continuation, Successor};
+use task_engine::{Engine, span};
+use task_store::Task;
 
 use super::history::{History, Step};
+use super::{messages, retry};
 use crate::finish::step_failure;
 
 /// Number of pending cleanups that a workflow's note names.
@@ -19,9 +19,17 @@ const CLEANUPS_NAMED: usize = 3;
 #[derive(Debug)]
 pub(super) enum Ending {
     Succeeded(Option<String>),
+    Restart(Successor),
     Failed(TaskError),
     /// The workflow was cancelled or has timed out, in this round or in the one whose cleanups it completes.
     Stopped,
+}
+
+impl Ending {
+    /// Returns true if the cleanups for failures do not run.
+    pub(super) const fn is_success(&self) -> bool {
+        matches!(self, Self::Succeeded(_) | Self::Restart(_))
+    }
 }
 
 /// The final state of a workflow and its details.
@@ -35,14 +43,19 @@ pub(super) struct Conclusion {
 }
 
 /// Returns the reason why a workflow creates no further steps, if any. It can change only while a step or a decision is
-/// unfinished, so the selection of cleanups is stable.
+/// unfinished, or if a restart is cancelled, so no cleanup that has been selected is dropped.
 pub(super) fn ending(engine: &Engine, history: &History<'_>) -> Option<Ending> {
     let failed = |message: String| {
         let mut error = TaskError::default();
         error.message = message;
         Some(Ending::Failed(error))
     };
-    match history.decision.as_ref().map(|decision| &decision.then) {
+    let is_running = history.run.state() == TaskState::Running;
+    match history.continuation() {
+        _ if messages::overtaken(history).is_some() => return None,
+        Some(Continuation::Restart(successor)) if is_running => {
+            return Some(Ending::Restart(successor.clone()));
+        }
         Some(Continuation::Succeed(Some(result))) if result.len() > RESULT_BYTES_MAX => {
             return failed(format!(
                 "the workflow's result is too large ({} bytes, maximum {RESULT_BYTES_MAX}): put the data on \
@@ -54,7 +67,7 @@ pub(super) fn ending(engine: &Engine, history: &History<'_>) -> Option<Ending> {
         Some(Continuation::Fail(error, _)) => return Some(Ending::Failed(error.clone())),
         _ => {}
     }
-    if let Some(Step { name, .. }) = history.steps.iter().find(|step| step.has_lost_result()) {
+    if let Some(Step { name, .. }) = history.ledger.lost.and_then(|position| history.step_at(position)) {
         return failed(format!(
             "step {name} succeeded, but the task log had no room for its result; a retry repeats that step"
         ));
@@ -66,9 +79,7 @@ pub(super) fn ending(engine: &Engine, history: &History<'_>) -> Option<Ending> {
     if let Some(decider) = history.decider.filter(|task| task.first_outcome().is_failure()) {
         return engine.error_of_step(decider.id()).map(Ending::Failed);
     }
-    let is_stopped = history.run.state() != TaskState::Running
-        || history.record.cleans_up.is_some()
-        || !history.cleanups.is_empty();
+    let is_stopped = !is_running || history.record.cleans_up.is_some() || history.has_begun_cleanups();
     is_stopped.then_some(Ending::Stopped)
 }
 
@@ -80,7 +91,10 @@ pub(super) fn conclude(
 ) -> Conclusion {
     let (run, record) = (history.run, history.record);
     let (mut state, mut note, mut result, mut error) = match ending {
-        Ending::Succeeded(result) => (TaskState::Succeeded, None, result, None),
+        Ending::Succeeded(result) => (TaskState::Succeeded, unread_note(history), result, None),
+        Ending::Restart(_) => {
+            (TaskState::Failed, Some("the workflow did not restart".to_owned()), None, None)
+        }
         Ending::Failed(error) => (TaskState::Failed, Some(failure_note(history, &error)), None, Some(error)),
         Ending::Stopped if record.is_timed_out => {
             let timeout = span(Duration::from_millis(run.spec.run_timeout_ms.unwrap_or(0)));
@@ -100,21 +114,20 @@ pub(super) fn conclude(
             // Only failures are listed as needing attention.
             state = if was_requested { TaskState::Cancelled } else { TaskState::Failed };
         }
-        note = Some(cleanup_notes(pending).chain(note).collect::<Vec<_>>().join("; "));
+        let cleanups = cleanup_notes(pending).collect::<Vec<_>>().join("; ");
         (result, error) = (None, error.filter(|_| state == TaskState::Failed));
+        // The application has to tell this from a complete rollback.
+        error.iter_mut().for_each(|error| error.message = format!("{cleanups}; {}", error.message));
+        note = Some(note.map_or_else(|| cleanups.clone(), |note| format!("{cleanups}; {note}")));
     }
-    let retry_blocker = match failed_step(history).filter(|step| history.has_successor(step)) {
-        _ if state == TaskState::Succeeded => None,
-        _ if !history.cleanups.is_empty() => pending.is_empty().then(|| "its cleanups have run".to_owned()),
-        Some(step) => Some(format!(
-            "steps have started since step {} failed, and may have compensated for it",
-            step.name
-        )),
-        // The workflow's record lists these steps.
-        None => (record.replaced.len() + record.revived.len() + affected_steps(history).count() > STEPS_MAX)
-            .then(|| format!("its retries would repeat more than {STEPS_MAX} steps in total")),
-    };
+    let retry_blocker =
+        (state != TaskState::Succeeded).then(|| retry::blocker(history, !pending.is_empty())).flatten();
     Conclusion { state, note, result, error, retry_blocker }
+}
+
+fn unread_note(history: &History<'_>) -> Option<String> {
+    let count = messages::unread(history.db, history.run.id()).count();
+    (count > 0).then(|| format!("the workflow returned with {}", text::plural(count, "unread message")))
 }
 
 fn failure_note(history: &History<'_>, error: &TaskError) -> String {
@@ -138,40 +151,7 @@ fn cleanup_notes(pending: &[(&str, Option<&Task>)]) -> impl Iterator<Item = Stri
 }
 
 /// Returns the step whose failure made the workflow fail.
-pub(super) fn failed_step<'a, 'b>(history: &'b History<'a>) -> Option<&'b Step<'a>> {
-    let Continuation::Fail(_, Some(name)) = &history.decision.as_ref()?.then else { return None };
+pub(super) fn failed_step<'a>(history: &History<'a>) -> Option<Step<'a>> {
+    let Continuation::Fail(_, Some(name)) = history.continuation()? else { return None };
     history.step(name).filter(|step| step.outcome.is_some_and(|state| state != TaskState::Succeeded))
-}
-
-/// Returns the steps that a retry repeats. An outage fails concurrent steps together, although the outcome names only one of them.
-fn affected_steps<'a, 'b>(history: &'b History<'a>) -> impl Iterator<Item = &'b Step<'a>> {
-    let has_failed_step = failed_step(history).is_some();
-    history.steps.iter().filter(move |step| match step.outcome {
-        Some(TaskState::Succeeded) | None => step.has_lost_result(),
-        Some(state) => (has_failed_step || state == TaskState::Cancelled) && !history.has_successor(step),
-    })
-}
-
-/// Begins the next round of a retried workflow. Once a cleanup has started, a round only completes the cleanups. Otherwise the
-/// affected steps are removed from the history, so that the next decision adds them again.
-pub(crate) fn next_round(engine: &mut Control<'_>, id: TaskId) {
-    let Some(history) = engine.db().get(id).and_then(|run| History::load(engine, run)) else { return };
-    let last = history.record;
-    let mut next = RunRecord {
-        round: last.round + 1,
-        replaced: last.replaced.clone(),
-        revived: last.revived.clone(),
-        ..RunRecord::default()
-    };
-    if history.cleanups.is_empty() {
-        for Step { task, .. } in affected_steps(&history) {
-            let has_succeeded_late = task.state() == TaskState::Succeeded && !task.has_lost_result();
-            if has_succeeded_late { &mut next.revived } else { &mut next.replaced }.push(task.order());
-        }
-        next.replaced.sort_unstable();
-    } else {
-        next.cleans_up = last.cleans_up.or(Some(last.round));
-    }
-    engine.annotate(id, Annotation::Error(None));
-    engine.annotate(id, Annotation::Round(next));
 }

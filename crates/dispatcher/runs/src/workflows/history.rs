@@ -1,26 +1,15 @@
-//! The stored state of a workflow, and its form for workers.
+//! The stored state of a workflow.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proto::TaskId;
 use proto::task::TaskState;
-use proto::worker::Unavailable;
-use proto::workflow::{Decision, HISTORY_BYTES_MAX, Registration, Replay, ReplayedStep, STEPS_MAX};
+use proto::workflow::{Cleanup, Continuation, Decision, HISTORY_BYTES_MAX, Registration, STEPS_MAX};
 use task_engine::Engine;
-use task_store::{Owner, Returned, RunRecord, Task};
+use task_store::{Database, RunRecord, Task};
 
-/// The name prefix of a workflow's entries that each contain the [`Registration`] of one decision.
-const REGISTERED: &str = "registered/";
-
-/// The name of a step's entry that contains its error, if a late success has replaced that.
-pub(super) const FIRST_ERROR: &str = "error";
-
-/// Size of a step, value or cleanup in the history without its name and content, in bytes.
-const ITEM_BYTES: usize = 100;
-
-/// Size of an error in the history, in bytes. It is fixed, so that a late success cannot shrink the history.
-const ERROR_BYTES: usize = 750;
+use super::ledger::{Ledger, Role};
 
 /// A step other than a cleanup.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +20,7 @@ pub(super) struct Step<'a> {
     pub(super) outcome: Option<TaskState>,
 }
 
-impl Step<'_> {
+impl<'a> Step<'a> {
     pub(super) fn has_lost_result(&self) -> bool {
         self.outcome == Some(TaskState::Succeeded) && self.task.has_lost_result()
     }
@@ -40,16 +29,25 @@ impl Step<'_> {
     pub(super) fn precedes(&self, other: &Task) -> bool {
         self.outcome.is_some() && self.task.outcome_order() < other.order()
     }
+
+    /// Returns the topic if the step receives a message.
+    pub(super) fn topic(&self) -> Option<&'a str> {
+        self.task.gate()?.topic.as_deref()
+    }
 }
 
-/// All state that the log contains about one workflow.
+/// Returns the position of a finished step's outcome among the workflow's events.
+pub(super) fn sequence(task: &Task) -> u64 {
+    task.gate().and_then(|gate| gate.received.as_ref()?.sequence).unwrap_or(task.outcome_order())
+}
+
+/// All state that the log contains about one workflow, except for its signals, messages and published values.
 #[derive(Debug)]
 pub(super) struct History<'a> {
+    pub(super) db: &'a Database,
     pub(super) run: &'a Task,
     pub(super) record: &'a RunRecord,
-    /// The steps that no retry has replaced, oldest first.
-    pub(super) steps: Vec<Step<'a>>,
-    positions: BTreeMap<&'a str, usize>,
+    pub(super) ledger: Cow<'a, Ledger>,
     /// The latest task of each cleanup that has one.
     pub(super) cleanups: BTreeMap<&'a str, &'a Task>,
     /// The task of the latest decision, and its result if it has succeeded.
@@ -57,123 +55,113 @@ pub(super) struct History<'a> {
     pub(super) decision: Option<Cow<'a, Decision>>,
     /// The tasks of earlier decisions.
     pub(super) superseded: Vec<TaskId>,
-    /// The registrations of all decisions.
-    pub(super) registered: Registration,
-    /// The name and the value of the entry that the latest decision still needs.
-    pub(super) unstored: Option<(String, Registration)>,
-    pub(super) bytes: usize,
 }
 
 impl<'a> History<'a> {
-    /// Returns `None` if the task is not a run.
+    /// Reads a history without the [cache](super::cache). Returns `None` if the task is not a run.
     pub(super) fn load(engine: &'a Engine, run: &'a Task) -> Option<Self> {
-        let record = run.run.as_deref()?;
-        let mut history = Self {
-            run,
-            record,
-            steps: Vec::new(),
-            positions: BTreeMap::new(),
-            cleanups: BTreeMap::new(),
-            decider: None,
-            decision: None,
-            superseded: Vec::new(),
-            registered: Registration::default(),
-            unstored: None,
-            bytes: 0,
-        };
-        for (task, of) in engine.db().steps_of(run).filter_map(|task| Some((task, task.step_of()?))) {
+        let (record, mut ledger) = (run.run.as_deref()?, Ledger::default());
+        ledger.update(engine, run, record);
+        Some(Self::new(engine, run, record, Cow::Owned(ledger)))
+    }
+
+    /// Combines an updated ledger with the workflow's decisions and cleanups.
+    pub(super) fn new(
+        engine: &'a Engine,
+        run: &'a Task,
+        record: &'a RunRecord,
+        ledger: Cow<'a, Ledger>,
+    ) -> Self {
+        let (db, mut cleanups, mut decider, mut superseded) =
+            (engine.db(), BTreeMap::new(), None, Vec::new());
+        let tasks = ledger.others.iter().filter_map(|id| db.get(*id));
+        for (task, of) in tasks.filter_map(|task| Some((task, task.step_of()?))) {
             if task.is_cleanup() {
-                history.cleanups.insert(&of.step, task);
-            } else if !task.is_decision() {
-                history.add_step(engine, &of.step, task);
+                cleanups.insert(of.step.as_str(), task);
             } else if of.round == record.cleans_up.unwrap_or(record.round) {
-                history.superseded.extend(history.decider.replace(task).map(Task::id));
+                superseded.extend(decider.replace(task).map(Task::id));
             } else {
-                history.superseded.push(task.id());
+                superseded.push(task.id());
             }
         }
-        let succeeded = history.decider.filter(|task| task.first_outcome() == TaskState::Succeeded);
-        history.decision = succeeded.and_then(|task| engine.decision_of(task));
-        history.load_registrations(engine);
-        Some(history)
+        let succeeded = decider.filter(|task| task.first_outcome() == TaskState::Succeeded);
+        let decision = succeeded.and_then(|task| engine.decision_of(task));
+        Self { db, run, record, ledger, cleanups, decider, decision, superseded }
     }
 
-    fn add_step(&mut self, engine: &Engine, name: &'a str, task: &'a Task) {
-        if self.record.replaced.binary_search(&task.order()).is_ok() {
-            return;
-        }
-        let state =
-            if self.record.revived.contains(&task.order()) { task.state() } else { task.first_outcome() };
-        let outcome = state.is_final().then_some(state);
-        self.bytes += ITEM_BYTES + name.len() + task.spec.kind.len();
-        self.bytes += match (outcome, task.returned.as_deref()) {
-            (Some(TaskState::Succeeded), Some(Returned::Entry)) => {
-                engine.step_result(task.id()).ok().flatten().map_or(0, |result| result.len())
-            }
-            (Some(TaskState::Succeeded), returned) => returned.map_or(0, Returned::bytes),
-            (Some(_), _) => ERROR_BYTES,
-            (None, _) => 0,
-        };
-        self.positions.insert(name, self.steps.len());
-        self.steps.push(Step { name, task, outcome });
+    /// Returns the end of the latest decision, if that has succeeded.
+    pub(super) fn continuation(&self) -> Option<&Continuation> {
+        self.decision.as_ref().map(|decision| &decision.then)
     }
 
-    fn load_registrations(&mut self, engine: &Engine) {
-        let (owner, mut count) = (Owner::Task(self.run.id()), 0);
-        for name in engine.db().entry_names(owner).filter(|name| name.starts_with(REGISTERED)) {
-            self.register(engine.db().entry(owner, name).unwrap_or_default());
-            count += 1;
-        }
-        let new = self.decision.as_ref().map(|decision| self.unknown(&decision.registers));
-        if let Some(new) = new.filter(|new| !new.is_empty()) {
-            self.register(new.clone());
-            self.unstored = Some((format!("{REGISTERED}{count:06}"), new));
-        }
-    }
-
-    fn register(&mut self, new: Registration) {
-        let values = new.values.iter().map(|(name, value)| name.len() + value.len());
-        let cleanups = new.cleanups.iter().map(|it| it.name.len() + it.task.payload.len());
-        self.bytes += values.chain(cleanups).map(|bytes| ITEM_BYTES + bytes).sum::<usize>();
-        self.registered.version = self.registered.version.or(new.version);
-        self.registered.values.extend(new.values);
-        self.registered.cleanups.extend(new.cleanups);
-    }
-
-    /// Returns the parts of a registration that the workflow does not have yet.
-    pub(super) fn unknown(&self, new: &Registration) -> Registration {
-        let known = &self.registered;
-        let cleanups: BTreeSet<_> = known.cleanups.iter().map(|it| &it.name).collect();
-        let values = new.values.iter().filter(|(name, _)| !known.values.contains_key(*name));
-        Registration {
-            version: new.version.filter(|_| known.version.is_none()),
+    /// Returns the parts of the latest decision's registration that have not been stored, if there are any.
+    pub(super) fn unstored(&self) -> Option<Registration> {
+        let new = &self.decision.as_ref()?.registers;
+        let is_new = |name: &str| !self.ledger.roles.contains_key(name);
+        let values = new.values.iter().filter(|(name, _)| is_new(name));
+        let unknown = Registration {
+            version: new.version.filter(|_| self.version().is_none()),
             values: values.map(|(name, value)| (name.clone(), value.clone())).collect(),
-            cleanups: new.cleanups.iter().filter(|it| !cleanups.contains(&it.name)).cloned().collect(),
-        }
+            cleanups: new.cleanups.iter().filter(|it| is_new(&it.name)).cloned().collect(),
+        };
+        (!unknown.is_empty()).then_some(unknown)
     }
 
-    pub(super) fn step(&self, name: &str) -> Option<&Step<'a>> {
-        self.steps.get(*self.positions.get(name)?)
+    pub(super) fn version(&self) -> Option<u32> {
+        self.ledger.registrations.iter().find_map(|registration| registration.version)
+    }
+
+    /// Returns the registered cleanups, in the order in which they run.
+    pub(super) fn registered_cleanups(&self) -> impl Iterator<Item = &Cleanup> {
+        self.ledger.registrations.iter().flat_map(|registration| &registration.cleanups).rev()
+    }
+
+    /// Returns true if a cleanup has started, and no retry was forced since.
+    pub(super) fn has_begun_cleanups(&self) -> bool {
+        let from = self.record.forced_round.unwrap_or(0);
+        self.cleanups.values().filter_map(|task| task.step_of()).any(|of| of.round >= from)
+    }
+
+    /// Returns the step at a position of [`Ledger::steps`].
+    pub(super) fn step_at(&self, position: usize) -> Option<Step<'a>> {
+        let (id, outcome) = *self.ledger.steps.get(position)?;
+        let task = self.db.get(id)?;
+        Some(Step { name: &task.step_of()?.step, task, outcome })
+    }
+
+    pub(super) fn step(&self, name: &str) -> Option<Step<'a>> {
+        let Role::Step(position) = *self.ledger.roles.get(name)? else { return None };
+        self.step_at(position)
+    }
+
+    /// Returns the steps that no retry has replaced, oldest first.
+    pub(super) fn steps(&self) -> impl DoubleEndedIterator<Item = Step<'a>> {
+        (0..self.ledger.steps.len()).filter_map(|position| self.step_at(position))
+    }
+
+    /// Returns the finished steps, in the order of their outcomes.
+    pub(super) fn finished_steps(&self) -> impl DoubleEndedIterator<Item = Step<'a>> {
+        self.ledger.finished.iter().filter_map(|position| self.step_at(*position))
+    }
+
+    /// Returns the unfinished steps, oldest first.
+    pub(super) fn open_steps(&self) -> impl Iterator<Item = Step<'a>> {
+        self.ledger.open.iter().filter_map(|position| self.step_at(*position))
     }
 
     /// Returns true if a step was created after `step` had finished, so that it may be a reaction.
     pub(super) fn has_successor(&self, step: &Step<'_>) -> bool {
-        self.steps.last().is_some_and(|last| step.precedes(last.task))
+        self.steps().next_back().is_some_and(|last| step.precedes(last.task))
     }
 
     /// Returns the tasks of the steps and of the latest decision.
     pub(super) fn tasks(&self) -> impl Iterator<Item = &'a Task> {
-        self.steps.iter().map(|step| step.task).chain(self.decider)
+        self.steps().map(|step| step.task).chain(self.decider)
     }
 
     /// Returns the number of steps and cleanups.
     pub(super) fn count(&self) -> usize {
-        self.steps.len() + self.registered.cleanups.len()
-    }
-
-    /// Returns the number of steps that have finished.
-    pub(super) fn finished_count(&self) -> usize {
-        self.steps.iter().filter(|step| step.outcome.is_some()).count()
+        self.ledger.steps.len() + self.ledger.cleanup_count
     }
 
     /// Names the limit of which the workflow has used more than half.
@@ -181,7 +169,8 @@ impl<'a> History<'a> {
         if self.count() > STEPS_MAX / 2 {
             return Some(format!("over half of the limit of {STEPS_MAX} steps"));
         }
-        (self.bytes > HISTORY_BYTES_MAX / 2).then(|| "over half of the limit of 2 MiB of history".to_owned())
+        (self.ledger.bytes > HISTORY_BYTES_MAX / 2)
+            .then(|| "over half of the limit of 2 MiB of history".to_owned())
     }
 
     /// Returns the limit that the workflow exceeds if it gets `new` more steps.
@@ -189,7 +178,8 @@ impl<'a> History<'a> {
         if self.count() + new > STEPS_MAX {
             return Some(ExceededLimit::Steps);
         }
-        (self.bytes > HISTORY_BYTES_MAX).then_some(ExceededLimit::History { bytes: self.bytes })
+        let bytes = self.ledger.bytes;
+        (bytes > HISTORY_BYTES_MAX).then_some(ExceededLimit::History { bytes })
     }
 }
 
@@ -208,35 +198,4 @@ pub enum ExceededLimit {
         /// The size of the history.
         bytes: usize,
     },
-}
-
-/// Returns the state that a decision replays, and its size in bytes. Returns `None` if the task is not a decision.
-pub fn replay(engine: &Engine, task: &Task) -> Option<Result<(Replay, usize), ExceededLimit>> {
-    let run = engine.db().run_of(task).filter(|_| task.is_decision())?;
-    let history = History::load(engine, run)?;
-    if let Some(problem) = history.exceeded_limit(0) {
-        return Some(Err(problem));
-    }
-    let History { mut steps, registered: Registration { version, values, cleanups }, bytes, .. } = history;
-    steps.sort_by_key(|step| step.outcome.map_or(u64::MAX, |_| step.task.outcome_order()));
-    let steps = steps.iter().map(|step| replayed(engine, step)).collect();
-    let cleanups = cleanups.into_iter().map(|it| it.name).collect();
-    Some(Ok((Replay { run: run.id(), version, values, cleanups, steps }, bytes)))
-}
-
-fn replayed(engine: &Engine, step: &Step<'_>) -> ReplayedStep {
-    let id = step.task.id();
-    let has_succeeded = step.outcome == Some(TaskState::Succeeded);
-    let error = || engine.db().entry(Owner::Task(id), FIRST_ERROR).or_else(|| engine.error_of_step(id));
-    let mut error = (step.outcome.is_some() && !has_succeeded).then(error).flatten();
-    error.iter_mut().for_each(|error| error.traceback = None);
-    ReplayedStep {
-        name: step.name.to_owned(),
-        kind: step.task.spec.kind.clone(),
-        id,
-        state: step.outcome,
-        result: has_succeeded.then(|| engine.step_result(id).ok()).flatten().flatten(),
-        error,
-        unavailable: step.has_lost_result().then_some(Unavailable::Expired),
-    }
 }

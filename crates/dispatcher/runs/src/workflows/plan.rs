@@ -2,13 +2,14 @@
 
 use proto::TaskId;
 use proto::task::{TaskSpec, TaskState};
-use proto::workflow::{Cleanup, Continuation};
+use proto::workflow::{Cleanup, Continuation, Successor};
 use task_engine::Engine;
-use task_store::Task;
+use task_store::{RunRecord, Task};
 
 use super::Awaited;
 use super::ending::{Conclusion, Ending, conclude, ending};
 use super::history::History;
+use super::messages::{self, Delivery};
 use super::tasks;
 
 #[derive(Debug)]
@@ -16,6 +17,12 @@ pub(super) enum Action {
     Wait(Awaited),
     /// Creates the task of the next decision.
     Decide(Box<TaskSpec>),
+    /// Creates the task of a decision that replaces a finishing one, and stores this record, which withdraws a timeout.
+    Reconsider(Box<TaskSpec>, Box<RunRecord>),
+    /// Passes unread messages to the awaited steps.
+    Deliver(Vec<Delivery>),
+    /// Retries these children in this round.
+    Resume(Vec<TaskId>, u32),
     /// Creates the missing steps of the latest decision.
     Create(Vec<TaskSpec>),
     /// Cancels the workflow, because its decision was cancelled.
@@ -25,6 +32,7 @@ pub(super) enum Action {
     /// Waits until the attempts of finished steps have terminated, which a late success can leave behind.
     AwaitAttempts,
     CleanUp(Box<TaskSpec>),
+    Restart(Successor),
     Finish(Box<Conclusion>),
 }
 
@@ -32,8 +40,23 @@ pub(super) fn plan(engine: &Engine, history: &History<'_>) -> Action {
     if let Some(ending) = ending(engine, history) {
         return wind_down(history, ending);
     }
-    let decide = || Action::Decide(Box::new(tasks::decision(history)));
-    let Some(decider) = history.decider else { return decide() };
+    let decide = |seen| Action::Decide(Box::new(tasks::decision(history, seen)));
+    let Some(decider) = history.decider else {
+        // In a new round, the only finished tasks without an outcome are the children that it retries.
+        let children = history.open_steps().map(|step| step.task).filter(|task| task.state().is_final());
+        let children: Vec<_> = children.map(Task::id).collect();
+        return if children.is_empty() {
+            decide(None)
+        } else {
+            Action::Resume(children, history.record.round)
+        };
+    };
+    if let Some(step) = messages::overtaken(history) {
+        let mut record = Box::new(history.record.clone());
+        record.replaced.push(step.task.order());
+        record.replaced.sort_unstable();
+        return Action::Reconsider(Box::new(tasks::decision(history, tasks::seen_before(decider))), record);
+    }
     let Some(decision) = &history.decision else {
         return if decider.first_outcome().is_final() { Action::CancelRun } else { wait_for(decider) };
     };
@@ -45,12 +68,19 @@ pub(super) fn plan(engine: &Engine, history: &History<'_>) -> Action {
     let (names, needs_all) = match &decision.then {
         Continuation::All(names) => (&names[..], true),
         Continuation::Any(names) => (&names[..], false),
-        Continuation::Succeed(_) | Continuation::Fail(..) => (&[][..], true),
+        _ => (&[][..], true),
     };
     let open = names.iter().filter_map(|name| history.step(name)).filter(|step| step.outcome.is_none());
-    let tasks: Vec<_> = open.map(|step| step.task.id()).collect();
-    let is_satisfied = tasks.is_empty() || !needs_all && tasks.len() < names.len();
-    if is_satisfied { decide() } else { Action::Wait(Awaited { tasks, needs_all }) }
+    let open: Vec<_> = open.collect();
+    if open.is_empty() || !needs_all && open.len() < names.len() {
+        return decide(decision.seen);
+    }
+    match messages::deliveries(history, &open, needs_all) {
+        deliveries if deliveries.is_empty() => {
+            Action::Wait(Awaited { tasks: open.iter().map(|step| step.task.id()).collect(), needs_all })
+        }
+        deliveries => Action::Deliver(deliveries),
+    }
 }
 
 fn wind_down(history: &History<'_>, ending: Ending) -> Action {
@@ -59,7 +89,7 @@ fn wind_down(history: &History<'_>, ending: Ending) -> Action {
         return Action::Stop(open);
     }
     let mut pending = Vec::new();
-    for cleanup in required_cleanups(history, matches!(ending, Ending::Succeeded(_))) {
+    for cleanup in required_cleanups(history, ending.is_success()) {
         let task = cleanup_task(history, cleanup);
         match task.map(|task| (task, cleanup_outcome(history, task))) {
             Some((_, TaskState::Succeeded)) => {}
@@ -75,12 +105,18 @@ fn wind_down(history: &History<'_>, ending: Ending) -> Action {
             _ => pending.push((cleanup.name.as_str(), task)),
         }
     }
-    Action::Finish(Box::new(conclude(history, ending, &pending)))
+    match ending {
+        Ending::Restart(successor) if pending.is_empty() => Action::Restart(successor),
+        ending => Action::Finish(Box::new(conclude(history, ending, &pending))),
+    }
 }
 
 /// Returns the cleanups that the outcome of a workflow requires, in the order in which they run.
-fn required_cleanups<'a>(history: &'a History<'_>, has_succeeded: bool) -> impl Iterator<Item = &'a Cleanup> {
-    history.registered.cleanups.iter().rev().filter(move |it| !(it.only_on_failure && has_succeeded))
+pub(super) fn required_cleanups<'a>(
+    history: &'a History<'_>,
+    has_succeeded: bool,
+) -> impl Iterator<Item = &'a Cleanup> {
+    history.registered_cleanups().filter(move |it| !(it.only_on_failure && has_succeeded))
 }
 
 /// Returns the task of a cleanup, unless it is an unsuccessful one that a retry of the workflow repeats.

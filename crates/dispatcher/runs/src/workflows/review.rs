@@ -4,40 +4,61 @@ use std::collections::BTreeMap;
 
 use proto::gate::check_name;
 use proto::job::PAYLOAD_BYTES_MAX;
+use proto::level::Feature;
 use proto::task::{Rules, TaskSpec};
 use proto::worker::{TaskError, WorkerEnd, WorkerOutcome};
-use proto::workflow::{Continuation, Decision, STEPS_MAX, VALUE_BYTES_MAX, Work};
+use proto::workflow::{
+    Continuation, DEPTH_MAX, Decision, PUBLISHED_BYTES_MAX, PUBLISHED_MAX, STEPS_MAX, VALUE_BYTES_MAX, Work,
+};
 use task_engine::{Control, Engine, WorkerSync, check_record_size};
 use task_store::{Owner, Task};
 
-use super::history::{FIRST_ERROR, History};
+use super::history::History;
+use super::ledger::Role;
+use super::published;
+use super::replay::FIRST_ERROR;
 use super::tasks::BACKOFF_MS_MAX;
+use crate::Runs;
 
-/// Turns the invalid decisions in a worker's request into failed attempts. Call this before the engine handles the request.
-pub fn review_decisions(engine: &mut Control<'_>, sync: &mut WorkerSync) {
-    for end in &mut sync.request.ends {
-        let is_in_workflow = engine.db().get(end.attempt.task).is_some_and(Task::is_in_workflow);
-        let Some(task) = is_in_workflow.then(|| engine.task_of_end(&sync.id, end)).flatten() else {
-            continue;
-        };
-        if task.is_decision() {
-            review(engine, task, end);
-        } else if end.outcome == WorkerOutcome::Succeeded && task.state().is_final() && !task.has_succeeded()
-        {
-            // The late result replaces the error, which decisions may have seen.
-            let (id, error) = (task.id(), engine.error_of_step(task.id()).unwrap_or_default());
-            engine.put_entry(Owner::Task(id), FIRST_ERROR, &error);
+/// Maximum length of the cursor that a worker returns, in bytes.
+const CURSOR_BYTES_MAX: usize = 128;
+
+impl Runs {
+    /// Turns the invalid decisions in a worker's request into failed attempts. Call this before the engine handles the request.
+    pub fn review_decisions(&mut self, engine: &mut Control<'_>, sync: &mut WorkerSync) {
+        for end in &mut sync.request.ends {
+            let is_in_workflow = engine.db().get(end.attempt.task).is_some_and(Task::is_in_workflow);
+            let Some(task) = is_in_workflow.then(|| engine.task_of_end(&sync.id, end)).flatten() else {
+                continue;
+            };
+            if task.is_decision() {
+                let (run, cache) = (engine.db().run_of(task).map(Task::id), &mut self.workflows.cache);
+                let cursor =
+                    end.decided.as_deref_mut().and_then(|decided| decided.as_mut().ok()?.cached.take());
+                review(engine, run.and_then(|id| cache.history(engine, id)), task, end);
+                if let Some((id, cursor)) = run.zip(cursor.filter(|cursor| cursor.len() <= CURSOR_BYTES_MAX))
+                    && end.outcome == WorkerOutcome::Succeeded
+                {
+                    cache.set_cursor(id, sync.id.incarnation, cursor);
+                }
+            } else if end.outcome == WorkerOutcome::Succeeded
+                && task.state().is_final()
+                && !task.has_succeeded()
+            {
+                // The late result replaces the error, which decisions may have seen.
+                let (id, error) = (task.id(), engine.error_of_step(task.id()).unwrap_or_default());
+                engine.put_entry(Owner::Task(id), FIRST_ERROR, &error);
+            }
         }
     }
 }
 
-fn review(engine: &Engine, task: &Task, end: &mut WorkerEnd) {
+fn review(engine: &Engine, history: Option<History<'_>>, task: &Task, end: &mut WorkerEnd) {
     (end.result, end.snoozed, end.checkpoint) = (None, false, None);
     end.retry_after_ms = end.retry_after_ms.map(|ms| ms.min(BACKOFF_MS_MAX));
     if end.outcome != WorkerOutcome::Succeeded {
         return;
     }
-    let history = engine.db().run_of(task).and_then(|run| History::load(engine, run));
     let checked = match (end.decided.as_deref(), history) {
         (Some(Ok(decision)), Some(history)) => check(engine, &history, task, decision),
         (Some(Err(problem)), _) => Err(problem.clone()),
@@ -58,7 +79,12 @@ fn check(engine: &Engine, history: &History<'_>, decider: &Task, decision: &Deci
     if decision.registers.cleanups.len() > STEPS_MAX {
         return Err(proto::workflow::too_many_steps());
     }
+    check_features(engine, decision)?;
+    check_published(history, decision)?;
     let added = check_names(history, decision)?;
+    if let Some(cleanup) = decision.registers.cleanups.iter().find(|it| it.task.rules().workflow) {
+        return Err(format!("cleanup {} cannot be a workflow", cleanup.name));
+    }
     if let Some((name, value)) = decision.registers.values.iter().find(|(_, it)| it.len() > VALUE_BYTES_MAX) {
         return Err(format!("value {name} is too large ({} bytes, maximum {VALUE_BYTES_MAX})", value.len()));
     }
@@ -66,11 +92,17 @@ fn check(engine: &Engine, history: &History<'_>, decider: &Task, decision: &Deci
         check_task(engine, history.run, task).map_err(|problem| format!("step {name}: {problem}"))?;
     }
     for step in &decision.steps {
-        if let Work::Gate(gate) = &step.work
-            && gate.wait_ms.map_or(gate.signal.is_none(), |ms| ms > Rules::DELAY_MS_MAX)
-        {
+        let Work::Gate(gate) = &step.work else { continue };
+        if gate.wait_ms.map_or(proto::gate::event(gate).is_none(), |ms| ms > Rules::DELAY_MS_MAX) {
             return Err(format!("step {}: the duration is out of range: expected up to 10 years", step.name));
         }
+        gate.topic
+            .as_deref()
+            .map_or(Ok(()), check_name)
+            .map_err(|error| format!("step {}: topic: {error}", step.name))?;
+    }
+    if let Continuation::Restart(successor) = &decision.then {
+        check_payload(successor.payload.len()).map_err(|problem| format!("restart: {problem}"))?;
     }
     let (Continuation::Any(names) | Continuation::All(names)) = &decision.then else { return Ok(()) };
     let is_step = |name: &String| history.step(name).is_some() || added.get(name.as_str()) == Some(&STEP);
@@ -90,6 +122,50 @@ fn check(engine: &Engine, history: &History<'_>, decider: &Task, decision: &Deci
     Ok(())
 }
 
+/// Checks that every member that may become the leader can continue from the decision.
+fn check_features(engine: &Engine, decision: &Decision) -> Result<(), String> {
+    let receives =
+        decision.steps.iter().any(|step| matches!(&step.work, Work::Gate(gate) if gate.topic.is_some()));
+    let features = [
+        (receives, Feature::Messages),
+        (!decision.published.is_empty(), Feature::PublishedValues),
+        (matches!(decision.then, Continuation::Restart(_)), Feature::Restarts),
+        (decision.then == Continuation::Repeat, Feature::IncrementalHistories),
+        (decision.tasks().any(|(_, task)| task.rules().workflow), Feature::ChildWorkflows),
+        (
+            decision.tasks().any(|(_, task)| task.payload.len() > PAYLOAD_BYTES_MAX),
+            Feature::LargeWorkflowPayloads,
+        ),
+    ];
+    let mut used = features.into_iter().filter(|(is_used, _)| *is_used);
+    used.try_for_each(|(_, feature)| engine.require(feature)).map_err(|error| error.message)
+}
+
+fn check_published(history: &History<'_>, decision: &Decision) -> Result<(), String> {
+    let Some(values) = published::merged(history.db, history.run.id(), &decision.published) else {
+        return Ok(());
+    };
+    values.keys().try_for_each(|name| check_name(name)).map_err(|error| error.to_string())?;
+    let (count, bytes) = (values.len(), values.values().map(String::len).sum::<usize>());
+    if count > PUBLISHED_MAX || bytes > PUBLISHED_BYTES_MAX {
+        return Err(format!(
+            "the workflow publishes too much ({count} values with {bytes} bytes, maximum {PUBLISHED_MAX} values with \
+             {PUBLISHED_BYTES_MAX} bytes)"
+        ));
+    }
+    Ok(())
+}
+
+fn check_payload(bytes: usize) -> Result<(), String> {
+    let max = proto::PAYLOAD_BYTES_MAX;
+    if bytes > max {
+        return Err(format!(
+            "the payload is too large ({bytes} bytes, maximum {max}): pass a reference to the data"
+        ));
+    }
+    Ok(())
+}
+
 const STEP: &str = "step";
 const VALUE: &str = "value";
 const CLEANUP: &str = "cleanup";
@@ -99,11 +175,13 @@ fn check_names<'a>(
     history: &History<'_>,
     decision: &'a Decision,
 ) -> Result<BTreeMap<&'a str, &'static str>, String> {
-    let known = &history.registered;
-    let steps = history.steps.iter().map(|step| (step.name, STEP));
-    let values = known.values.keys().map(|name| (name.as_str(), VALUE));
-    let roles: BTreeMap<_, _> =
-        steps.chain(values).chain(known.cleanups.iter().map(|it| (it.name.as_str(), CLEANUP))).collect();
+    let role_of = |name: &str| {
+        history.ledger.roles.get(name).map(|role| match role {
+            Role::Step(_) => STEP,
+            Role::Value => VALUE,
+            Role::Cleanup => CLEANUP,
+        })
+    };
     let steps = decision.steps.iter().map(|step| (&step.name, STEP));
     let values = decision.registers.values.keys().map(|name| (name, VALUE));
     let mut added = BTreeMap::new();
@@ -111,8 +189,8 @@ fn check_names<'a>(
         steps.chain(values).chain(decision.registers.cleanups.iter().map(|it| (&it.name, CLEANUP)))
     {
         check_name(name).map_err(|error| error.to_string())?;
-        match roles.get(name.as_str()) {
-            Some(known) if *known == role => {}
+        match role_of(name) {
+            Some(known) if known == role => {}
             Some(known) => return Err(format!("{role} {name} has the name of an earlier {known}")),
             None if added.insert(name.as_str(), role).is_some() => {
                 return Err(format!("the name {name} is used twice"));
@@ -135,21 +213,20 @@ fn check_task(engine: &Engine, run: &Task, spec: &TaskSpec) -> Result<(), String
             "unique or debounce",
         ),
         (!rules.after.is_empty(), "after"),
-        (proto::job::is_run(spec), "workflow, job or all_nodes"),
+        (rules.job.is_some() || rules.fan_out.is_some(), "job or all_nodes"),
         (spec.origin.is_some(), "origin"),
     ];
     if let Some((_, option)) = options.iter().find(|(is_set, _)| *is_set) {
         return Err(format!("cannot use {option} in a step"));
     }
-    let bytes = spec.payload.len();
-    if bytes > PAYLOAD_BYTES_MAX {
-        return Err(format!(
-            "the payload is too large ({bytes} bytes, maximum {PAYLOAD_BYTES_MAX}): pass a reference to the data"
-        ));
+    check_payload(spec.payload.len())?;
+    let ancestors = || std::iter::successors(Some(run), |run| engine.db().run_of(run));
+    if rules.workflow && ancestors().count() > DEPTH_MAX {
+        return Err(format!("child workflows are nested too deeply (maximum {DEPTH_MAX} levels)"));
     }
-    if let Some(limit) =
-        rules.limits.iter().find(|own| run.spec.rules().limits.iter().any(|it| it.key == own.key))
-    {
+    let is_held =
+        |key: &str| ancestors().flat_map(|run| &run.spec.rules().limits).any(|limit| limit.key == key);
+    if let Some(limit) = rules.limits.iter().find(|limit| is_held(&limit.key)) {
         return Err(format!(
             "it would wait forever for the lock or limit {:?}, which its workflow holds",
             limit.key
@@ -158,7 +235,7 @@ fn check_task(engine: &Engine, run: &Task, spec: &TaskSpec) -> Result<(), String
     spec.check().map_err(|error| error.to_string())?;
     engine
         .check_runnable(spec)
-        .and_then(|()| check_record_size(spec, bytes))
+        .and_then(|()| check_record_size(spec, spec.payload.len().min(PAYLOAD_BYTES_MAX)))
         .and_then(|()| engine.check_hook(spec))
         .map_err(|error| error.message)
 }

@@ -17,10 +17,12 @@ const DECISION_TIMEOUT_MS: u64 = 60_000;
 /// Maximum length of the default name of a step's task, in bytes.
 const NAME_BYTES_MAX: usize = 200;
 
-/// Returns the task of the next decision. It receives the payload and the inputs of the workflow when it starts.
-pub(super) fn decision(history: &History<'_>) -> TaskSpec {
+/// Returns the task of the next decision. It receives the payload and the inputs of the workflow when it starts. Its
+/// own payload is `seen`: the number of finished steps that the previous decision has seen.
+pub(super) fn decision(history: &History<'_>, seen: Option<u32>) -> TaskSpec {
     let run = &history.run.spec;
-    let mut spec = TaskSpec::new(&run.kind, Vec::new());
+    let mut spec =
+        TaskSpec::new(&run.kind, seen.map(|count| count.to_string().into_bytes()).unwrap_or_default());
     spec.name = Some(format!("decision of {}", run.kind));
     spec.retries = Retries { max: u32::MAX, backoff_ms_max: BACKOFF_MS_MAX, ..Retries::default() };
     (spec.labels, spec.run_timeout_ms) = (run.labels.clone(), Some(DECISION_TIMEOUT_MS));
@@ -35,15 +37,24 @@ pub(super) fn decision(history: &History<'_>) -> TaskSpec {
     spec
 }
 
-pub(super) fn step(history: &History<'_>, NewStep { name, work }: &NewStep) -> TaskSpec {
+/// Returns the `seen` with which the task of a [`decision`] was created.
+pub(super) fn seen_before(decider: &Task) -> Option<u32> {
+    str::from_utf8(&decider.spec.payload).ok()?.parse().ok()
+}
+
+pub(super) fn step(history: &History<'_>, NewStep { name, work, digest }: &NewStep) -> TaskSpec {
     let (mut spec, gate) = match work {
         Work::Task(task) => (TaskSpec::clone(task), None),
-        Work::Gate(Gate { signal, wait_ms, .. }) => {
-            let gate = gate::gate(signal.as_ref().map(|_| name.clone()), *wait_ms);
+        Work::Gate(Gate { signal, topic, wait_ms, .. }) => {
+            let gate = match topic {
+                Some(topic) => gate::for_message(topic.clone(), *wait_ms),
+                None => gate::gate(signal.as_ref().map(|_| name.clone()), *wait_ms),
+            };
             (gate::task(&gate), Some(Box::new(gate)))
         }
     };
-    adopt(history, &mut spec, name).gate = gate;
+    let of = adopt(history, &mut spec, name);
+    (of.gate, of.digest) = (gate, *digest);
     spec
 }
 

@@ -1,5 +1,7 @@
 //! Client views of workflows.
 
+use std::collections::BTreeMap;
+
 use proto::api::{ApiError, ApiErrorKind};
 use proto::finding::{Finding, finding};
 use proto::hint::Hint;
@@ -7,15 +9,16 @@ use proto::job::{RunView, StepDependency, StepOutline, StepState, StepView};
 use proto::message::{SUSPENDED, is_suspended};
 use proto::progress::Progress;
 use proto::task::{Condition, TaskState};
+use proto::workflow::WorkflowView;
 use task_engine::{Engine, Explanation, Now, last_end};
 use task_store::Task;
 
 use super::ending::{Ending, ending, failed_step};
 use super::history::{History, Step};
+use super::lanes::Lane;
 use super::plan::cleanup_outcome;
 use super::signals::unconsumed;
-use super::throttle::Lane;
-use super::{Workflows, growth};
+use super::{Obstacle, Workflows, messages, published};
 use crate::Runs;
 use crate::gates::why_gate;
 use crate::views::{step_task, why_open_step};
@@ -26,19 +29,18 @@ const DEPENDENCIES_MAX: usize = 10_000;
 /// Number of kinds that the status names for each type of problem.
 const KINDS_MAX: usize = 8;
 
-/// Number of unconsumed signals that an explanation names.
+/// Number of unconsumed signals and topics that an explanation names.
 const SIGNALS_MAX: usize = 5;
 
 /// Returns the number of finished steps, and the condition that needs attention. It contains no data of the workflow.
 pub(super) fn progress(history: &History<'_>) -> Progress {
     let mut message =
-        format!("{} of {}", history.finished_count(), text::plural(history.steps.len(), "step"));
+        format!("{} of {}", history.ledger.finished.len(), text::plural(history.ledger.steps.len(), "step"));
     message.extend(history.warning().map(|warning| format!(", {warning}")));
-    let mut open = history.steps.iter().filter(|step| step.outcome.is_none());
     if suspending(history).is_some() {
         message.push_str(SUSPENDED);
-    } else if let Some(name) = open.find_map(|step| step.task.gate()?.signal.as_ref()) {
-        message.push_str(&format!("; waiting for signal {name}"));
+    } else if let Some(event) = history.open_steps().find_map(|step| proto::gate::event(step.task.gate()?)) {
+        message.push_str(&format!("; waiting for {event}"));
     }
     Progress::new(None, Some(&message))
 }
@@ -87,26 +89,24 @@ pub(crate) fn why(
         Some(Ending::Stopped) if run.state() == TaskState::Cancelling => {
             "the workflow is being cancelled".to_owned()
         }
+        Some(Ending::Restart(_)) => "the workflow is restarting".to_owned(),
         Some(_) => "the workflow is finishing".to_owned(),
         None => {
             let warning = history.warning().map(|warning| format!(" ({warning})")).unwrap_or_default();
-            format!("{} finished{warning}", text::plural(history.finished_count(), "step"))
+            format!("{} finished{warning}", text::plural(history.ledger.finished.len(), "step"))
         }
     };
     let open = engine.db().unfinished_steps(run.id()).filter_map(|id| engine.db().get(id));
     let rank = |task: &&Task| {
-        let needs_signal = task.gate().is_some_and(|gate| gate.signal.is_some());
+        let needs_signal = task.gate().and_then(proto::gate::event).is_some();
         (!workflow.awaited.tasks.contains(&task.id()), !needs_signal, task.order())
     };
     let (why, hint) = match (&workflow.parked, open.min_by_key(rank)) {
-        (Some((Lane::Quota(kind, true), _)), _) => oversized_step(kind),
-        (Some((Lane::Quota(kind, false), _)), _) => {
+        (Some((Obstacle::Quota(kind, true), _)), _) => oversized_step(kind),
+        (Some((Obstacle::Quota(kind, false), _)), _) => {
             (format!("the next step waits for the quota of kind {kind:?}"), Hint::ListQuotas)
         }
-        (Some((Lane::Space(_), _)), _) => (
-            "the task log or the queue is full, so the workflow waits for others of its kind".to_owned(),
-            Hint::ClusterStatus,
-        ),
+        (Some((Obstacle::Space(shortage), _)), _) => (shortage.to_string(), Hint::ClusterStatus),
         (None, Some(task)) => {
             let name = task.step_of().map_or("", |of| &of.step);
             let subject = match task {
@@ -116,8 +116,8 @@ pub(crate) fn why(
             };
             let hint = why_gate(now, task).and_then(|gate| gate.hint);
             let mut why = why_open_step(task, why_step);
-            if task.gate().is_some_and(|gate| gate.signal.is_some()) {
-                why.extend(other_signals(engine, run));
+            if task.gate().and_then(proto::gate::event).is_some() {
+                why.extend(other_events(engine, run));
             }
             (format!("{subject}: {why}"), hint.unwrap_or(Hint::Explain(task.id())))
         }
@@ -126,12 +126,21 @@ pub(crate) fn why(
     Some(Explanation::new(format!("{lead}; {why}"), hint))
 }
 
-/// Lists the signals that a workflow has not consumed, because one of them may have a misspelled name.
-fn other_signals(engine: &Engine, run: &Task) -> Option<String> {
-    let mut names = unconsumed(engine, run.id());
-    let mut listed: Vec<_> = names.by_ref().take(SIGNALS_MAX).map(str::to_owned).collect();
+/// Lists the signals and messages that a workflow has not consumed, because one of them may have a misspelled name or topic.
+fn other_events(engine: &Engine, run: &Task) -> Option<String> {
+    let topics = unread_messages(engine, run).into_keys().map(|topic| format!("messages on topic {topic}"));
+    let mut names = unconsumed(engine.db(), run.id()).map(str::to_owned).chain(topics);
+    let mut listed: Vec<_> = names.by_ref().take(SIGNALS_MAX).collect();
     listed.extend(Some(names.count()).filter(|rest| *rest > 0).map(|rest| format!("{rest} more")));
     (!listed.is_empty()).then(|| format!("; received, but not awaited: {}", text::and(&listed)))
+}
+
+/// Returns the number of a workflow's unread messages, by topic.
+fn unread_messages(engine: &Engine, run: &Task) -> BTreeMap<String, u32> {
+    let mut counts = BTreeMap::new();
+    messages::unread(engine.db(), run.id())
+        .for_each(|it| *counts.entry(it.topic.to_owned()).or_default() += 1);
+    counts
 }
 
 /// Returns the reason and the hint for a step that can never fit into the quota of its kind.
@@ -142,7 +151,7 @@ fn oversized_step(kind: &str) -> (String, Hint) {
     )
 }
 
-/// Reports suspended workflows, steps that exceed a whole quota, and the delays in an overfull log. The errors of workflows are
+/// Reports suspended workflows, steps that exceed a whole quota, and a log at its ceiling. The errors of workflows are
 /// omitted, because every reader sees the status.
 pub fn workflow_problems(runs: &Runs, engine: &Engine) -> impl Iterator<Item = Finding> {
     let suspended = engine.db().suspended_workflows().take(KINDS_MAX).filter_map(|(kind, count, decider)| {
@@ -152,11 +161,32 @@ pub fn workflow_problems(runs: &Runs, engine: &Engine) -> impl Iterator<Item = F
         let hint = format!("see taskd task why {}", decider.step_of()?.run);
         Some(finding(format!("{count} {subject} of kind {kind:?} {verb} {cause}"), Some(hint), None))
     });
-    let oversized = runs.workflows.throttle.oversized().take(KINDS_MAX).map(|(kind, id)| {
+    let oversized = runs.workflows.lanes.heads().filter_map(|(lane, (_, id))| {
+        let Lane::Quota(kind, true) = lane else { return None };
         let (reason, hint) = oversized_step(kind);
-        finding(format!("workflow {id} cannot continue: {reason}"), Some(hint.to_string()), None)
+        Some(finding(format!("workflow {id} cannot continue: {reason}"), Some(hint.to_string()), None))
     });
-    suspended.chain(oversized).chain(growth::report(engine))
+    suspended.chain(oversized.take(KINDS_MAX)).chain(engine.stopped_workflows())
+}
+
+/// Returns a workflow without its steps and its version, at a cost that does not depend on its history.
+pub(crate) fn workflow_summary(engine: &Engine, run: &Task) -> RunView {
+    let (db, record) = (engine.db(), run.run.as_deref());
+    let workflow = WorkflowView {
+        version: None,
+        restarts: record.map_or(0, |record| record.restarts()),
+        unread_signals: unconsumed(db, run.id()).map(str::to_owned).collect(),
+        unread_messages: unread_messages(engine, run),
+        published: published::load(db, run.id()),
+        is_hidden: false,
+    };
+    RunView {
+        task: run.view(false),
+        params: BTreeMap::new(),
+        round: record.map_or(0, |record| record.round),
+        steps: Vec::new(),
+        workflow: Some(Box::new(workflow)),
+    }
 }
 
 /// Returns a workflow with its steps and cleanups. If a step is `selected`, the others list no tasks.
@@ -172,23 +202,22 @@ pub(crate) fn workflow_view(
         )
     };
     let history = History::load(engine, run).ok_or_else(|| missing(""))?;
-    let mut finished = history.steps.clone();
-    finished.sort_by_key(|step| step.outcome.map_or(u64::MAX, |_| step.task.outcome_order()));
+    let finished: Vec<_> = history.finished_steps().chain(history.open_steps()).collect();
     let edges_max = DEPENDENCIES_MAX / history.count().max(1);
     let failed = failed_step(&history).map(|step| step.name);
     let mut steps = Vec::new();
-    for step in &history.steps {
+    for step in history.steps() {
         let known = finished.partition_point(|it| it.precedes(step.task));
         let mut view = step_view(engine, step.name, &step.task.spec.kind, Some((step.task, step.outcome)));
         view.step.after = dependencies(&finished[..known], edges_max, false);
         view.failure_allowed = view.state == StepState::Failed
             && Some(step.name) != failed
-            && (run.state() == TaskState::Succeeded || history.has_successor(step));
+            && (run.state() == TaskState::Succeeded || history.has_successor(&step));
         steps.push(view);
     }
     let mut after = dependencies(&finished, edges_max, true);
-    let has_succeeded = matches!(ending(engine, &history), Some(Ending::Succeeded(_)));
-    for cleanup in history.registered.cleanups.iter().rev() {
+    let has_succeeded = ending(engine, &history).is_some_and(|ending| ending.is_success());
+    for cleanup in history.registered_cleanups() {
         let task = history
             .cleanups
             .get(cleanup.name.as_str())
@@ -209,9 +238,10 @@ pub(crate) fn workflow_view(
         steps.iter().find(|view| view.step.name == name).ok_or_else(|| missing(name))?;
         steps.iter_mut().filter(|view| view.step.name != name).for_each(|view| view.tasks.clear());
     }
-    let mut task = run.view(false);
-    task.note = task.note.or_else(|| suspending(&history).map(suspension));
-    Ok(RunView { task, params: Default::default(), round: history.record.round, steps })
+    let mut view = RunView { steps, ..workflow_summary(engine, run) };
+    view.task.note = view.task.note.or_else(|| suspending(&history).map(suspension));
+    view.workflow.iter_mut().for_each(|workflow| workflow.version = history.version());
+    Ok(view)
 }
 
 /// Returns up to `max` of the `earlier` steps that no other one of them has followed. The code of a workflow declares no

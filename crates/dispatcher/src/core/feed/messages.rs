@@ -119,7 +119,11 @@ fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&A
     let how = end.filter(|_| tried).map(|end| format!(": {}", reason(end))).unwrap_or_default();
     match (moved.from, moved.to) {
         (_, TaskState::Blocked) if let Some(gate) = task.and_then(Task::gate) => {
-            format!("{name} is {}", if gate.signal.is_some() { "waiting for a signal" } else { "sleeping" })
+            match (&gate.signal, &gate.topic) {
+                (Some(_), _) => format!("{name} is waiting for a signal"),
+                (_, Some(_)) => format!("{name} is waiting for a message"),
+                _ => format!("{name} is sleeping"),
+            }
         }
         (None, TaskState::Scheduled) => format!("{name} was submitted and is waiting for its start time"),
         (None, TaskState::Blocked) => format!("{name} was submitted and is waiting for dependencies"),

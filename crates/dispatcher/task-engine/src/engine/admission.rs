@@ -23,9 +23,13 @@ const SPEC_BYTES_MAX: usize = 40 * 1024;
 impl Engine {
     /// Returns true if the payload is so large that it has to be stored separately before [`submit`](Self::submit).
     pub fn needs_body(&self, submission: &Submission) -> bool {
-        submission.spec.payload.len() > self.settings.payload_inline_max
-            && !job::is_run(&submission.spec)
+        submission.spec.payload.len() > self.inline_bytes_max(&submission.spec)
             && self.examine(submission).is_none()
+    }
+
+    /// Returns the size of the largest payload that the record of a submitted task contains, in bytes.
+    fn inline_bytes_max(&self, spec: &TaskSpec) -> usize {
+        if job::is_run(spec) { job::PAYLOAD_BYTES_MAX } else { self.settings.payload_inline_max }
     }
 
     /// Returns the response to a submission that cannot be accepted or was accepted before. Returns `None` if a new task must be
@@ -54,7 +58,7 @@ impl Engine {
         }
         let room = || match self.db.waiting_duplicate(spec) {
             Some(waiting) => self.check_merge(waiting, spec),
-            None => self.check_room(spec),
+            None => self.check_room(spec).and_then(|()| self.check_unreserved(&spec.kind)),
         };
         self.check_hook(spec)
             .and_then(|()| self.check_capabilities(spec))
@@ -94,9 +98,7 @@ impl Engine {
         if spec.rules().limits.iter().any(|limit| limit.key.starts_with('\u{1}')) {
             return Err(crate::invalid("keys that begin with U+0001 are reserved for implicit locks"));
         }
-        let inline_max =
-            if job::is_run(spec) { job::PAYLOAD_BYTES_MAX } else { self.settings.payload_inline_max };
-        check_record_size(spec, spec.payload.len().min(inline_max))?;
+        check_record_size(spec, spec.payload.len().min(self.inline_bytes_max(spec)))?;
         check_keys(spec.rules()).map_err(crate::invalid)?;
         check_run_options(spec, false).map_err(crate::invalid)?;
         self.check_tolerance(spec)?;
@@ -205,6 +207,7 @@ impl Engine {
             ApiErrorKind::Full if self.check_quota(&spec.kind, spec.payload.len() as u64).is_err() => {
                 Rejection::Quota
             }
+            ApiErrorKind::Full if self.check_unreserved(&spec.kind).is_err() => Rejection::Quota,
             ApiErrorKind::Full => Rejection::Log,
             _ => Rejection::Invalid,
         }
@@ -283,6 +286,7 @@ impl Engine {
                 task.note = Some(note.into());
             }
         }
+        self.move_large_payload(&mut task);
         self.db.insert(task);
         if runs_job {
             // If the job of a schedule no longer exists, the run fails when it tries to start.

@@ -4,8 +4,7 @@
 //! are expected or still needed. A step is also held for the results of its run's account. If the consumers of these results wait
 //! for held tasks themselves, a few of the held tasks are exempted at a time, so the hold cannot deadlock.
 //!
-//! The tasks of a workflow are only slowed: by running steps, or by a [limit](super::Control::limit_workflows) that their controller
-//! keeps raising. They never depend on another workflow finishing.
+//! Workflows have [rules of their own](super::workflow_space).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +14,7 @@ use placement::Now;
 use proto::TaskId;
 use proto::finding::{Finding, finding};
 use proto::hint::Hint;
-use proto::task::{Limit, TaskSpec, TaskState};
+use proto::task::{Limit, TaskState};
 use proto::worker::RESULT_BYTES_MAX;
 use task_store::{Account, Task, TaskEvent};
 
@@ -38,18 +37,13 @@ const PAUSE_PER_VISIT: Duration = Duration::from_micros(20);
 /// Divisor of the reserve for the results that are expected from an account's exempted tasks at one time.
 const EXEMPT_SHARE: u64 = 8;
 
-/// Interval at which one held step of each account's workflows starts, because the steps that it waits for may never finish.
-const OVERTAKE_INTERVAL: Duration = Duration::from_secs(5);
-
 /// The tasks that a held task waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
     Retries,
     Results,
-    /// The limit for the workflows of an account. Unheld tasks have a separate key, so that they do not wait behind the others.
-    Growth {
-        is_unheld: bool,
-    },
+    /// The workflows that have filled the log up to its ceiling.
+    Ceiling,
 }
 
 #[derive(Debug, Default)]
@@ -57,18 +51,7 @@ pub(crate) struct Backpressure {
     /// The keys under which held tasks wait in the queue.
     holds: BTreeSet<String>,
     exempt: BTreeSet<TaskId>,
-    /// The tasks that their controller has exempted.
-    pub(super) unheld: BTreeSet<TaskId>,
-    /// The size of `unheld` above which its finished tasks are removed. Tasks that wait for days must not cost time in each tick.
-    unheld_max: usize,
-    /// The arguments of [`Control::limit_workflows`](super::Control::limit_workflows).
-    pub(super) limits: BTreeMap<Account, (u64, bool)>,
-    /// The accounts in which a task has been held since their limits were set.
-    pub(super) limited: BTreeSet<Account>,
     next_search: Instant,
-    /// The accounts in which a held step has started in the current [`OVERTAKE_INTERVAL`].
-    overtaken: BTreeSet<Account>,
-    next_overtake: Instant,
 }
 
 /// The size of the results that one consumer needs from an account, and the held tasks that the consumer waits for.
@@ -82,13 +65,8 @@ struct Demand {
 impl Engine {
     /// Returns the reason for holding a task, and the account of the tasks that it waits for.
     fn hold_of(&self, task: &Task) -> Option<(Cause, Account)> {
-        if task.is_in_workflow() && !task.is_cleanup() && self.overfull_reserve().is_some() {
-            let (own, is_unheld) =
-                (Account::in_log(&task.spec), self.backpressure.unheld.contains(&task.id()));
-            let (bytes_max, only_unheld) = self.backpressure.limits.get(&own).copied().unwrap_or_default();
-            if self.workflow_bytes(own) > bytes_max || only_unheld && !is_unheld {
-                return Some((Cause::Growth { is_unheld }, own));
-            }
+        if self.is_step_held(task) {
+            return Some((Cause::Ceiling, Account::in_log(&task.spec)));
         }
         self.hold_cause(task).filter(|_| !self.is_exempt(task.id()))
     }
@@ -96,12 +74,9 @@ impl Engine {
     /// Like [`hold_of`](Self::hold_of), for the holds that an exemption lifts.
     fn hold_cause(&self, task: &Task) -> Option<(Cause, Account)> {
         // A cleanup must not wait for other work. Its run frees space once it has finished.
-        let space =
-            self.space().filter(|_| !task.is_cleanup() && !self.backpressure.unheld.contains(&task.id()))?;
+        let space = self.space().filter(|_| !task.is_cleanup() && !task.is_in_workflow())?;
         let own = || Account::in_log(&task.spec);
-        // The decisions of suspended workflows are retried without a limit, so other workflows must not wait for them.
         if space.used > space.budget
-            && !task.is_in_workflow()
             && task.attempt_count == 0
             && space.is_exceeded_by(self.db.balance(own()).retrying_bytes)
         {
@@ -110,10 +85,6 @@ impl Engine {
         // A failure is retained for its callback, as a result is for its consumer.
         if task.spec.rules().on_failure_kind.is_none() {
             self.db.expected_result_bytes(task)?;
-        }
-        // The search for blockers cannot cover all workflows, so a few of their steps always run.
-        if task.is_in_workflow() && self.db.balance(own()).expected_bytes <= space.reserve / EXEMPT_SHARE {
-            return None;
         }
         let mut accounts = self.account_of_needed_run(task).into_iter().chain([own()]);
         accounts.find(|account| self.has_excess_results(*account)).map(|account| (Cause::Results, account))
@@ -124,36 +95,6 @@ impl Engine {
         self.backpressure.exempt.contains(&id)
     }
 
-    /// Returns true if the workflows whose steps belong to `account` should finish before further ones begin.
-    pub fn is_crowded(&self, account: Account) -> bool {
-        let bytes = self.db.balance(account).pinned_bytes + self.db.balance(account).open_bytes;
-        self.space().is_some_and(|space| space.is_beyond(2) && bytes > space.reserve / EXEMPT_SHARE)
-    }
-
-    /// Returns the size of the reserve if the log is so far beyond its budget that workflows need limits. Existing limits apply
-    /// until half of that excess is gone, so that the tasks with precedence can use the space that becomes free.
-    pub fn overfull_reserve(&self) -> Option<u64> {
-        let divisor = if self.backpressure.limits.is_empty() { 1 } else { 2 };
-        let space = self.space().filter(|it| it.used > it.budget + it.reserve.max(it.budget / 2) / divisor);
-        space.map(|it| it.reserve)
-    }
-
-    /// Returns the size of the steps and decisions in `account`, including the expected results, in bytes.
-    pub fn workflow_bytes(&self, account: Account) -> u64 {
-        let balance = self.db.balance(account);
-        balance.open_bytes + balance.pinned_bytes + balance.expected_bytes
-    }
-
-    /// Returns true if the workflows of any account have a limit.
-    pub fn limits_workflows(&self) -> bool {
-        !self.backpressure.limits.is_empty()
-    }
-
-    /// Returns true if a new task would exceed the limit of the queue, or could be held for the results of its account.
-    pub fn is_congested(&self, spec: &TaskSpec) -> bool {
-        self.check_queue(spec, 1).is_err() || self.has_excess_results(Account::in_log(spec))
-    }
-
     fn has_excess_results(&self, id: Account) -> bool {
         let (account, expected) = (self.db.balance(id), self.db.total_balance().expected_bytes);
         self.space()
@@ -162,12 +103,7 @@ impl Engine {
 
     /// Returns the limit under which a queued task has to wait for space in the log, if it has to.
     pub(super) fn hold_for_space(&mut self, id: TaskId) -> Option<Limit> {
-        let task = self.db.get(id)?;
-        let (cause, account) = self.hold_of(task)?;
-        if cause == Cause::Results && task.is_in_workflow() && self.backpressure.overtaken.insert(account) {
-            return None;
-        }
-        self.backpressure.limited.extend(matches!(cause, Cause::Growth { .. }).then_some(account));
+        let (cause, account) = self.hold_of(self.db.get(id)?)?;
         // The key of a lock cannot contain a control character.
         let key = format!("\u{1}{cause:?} {account:?}");
         self.backpressure.holds.insert(key.clone());
@@ -190,15 +126,6 @@ impl Engine {
     /// Checks the held tasks again, and exempts those without which no space would be freed.
     pub(super) fn review_holds(&mut self, now: Now) {
         self.recheck_holds();
-        if now.at >= self.backpressure.next_overtake {
-            self.backpressure.overtaken.clear();
-            self.backpressure.next_overtake = now.at + OVERTAKE_INTERVAL;
-        }
-        let Backpressure { unheld, unheld_max, .. } = &mut *self.backpressure;
-        if unheld.len() > *unheld_max {
-            unheld.retain(|id| self.db.get(*id).is_some_and(|task| !task.state().is_final()));
-            *unheld_max = unheld.len() * 2;
-        }
         let Some(space) = self.space().filter(|_| now.at >= self.backpressure.next_search) else { return };
         let (mut demands, mut visits) = (BTreeMap::new(), 0);
         for (account, results) in self.db.pinned_results() {
@@ -302,9 +229,10 @@ impl Engine {
             self.db.pinned_results().find(|(id, _)| *id == account).and_then(|(_, mut it)| it.next());
         let consumer = largest.and_then(|(_, id)| self.db.consumer_of(self.db.get(id)?));
         let (reason, hint) = match (cause, consumer) {
-            (Cause::Growth { .. }, _) => {
-                ("the task log is far beyond its budget, so workflows continue slowly", Hint::ClusterStatus)
-            }
+            (Cause::Ceiling, _) => (
+                "the task log has reached its ceiling, and has no room for the step's result",
+                Hint::ClusterStatus,
+            ),
             (Cause::Retries, _) => (
                 "the task log is full, so the task waits until fewer similar tasks are retrying",
                 Hint::ListRetrying(kind.clone()),

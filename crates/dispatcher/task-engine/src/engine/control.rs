@@ -2,7 +2,6 @@
 
 pub(crate) mod runs;
 
-use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use proto::task::{TaskSpec, TaskState};
 use proto::worker::TaskError;
 use rand::RngExt;
 use serde::Serialize;
-use task_store::{Account, Database, Owner, Returned, RunRecord, Schedule, TaskEvent};
+use task_store::{Database, Owner, Returned, RunRecord, Schedule, TaskEvent};
 
 use super::Engine;
 use super::locks::concurrency_key;
@@ -67,7 +66,7 @@ impl Control<'_> {
         let db = &mut self.0.db;
         match annotation {
             Annotation::Progress(progress) => db.note_progress(id, progress),
-            Annotation::Round(record) => _ = db.change(id, |task| task.run = Some(Box::new(record))),
+            Annotation::Round(record) => _ = db.change(id, |task| task.run = Some(record)),
             Annotation::Result(result) => self.0.store_result(id, result),
             Annotation::Error(error) => db.note_returned(id, error.map(Returned::error)),
             Annotation::Output(tail) => db.put_entry(Owner::Task(id), TAIL, &tail),
@@ -77,21 +76,16 @@ impl Control<'_> {
             Annotation::FailureHandled => db.clear_hook_due(id),
             Annotation::WriteFirst => db.write_first(id),
             Annotation::Retain(span) => db.hold(id, span),
-            Annotation::Unheld => _ = self.0.backpressure.unheld.insert(id),
         }
     }
 
-    /// Lets the steps and decisions in `account` start in an [overfull](Engine::overfull_reserve) log while their
-    /// [size](Engine::workflow_bytes) is at most `bytes_max`. With `only_unheld`, they also need [`Annotation::Unheld`].
-    pub fn limit_workflows(&mut self, account: Account, bytes_max: u64, only_unheld: bool) {
-        self.0.backpressure.limits.insert(account, (bytes_max, only_unheld));
-    }
-
-    /// Removes the limits of all accounts. In an overfull log, an account without a limit starts no step or decision.
-    /// Returns the accounts whose limits have held a task since the previous call.
-    pub fn clear_workflow_limits(&mut self) -> BTreeSet<Account> {
-        self.0.backpressure.limits.clear();
-        std::mem::take(&mut self.0.backpressure.limited)
+    /// Sets whether accepted work waits for the quota of a kind, so that new submissions are rejected.
+    pub fn reserve_quota(&mut self, kind: &str, is_reserved: bool) {
+        if is_reserved {
+            self.0.reserved_quotas.insert(kind.to_owned());
+        } else {
+            self.0.reserved_quotas.remove(kind);
+        }
     }
 
     /// Stores a named value in the log.
@@ -109,7 +103,11 @@ impl Control<'_> {
 
     /// Deletes a named value. Returns false if it did not exist.
     pub fn remove_entry(&mut self, owner: Owner, name: &str) -> bool {
-        self.0.db.remove_entry(owner, name)
+        let existed = self.0.db.remove_entry(owner, name);
+        if let Owner::Task(id) = owner {
+            self.0.db.charge(id);
+        }
+        existed
     }
 
     /// Takes space for a job or schedule from `room` or from the log's reserve.
@@ -175,6 +173,11 @@ impl Control<'_> {
         self.0.db.next_number()
     }
 
+    /// Takes the next position in the order of tasks and outcomes, for another event. It is higher than `after`.
+    pub fn next_order(&mut self, after: u64) -> u64 {
+        self.0.db.next_order(after)
+    }
+
     /// Returns a value for a new ID from the engine's seeded generator.
     pub fn random_id(&mut self) -> u128 {
         self.0.rng.random()
@@ -187,7 +190,7 @@ pub enum Annotation {
     /// Sets the progress, which is not written to the log.
     Progress(proto::progress::Progress),
     /// Replaces the record of a run.
-    Round(RunRecord),
+    Round(Box<RunRecord>),
     /// Stores the result of a run that is about to succeed. `None` is a result that is not available.
     Result(Option<String>),
     /// Sets or clears the error of a workflow. It is committed with the next change of the task.
@@ -202,9 +205,6 @@ pub enum Annotation {
     WriteFirst,
     /// Protects the task from purging for this time.
     Retain(Duration),
-    /// Exempts a new task from backpressure other than [`Control::limit_workflows`], because its controller limits the number of
-    /// such tasks.
-    Unheld,
 }
 
 impl Engine {

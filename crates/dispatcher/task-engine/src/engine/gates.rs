@@ -1,10 +1,10 @@
-//! Gates: blocked steps that a timer or a signal finishes. The deadline and the signal are in the task's record.
+//! Gates: blocked steps that a timer, a signal or a message finishes. The deadline and the signal are in the task's record.
 
 use std::time::Duration;
 
 use placement::Now;
 use proto::TaskId;
-use proto::gate::Received;
+use proto::gate::{self, Received};
 use proto::task::TaskState;
 use task_store::Returned;
 
@@ -26,7 +26,7 @@ impl Engine {
     pub(super) fn expire_gate(&mut self, now: Now, id: TaskId) -> bool {
         let Some(gate) = self.db.get(id).and_then(|task| task.gate()) else { return false };
         let wait = span(Duration::from_millis(gate.wait_ms.unwrap_or(0)));
-        match gate.signal.as_ref().map(|name| format!("signal {name} did not arrive within {wait}")) {
+        match gate::event(gate).map(|event| format!("{event} did not arrive within {wait}")) {
             Some(note) => self.finish(now, id, TaskState::TimedOut, Some(&note)),
             None => self.finish(now, id, TaskState::Succeeded, None),
         }
@@ -35,7 +35,20 @@ impl Engine {
 }
 
 impl Control<'_> {
-    /// Finishes an open gate with a signal, whose value becomes the result.
+    /// Finishes the gates of a run whose time has passed, so that an event that arrives now follows them.
+    pub fn expire_gates(&mut self, now: Now, run: TaskId) {
+        let gates =
+            self.db.unfinished_steps(run).filter(|id| self.db.get(*id).is_some_and(|it| it.gate().is_some()));
+        let mut due: Vec<_> = gates.filter_map(|id| Some((self.waiting.delayed_until(id)?, id))).collect();
+        due.retain(|(at, _)| *at <= now.at);
+        due.sort_unstable();
+        for (_, id) in due {
+            self.0.stop_waiting(id);
+            self.0.expire_gate(now, id);
+        }
+    }
+
+    /// Finishes an open gate with a signal or a message, whose value becomes the result.
     pub fn signal_gate(&mut self, now: Now, id: TaskId, received: Received, value: &str) {
         let name = self.db.get(id).and_then(|task| task.gate()?.signal.as_deref()).unwrap_or_default();
         let note = received.rejected.then(|| {

@@ -10,6 +10,7 @@
 //! | log records of failed attempts | not stored from half of the budget on |
 //! | attempt history and errors | trimmed from three quarters of the budget on |
 //! | first attempts, and results that unfinished work needs | [delayed](super::backpressure) beyond the allowance |
+//! | steps of workflows, unread signals and messages | [ordered](super::workflow_space), up to a ceiling |
 //! | checkpoints | do not grow beyond the allowance once half of the reserve is used |
 //! | finished tasks, final states, the archive's backlog, notices | limits of their own, which reduce no allowance |
 
@@ -58,7 +59,7 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    fn allowance(self) -> u64 {
+    pub(super) fn allowance(self) -> u64 {
         self.reserve.saturating_sub(self.used.saturating_sub(self.budget)) / ALLOWANCE
     }
 
@@ -141,9 +142,9 @@ impl Engine {
         let is_first = account.open == 0 && (spec.origin.is_some() || spec.rules().step.is_some());
         // A consumer that is submitted after its producer has started escapes the backpressure, so results count here too.
         let pinned = if spec.rules().step.is_some() { 0 } else { account.pinned_bytes };
-        // Results that were expected can exceed the reserve, but must not take its last quarter from other accounts.
-        let excess =
-            if log.limit.is_none() { space.excess(3).min(self.db.total_balance().pinned_bytes) } else { 0 };
+        // Workflows and expected results can exceed the reserve, but must not take its last quarter from other accounts.
+        let accepted = self.db.total_balance().pinned_bytes.max(self.db.required_workflow_bytes());
+        let excess = if log.limit.is_none() { space.excess(3).min(accepted) } else { 0 };
         is_first
             || account.open_bytes + pinned + bytes <= Space { used: space.used - excess, ..space }.allowance()
     }

@@ -77,6 +77,21 @@ impl Engine {
         self.check_usage(kind, queued, payload_bytes)
     }
 
+    /// Checks that no accepted work waits for the quota of a kind.
+    ///
+    /// # Errors
+    /// The step of a workflow waits for it.
+    pub(super) fn check_unreserved(&self, kind: &str) -> Result<(), ApiError> {
+        if !self.reserved_quotas.contains(kind) {
+            return Ok(());
+        }
+        let message = format!(
+            "quota exceeded: steps of accepted workflows are waiting for the quota of kind {kind:?}; nothing was queued. \
+             Try again later, or raise the quota (see taskd quota list)"
+        );
+        Err(ApiError::new(ApiErrorKind::Full, message))
+    }
+
     /// Checks whether the quota of a kind allows the payload of a waiting task to grow by `bytes`.
     ///
     /// # Errors

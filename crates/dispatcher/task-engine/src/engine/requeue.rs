@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use coord::log::BodyRef;
 use placement::Now;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
@@ -77,7 +76,9 @@ impl Engine {
             ));
         }
         if let Some(reason) = task.retry_blocker() {
-            let message = format!("cannot retry workflow {id}: {reason}; submit a new workflow");
+            let message = format!(
+                "cannot retry workflow {id}: {reason}. Submit a new workflow, or preview a forced retry with taskd task retry --force --dry-run {id}"
+            );
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
         if let Some(dependency) = self.unmet_dependency(task).filter(|_| unmet == Unmet::Reject) {
@@ -91,8 +92,7 @@ impl Engine {
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
         self.check_queue(&task.spec, 1)?;
-        let payload_bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, BodyRef::bytes);
-        self.check_quota(&task.spec.kind, payload_bytes)
+        self.check_quota(&task.spec.kind, task.payload_bytes())
     }
 
     /// Returns a purged input of a task that has lost its result. Repeating the task would turn its success into a failure.
@@ -284,7 +284,7 @@ impl Engine {
     }
 
     /// Makes a finished task wait again: for its unfinished dependencies, then for `start_ms`, then for a slot.
-    fn reopen(&mut self, now: Now, id: TaskId, start_ms: Option<u64>) {
+    pub(super) fn reopen(&mut self, now: Now, id: TaskId, start_ms: Option<u64>) {
         self.db.remove_entry(Owner::Task(id), TAIL);
         let Some(task) = self.db.get(id) else { return };
         let waits_for = self.unfinished_dependencies(task);

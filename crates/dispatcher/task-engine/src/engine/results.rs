@@ -123,6 +123,9 @@ impl Engine {
         let payload = task.body.clone().map(|body| (InView::Payload, body));
         let result = task.result_body().map(|body| (InView::Result, body.clone()));
         let mut response = task.view(true);
+        if task.entry_payload_bytes > 0 {
+            response.spec.payload = self.payload_of(task).0.into_bytes();
+        }
         if task.returned.as_deref() == Some(&Returned::Entry) {
             response.result = self.step_result(task.id()).ok().flatten();
         }

@@ -24,7 +24,7 @@ impl Engine {
     /// # Errors
     /// The quota of payload bytes is used up.
     pub(super) fn check_merge(&self, waiting: &Task, spec: &TaskSpec) -> Result<(), ApiError> {
-        let before = waiting.body.as_ref().map_or(waiting.spec.payload.len() as u64, BodyRef::bytes);
+        let before = waiting.payload_bytes();
         match (spec.payload.len() as u64).saturating_sub(before) {
             growth @ 1.. if is_debounced(spec) => self.check_payload_quota(&spec.kind, growth),
             _ => Ok(()),

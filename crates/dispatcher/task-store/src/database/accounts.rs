@@ -28,6 +28,10 @@ pub struct Balance {
     pub pinned_bytes: u64,
     /// Expected size of such results from running attempts, in bytes.
     pub expected_bytes: u64,
+    /// Number of tasks that will add such a result soon: the running ones, and the queued steps of workflows.
+    pub producers: u64,
+    /// Number of a workflow's decisions that are queued or running.
+    pub decisions: u64,
 }
 
 impl Balance {
@@ -40,7 +44,12 @@ impl Balance {
         match charge.usage {
             Use::Retained | Use::Open => {}
             Use::Retrying(bytes) => update(&mut self.retrying_bytes, bytes),
-            Use::Producing(bytes) => update(&mut self.expected_bytes, bytes),
+            Use::QueuedStep => update(&mut self.producers, 1),
+            Use::Deciding => update(&mut self.decisions, 1),
+            Use::Producing(bytes) => {
+                update(&mut self.producers, 1);
+                update(&mut self.expected_bytes, bytes);
+            }
             Use::Pinned(bytes) => update(&mut self.pinned_bytes, bytes),
         }
     }
@@ -52,7 +61,7 @@ pub(super) struct Accounts {
     total: Balance,
     /// Size of the unfinished and pinned tasks.
     required_bytes: u64,
-    /// The part of `required_bytes` that belongs to workflows.
+    /// The part of `required_bytes` that belongs to the steps and decisions of workflows.
     workflow_bytes: u64,
     /// The pinned tasks of each account that has any, by size.
     pinned: BTreeMap<Account, BTreeSet<(u32, TaskId)>>,
@@ -84,7 +93,7 @@ impl Accounts {
         }
         let required = |it: Charge| if it.usage == Use::Retained { 0 } else { u64::from(it.bytes) };
         self.required_bytes = self.required_bytes.saturating_sub(required(old)) + required(new);
-        if task.is_in_workflow() || task.spec.rules().workflow {
+        if task.is_in_workflow() {
             self.workflow_bytes = self.workflow_bytes.saturating_sub(required(old)) + required(new);
         }
         match old.usage {
@@ -102,7 +111,7 @@ impl Accounts {
             Use::Retrying(_) if !self.trims(task) => _ = self.untrimmed.insert(task.id),
             Use::Pinned(bytes) => {
                 self.pinned.entry(id).or_default().insert((bytes, task.id));
-                if task.state() == TaskState::Succeeded {
+                if task.state() == TaskState::Succeeded && !task.is_decision() && task.gate().is_none() {
                     let bytes = if task.has_lost_result() { RESULT_BYTES_MAX as u32 } else { bytes };
                     let steps = self.expected.entry(id).or_default();
                     let expected = steps.entry(step_name(task).to_owned()).or_default();
@@ -142,15 +151,35 @@ impl Database {
         self.accounts.required_bytes + self.kept_bytes
     }
 
-    /// Returns the part of [`required_bytes`](Self::required_bytes) that workflows and their steps occupy.
+    /// Returns the part of [`required_bytes`](Self::required_bytes) that the steps and decisions of workflows occupy.
     pub fn required_workflow_bytes(&self) -> u64 {
         self.accounts.workflow_bytes
     }
 
     /// Returns an unfinished task or run that needs the result of `task`.
     pub fn consumer_of(&self, task: &Task) -> Option<TaskId> {
-        let run = || self.run_of(task).filter(|run| !run.state().is_final()).map(Task::id);
-        self.worker_tasks.consumer(task.id).or_else(run)
+        self.worker_tasks.consumer(task.id).or_else(|| {
+            let run = self.run_of(task)?;
+            match run.state() {
+                TaskState::Succeeded => None,
+                // A retry of the parent continues an unsuccessful child from its steps.
+                state if state.is_final() => run.is_child_workflow().then(|| self.consumer_of(run))?,
+                _ => Some(run.id()),
+            }
+        })
+    }
+
+    /// Returns the size of the largest recent result of an account's steps, including its task, in bytes. Returns `None` until one
+    /// has succeeded.
+    pub fn largest_result_bytes(&self, account: Account) -> Option<u32> {
+        self.accounts.expected.get(&account)?.values().copied().max()
+    }
+
+    /// Returns the size by which recent results have made similar tasks larger than `task`, in bytes.
+    pub fn known_growth_bytes(&self, task: &Task) -> u32 {
+        let steps = self.accounts.expected.get(&Account::in_log(&task.spec));
+        let expected = steps.and_then(|steps| steps.get(step_name(task)));
+        expected.map_or(0, |bytes| bytes.saturating_sub(task.charge.bytes))
     }
 
     /// Returns the expected size of a task's result, in bytes: the maximum, until similar tasks have succeeded. Returns `None` if
@@ -197,14 +226,16 @@ impl Database {
         let record_bytes = task.charge.record_bytes;
         let separate = task.bodies().map(BodyRef::bytes).sum::<u64>() + self.entries.bytes(Owner::Task(id));
         let bytes = record_bytes.saturating_add(narrow(separate));
-        let payload = task.body.as_ref().map_or(task.spec.payload.len() as u64, BodyRef::bytes);
-        let growth = bytes.saturating_sub(narrow(payload));
+        let growth = bytes.saturating_sub(narrow(task.payload_bytes()));
         let usage = match task.state() {
             state if state.is_final() && self.consumer_of(task).is_none() => Use::Retained,
             // A step was created after its run was admitted.
             state if state.is_final() => Use::Pinned(if task.step_of().is_some() { bytes } else { growth }),
+            TaskState::Running if task.is_decision() => Use::Deciding,
             TaskState::Running => self.expected_result_bytes(task).map_or(Use::Open, Use::Producing),
             _ if is_retrying(task) => Use::Retrying(growth),
+            TaskState::Queued if task.is_decision() => Use::Deciding,
+            TaskState::Queued if task.is_in_workflow() && task.run.is_none() => Use::QueuedStep,
             _ => Use::Open,
         };
         let Some(task) = self.tasks.get_for_bookkeeping(id.as_u128()) else { return };
@@ -225,6 +256,9 @@ impl Database {
         }
         for input in inputs {
             self.charge(input);
+            if self.get(input).is_some_and(|child| child.is_child_workflow() && child.can_be_retried()) {
+                self.charge_inputs(input);
+            }
         }
     }
 }

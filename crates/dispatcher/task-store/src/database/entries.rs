@@ -4,6 +4,7 @@
 //! has every entry that its tasks refer to. A new leader deletes incomplete entries, and those whose tasks do not exist.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Included, Unbounded};
 use std::ops::Range;
 
 use coord::log::Change;
@@ -25,6 +26,8 @@ pub(super) struct Entries {
     parts: BTreeMap<u64, Part>,
     /// The part numbers of each entry. The index is built when a term begins, so a standby has only `parts`.
     index: BTreeMap<Owner, BTreeMap<String, Range<u64>>>,
+    /// The size of each owner's indexed entries in the log, in bytes.
+    sizes: BTreeMap<Owner, u64>,
     next: u64,
     unwritten: BTreeSet<u64>,
     /// The numbers and revisions of tombstones that have yet to be written.
@@ -60,12 +63,18 @@ impl Entries {
 
     /// Returns the number of bytes that the entries of `owner` occupy in the log.
     pub(super) fn bytes(&self, owner: Owner) -> u64 {
-        let numbers = self.index.get(&owner).into_iter().flat_map(|names| names.values().cloned());
-        let parts = numbers.flat_map(|numbers| self.parts.range(numbers));
-        parts.map(|(_, part)| (PART_OVERHEAD + part.name.len() + part.data.len()) as u64).sum()
+        self.sizes.get(&owner).copied().unwrap_or(0)
+    }
+
+    fn bytes_of(&self, numbers: Range<u64>) -> u64 {
+        self.parts
+            .range(numbers)
+            .map(|(_, part)| (PART_OVERHEAD + part.name.len() + part.data.len()) as u64)
+            .sum()
     }
 
     pub(super) fn remove_all(&mut self, owner: Owner) {
+        self.sizes.remove(&owner);
         for numbers in self.index.remove(&owner).unwrap_or_default().into_values() {
             self.delete(numbers);
         }
@@ -109,6 +118,9 @@ impl Database {
             .map(|(number, _)| *number)
             .collect();
         entries.delete(unused);
+        let size =
+            |names: &BTreeMap<_, Range<u64>>| names.values().map(|it| entries.bytes_of(it.clone())).sum();
+        entries.sizes = entries.index.iter().map(|(owner, names)| (*owner, size(names))).collect();
         for owner in self.entries.index.keys() {
             if let Owner::Task(id) = *owner
                 && let Some(at) = self.tasks.get(id.as_u128()).and_then(|task| task.finished_ms)
@@ -136,6 +148,8 @@ impl Database {
             self.entries.unwritten.insert(number);
         }
         self.entries.index.entry(owner).or_default().insert(name.to_owned(), first..first + count);
+        let bytes = self.entries.bytes_of(first..first + count);
+        *self.entries.sizes.entry(owner).or_default() += bytes;
     }
 
     /// Returns the number of bytes that an entry with this value would occupy in the log.
@@ -156,6 +170,17 @@ impl Database {
         self.entries.index.get(&owner).into_iter().flat_map(BTreeMap::keys).map(String::as_str)
     }
 
+    /// Returns the names of an owner's entries that begin with `prefix`, in order and without the prefix.
+    pub fn entry_suffixes<'a>(&'a self, owner: Owner, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+        let from = move |names: &'a BTreeMap<String, _>| names.range::<str, _>((Included(prefix), Unbounded));
+        self.entries
+            .index
+            .get(&owner)
+            .into_iter()
+            .flat_map(from)
+            .map_while(move |(name, _)| name.strip_prefix(prefix))
+    }
+
     /// Returns the names and values of an owner's entries, in the order of the names.
     pub fn entries<T: DeserializeOwned>(&self, owner: Owner) -> impl Iterator<Item = (&str, T)> {
         self.entry_names(owner).filter_map(move |name| Some((name, self.entry(owner, name)?)))
@@ -171,8 +196,10 @@ impl Database {
         let Some(names) = self.entries.index.get_mut(&owner) else { return false };
         let Some(numbers) = names.remove(name) else { return false };
         if names.is_empty() {
-            self.entries.index.remove(&owner);
+            self.entries.remove_all(owner);
         }
+        let bytes = self.entries.bytes_of(numbers.clone());
+        self.entries.sizes.entry(owner).and_modify(|size| *size = size.saturating_sub(bytes));
         self.entries.delete(numbers);
         true
     }

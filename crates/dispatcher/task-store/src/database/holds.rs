@@ -10,7 +10,7 @@
 //! | a dependency of a worker task | until that task has finished |
 //! | one with a rate limit | until its last start has left the period, because the next leader recounts the starts |
 //! | a hook | as long as the failure that it follows |
-//! | the task of a step | as long as its run |
+//! | the task of a step | as long as its run, unless that has restarted or is a successful child workflow |
 //! | a failure | until its hook has finished |
 //! | one that is not archived yet | until it is, unless the backlog of the archive exceeds its limit |
 //!
@@ -19,6 +19,7 @@
 
 use std::time::Duration;
 
+use proto::task::TaskState;
 use proto::{TaskId, millis};
 
 use super::Database;
@@ -133,7 +134,10 @@ impl Database {
         let prerequisites = after.into_iter().flatten().filter_map(|it| older(it.task));
         let failure = hook_of(task).and_then(older).filter(|it| hook_task(&hook_key(it)) == id);
         let mut hold = None;
-        for owner in prerequisites.chain(failure).chain(self.run_of(task)) {
+        // A parent can outlive any number of successful children, and needs only their results.
+        let run =
+            self.run_of(task).filter(|run| !run.is_child_workflow() || run.state() != TaskState::Succeeded);
+        for owner in prerequisites.chain(failure).chain(run) {
             if purgeable(owner).is_none_or(|end| self.finished.is_pending(end)) {
                 return Some(Hold::Pending(owner.id));
             }

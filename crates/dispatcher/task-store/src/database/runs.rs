@@ -92,14 +92,19 @@ impl Database {
 
     /// Returns the tasks that a run has created in all of its rounds, oldest first.
     pub fn steps_of(&self, run: &Task) -> impl Iterator<Item = &Task> + use<'_> {
-        // Older tasks belong to a purged run that had the same ID.
-        let ids = self.runs.steps.range((run.id, run.order)..=(run.id, u64::MAX));
+        self.steps_from(run, 0)
+    }
+
+    /// Like [`steps_of`](Self::steps_of), from a position in the order of submission.
+    pub fn steps_from(&self, run: &Task, order: u64) -> impl Iterator<Item = &Task> + use<'_> {
+        // Older tasks precede a restart, or belong to a purged run that had the same ID.
+        let ids = self.runs.steps.range((run.id, order.max(run.history_order()))..=(run.id, u64::MAX));
         ids.filter_map(|(_, id)| self.get(*id))
     }
 
-    /// Returns the run that has created a task, if it is retained.
+    /// Returns the run that has created a task, if it is retained and has not restarted since.
     pub fn run_of(&self, task: &Task) -> Option<&Task> {
-        self.get(task.step_of()?.run).filter(|run| run.order < task.order)
+        self.get(task.step_of()?.run).filter(|run| run.history_order() < task.order)
     }
 
     /// Returns the retained runs of a job, newest first.

@@ -34,6 +34,12 @@ impl Database {
         self.charge_inputs(id);
     }
 
+    /// Takes the next position in the order of submission, for an event other than a task. It is higher than `after`.
+    pub fn next_order(&mut self, after: u64) -> u64 {
+        self.order_next = self.order_next.max(after + 1) + 1;
+        self.order_next - 1
+    }
+
     /// Updates `newest_ms` and `disorder_ms` with the submission time of another task.
     pub(super) fn accepted(&mut self, at_ms: u64) {
         self.disorder_ms = self.disorder_ms.max(self.newest_ms.saturating_sub(at_ms));
@@ -42,7 +48,7 @@ impl Database {
 
     /// Adds a task to the indices.
     pub(super) fn index(&mut self, task: Box<Task>) {
-        self.order_next = self.order_next.max(task.order.max(task.outcome_order) + 1);
+        self.order_next = self.order_next.max(task.history_order().max(task.outcome_order) + 1);
         self.by_state.entry(task.state()).or_default().insert(task.order, task.id);
         if let Some(key) = &task.spec.idempotency_key {
             // An expired key may have been reused by a newer task.
@@ -92,6 +98,7 @@ impl Database {
             task.step(state, finished, wall_ms);
             if state.is_final() && !task.state().is_final() && task.is_for_worker() {
                 task.retried_ms = task.not_before_ms.unwrap_or(wall_ms);
+                task.outcome_order = if task.run.is_some() { 0 } else { task.outcome_order };
             }
             self.unfinished_runs.update(task);
             self.unique_tasks.update(task);

@@ -66,6 +66,5 @@ pub(super) fn weigh(task: &Task) -> Used {
         return Used::default();
     }
     let runs = matches!(task.state(), TaskState::Running | TaskState::Cancelling);
-    let bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, |body| body.bytes());
-    Used { queued: u64::from(!runs), bytes }
+    Used { queued: u64::from(!runs), bytes: task.payload_bytes() }
 }

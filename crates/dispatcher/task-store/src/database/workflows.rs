@@ -1,4 +1,4 @@
-//! The decisions of workflows: the index of those that keep failing, and the removal of superseded ones.
+//! Workflows: the index of decisions that keep failing, the removal of superseded ones, and restarts.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use proto::TaskId;
 
 use super::Database;
 use super::retention::purgeable;
-use crate::record::Task;
+use crate::record::{Restarted, RunRecord, Task};
 
 /// Number of suspending decisions of each kind whose records keep their tracebacks and earlier attempts. One bug can suspend every
 /// workflow of a kind, and each retry writes the record again.
@@ -48,6 +48,29 @@ impl Database {
         self.suspended.0.iter().filter_map(|(kind, decisions)| {
             Some((kind.as_str(), decisions.len() as u64, self.get(*decisions.values().next()?)?))
         })
+    }
+
+    /// Gives a workflow an empty history. Its steps, which must have finished, become subject to retention.
+    pub fn restart(&mut self, id: TaskId) {
+        let Some(run) = self.get(id) else { return };
+        let steps: Vec<_> = self.steps_of(run).map(Task::id).collect();
+        let (order, at_ms) = (self.next_order(0), self.wall_ms());
+        self.change(id, |task| {
+            let last = task.run.take().unwrap_or_default();
+            let restarted = Some(Restarted { count: last.restarts().saturating_add(1), order, at_ms });
+            let next = RunRecord {
+                round: last.round,
+                started_ms: last.started_ms,
+                restarted,
+                ..RunRecord::default()
+            };
+            task.run = Some(Box::new(next));
+        });
+        self.finished.release(id);
+        for step in steps {
+            self.charge(step);
+            self.charge_inputs(step);
+        }
     }
 
     /// Deletes a finished decision without retaining its final state. Has no effect until its outcome has been written.

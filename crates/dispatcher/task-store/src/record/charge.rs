@@ -10,6 +10,10 @@ pub(crate) enum Use {
     Retained,
     /// The task is unfinished, and none of the following applies.
     Open,
+    /// The task is a step of a workflow that waits for its first attempt to start.
+    QueuedStep,
+    /// The task is a decision that is running, or waits for its first attempt to start.
+    Deciding,
     /// The task waits for another attempt. The value is its size without the payload.
     Retrying(u32),
     /// The task is running, and unfinished work needs its result. The value is the expected size of that result.
@@ -42,6 +46,11 @@ impl PartialEq for Charge {
 }
 
 impl Task {
+    /// Returns the size with which the task is charged to its account, in bytes.
+    pub fn charged_bytes(&self) -> u64 {
+        if self.charge.usage == Use::Retained { 0 } else { self.charge.bytes.into() }
+    }
+
     /// Returns true if the running attempt was charged for a result of at least `bytes`.
     pub const fn expects_result_of(&self, bytes: usize) -> bool {
         matches!(self.charge.usage, Use::Producing(expected) if expected as usize >= bytes)

@@ -71,9 +71,34 @@ pub struct RunRecord {
     /// The reason why a finished workflow cannot be retried, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_refusal: Option<String>,
+    /// The children of a workflow that the current round retries, by [`Task::order`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub resumed: Vec<u64>,
+    /// The round that the latest forced retry of a workflow has begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forced_round: Option<u32>,
+    /// The latest restart of a workflow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restarted: Option<Restarted>,
+}
+
+/// The point at which a workflow has begun its current history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restarted {
+    /// The number of restarts.
+    pub count: u32,
+    /// The position in the order of submission. Earlier steps no longer belong to the workflow.
+    pub order: u64,
+    /// The time, in Unix milliseconds.
+    pub at_ms: u64,
 }
 
 impl RunRecord {
+    /// Returns the number of times that a workflow has restarted.
+    pub fn restarts(&self) -> u32 {
+        self.restarted.map_or(0, |restarted| restarted.count)
+    }
+
     /// Returns the earliest round whose successful tasks of this step still count.
     pub fn valid_from(&self, step: usize) -> u32 {
         self.valid_from.get(step).copied().unwrap_or(0).max(self.start_round)
@@ -84,6 +109,16 @@ impl Task {
     /// Returns the run and the step that the task belongs to.
     pub fn step_of(&self) -> Option<&StepOf> {
         self.spec.rules().step.as_deref()
+    }
+
+    /// Returns the position in the order of submission after which the steps of a run follow.
+    pub fn history_order(&self) -> u64 {
+        self.run.as_ref().and_then(|record| record.restarted).map_or(self.order, |restarted| restarted.order)
+    }
+
+    /// Returns true if the task is a workflow that is a step of another one.
+    pub fn is_child_workflow(&self) -> bool {
+        self.run.is_some() && self.is_in_workflow()
     }
 
     /// Returns true if the task undoes another step of its run.
@@ -127,7 +162,7 @@ impl Task {
         self.run.as_ref()?.retry_refusal.as_deref()
     }
 
-    /// Returns the event that the task waits for, if it is a sleep or waits for a signal.
+    /// Returns the event that the task waits for, if it is a sleep or waits for a signal or a message.
     pub fn gate(&self) -> Option<&Gate> {
         self.step_of()?.gate.as_deref()
     }
@@ -157,6 +192,12 @@ impl Task {
     pub fn first_outcome(&self) -> TaskState {
         let steps = self.history.iter().flat_map(|history| &history.steps);
         steps.map(|step| step.state).find(|state| state.is_final()).unwrap_or(self.state())
+    }
+
+    /// Returns the time of the [first outcome](Self::first_outcome), in Unix milliseconds.
+    pub fn first_outcome_ms(&self) -> Option<u64> {
+        let mut steps = self.history.iter().flat_map(|history| &history.steps);
+        steps.find(|step| step.state.is_final()).map(|step| step.at_ms).or(self.finished_ms)
     }
 
     /// Returns the time at which the run or the latest attempt started, in Unix milliseconds.

@@ -39,6 +39,9 @@ pub struct Task {
     /// Location of the payload, if it is too large for the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<BodyRef>,
+    /// Size of the payload of a workflow's step, if an entry contains it, in bytes. Otherwise zero.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub entry_payload_bytes: u32,
     /// CRC-32 of the separately stored payload, once that has been deleted. Only kept for a task with an idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deleted_body_crc: Option<u32>,
@@ -133,6 +136,7 @@ impl Task {
             run: proto::job::is_run(&spec).then(Box::default),
             spec,
             body,
+            entry_payload_bytes: 0,
             deleted_body_crc: None,
             state: TaskState::Queued,
             submitted_ms,
@@ -180,6 +184,12 @@ impl Task {
     /// Returns true if the task has failed and its hook has yet to be created.
     pub const fn hook_due(&self) -> bool {
         self.hook_due
+    }
+
+    /// Returns the size of the payload, wherever it is stored, in bytes.
+    pub fn payload_bytes(&self) -> u64 {
+        let own = self.spec.payload.len() as u64 + u64::from(self.entry_payload_bytes);
+        self.body.as_ref().map_or(own, BodyRef::bytes)
     }
 
     /// Removes the reference to a separately stored payload, and returns it so that the caller can delete the payload. A worker

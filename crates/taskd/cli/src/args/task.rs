@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::Resettable;
 use clap::{Args, Subcommand};
 
 use super::values::{duration, path};
@@ -179,13 +180,15 @@ Examples:
   taskd task retry --state failed,lost --ended-since 8h
   taskd task retry --kind shop.mail --state failed --history
   taskd task retry --node n3 --dry-run
+  taskd task retry 3f2a --force --dry-run
 
 A retry is rejected if the condition of a dependency (--after) is not met.
 Filters work as they do for `taskd task cancel`. The output lists what was not
 included; with -o json, see \"omitted\" and \"warnings\".
 
 A run of a job resumes at its failed steps. A task on all nodes runs again only
-on the nodes where it has not succeeded.")]
+on the nodes where it has not succeeded. A workflow repeats its failed steps;
+with its ID, --dry-run lists them.")]
     Retry(RetryArgs),
     /// Acknowledge a failed task or run, to record that it needs no further attention
     Ack(AckArgs),
@@ -201,6 +204,18 @@ from its owner and from operators. A signal cannot be changed once it is stored.
 
 JSON output: {\"run\", \"name\", \"by\", \"at_ms\", \"rejected\": bool}")]
     Signal(SignalArgs),
+    /// Send a message to a workflow
+    #[command(after_long_help = "\
+Example:
+  taskd task send 3f6c items --value '{\"item\": \"tea\"}'
+
+A workflow accepts messages from its owner and from operators, and receives
+those of a topic in the order in which they were stored.
+
+JSON output: {\"run\", \"sequence\": number}")]
+    Send(SendArgs),
+    /// End a sleep of a workflow or of a job's run early; requires the operator role
+    Wake(WakeArgs),
 }
 
 #[derive(Debug, Args)]
@@ -226,6 +241,29 @@ pub(crate) struct SignalArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct SendArgs {
+    #[command(flatten)]
+    pub(crate) task: TaskId,
+    /// Topic of the message
+    pub(crate) topic: String,
+    /// Value that the workflow receives, up to 16 KiB
+    #[arg(long, value_name = "JSON", default_value = "null")]
+    pub(crate) value: String,
+    /// Store the message only if no earlier one had this key
+    #[arg(long)]
+    pub(crate) key: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WakeArgs {
+    /// ID of the run or of its sleeping step, or a unique prefix of at least 4 digits
+    #[arg(value_name = "ID", value_parser = parse_prefix)]
+    pub(crate) id: String,
+    /// Name of the step; required if the run has several sleeps
+    pub(crate) step: Option<String>,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct AckArgs {
     #[command(flatten)]
     pub(crate) task: TaskId,
@@ -247,6 +285,9 @@ pub(crate) struct CancelArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("dry_run", |arg| {
+    arg.requires(Resettable::Reset).help("Count the matching tasks, or list the steps that a workflow or run would repeat, without changing them")
+}))]
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     pub(crate) tasks: TasksArgs,
@@ -260,6 +301,12 @@ pub(crate) struct RetryArgs {
     /// With a filter, also retry the matching worker tasks that exist only in the archive
     #[arg(long, requires = "filter", conflicts_with = "id")]
     pub(crate) history: bool,
+    /// Continue a workflow although later steps or its cleanups may have compensated for the failure; requires the operator role
+    #[arg(long, conflicts_with_all = ["filter", "with_dependents", "ignore_dependencies"])]
+    pub(crate) force: bool,
+    /// With --force, also repeat this step, even if it has succeeded or its failure was handled (repeatable)
+    #[arg(long, value_name = "STEP", requires = "force")]
+    pub(crate) from: Vec<String>,
 }
 
 /// Names one task, or all tasks that match a filter.

@@ -3,6 +3,7 @@
 use proto::gate::Gate;
 use proto::job::{RunView, StepState, StepTask, StepView};
 use proto::task::TaskState;
+use proto::workflow::WorkflowView;
 
 use super::{created, fans_out, is_all_nodes, is_finished, label, node_label};
 use crate::output::{self, Tone, ago, date, elapsed, fields, table};
@@ -23,9 +24,13 @@ pub(crate) fn run(run: &RunView, all_items: bool) -> String {
     rows.extend(job.map(|job| ("job", job)));
     rows.extend(task.spec.rules().workflow.then(|| ("workflow", task.spec.kind.clone())));
     rows.extend(name.map(|name| ("name", name)));
+    rows.extend(
+        task.spec.idempotency_key.clone().filter(|_| task.spec.rules().workflow).map(|key| ("key", key)),
+    );
     rows.push(("state", task.state.to_string()));
     rows.extend(task.progress.as_ref().map(|progress| ("progress", progress.to_string())));
     rows.extend(task.note.clone().map(|note| ("reason", note)));
+    rows.extend(run.workflow.as_deref().into_iter().flat_map(workflow_rows));
     rows.extend(run.params.iter().map(|(name, value)| ("parameter", format!("{name}={value}"))));
     rows.extend(task.spec.origin.as_ref().map(|origin| ("schedule", origin.schedule.to_string())));
     rows.extend(task.spec.owner.as_ref().map(|owner| ("owner", owner.to_string())));
@@ -37,6 +42,19 @@ pub(crate) fn run(run: &RunView, all_items: bool) -> String {
         task.acknowledged.as_ref().map(|annotation| ("acknowledged", crate::node::attribution(annotation))),
     );
     format!("{}\n\n{}", fields(&rows), steps(run, all_items))
+}
+
+fn workflow_rows(workflow: &WorkflowView) -> Vec<(&'static str, String)> {
+    let WorkflowView { version, restarts, unread_signals, unread_messages, published, .. } = workflow;
+    let shorten = |text: String| output::shorten(&text, RESULT_CHARS_MAX);
+    let mut rows = Vec::from_iter(version.map(|version| ("version", version.to_string())));
+    rows.extend((*restarts > 0).then(|| ("restarts", restarts.to_string())));
+    rows.extend((!unread_signals.is_empty()).then(|| ("unread signals", shorten(unread_signals.join(", ")))));
+    let topics: Vec<_> =
+        unread_messages.iter().map(|(topic, count)| format!("{count} on topic {topic}")).collect();
+    rows.extend((!topics.is_empty()).then(|| ("unread messages", shorten(topics.join(", ")))));
+    rows.extend(published.iter().map(|(name, value)| ("published", shorten(format!("{name}={value}")))));
+    rows
 }
 
 /// Formats a table with a row for each step and node. Items have rows only if they are unsuccessful, unless `all_items` is set.
@@ -161,13 +179,15 @@ pub(super) fn result(task: &StepTask) -> String {
 pub(crate) fn gate(gate: &Gate, state: TaskState, since_ms: u64) -> Option<String> {
     let until =
         gate.wait_ms.map(|ms| format!(" until {}", date(since_ms.saturating_add(ms)))).unwrap_or_default();
-    match (&gate.signal, &gate.received) {
-        (Some(name), Some(received)) => {
+    match (proto::gate::event(gate), &gate.received) {
+        // The value of a message says more.
+        (_, Some(_)) if gate.topic.is_some() => None,
+        (Some(event), Some(received)) => {
             let by = received.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
-            Some(format!("signal {name} {}{by}", if received.rejected { "rejected" } else { "sent" }))
+            Some(format!("{event} {}{by}", if received.rejected { "rejected" } else { "sent" }))
         }
         _ if state.is_final() => None,
-        (Some(name), None) => Some(format!("waiting for signal {name}{until}")),
+        (Some(event), None) => Some(format!("waiting for {event}{until}")),
         (None, _) => Some(format!("sleeping{until}")),
     }
 }

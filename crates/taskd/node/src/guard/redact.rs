@@ -7,6 +7,7 @@ use proto::failures::FailureGroup;
 use proto::job::{self, JobName, JobView, RunSummary, RunView};
 use proto::schedule::ScheduleView;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskView};
+use proto::workflow::WorkflowView;
 
 use super::grants::job_of;
 use super::rights::Rights;
@@ -207,6 +208,14 @@ fn run(run: &mut RunView, caller: Viewer<'_>) {
         return;
     }
     run.params.clear();
+    if let Some(workflow) = &mut run.workflow {
+        **workflow = WorkflowView {
+            version: workflow.version,
+            restarts: workflow.restarts,
+            is_hidden: true,
+            ..Default::default()
+        };
+    }
     for task in run.steps.iter_mut().flat_map(|step| &mut step.tasks) {
         (task.item, task.result, task.reason) = (None, None, None);
         if let Some(progress) = &mut task.progress {

@@ -1,4 +1,4 @@
-//! The permission to send signals, and the view that an `approve` grant gives.
+//! The permission to send signals and messages, and the view that an `approve` grant gives.
 
 use access::Role;
 use proto::api::ApiError;
@@ -18,7 +18,8 @@ impl Viewer<'_> {
     /// Returns true if the caller may send signals to this run or step. A signal starts further steps of a workflow, so its owner
     /// must still be able to submit it.
     fn may_signal(self, spec: &TaskSpec) -> bool {
-        let kind = spec.rules().step.as_ref().and_then(|of| of.workflow.as_deref()).unwrap_or(&spec.kind);
+        let step = spec.rules().step.as_ref().filter(|_| !spec.rules().workflow);
+        let kind = step.and_then(|of| of.workflow.as_deref()).unwrap_or(&spec.kind);
         let may_submit = self.rights.role >= Role::Submitter || self.rights.grants.submit.matches(kind);
         self.rights.role == Role::Operator
             || self.approves(spec)

@@ -89,6 +89,8 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::CancelWithoutCleanup { via, id: id.clone() }, Operator),
         (ApiRequest::ResumeRun { via, id: id.clone(), options: proto::job::Resume::default() }, Operator),
         (ApiRequest::Signal { via, id: id.clone(), signal: proto::gate::Signal::default() }, Operator),
+        (ApiRequest::SendMessage { via, id: id.clone(), message: Default::default() }, Operator),
+        (ApiRequest::Wake { via, id: id.clone(), step: None }, Operator),
         (ApiRequest::Acknowledge { via, id: id.clone(), said: Annotation::default() }, Operator),
         (ApiRequest::NotifyTargets { via }, Operator),
         (ApiRequest::NotifyTest { via, target: "none".to_owned() }, Operator),

@@ -38,13 +38,13 @@ const REQUESTS: [(&str, Request); 13] = [
 
 /// The calls that can start tasks, scripts or deliveries of any owner, and that no grant permits.
 const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause_kind release_node accept_rollback vip_order notify_test \
-    resume_run cancel_without_cleanup";
+    resume_run cancel_without_cleanup wake";
 
 /// The calls that start nothing. A cancellation only releases dependents and cleanups that were authorized when they were submitted,
-/// and a signal only the steps of a run; `jobs::gates` tests its permissions.
+/// and a signal or a message only the steps of a run; `jobs::gates` tests its permissions.
 const START_NOTHING: &str = "show list why cancel watch schedule schedules output status handover set_priority vips vip_why \
     config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
-    run signal acknowledge notify_targets trends failures adopt_archive set_maintenance maintenance tokens";
+    run signal send_message acknowledge notify_targets trends failures adopt_archive set_maintenance maintenance tokens";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {

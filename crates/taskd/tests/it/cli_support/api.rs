@@ -381,6 +381,20 @@ impl Api for Fake {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
     }
 
+    async fn send_message(
+        self,
+        _: Context,
+        _: Via,
+        id: String,
+        _: proto::workflow::Message,
+    ) -> Result<proto::workflow::MessageReceipt, ApiError> {
+        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
+    }
+
+    async fn wake(self, _: Context, _: Via, id: String, _: Option<String>) -> Result<TaskView, ApiError> {
+        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
+    }
+
     async fn backfill(
         self,
         _: Context,

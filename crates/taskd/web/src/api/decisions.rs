@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use proto::gate::gate;
+use proto::gate::{for_message, gate};
 use proto::task::TaskSpec;
 use proto::worker::{TaskError, WorkerEnd};
 use proto::workflow::{
-    Cleanup, Continuation, DECISION_BYTES_MAX, Decision, NewStep, Registration, STEPS_MAX, Work,
+    Cleanup, Continuation, DECISION_BYTES_MAX, Decision, NewStep, Registration, STEPS_MAX, Successor, Work,
     too_many_steps,
 };
 use serde::Deserialize;
@@ -28,6 +28,13 @@ struct WireDecision<'a> {
     steps: Vec<WireStep<'a>>,
     wait: Option<WireWait>,
     outcome: Option<WireOutcome>,
+    restart: Option<Successor>,
+    #[serde(default)]
+    history_missing: bool,
+    #[serde(default)]
+    published: BTreeMap<String, String>,
+    seen: Option<u32>,
+    cached: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -55,7 +62,9 @@ struct WireStep<'a> {
     sleep_ms: Option<u64>,
     #[serde(default)]
     signal: bool,
+    topic: Option<String>,
     timeout_ms: Option<u64>,
+    digest: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -69,6 +78,8 @@ struct WireOutcome {
     result: Option<String>,
     error: Option<TaskError>,
     step: Option<String>,
+    #[serde(default)]
+    unhandled: Vec<String>,
 }
 
 /// Replaces the `decision` of each finished attempt with its parsed form, and discards any parsed form that the worker has sent.
@@ -88,18 +99,36 @@ fn parse_decision(json: &RawValue) -> Result<Decision, String> {
              references to large data"
         ));
     }
-    let WireDecision { version, values, mut cleanups, mut steps, wait, outcome } =
-        serde_json::from_str(json.get()).map_err(|error| error.to_string())?;
-    let mut then = match (wait, outcome) {
-        (Some(WireWait { any: Some(names), all: None }), None) => Continuation::Any(names),
-        (Some(WireWait { any: None, all: Some(names) }), None) => Continuation::All(names),
-        (None, Some(WireOutcome { error: Some(error), step, result: None })) => {
+    let WireDecision {
+        version,
+        values,
+        mut cleanups,
+        mut steps,
+        wait,
+        mut outcome,
+        restart,
+        history_missing,
+        published,
+        seen,
+        cached,
+    } = serde_json::from_str(json.get()).map_err(|error| error.to_string())?;
+    if history_missing {
+        return Ok(Decision { seen, ..Decision::new(Vec::new(), Continuation::Repeat) });
+    }
+    let unhandled =
+        outcome.as_mut().map(|outcome| std::mem::take(&mut outcome.unhandled)).unwrap_or_default();
+    let mut then = match (wait, outcome, restart) {
+        (Some(WireWait { any: Some(names), all: None }), None, None) => Continuation::Any(names),
+        (Some(WireWait { any: None, all: Some(names) }), None, None) => Continuation::All(names),
+        (None, Some(WireOutcome { error: Some(error), step, result: None, .. }), None) => {
             Continuation::Fail(error, step)
         }
-        (None, Some(WireOutcome { error: None, result, .. })) => Continuation::Succeed(result),
+        (None, Some(WireOutcome { error: None, result, .. }), None) => Continuation::Succeed(result),
+        (None, None, Some(successor)) => Continuation::Restart(successor),
         _ => {
             return Err(
-                "expected exactly one of wait.any, wait.all, outcome.result and outcome.error".to_owned()
+                "expected exactly one of wait.any, wait.all, outcome.result, outcome.error and restart"
+                    .to_owned(),
             );
         }
     };
@@ -110,26 +139,28 @@ fn parse_decision(json: &RawValue) -> Result<Decision, String> {
         then = Continuation::Fail(error, None);
         cleanups.truncate(STEPS_MAX);
     }
-    if matches!(then, Continuation::Succeed(_) | Continuation::Fail(..)) {
+    if !matches!(then, Continuation::Any(_) | Continuation::All(_)) {
         steps.clear();
     }
     let cleanups = cleanups.into_iter().map(|WireCleanup { name, task, on }| {
         Ok(Cleanup { task: parse_task(&name, task)?, name, only_on_failure: on == CleanupCondition::Failure })
     });
     let registers = Registration { version, values, cleanups: cleanups.collect::<Result<_, String>>()? };
-    Ok(Decision { registers, steps: steps.into_iter().map(parse_step).collect::<Result<_, _>>()?, then })
+    let steps = steps.into_iter().map(parse_step).collect::<Result<_, _>>()?;
+    Ok(Decision { registers, steps, then, published, unhandled, seen, cached })
 }
 
 fn parse_step(
-    WireStep { name, task, sleep_ms, signal, timeout_ms }: WireStep<'_>,
+    WireStep { name, task, sleep_ms, signal, topic, timeout_ms, digest }: WireStep<'_>,
 ) -> Result<NewStep, String> {
-    let work = match (task, sleep_ms, signal) {
-        (Some(task), None, false) => Work::Task(Box::new(parse_task(&name, task)?)),
-        (None, Some(_), false) => Work::Gate(gate(None, sleep_ms)),
-        (None, None, true) => Work::Gate(gate(Some(name.clone()), timeout_ms)),
-        _ => return Err(format!("step {name}: expected exactly one of task, sleep_ms and signal")),
+    let work = match (task, sleep_ms, signal, topic) {
+        (Some(task), None, false, None) => Work::Task(Box::new(parse_task(&name, task)?)),
+        (None, Some(_), false, None) => Work::Gate(gate(None, sleep_ms)),
+        (None, None, true, None) => Work::Gate(gate(Some(name.clone()), timeout_ms)),
+        (None, None, false, Some(topic)) => Work::Gate(for_message(topic, timeout_ms)),
+        _ => return Err(format!("step {name}: expected exactly one of task, sleep_ms, signal and topic")),
     };
-    Ok(NewStep { name, work })
+    Ok(NewStep { name, work, digest })
 }
 
 fn parse_task(name: &str, json: &RawValue) -> Result<TaskSpec, String> {

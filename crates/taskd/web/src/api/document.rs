@@ -10,7 +10,7 @@ use utoipa::OpenApi;
 
 use super::{
     audit, cluster, config, events, incidents, jobs, login, maintenance, nodes, output, schedules, submit,
-    tasks, trends, vips, workers,
+    tasks, trends, vips, workers, workflows,
 };
 use crate::problem::Problem;
 
@@ -43,6 +43,7 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         jobs::show,
         jobs::signal,
         jobs::start,
+        jobs::wake,
         login::login,
         login::logout,
         login::me,
@@ -81,6 +82,8 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         workers::list,
         workers::sync,
         workers::wait,
+        workflows::published,
+        workflows::send,
     ),
     components(schemas(
         Problem,

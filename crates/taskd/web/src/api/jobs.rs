@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 
 use axum::Router;
-use axum::extract::Path;
-use axum::extract::rejection::PathRejection;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::{get, post, put};
@@ -16,12 +14,12 @@ use proto::job::{self, JobList, JobName, Resume, RunQuery};
 use proto::task::{Rules, TaskSpec};
 use serde::Deserialize;
 use serde_json::Value;
-use task_spec::raw;
 
+use super::workflows::{IdAndName, id_and_name, value_and_fields};
 use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN, submit};
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
-use crate::read::{Body, Named, QueryParams, Unread, read_fields};
+use crate::read::{Body, Named, QueryParams, Unread};
 
 pub(super) fn routes() -> Router {
     Router::new()
@@ -31,6 +29,7 @@ pub(super) fn routes() -> Router {
         .route("/v1/runs/{id}", get(run))
         .route("/v1/runs/{id}/cancel-without-cleanup", post(cancel_without_cleanup))
         .route("/v1/runs/{id}/resume", post(resume))
+        .route("/v1/runs/{id}/wake", post(wake))
         .route("/v1/tasks/{id}/signals/{name}", put(signal))
 }
 
@@ -181,7 +180,7 @@ async fn run(
     Named(id): Named<String>,
     QueryParams(query): QueryParams<Query>,
 ) -> ApiResult<JsonResponse> {
-    let query = RunQuery { step: query.step, offset: query.offset };
+    let query = RunQuery { step: query.step, offset: query.offset, omits_steps: false };
     let run = caller.call(READ_WITHIN, rpc!(run(id, query))).await?;
     Ok(JsonResponse::new(&run))
 }
@@ -230,24 +229,39 @@ struct NewSignal {
     request_body(content = NewSignal, example = json!({"value": {"ticket": 4711}})),
     responses((status = 200, description = "The stored signal", body = proto::gate::SignalReceipt)),
 ))]
-async fn signal(
-    caller: Caller,
-    path: Result<Path<(String, String)>, PathRejection>,
-    body: Unread,
-) -> ApiResult<JsonResponse> {
-    let Path((id, name)) = path
-        .map_err(|_| Problem::invalid("the URL path is not valid UTF-8: percent-encode the name as UTF-8"))?;
+async fn signal(caller: Caller, path: IdAndName, body: Unread) -> ApiResult<JsonResponse> {
+    let (id, name) = id_and_name(path)?;
     let signal = body.json(move |json| {
-        let invalid = |error: raw::InvalidJson| Problem::invalid(error.to_string());
-        let mut fields = raw::fields(json).map_err(invalid)?;
-        let value = fields.remove("value").map(raw::compact).transpose().map_err(invalid)?;
-        let value =
-            value.map_or_else(|| "null".to_owned(), |json| String::from_utf8_lossy(&json).into_owned());
-        let NewSignal { reject, .. } = read_fields(fields)?;
+        let (value, NewSignal { reject, .. }) = value_and_fields(json)?;
         Ok(Signal { name, value, reject, by: None })
     });
     let signal = signal.await?;
     Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(signal(id, signal))).await?))
+}
+
+/// The sleep to end.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct WakeOptions {
+    /// Name of the step. Required if the run has several sleeps.
+    step: Option<String>,
+}
+
+/// Ends a sleep of a run or a workflow early. Requires the operator role.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/runs/{id}/wake",
+    params(("id" = String, Path, description = "ID of the run or of its sleeping step, or a prefix of at least 4 digits")),
+    request_body(content = WakeOptions, example = json!({"step": "trial"})),
+    responses((status = 200, description = "The task of the sleep", body = proto::task::TaskView)),
+))]
+async fn wake(
+    caller: Caller,
+    Named(id): Named<String>,
+    Body(WakeOptions { step }): Body<WakeOptions>,
+) -> ApiResult<JsonResponse> {
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(wake(id, step))).await?))
 }
 
 /// Options for resuming a run.
@@ -267,12 +281,15 @@ struct ResumeOptions {
     /// Treat the pending cleanups as done.
     #[serde(default)]
     skip_cleanup: bool,
+    /// Continue a workflow although later steps or its cleanups may have compensated for the failure.
+    #[serde(default)]
+    force: bool,
     /// Return the plan without resuming the run.
     #[serde(default)]
     dry_run: bool,
 }
 
-/// Resumes a run from chosen steps or with the job's current definition. Requires the operator role.
+/// Resumes a run from chosen steps or with the job's current definition, or forces the retry of a workflow. Requires the operator role.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/runs/{id}/resume",
@@ -286,8 +303,8 @@ async fn resume(
     Named(id): Named<String>,
     Body(options): Body<ResumeOptions>,
 ) -> ApiResult<JsonResponse> {
-    let ResumeOptions { from, current_definition, start_over, skip_cleanup, dry_run } = options;
-    let options = Resume { from, current_definition, start_over, skip_cleanup, dry_run };
+    let ResumeOptions { from, current_definition, start_over, skip_cleanup, force, dry_run } = options;
+    let options = Resume { from, current_definition, start_over, skip_cleanup, force, dry_run };
     Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(resume_run(id, options))).await?))
 }
 

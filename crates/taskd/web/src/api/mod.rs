@@ -21,6 +21,7 @@ mod tasks;
 mod trends;
 mod vips;
 mod workers;
+mod workflows;
 
 use std::time::Duration;
 
@@ -59,6 +60,7 @@ pub(crate) fn routes() -> Router {
         .merge(trends::routes())
         .merge(vips::routes())
         .merge(workers::routes())
+        .merge(workflows::routes())
         .layer(middleware::map_response(uncached))
         .route("/openapi.json", get(async || ([(header::CONTENT_TYPE, "application/json")], DOCUMENT)))
 }

@@ -92,6 +92,21 @@ impl Control<'_> {
         }
     }
 
+    /// Gives a running workflow whose steps have finished an empty history, and a new payload.
+    pub fn restart_workflow(&mut self, id: TaskId, payload: &str) {
+        self.0.db.restart(id);
+        self.0.replace_payload(id, payload);
+    }
+
+    /// Retries an unsuccessful child workflow in the given round of its parent.
+    pub fn resume_child(&mut self, now: Now, id: TaskId, round: u32) {
+        self.0.reopen(now, id, None);
+        self.0.db.change(id, |task| {
+            let step = task.spec.rules.as_mut().and_then(|rules| rules.step.as_mut());
+            step.into_iter().for_each(|of| of.round = round);
+        });
+    }
+
     /// Finishes a run that has no unfinished steps.
     pub fn finish_run(&mut self, now: Now, claim: RunClaim, state: TaskState, note: Option<&str>) {
         self.0.finish(now, claim.id, state, note);

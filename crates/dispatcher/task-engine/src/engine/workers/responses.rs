@@ -134,11 +134,15 @@ impl Engine {
         }
         let workflow = self.db.run_of(task).filter(|_| task.is_decision());
         let source = failed.or(workflow).unwrap_or(task);
-        let mut bodies: Vec<_> = source.body.iter().map(|body| (None, body.clone())).collect();
+        let (payload, body) = self.payload_of(source);
+        let mut bodies: Vec<_> = body.iter().map(|body| (None, BodyRef::clone(body))).collect();
         let mut bytes = inputs.iter().map(result_bytes).sum();
-        for (index, input) in
-            self.db.inputs(workflow.unwrap_or(task)).ok_or_else(too_many)?.into_iter().enumerate()
-        {
+        let dependencies = match workflow {
+            // A successor has only the arguments of the restart.
+            Some(run) if run.history_order() != run.order() => Vec::new(),
+            _ => self.db.inputs(workflow.unwrap_or(task)).ok_or_else(too_many)?,
+        };
+        for (index, input) in dependencies.into_iter().enumerate() {
             let is_own = self.db.get(input).is_some_and(|input| input.spec.owner == task.spec.owner);
             let found = self.result_of(input, if is_own { &ResultAccess::All } else { &ResultAccess::None });
             bytes += found.bytes;
@@ -155,12 +159,12 @@ impl Engine {
         let checkpoint =
             task.checkpoint.as_deref().map(|kept| String::from_utf8_lossy(kept.as_bytes()).into_owned());
         bytes += START_BYTES + checkpoint.as_ref().map_or(0, String::len);
-        bytes += source.body.as_ref().map_or(source.spec.payload.len(), |body| body.bytes() as usize);
+        bytes += body.map_or(payload.len(), |body| body.bytes() as usize);
         let disconnect_tolerance_ms = task.spec.rules().disconnect_tolerance_ms;
         let start = WorkerStart {
             attempt,
             kind: task.spec.kind.clone(),
-            payload: String::from_utf8_lossy(&source.spec.payload).into_owned(),
+            payload,
             token: format!("{}:{}:{attempt}", token.cluster, token.epoch),
             retries_left: task.spec.retries.max.saturating_sub(task.failed.saturating_add(task.lost)),
             submitted_ms: task.submitted_ms,

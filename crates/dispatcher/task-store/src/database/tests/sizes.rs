@@ -41,6 +41,7 @@ fn stuffed(n: u64) -> Task {
         revision: u64::MAX / 2,
         order: 0,
         body: None,
+        entry_payload_bytes: 0,
         deleted_body_crc: None,
         state: TaskState::Running,
         submitted_ms: u64::MAX,

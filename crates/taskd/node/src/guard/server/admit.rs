@@ -127,12 +127,10 @@ where
                 annotation.by = Some(self.who().to_owned());
             }
             ApiRequest::Signal { id, signal, .. } => {
-                if role < Role::Operator {
-                    let task = self.visible_task(rights, context, id).await?;
-                    signals::check(self.viewer(rights), self.who(), &task.spec)?;
-                    *id = task.id.to_string();
-                }
-                signal.by = owner(&self.connection.caller).map(Into::into);
+                signal.by = self.admit_sender(rights, context, id).await?;
+            }
+            ApiRequest::SendMessage { id, message, .. } => {
+                message.by = self.admit_sender(rights, context, id).await?;
             }
             ApiRequest::Why { id, .. } | ApiRequest::Run { id, .. } if role == Role::Denied => {
                 *id = self.visible_task(rights, context, id).await?.id.to_string();
@@ -193,6 +191,21 @@ where
             _ => {}
         }
         Ok(())
+    }
+
+    /// Checks that the caller may send signals and messages to a task, and returns the name under which they are stored.
+    async fn admit_sender(
+        &self,
+        rights: &Rights,
+        context: Context,
+        id: &mut String,
+    ) -> Result<Option<String>, ApiError> {
+        if rights.role < Role::Operator {
+            let task = self.visible_task(rights, context, id).await?;
+            signals::check(self.viewer(rights), self.who(), &task.spec)?;
+            *id = task.id.to_string();
+        }
+        Ok(owner(&self.connection.caller).map(Into::into))
     }
 
     fn admit_bulk(&self, rights: &Rights, order: &mut BulkOrder) -> Result<(), ApiError> {

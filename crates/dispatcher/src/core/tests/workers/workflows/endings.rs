@@ -117,6 +117,17 @@ fn a_retry_after_a_failed_cleanup_repeats_only_that_cleanup() {
 }
 
 #[test]
+fn the_error_of_a_failed_workflow_names_a_failed_cleanup() {
+    let (mut shop, id) = with_cleanups(workflow());
+    shop.fail("a");
+    shop.decide(fail(Some("a")));
+    shop.fail("refund");
+    shop.succeed("unlock", "null");
+    let message = shop.leader.result(id).error.unwrap().message;
+    assert!(message.starts_with("cleanup refund failed: ") && message.ends_with("; gave up"), "{message}");
+}
+
+#[test]
 fn a_retry_repeats_the_failed_and_the_cancelled_steps_unless_the_workflow_has_reacted() {
     let mut shop = Shop::new();
     let id = shop.submit(workflow());

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use proto::api::ApiError;
-use proto::gate::{Signal, SignalReceipt, gate};
+use proto::gate::{Signal, SignalReceipt, for_message, gate};
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::{TaskError, WorkerEnd, WorkerOutcome, WorkerStart};
-use proto::workflow::{Cleanup, Continuation, Decision, NewStep, Registration, Replay, Work};
+use proto::workflow::{Cleanup, Continuation, Decision, Message, NewStep, Replay, Successor, Work};
 use proto::{AttemptId, TaskId, level};
 use task_engine::Settings;
 use task_engine::testing::workers::{Worker, task};
@@ -31,16 +31,53 @@ pub(super) fn workflow() -> TaskSpec {
     spec
 }
 
+pub(super) fn new_step(name: &str, work: Work) -> NewStep {
+    NewStep { name: name.to_owned(), work, digest: None }
+}
+
 pub(super) fn step(name: &str) -> NewStep {
-    NewStep { name: name.to_owned(), work: Work::Task(Box::new(TaskSpec { owner: None, ..task(&[]) })) }
+    step_of_bytes(name, 0)
+}
+
+pub(super) fn step_of_bytes(name: &str, bytes: usize) -> NewStep {
+    new_step(name, Work::Task(Box::new(TaskSpec { owner: None, payload: vec![b'1'; bytes], ..task(&[]) })))
+}
+
+pub(super) fn child(name: &str) -> NewStep {
+    new_step(name, Work::Task(Box::new(workflow())))
 }
 
 pub(super) fn sleep(name: &str, ms: u64) -> NewStep {
-    NewStep { name: name.to_owned(), work: Work::Gate(gate(None, Some(ms))) }
+    new_step(name, Work::Gate(gate(None, Some(ms))))
 }
 
 pub(super) fn signal(name: &str, timeout_ms: Option<u64>) -> NewStep {
-    NewStep { name: name.to_owned(), work: Work::Gate(gate(Some(name.to_owned()), timeout_ms)) }
+    new_step(name, Work::Gate(gate(Some(name.to_owned()), timeout_ms)))
+}
+
+pub(super) fn receive(name: &str, topic: &str, timeout_ms: Option<u64>) -> NewStep {
+    new_step(name, Work::Gate(for_message(topic.to_owned(), timeout_ms)))
+}
+
+/// Returns a message whose key is its value.
+pub(super) fn message(topic: &str, value: &str) -> Message {
+    Message { topic: topic.to_owned(), value: value.to_owned(), key: value.to_owned(), by: None }
+}
+
+pub(super) fn any(names: &[&str]) -> Continuation {
+    Continuation::Any(names.iter().map(|name| (*name).to_owned()).collect())
+}
+
+pub(super) fn restart(payload: &str, read_signals: &[&str]) -> Decision {
+    let read_signals = read_signals.iter().map(|name| (*name).to_owned()).collect();
+    decision(Vec::new(), Continuation::Restart(Successor { payload: payload.to_owned(), read_signals }))
+}
+
+/// Returns the results of the steps that have one, as `NAME=RESULT`.
+pub(super) fn results(replay: &Replay) -> String {
+    let steps =
+        replay.steps.iter().filter_map(|step| Some(format!("{}={}", step.name, step.result.as_ref()?)));
+    steps.collect::<Vec<_>>().join(" ")
 }
 
 pub(super) fn cleanup(name: &str, only_on_failure: bool) -> Cleanup {
@@ -48,7 +85,7 @@ pub(super) fn cleanup(name: &str, only_on_failure: bool) -> Cleanup {
 }
 
 pub(super) fn decision(steps: Vec<NewStep>, then: Continuation) -> Decision {
-    Decision { registers: Registration::default(), steps, then }
+    Decision::new(steps, then)
 }
 
 /// Returns a decision that adds steps and waits for all of them.
@@ -91,7 +128,7 @@ impl Shop {
 
     pub(super) fn with(change: impl FnOnce(&mut Settings)) -> Self {
         let leader = Leader::with(|settings| {
-            settings.levels = levels(level::FOURTH);
+            settings.levels = levels(level::FIFTH);
             change(settings);
         });
         let mut worker = Worker::new("w", 256);
@@ -202,6 +239,18 @@ impl Shop {
         let receipt = self.leader.core.signal(self.leader.now(), &id.to_string(), &signal);
         self.settle();
         receipt
+    }
+
+    /// Sends a message, and returns its sequence number.
+    pub(super) fn send(&mut self, id: TaskId, topic: &str, value: &str) -> Result<u64, ApiError> {
+        let receipt =
+            self.leader.core.send_message(self.leader.now(), &id.to_string(), message(topic, value));
+        self.settle();
+        receipt.map(|receipt| receipt.sequence)
+    }
+
+    pub(super) fn view(&self, id: TaskId) -> proto::workflow::WorkflowView {
+        *self.leader.core.run_view(&id.to_string(), &Default::default()).unwrap().workflow.unwrap()
     }
 
     pub(super) fn cancel(&mut self, id: TaskId) {

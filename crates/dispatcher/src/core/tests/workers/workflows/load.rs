@@ -141,8 +141,7 @@ fn finish_with_late_signals(shop: &mut Shop, count: usize, result_bytes: usize, 
             break;
         }
         if shop.held.is_empty() {
-            // Unused passes of the workflow throttle expire in this time.
-            shop.pass(6_000);
+            shop.pass(1_000);
         }
         if shop.held.is_empty() {
             let gates = shop.leader.core.db().in_state_from(TaskState::Blocked, 0).map(|gate| gate.id());
@@ -161,7 +160,6 @@ fn finish_with_late_signals(shop: &mut Shop, count: usize, result_bytes: usize, 
 
 #[test]
 fn all_admitted_workflows_finish_in_a_full_log_or_queue_and_within_a_quota() {
-    // The 64 workflows that hold a throttle pass grow by about 400 KB, regardless of the budget.
     for (budget, queue, quota) in [(Some(1_000_000), 100_000, None), (None, 300, None), (None, 300, Some(20))]
     {
         let mut shop = Shop::with(|settings| settings.queue_tasks_max = queue);
@@ -178,28 +176,14 @@ fn all_admitted_workflows_finish_in_a_full_log_or_queue_and_within_a_quota() {
 }
 
 #[test]
-fn workflows_that_began_in_an_empty_log_grow_within_a_bound_and_lose_no_result() {
+fn workflows_whose_results_do_not_fit_together_finish_within_the_ceiling() {
     const BUDGET: u64 = 4_000_000;
     let mut shop = Shop::new();
-    // Their first steps exist before the log is full, and their results do not fit into it.
-    for number in 1..=1_500 {
-        shop.leader.submit(workflow());
-        if number % 100 == 0 {
-            shop.worker.request.kinds.retain(|kind| kind == ORDER);
-            shop.settle();
-            while !shop.held.is_empty() {
-                for attempt in Vec::from_iter(shop.held.keys().copied()) {
-                    execute(&mut shop, attempt, WorkerOutcome::Succeeded, 0);
-                }
-                shop.settle();
-            }
-        }
-    }
-    shop.worker.request.kinds.push(KIND.to_owned());
     (shop.budget, shop.worker.request.slots) = (Some(BUDGET), 32);
+    (0..600).for_each(|_| _ = shop.leader.submit(workflow()));
     shop.settle();
-    finish_with_late_signals(&mut shop, 1_500, 4_000, |db| {
-        assert!(db.required_bytes() < BUDGET * 2, "{}", db.required_bytes());
+    finish_with_late_signals(&mut shop, 600, 4_000, |db| {
+        assert!(db.required_bytes() < BUDGET * 3 / 2, "{}", db.required_bytes());
     });
 }
 

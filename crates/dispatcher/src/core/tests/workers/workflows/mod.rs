@@ -1,9 +1,14 @@
 //! Workflows: decisions, steps, signals and suspension.
 
+mod cache;
+mod children;
 mod endings;
 mod fixture;
 mod load;
-mod overfull;
+mod messages;
+mod repairs;
+mod restarts;
+mod space;
 
 use proto::api::{ApiErrorKind, Submitted};
 use proto::config::{ConfigRevision, Workload};
@@ -12,11 +17,11 @@ use proto::notify::{Event, Route};
 use proto::operate::Annotation;
 use proto::task::{Limit, LostPolicy, TaskSpec, TaskState};
 use proto::worker::WorkerOutcome;
-use proto::workflow::{Continuation, Decision, NewStep, Work};
+use proto::workflow::{Decision, NewStep, Work};
 use task_engine::testing::workers::{FENCE_MS, Worker, task};
 
 use self::fixture::{
-    ORDER, Shop, cleanup, decision, error, outcomes, run, signal, sleep, step, succeed, workflow,
+    ORDER, Shop, any, cleanup, decision, error, outcomes, run, signal, sleep, step, succeed, workflow,
 };
 use super::fixture::{Explain, Leader};
 use crate::core::Configuration;
@@ -24,7 +29,7 @@ use crate::core::Configuration;
 fn step_with(name: &str, change: impl FnOnce(&mut TaskSpec)) -> NewStep {
     let mut spec = task(&[]);
     change(&mut spec);
-    NewStep { name: name.to_owned(), work: Work::Task(Box::new(spec)) }
+    NewStep { name: name.to_owned(), work: Work::Task(Box::new(spec)), digest: None }
 }
 
 #[test]
@@ -63,7 +68,6 @@ fn each_decision_and_each_step_starts_in_the_turn_of_its_cause() {
 fn outcomes_keep_their_order_and_none_that_arrives_during_a_decision_is_missed() {
     let mut shop = Shop::new();
     let id = shop.submit(workflow());
-    let any = |names: &[&str]| Continuation::Any(names.iter().map(|it| (*it).to_owned()).collect());
     shop.decide(decision(vec![step("a"), step("b"), step("c")], any(&["a", "b", "c"])));
     shop.succeed("c", "3");
     assert_eq!(outcomes(shop.replay()), "c=succeeded a b");
@@ -178,11 +182,11 @@ fn an_invalid_decision_fails_its_attempt_and_creates_nothing() {
         (with(&|it| it.registers.cleanups.push(cleanup("a", false))), "name of an earlier step"),
         (with(&|it| _ = it.registers.values.insert("v".to_owned(), "1".repeat(5_000))), "too large"),
         (Some(Ok(run(vec![step("a")]))), "would not advance"),
-        (with_step(&|it| it.payload = vec![b'1'; 20_000]), "too large"),
+        (with_step(&|it| it.payload = vec![b'1'; 300_000]), "too large"),
         (with_step(&|it| it.idempotency_key = Some("k".to_owned())), "idempotency key"),
         (with_step(&|it| it.rules = None), "worker task"),
         (with_step(&|it| it.kind = "exec".to_owned()), "do not run commands"),
-        (with_step(&|it| *it = workflow()), "cannot use workflow"),
+        (with_step(&|it| it.rules.get_or_insert_default().job = "a".parse().ok()), "cannot use job"),
         (with_step(&|it| it.rules.get_or_insert_default().limits = lock()), "wait forever"),
     ];
     let (mut shop, mut spec) = (Shop::new(), workflow());

@@ -1,0 +1,193 @@
+//! Messages. Each is an entry of its workflow until a gate receives it, and then leaves an entry with its key.
+//!
+//! **Invariant:** a gate receives a message only while the workflow waits for that gate, so the next decision sees it.
+
+use proto::TaskId;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::level::Feature;
+use proto::task::TaskState;
+use proto::workflow::{Continuation, MESSAGES_MAX, Message, MessageReceipt};
+use task_engine::{Control, Engine, Now, invalid};
+use task_store::{Database, Owner};
+
+use super::ending::{Ending, ending};
+use super::events;
+use super::history::{History, Step};
+use super::plan::{Action, plan};
+use crate::Runs;
+
+/// The name prefix of unread messages. `SEQUENCE/KEY`, a line break and the topic follow, so that one entry has all of them.
+const UNREAD: &str = "message/";
+
+/// The name prefix of the keys of read messages. `SEQUENCE/KEY` follows.
+const READ: &str = "read/";
+
+/// The sender, the time and the value of an unread message.
+type Content = (Option<String>, u64, String);
+
+/// The parts of an entry's name. The topic of a read message is empty.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Envelope<'a> {
+    pub(super) sequence: u64,
+    key: &'a str,
+    pub(super) topic: &'a str,
+}
+
+impl<'a> Envelope<'a> {
+    fn parse(suffix: &'a str) -> Option<Self> {
+        let (sequence, rest) = suffix.split_once('/')?;
+        let (key, topic) = rest.split_once('\n').unwrap_or((rest, ""));
+        Some(Self { sequence: sequence.parse().ok()?, key, topic })
+    }
+
+    pub(super) fn unread_name(&self) -> String {
+        format!("{UNREAD}{:020}/{}\n{}", self.sequence, self.key, self.topic)
+    }
+
+    pub(super) fn read_name(&self) -> String {
+        format!("{READ}{:020}/{}", self.sequence, self.key)
+    }
+}
+
+/// A message that a gate has to receive.
+#[derive(Debug)]
+pub(super) struct Delivery {
+    gate: TaskId,
+    sequence: u64,
+    unread_name: String,
+    read_name: String,
+}
+
+/// Returns the unread messages of a workflow, oldest first.
+pub(super) fn unread(db: &Database, id: TaskId) -> impl Iterator<Item = Envelope<'_>> {
+    db.entry_suffixes(Owner::Task(id), UNREAD).filter_map(Envelope::parse)
+}
+
+/// Returns the read messages whose keys a workflow retains, oldest first.
+pub(super) fn read(db: &Database, id: TaskId) -> impl Iterator<Item = Envelope<'_>> {
+    db.entry_suffixes(Owner::Task(id), READ).filter_map(Envelope::parse)
+}
+
+impl Runs {
+    /// Stores a message for a workflow, unless it repeats an earlier one.
+    ///
+    /// # Errors
+    /// The message is invalid, the workflow has an outcome, or there is no room for a further unread message.
+    pub fn send_message(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        prefix: &str,
+        message: Message,
+    ) -> Result<MessageReceipt, ApiError> {
+        engine.require(Feature::Messages)?;
+        message.check().map_err(invalid)?;
+        let run = engine.db().find(prefix)?;
+        let id = run.id();
+        if !run.spec.rules().workflow {
+            return Err(invalid(format!("task {id} is not a workflow, so it cannot receive messages")));
+        }
+        let db = engine.db();
+        if let Some(earlier) = unread(db, id).chain(read(db, id)).find(|it| it.key == message.key) {
+            return Ok(MessageReceipt { run: id, sequence: earlier.sequence });
+        }
+        if let Some(state) = db.state_of(id).filter(|state| state.is_final()) {
+            let message = format!("workflow {id} has already finished (state: {state})");
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
+        }
+        engine.expire_gates(now, id);
+        let history =
+            self.workflows.cache.history(engine, id).ok_or_else(|| proto::message::task_not_found(id))?;
+        check_acceptance(engine, &history, &message)?;
+
+        let (sequence, Message { topic, value, key, by }) = (events::next_sequence(engine, id), message);
+        let content: Content = (by, now.wall_ms, value);
+        engine.put_entry(
+            Owner::Task(id),
+            &Envelope { sequence, key: &key, topic: &topic }.unread_name(),
+            &content,
+        );
+        // A timeout must not overtake the message.
+        let history =
+            self.workflows.cache.history(engine, id).filter(|it| it.run.state() == TaskState::Running);
+        if let Some(Action::Deliver(deliveries)) = history.map(|history| plan(engine, &history)) {
+            deliver(engine, now, id, deliveries);
+        }
+        Ok(MessageReceipt { run: id, sequence })
+    }
+}
+
+/// Checks that a workflow that has not finished can still read a message, and has room for it.
+fn check_acceptance(engine: &Engine, history: &History<'_>, message: &Message) -> Result<(), ApiError> {
+    let id = history.run.id();
+    let has_started = matches!(history.run.state(), TaskState::Running | TaskState::Cancelling);
+    if (has_started || history.record.cleans_up.is_some())
+        && ending(engine, history).is_some_and(|ending| !matches!(ending, Ending::Restart(_)))
+    {
+        let message = format!("workflow {id} is finishing, and receives no further messages");
+        return Err(ApiError::new(ApiErrorKind::Conflict, message));
+    }
+    let has_topic =
+        |id: &TaskId| engine.db().get(*id).and_then(|it| it.gate()?.topic.as_ref()) == Some(&message.topic);
+    if matches!(plan(engine, history), Action::Wait(awaited) if awaited.tasks.iter().any(has_topic)) {
+        return Ok(());
+    }
+    if unread(engine.db(), id).count() >= MESSAGES_MAX {
+        let message =
+            format!("workflow {id} has {MESSAGES_MAX} unread messages; nothing was stored. Try again later");
+        return Err(ApiError::new(ApiErrorKind::Full, message));
+    }
+    engine.check_event_space(history.run, Database::entry_bytes(&message.value))
+}
+
+/// Assigns the oldest unread messages to the awaited steps. Unless the workflow needs all of them, only one receives a message.
+pub(super) fn deliveries(history: &History<'_>, awaited: &[Step<'_>], needs_all: bool) -> Vec<Delivery> {
+    let mut gates: Vec<_> = awaited.iter().filter(|step| step.topic().is_some()).collect();
+    gates.sort_by_key(|step| step.task.order());
+    gates.dedup_by_key(|step| step.task.order());
+    let mut deliveries = Vec::new();
+    for message in unread(history.db, history.run.id()) {
+        if gates.is_empty() || !needs_all && !deliveries.is_empty() {
+            break;
+        }
+        if let Some(position) = gates.iter().position(|step| step.topic() == Some(message.topic)) {
+            let (gate, sequence) = (gates.remove(position).task.id(), message.sequence);
+            deliveries.push(Delivery {
+                gate,
+                sequence,
+                unread_name: message.unread_name(),
+                read_name: message.read_name(),
+            });
+        }
+    }
+    deliveries
+}
+
+/// Finishes gates with their messages.
+pub(super) fn deliver(engine: &mut Control<'_>, now: Now, id: TaskId, deliveries: Vec<Delivery>) {
+    let owner = Owner::Task(id);
+    for Delivery { gate, sequence, unread_name, read_name } in deliveries {
+        let (by, at_ms, value): Content = engine.db().entry(owner, &unread_name).unwrap_or_default();
+        engine.signal_gate(now, gate, proto::gate::received(by, at_ms, sequence), &value);
+        // Otherwise a surviving prefix could have a later message at a later gate, but not this one.
+        engine.annotate(gate, task_engine::Annotation::WriteFirst);
+        engine.put_entry(owner, &read_name, &());
+        engine.remove_entry(owner, &unread_name);
+    }
+    let surplus = read(engine.db(), id).count().saturating_sub(MESSAGES_MAX);
+    for name in Vec::from_iter(read(engine.db(), id).take(surplus).map(|message| message.read_name())) {
+        engine.remove_entry(owner, &name);
+    }
+}
+
+/// Returns a step whose timeout has to be withdrawn: the latest decision would finish the workflow, although a message for the step
+/// has arrived and nothing has followed from the timeout.
+pub(super) fn overtaken<'a>(history: &History<'a>) -> Option<Step<'a>> {
+    let is_finishing = matches!(history.continuation()?, Continuation::Succeed(_) | Continuation::Fail(..));
+    if !is_finishing || history.run.state() != TaskState::Running || history.has_begun_cleanups() {
+        return None;
+    }
+    let has_message = |topic| unread(history.db, history.run.id()).any(|message| message.topic == topic);
+    let mut latest = history.finished_steps().rev().take_while(|step| !history.has_successor(step));
+    latest.find(|step| step.outcome == Some(TaskState::TimedOut) && step.topic().is_some_and(has_message))
+}

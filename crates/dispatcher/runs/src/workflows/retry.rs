@@ -1,0 +1,192 @@
+//! Manual retries of workflows: the steps that they repeat, and the conditions under which they have to be forced.
+
+use std::collections::BTreeSet;
+
+use proto::TaskId;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::job::{PlannedStep, Resume, ResumePlan, StepAction};
+use proto::level::Feature;
+use proto::task::TaskState;
+use proto::workflow::{Continuation, STEPS_MAX};
+use task_engine::{Annotation, Control, Engine, Now, Unmet, invalid};
+use task_store::RunRecord;
+
+use super::ending::failed_step;
+use super::history::{History, Step};
+use super::plan::required_cleanups;
+use crate::Runs;
+
+/// Returns the reason why a workflow that finishes unsuccessfully can be retried only by force, if there is one.
+pub(super) fn blocker(history: &History<'_>, has_pending_cleanups: bool) -> Option<String> {
+    if history.has_begun_cleanups() {
+        return (!has_pending_cleanups).then(|| "its cleanups have run".to_owned());
+    }
+    match failed_step(history).filter(|step| may_be_handled(history, step)) {
+        Some(step) => Some(format!(
+            "steps have started since step {} failed, and may have compensated for it",
+            step.name
+        )),
+        None => excess(history.record, affected_steps(history).count()),
+    }
+}
+
+/// Describes the limit if a retry cannot repeat `count` more steps. The workflow's record lists them.
+fn excess(record: &RunRecord, count: usize) -> Option<String> {
+    (record.replaced.len() + record.revived.len() + count > STEPS_MAX)
+        .then(|| format!("its retries would repeat more than {STEPS_MAX} steps in total"))
+}
+
+/// Returns true if the workflow may have reacted to the outcome of a step. Only the worker knows when its code received it.
+fn may_be_handled(history: &History<'_>, step: &Step<'_>) -> bool {
+    let is_unhandled = history.decision.iter().flat_map(|it| &it.unhandled).any(|name| name == step.name);
+    !is_unhandled && history.has_successor(step)
+}
+
+/// Returns the steps that a retry repeats. An outage fails concurrent steps together, although the outcome names only one of them.
+fn affected_steps<'a>(history: &History<'a>) -> impl Iterator<Item = Step<'a>> {
+    let has_failed_step = failed_step(history).is_some();
+    history.steps().filter(move |step| match step.outcome {
+        Some(TaskState::Succeeded) => step.has_lost_result(),
+        Some(state) => (has_failed_step || state == TaskState::Cancelled) && !may_be_handled(history, step),
+        // The workflow was stopped before it could resume this child.
+        None => step.task.can_be_retried(),
+    })
+}
+
+/// Returns the record of a round that repeats `steps`. They leave the history, so that the next decision adds them again. A child
+/// continues from its own history instead, if it can.
+fn next_record(last: &RunRecord, steps: &[Step<'_>]) -> RunRecord {
+    let mut next = RunRecord {
+        round: last.round + 1,
+        replaced: last.replaced.clone(),
+        revived: last.revived.clone(),
+        forced_round: last.forced_round,
+        restarted: last.restarted,
+        ..RunRecord::default()
+    };
+    for Step { task, outcome, .. } in steps {
+        let list = match task.state() {
+            TaskState::Succeeded if *outcome == Some(TaskState::Succeeded) || task.has_lost_result() => {
+                &mut next.replaced
+            }
+            TaskState::Succeeded => &mut next.revived,
+            _ if task.is_child_workflow() && task.retry_blocker().is_none() => &mut next.resumed,
+            _ => &mut next.replaced,
+        };
+        list.push(task.order());
+    }
+    next.replaced.sort_unstable();
+    next
+}
+
+/// Begins the next round of a retried workflow. Once a cleanup has started, a round only completes the cleanups.
+pub(crate) fn next_round(engine: &mut Control<'_>, id: TaskId) {
+    let Some(history) = engine.db().get(id).and_then(|run| History::load(engine, run)) else { return };
+    let last = history.record;
+    let next = match history.has_begun_cleanups() {
+        true => RunRecord { cleans_up: last.cleans_up.or(Some(last.round)), ..next_record(last, &[]) },
+        false => next_record(last, &Vec::from_iter(affected_steps(&history))),
+    };
+    engine.annotate(id, Annotation::Error(None));
+    engine.annotate(id, Annotation::Round(Box::new(next)));
+}
+
+impl Runs {
+    /// Retries a workflow with options, or only returns the plan for doing so.
+    pub(crate) fn resume_workflow(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        id: TaskId,
+        options: &Resume,
+    ) -> Result<ResumePlan, ApiError> {
+        let history = engine.db().get(id).and_then(|run| History::load(engine, run));
+        let history = history.ok_or_else(|| proto::message::task_not_found(id))?;
+        let steps = repeated_steps(engine, &history, options)?;
+        let plan = describe(&history, &steps, options.force);
+        if options.dry_run {
+            return Ok(plan);
+        }
+        let unblocked = RunRecord { retry_refusal: None, ..history.record.clone() };
+        let next = RunRecord { forced_round: Some(unblocked.round + 1), ..next_record(&unblocked, &steps) };
+        engine.annotate(id, Annotation::Round(Box::new(unblocked)));
+        engine.retry(now, id)?;
+        self.observe(engine);
+        if options.force {
+            engine.annotate(id, Annotation::Round(Box::new(next)));
+        }
+        Ok(plan)
+    }
+}
+
+/// Checks a retry, and returns the steps that it repeats.
+fn repeated_steps<'a>(
+    engine: &Engine,
+    history: &History<'a>,
+    options: &Resume,
+) -> Result<Vec<Step<'a>>, ApiError> {
+    let id = history.run.id();
+    if options.current_definition || options.start_over || options.skip_cleanup {
+        return Err(invalid(format!(
+            "task {id} is a workflow, not a run of a job; use taskd task retry {id}"
+        )));
+    }
+    if !options.force {
+        if !options.from.is_empty() {
+            return Err(invalid(format!(
+                "repeating a chosen step of a workflow requires taskd task retry --force {id}"
+            )));
+        }
+        engine.check_retry(history.run, Unmet::Reject)?;
+        return Ok(affected_steps(history).filter(|_| !history.has_begun_cleanups()).collect());
+    }
+    engine.require(Feature::ForcedRetries)?;
+    let mut unblocked = history.run.clone();
+    unblocked.run.iter_mut().for_each(|record| record.retry_refusal = None);
+    engine.check_retry(&unblocked, Unmet::Reject)?;
+    let mut names: BTreeSet<_> =
+        affected_steps(history).chain(failed_step(history)).map(|step| step.name).collect();
+    for name in &options.from {
+        let missing = || {
+            ApiError::new(
+                ApiErrorKind::NotFound,
+                format!("workflow {id} has no step {:?}", text::excerpt(name, 128)),
+            )
+        };
+        names.insert(history.step(name).ok_or_else(missing)?.name);
+    }
+    if let Some(reason) = excess(history.record, names.len()) {
+        return Err(ApiError::new(ApiErrorKind::Conflict, format!("cannot retry workflow {id}: {reason}")));
+    }
+    Ok(history.steps().filter(|step| names.contains(step.name)).collect())
+}
+
+/// Describes a retry that repeats `repeated`.
+fn describe(history: &History<'_>, repeated: &[Step<'_>], is_forced: bool) -> ResumePlan {
+    let has_run =
+        |name: &str| history.cleanups.get(name).is_some_and(|task| task.state() == TaskState::Succeeded);
+    let only_cleans_up = history.has_begun_cleanups() && !is_forced;
+    let has_succeeded =
+        matches!(history.continuation(), Some(Continuation::Succeed(_) | Continuation::Restart(_)));
+    let pending = required_cleanups(history, has_succeeded).filter(|it| only_cleans_up && !has_run(&it.name));
+    let repeated: BTreeSet<_> = repeated.iter().map(|step| step.name).collect();
+    let steps = history.steps().map(|step| match repeated.contains(step.name) {
+        true => (step.name, StepAction::Run),
+        false => (step.name, StepAction::Keep),
+    });
+    let cleanups = history.registered_cleanups().map(|it| match has_run(&it.name) || only_cleans_up {
+        true => (it.name.as_str(), StepAction::Keep),
+        false => (it.name.as_str(), StepAction::Conditional),
+    });
+    let planned = |(name, action): (&str, _)| PlannedStep { name: name.to_owned(), action, changed: false };
+    let cleaned_up =
+        || (is_forced && history.has_begun_cleanups()).then(|| "its cleanups have started".to_owned());
+    ResumePlan {
+        run: history.run.id(),
+        cleanups: pending.map(|it| it.name.clone()).collect(),
+        steps: steps.map(planned).chain(cleanups.map(planned)).collect(),
+        nodes: Vec::new(),
+        outdated: false,
+        risk: history.run.retry_blocker().map(str::to_owned).or_else(cleaned_up),
+    }
+}

@@ -1,0 +1,94 @@
+//! An operator's retries with options, and sleeps that end early.
+
+use proto::TaskId;
+use proto::job::{Resume, ResumePlan, StepAction};
+use proto::task::TaskState;
+use proto::workflow::Decision;
+
+use super::fixture::{
+    Shop, any, cleanup, decision, fail, outcomes, run, signal, sleep, step, succeed, workflow,
+};
+
+fn resume(shop: &mut Shop, id: TaskId, options: &Resume) -> Result<ResumePlan, String> {
+    let plan = shop.leader.core.resume_run(shop.leader.now(), &id.to_string(), options);
+    shop.settle();
+    plan.map_err(|error| error.message)
+}
+
+fn repeated(plan: &ResumePlan) -> Vec<&str> {
+    plan.steps.iter().filter(|step| step.action == StepAction::Run).map(|step| step.name.as_str()).collect()
+}
+
+#[test]
+fn a_retry_repeats_the_failures_that_the_code_has_not_handled_despite_later_steps() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    shop.decide(run(vec![step("label"), step("insure"), step("optional")]));
+    ["label", "insure", "optional"].into_iter().for_each(|name| shop.fail(name));
+    shop.decide(run(vec![step("mail")]));
+    shop.succeed("mail", "1");
+    shop.decide(Decision { unhandled: vec!["label".to_owned(), "insure".to_owned()], ..fail(Some("label")) });
+    let plan = resume(&mut shop, id, &Resume { dry_run: true, ..Resume::default() }).unwrap();
+    assert_eq!((repeated(&plan), &plan.risk), (vec!["label", "insure"], &None));
+    shop.retry(id).unwrap();
+    assert_eq!(
+        (outcomes(shop.replay()).as_str(), shop.replay().forced),
+        ("optional=failed mail=succeeded", false)
+    );
+}
+
+#[test]
+fn a_forced_retry_continues_after_a_compensation_and_repeats_no_successful_cleanup() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    let mut first = run(vec![step("charge"), step("ship")]);
+    first.registers.cleanups.push(cleanup("refund", true));
+    shop.decide(first);
+    shop.succeed("charge", "1");
+    shop.fail("ship");
+    shop.decide(run(vec![step("undo")]));
+    shop.succeed("undo", "1");
+    shop.decide(fail(Some("ship")));
+    shop.succeed("refund", "null");
+    assert!(shop.retry(id).unwrap_err().contains("--force --dry-run"));
+
+    let forced = |from: &str| Resume { force: true, from: vec![from.to_owned()], ..Resume::default() };
+    assert!(resume(&mut shop, id, &forced("chrage")).unwrap_err().contains("has no step"));
+    let plan = resume(&mut shop, id, &Resume { dry_run: true, ..forced("charge") }).unwrap();
+    assert_eq!(
+        (repeated(&plan), plan.risk.as_deref()),
+        (vec!["charge", "ship"], Some("its cleanups have run"))
+    );
+    assert_eq!(shop.task(id).state(), TaskState::Failed);
+    assert_eq!(resume(&mut shop, id, &forced("charge")), Ok(plan));
+    shop.fail_over();
+    assert_eq!((outcomes(shop.replay()).as_str(), shop.replay().forced), ("undo=succeeded", true));
+    shop.decide(run(vec![step("ship")]));
+    shop.fail("ship");
+    shop.decide(fail(Some("ship")));
+    assert_eq!(shop.task(id).state(), TaskState::Failed);
+    shop.retry(id).unwrap();
+    shop.decide(succeed("1"));
+    assert_eq!(shop.task(id).state(), TaskState::Succeeded);
+}
+
+#[test]
+fn an_operator_ends_exactly_one_sleep() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    let wake = |shop: &mut Shop, step| {
+        let task = shop.leader.core.wake(shop.leader.now(), &id.to_string(), step);
+        shop.settle();
+        task.map(|task| task.state).map_err(|error| error.message)
+    };
+    assert!(wake(&mut shop, None).unwrap_err().contains("is not sleeping"));
+    shop.decide(decision(
+        vec![sleep("a", 60_000), sleep("b", 2_000), signal("c", Some(60_000))],
+        any(&["a", "b"]),
+    ));
+    assert!(wake(&mut shop, None).unwrap_err().contains("has 2 sleeps"));
+    assert!(wake(&mut shop, Some("c")).unwrap_err().contains("is not sleeping in step"));
+    assert_eq!(wake(&mut shop, Some("b")), Ok(TaskState::Succeeded));
+    assert_eq!(outcomes(shop.replay()), "b=succeeded a c");
+    assert_eq!(wake(&mut shop, None), Ok(TaskState::Succeeded));
+}

@@ -1,0 +1,121 @@
+//! The messages and the published values of workflows.
+
+use axum::Router;
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
+use axum::routing::{get, post};
+use client::{draw_id, rpc};
+use proto::api::ApiError;
+use proto::job::{RunQuery, RunView};
+use proto::task::TaskState;
+use proto::workflow::Message;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+use task_spec::raw;
+
+use super::{JsonResponse, READ_WITHIN, WRITE_WITHIN};
+use crate::caller::Caller;
+use crate::problem::{ApiResult, Problem};
+use crate::read::{Unread, read_fields};
+
+pub(super) fn routes() -> Router {
+    Router::new()
+        .route("/v1/tasks/{id}/messages/{topic}", post(send))
+        .route("/v1/runs/{id}/published/{name}", get(published))
+}
+
+/// The path of a request that names a task and one of its signals, topics or values.
+pub(super) type IdAndName = Result<Path<(String, String)>, PathRejection>;
+
+pub(super) fn id_and_name(path: IdAndName) -> ApiResult<(String, String)> {
+    path.map(|Path(segments)| segments)
+        .map_err(|_| Problem::invalid("the URL path is not valid UTF-8: percent-encode the name as UTF-8"))
+}
+
+/// Returns the field `value` of a body as text, which preserves its digits, and the other fields.
+pub(super) fn value_and_fields<T: DeserializeOwned>(json: &RawValue) -> ApiResult<(String, T)> {
+    let invalid = |error: raw::InvalidJson| Problem::invalid(error.to_string());
+    let mut fields = raw::fields(json).map_err(invalid)?;
+    let value = fields.remove("value").map(raw::compact).transpose().map_err(invalid)?;
+    let value = value.map_or_else(|| "null".to_owned(), |json| String::from_utf8_lossy(&json).into_owned());
+    Ok((value, read_fields(fields)?))
+}
+
+/// The content of a message.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct NewMessage {
+    /// Value that the workflow receives: any JSON, up to 16 KiB.
+    #[serde(default)]
+    #[expect(dead_code, reason = "the handler takes the value as text, which preserves its digits")]
+    value: Option<Value>,
+    /// Key that makes the request safe to retry, up to 128 bytes. A message with the key of an earlier one is not stored.
+    key: Option<String>,
+}
+
+/// Sends a message to a workflow.
+///
+/// The workflow receives the messages of a topic in the order of their sequence numbers.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/tasks/{id}/messages/{topic}",
+    operation_id = "send_message",
+    params(
+        ("id" = String, Path, description = "ID of the workflow, or a prefix of at least 4 digits"),
+        ("topic" = String, Path, description = "Topic of the message", example = "items"),
+    ),
+    request_body(content = NewMessage, example = json!({"value": {"item": "tea"}, "key": "click-17"})),
+    responses((status = 200, description = "The stored message", body = proto::workflow::MessageReceipt)),
+))]
+async fn send(caller: Caller, path: IdAndName, body: Unread) -> ApiResult<JsonResponse> {
+    let (id, topic) = id_and_name(path)?;
+    let message = body.json(move |json| {
+        let (value, NewMessage { key, .. }) = value_and_fields(json)?;
+        Ok(Message { topic, value, key: key.unwrap_or_else(|| draw_id().to_string()), by: None })
+    });
+    let message = message.await?;
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(send_message(id, message))).await?))
+}
+
+/// A published value, and the state of its workflow.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct Published {
+    /// The state of the workflow.
+    state: TaskState,
+    /// The latest value as JSON text. Not set if the workflow has not published one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+}
+
+/// Returns the latest value that a workflow has published under a name.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/v1/runs/{id}/published/{name}",
+    params(
+        ("id" = String, Path, description = "ID of the workflow, or a prefix of at least 4 digits"),
+        ("name" = String, Path, description = "Name of the value", example = "status"),
+    ),
+    responses((status = 200, description = "The value, if there is one", body = Published)),
+))]
+async fn published(caller: Caller, path: IdAndName) -> ApiResult<JsonResponse> {
+    let (id, name) = id_and_name(path)?;
+    let query = RunQuery { omits_steps: true, ..RunQuery::default() };
+    let RunView { task, workflow, .. } = caller.call(READ_WITHIN, rpc!(run(id, query))).await?;
+    if !task.spec.rules().workflow {
+        return Err(Problem::invalid(format!(
+            "task {} is not a workflow, so it publishes no values",
+            task.id
+        )));
+    }
+    let mut workflow = workflow.unwrap_or_default();
+    if workflow.is_hidden {
+        let message =
+            "permission denied: only the owner of a workflow and operators can read its published values";
+        return Err(ApiError::forbidden(message.to_owned()).into());
+    }
+    Ok(JsonResponse::new(&Published { state: task.state, value: workflow.published.remove(&name) }))
+}
