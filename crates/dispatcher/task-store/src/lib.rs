@@ -45,8 +45,8 @@ pub use record::{
 
 mod database;
 pub use database::{
-    Aliased, Backlog, Balance, Cursor, Database, EventCursor, FRESH, INPUTS_MAX, MissedTicks, READER,
-    Selection, Settings, TaskEvent, Used, WAITER,
+    Aliased, Backlog, Balance, Cursor, Database, Envelope, EventCursor, FRESH, INPUTS_MAX, MissedTicks,
+    READER, Selection, Settings, TaskEvent, Used, WAITER,
 };
 
 mod retention;

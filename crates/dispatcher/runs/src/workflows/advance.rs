@@ -80,6 +80,11 @@ impl Runs {
         let mut entered = None;
         if let Action::Finish(conclusion) = action {
             self.workflows.cache.remove(id);
+            standing
+                .decider
+                .filter(|_| conclusion.revokes_restart)
+                .into_iter()
+                .for_each(|id| engine.discard(id));
             finish(engine, now, id, *workflow, *conclusion);
         } else {
             let turn = &mut Turn { now, position, account, standing, has_waited: left.is_some(), room, work };
@@ -258,7 +263,8 @@ impl Runs {
             standing: Standing { stage: Stage { has_begun, .. }, decider, .. },
             ..
         } = *turn;
-        if !has_begun && !has_waited && self.workflows.lanes.first(&Lane::Space(account)).is_some() {
+        let is_newcomer = !has_begun && !has_waited && decider.is_none();
+        if is_newcomer && self.workflows.lanes.first(&Lane::Space(account)).is_some() {
             return Err(Shortage::Budget);
         }
         let decision_bytes = decider.and_then(|id| engine.db().get(id)).map_or(0, Task::charged_bytes);
@@ -294,7 +300,7 @@ fn create(engine: &mut Control<'_>, turn: &mut Turn<'_>, spec: TaskSpec) -> Task
 }
 
 fn finish(engine: &mut Control<'_>, now: Now, id: TaskId, workflow: Workflow, conclusion: Conclusion) {
-    let Conclusion { state, note, result, error, retry_blocker } = conclusion;
+    let Conclusion { state, note, result, error, retry_blocker, .. } = conclusion;
     let record = engine.db().get(id).and_then(|run| run.run.as_deref());
     if let Some(record) = record.filter(|_| retry_blocker.is_some()).cloned() {
         engine

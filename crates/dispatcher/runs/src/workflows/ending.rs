@@ -40,6 +40,8 @@ pub(super) struct Conclusion {
     pub(super) result: Option<String>,
     pub(super) error: Option<TaskError>,
     pub(super) retry_blocker: Option<String>,
+    /// True if the workflow was stopped during a restart, which a retry of its cleanups must not complete.
+    pub(super) revokes_restart: bool,
 }
 
 /// Returns the reason why a workflow creates no further steps, if any. It can change only while a step or a decision is
@@ -90,6 +92,8 @@ pub(super) fn conclude(
     pending: &[(&str, Option<&Task>)],
 ) -> Conclusion {
     let (run, record) = (history.run, history.record);
+    let revokes_restart =
+        !ending.is_success() && matches!(history.continuation(), Some(Continuation::Restart(_)));
     let (mut state, mut note, mut result, mut error) = match ending {
         Ending::Succeeded(result) => (TaskState::Succeeded, unread_note(history), result, None),
         Ending::Restart(_) => {
@@ -122,11 +126,11 @@ pub(super) fn conclude(
     }
     let retry_blocker =
         (state != TaskState::Succeeded).then(|| retry::blocker(history, !pending.is_empty())).flatten();
-    Conclusion { state, note, result, error, retry_blocker }
+    Conclusion { state, note, result, error, retry_blocker, revokes_restart }
 }
 
 fn unread_note(history: &History<'_>) -> Option<String> {
-    let count = messages::unread(history.db, history.run.id()).count();
+    let count = history.db.unread_messages(history.run.id()).count();
     (count > 0).then(|| format!("the workflow returned with {}", text::plural(count, "unread message")))
 }
 

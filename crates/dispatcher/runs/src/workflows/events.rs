@@ -8,7 +8,7 @@ use task_engine::Control;
 use task_store::{Database, Owner};
 
 use super::history::sequence;
-use super::{messages, signals};
+use super::signals;
 
 /// Returns the sequence number for a signal or message that arrives now.
 pub(super) fn next_sequence(engine: &mut Control<'_>, id: TaskId) -> u64 {
@@ -24,9 +24,10 @@ pub(crate) fn recover(engine: &mut Control<'_>, id: TaskId) {
     let gates = db.steps_of(run).filter(|task| task.gate().is_some_and(|gate| gate.received.is_some()));
     let received: BTreeSet<_> = gates.map(sequence).collect();
     let signals = signals::arrivals(db, id).filter(|(_, arrival)| received.contains(arrival));
-    let delivered = messages::unread(db, id).filter(|message| received.contains(&message.sequence));
+    let delivered = db.unread_messages(id).filter(|message| received.contains(&message.sequence));
     // The key of a lost message would make its repetition succeed without an effect.
-    let undelivered = messages::read(db, id)
+    let undelivered = db
+        .read_messages(id)
         .filter(|it| it.sequence > run.history_order() && !received.contains(&it.sequence));
     let names = signals
         .map(|(name, _)| signals::entry_name(name))
@@ -40,6 +41,6 @@ pub(crate) fn recover(engine: &mut Control<'_>, id: TaskId) {
 
 /// Returns the highest sequence number in a workflow's entries. A new leader continues from the numbers in task records only.
 fn latest_arrival(db: &Database, id: TaskId) -> Option<u64> {
-    let messages = messages::unread(db, id).chain(messages::read(db, id)).map(|message| message.sequence);
+    let messages = db.unread_messages(id).chain(db.read_messages(id)).map(|message| message.sequence);
     messages.chain(signals::arrivals(db, id).map(|(_, arrival)| arrival)).max()
 }

@@ -8,46 +8,17 @@ use proto::level::Feature;
 use proto::task::TaskState;
 use proto::workflow::{Continuation, MESSAGES_MAX, Message, MessageReceipt};
 use task_engine::{Control, Engine, Now, invalid};
-use task_store::{Database, Owner};
+use task_store::{Database, Envelope, Owner};
 
 use super::ending::{Ending, ending};
 use super::events;
 use super::history::{History, Step};
 use super::plan::{Action, plan};
+use super::tasks;
 use crate::Runs;
-
-/// The name prefix of unread messages. `SEQUENCE/KEY`, a line break and the topic follow, so that one entry has all of them.
-const UNREAD: &str = "message/";
-
-/// The name prefix of the keys of read messages. `SEQUENCE/KEY` follows.
-const READ: &str = "read/";
 
 /// The sender, the time and the value of an unread message.
 type Content = (Option<String>, u64, String);
-
-/// The parts of an entry's name. The topic of a read message is empty.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Envelope<'a> {
-    pub(super) sequence: u64,
-    key: &'a str,
-    pub(super) topic: &'a str,
-}
-
-impl<'a> Envelope<'a> {
-    fn parse(suffix: &'a str) -> Option<Self> {
-        let (sequence, rest) = suffix.split_once('/')?;
-        let (key, topic) = rest.split_once('\n').unwrap_or((rest, ""));
-        Some(Self { sequence: sequence.parse().ok()?, key, topic })
-    }
-
-    pub(super) fn unread_name(&self) -> String {
-        format!("{UNREAD}{:020}/{}\n{}", self.sequence, self.key, self.topic)
-    }
-
-    pub(super) fn read_name(&self) -> String {
-        format!("{READ}{:020}/{}", self.sequence, self.key)
-    }
-}
 
 /// A message that a gate has to receive.
 #[derive(Debug)]
@@ -56,16 +27,6 @@ pub(super) struct Delivery {
     sequence: u64,
     unread_name: String,
     read_name: String,
-}
-
-/// Returns the unread messages of a workflow, oldest first.
-pub(super) fn unread(db: &Database, id: TaskId) -> impl Iterator<Item = Envelope<'_>> {
-    db.entry_suffixes(Owner::Task(id), UNREAD).filter_map(Envelope::parse)
-}
-
-/// Returns the read messages whose keys a workflow retains, oldest first.
-pub(super) fn read(db: &Database, id: TaskId) -> impl Iterator<Item = Envelope<'_>> {
-    db.entry_suffixes(Owner::Task(id), READ).filter_map(Envelope::parse)
 }
 
 impl Runs {
@@ -88,7 +49,9 @@ impl Runs {
             return Err(invalid(format!("task {id} is not a workflow, so it cannot receive messages")));
         }
         let db = engine.db();
-        if let Some(earlier) = unread(db, id).chain(read(db, id)).find(|it| it.key == message.key) {
+        if let Some(earlier) =
+            db.unread_messages(id).chain(db.read_messages(id)).find(|it| it.key == message.key)
+        {
             return Ok(MessageReceipt { run: id, sequence: earlier.sequence });
         }
         if let Some(state) = db.state_of(id).filter(|state| state.is_final()) {
@@ -132,7 +95,7 @@ fn check_acceptance(engine: &Engine, history: &History<'_>, message: &Message) -
     if matches!(plan(engine, history), Action::Wait(awaited) if awaited.tasks.iter().any(has_topic)) {
         return Ok(());
     }
-    if unread(engine.db(), id).count() >= MESSAGES_MAX {
+    if engine.db().unread_messages(id).count() >= MESSAGES_MAX {
         let message =
             format!("workflow {id} has {MESSAGES_MAX} unread messages; nothing was stored. Try again later");
         return Err(ApiError::new(ApiErrorKind::Full, message));
@@ -146,7 +109,7 @@ pub(super) fn deliveries(history: &History<'_>, awaited: &[Step<'_>], needs_all:
     gates.sort_by_key(|step| step.task.order());
     gates.dedup_by_key(|step| step.task.order());
     let mut deliveries = Vec::new();
-    for message in unread(history.db, history.run.id()) {
+    for message in history.db.unread_messages(history.run.id()) {
         if gates.is_empty() || !needs_all && !deliveries.is_empty() {
             break;
         }
@@ -174,8 +137,9 @@ pub(super) fn deliver(engine: &mut Control<'_>, now: Now, id: TaskId, deliveries
         engine.put_entry(owner, &read_name, &());
         engine.remove_entry(owner, &unread_name);
     }
-    let surplus = read(engine.db(), id).count().saturating_sub(MESSAGES_MAX);
-    for name in Vec::from_iter(read(engine.db(), id).take(surplus).map(|message| message.read_name())) {
+    let surplus = engine.db().read_messages(id).count().saturating_sub(MESSAGES_MAX);
+    for name in Vec::from_iter(engine.db().read_messages(id).take(surplus).map(|message| message.read_name()))
+    {
         engine.remove_entry(owner, &name);
     }
 }
@@ -187,7 +151,17 @@ pub(super) fn overtaken<'a>(history: &History<'a>) -> Option<Step<'a>> {
     if !is_finishing || history.run.state() != TaskState::Running || history.has_begun_cleanups() {
         return None;
     }
-    let has_message = |topic| unread(history.db, history.run.id()).any(|message| message.topic == topic);
-    let mut latest = history.finished_steps().rev().take_while(|step| !history.has_successor(step));
-    latest.find(|step| step.outcome == Some(TaskState::TimedOut) && step.topic().is_some_and(has_message))
+    let has_message =
+        |topic| history.db.unread_messages(history.run.id()).any(|message| message.topic == topic);
+    // A decision that has seen the timeout and has not finished the workflow may have registered a cleanup because of it.
+    let seen = history
+        .decider
+        .and_then(tasks::seen_before)
+        .filter(|_| history.ledger.cleanup_count > 0)
+        .unwrap_or(0);
+    let unseen =
+        history.finished_steps().rev().take(history.ledger.finished.len().saturating_sub(seen as usize));
+    unseen
+        .take_while(|step| !history.has_successor(step))
+        .find(|step| step.outcome == Some(TaskState::TimedOut) && step.topic().is_some_and(has_message))
 }

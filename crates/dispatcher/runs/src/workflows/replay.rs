@@ -13,7 +13,7 @@ use task_store::{Owner, Task};
 use super::cache::Cache;
 use super::history::{ExceededLimit, History, Step, sequence};
 use super::ledger::{Edition, Ledger};
-use super::{messages, signals, tasks};
+use super::{signals, tasks};
 use crate::Runs;
 
 /// The name of a step's entry that contains its error, if a late success has replaced that.
@@ -82,7 +82,7 @@ fn changes(engine: &Engine, history: &History<'_>, decider: &Task, retained: Opt
     let steps = finished.chain(open).filter_map(|position| history.step_at(*position));
     let registrations = || ledger.registrations.iter().skip(from.registrations);
     let mut unread_messages = BTreeMap::new();
-    for message in messages::unread(engine.db(), run.id()) {
+    for message in engine.db().unread_messages(run.id()) {
         if !unread_messages.contains_key(message.topic) {
             unread_messages.insert(message.topic.to_owned(), message.sequence);
         }

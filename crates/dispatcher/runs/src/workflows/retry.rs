@@ -21,13 +21,17 @@ pub(super) fn blocker(history: &History<'_>, has_pending_cleanups: bool) -> Opti
     if history.has_begun_cleanups() {
         return (!has_pending_cleanups).then(|| "its cleanups have run".to_owned());
     }
-    match failed_step(history).filter(|step| may_be_handled(history, step)) {
-        Some(step) => Some(format!(
+    if let Some(step) = failed_step(history).filter(|step| may_be_handled(history, step)) {
+        return Some(format!(
             "steps have started since step {} failed, and may have compensated for it",
             step.name
-        )),
-        None => excess(history.record, affected_steps(history).count()),
+        ));
     }
+    let of_child =
+        |step: Step<'_>| Some(format!("in its child {}, {}", step.name, step.task.retry_blocker()?));
+    affected_steps(history)
+        .find_map(of_child)
+        .or_else(|| excess(history.record, affected_steps(history).count()))
 }
 
 /// Describes the limit if a retry cannot repeat `count` more steps. The workflow's record lists them.
@@ -70,7 +74,7 @@ fn next_record(last: &RunRecord, steps: &[Step<'_>]) -> RunRecord {
                 &mut next.replaced
             }
             TaskState::Succeeded => &mut next.revived,
-            _ if task.is_child_workflow() && task.retry_blocker().is_none() => &mut next.resumed,
+            _ if task.run.as_deref().is_some_and(|child| excess(child, 0).is_none()) => &mut next.resumed,
             _ => &mut next.replaced,
         };
         list.push(task.order());
@@ -79,11 +83,25 @@ fn next_record(last: &RunRecord, steps: &[Step<'_>]) -> RunRecord {
     next
 }
 
+fn forced_record(last: &RunRecord, steps: &[Step<'_>]) -> RunRecord {
+    RunRecord { forced_round: Some(last.round + 1), ..next_record(last, steps) }
+}
+
+/// Returns the names of the steps that a forced retry repeats by default.
+fn forced_names<'a>(history: &History<'a>) -> BTreeSet<&'a str> {
+    affected_steps(history).chain(failed_step(history)).map(|step| step.name).collect()
+}
+
 /// Begins the next round of a retried workflow. Once a cleanup has started, a round only completes the cleanups.
 pub(crate) fn next_round(engine: &mut Control<'_>, id: TaskId) {
     let Some(history) = engine.db().get(id).and_then(|run| History::load(engine, run)) else { return };
     let last = history.record;
     let next = match history.has_begun_cleanups() {
+        // Only the forced retry of a parent reopens such a workflow.
+        _ if last.retry_refusal.is_some() => {
+            let names = forced_names(&history);
+            forced_record(last, &Vec::from_iter(history.steps().filter(|step| names.contains(step.name))))
+        }
         true => RunRecord { cleans_up: last.cleans_up.or(Some(last.round)), ..next_record(last, &[]) },
         false => next_record(last, &Vec::from_iter(affected_steps(&history))),
     };
@@ -108,7 +126,7 @@ impl Runs {
             return Ok(plan);
         }
         let unblocked = RunRecord { retry_refusal: None, ..history.record.clone() };
-        let next = RunRecord { forced_round: Some(unblocked.round + 1), ..next_record(&unblocked, &steps) };
+        let next = forced_record(&unblocked, &steps);
         engine.annotate(id, Annotation::Round(Box::new(unblocked)));
         engine.retry(now, id)?;
         self.observe(engine);
@@ -144,8 +162,7 @@ fn repeated_steps<'a>(
     let mut unblocked = history.run.clone();
     unblocked.run.iter_mut().for_each(|record| record.retry_refusal = None);
     engine.check_retry(&unblocked, Unmet::Reject)?;
-    let mut names: BTreeSet<_> =
-        affected_steps(history).chain(failed_step(history)).map(|step| step.name).collect();
+    let mut names = forced_names(history);
     for name in &options.from {
         let missing = || {
             ApiError::new(

@@ -18,7 +18,7 @@ use super::history::{History, Step};
 use super::lanes::Lane;
 use super::plan::cleanup_outcome;
 use super::signals::unconsumed;
-use super::{Obstacle, Workflows, messages, published};
+use super::{Obstacle, Workflows, published};
 use crate::Runs;
 use crate::gates::why_gate;
 use crate::views::{step_task, why_open_step};
@@ -138,8 +138,7 @@ fn other_events(engine: &Engine, run: &Task) -> Option<String> {
 /// Returns the number of a workflow's unread messages, by topic.
 fn unread_messages(engine: &Engine, run: &Task) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
-    messages::unread(engine.db(), run.id())
-        .for_each(|it| *counts.entry(it.topic.to_owned()).or_default() += 1);
+    engine.db().unread_messages(run.id()).for_each(|it| *counts.entry(it.topic.to_owned()).or_default() += 1);
     counts
 }
 

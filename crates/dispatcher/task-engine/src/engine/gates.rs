@@ -12,6 +12,9 @@ use super::Engine;
 use super::control::Control;
 use crate::describe::span;
 
+/// Delay after which the timeout of a gate is checked again, while its topic has an unread message.
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
+
 impl Engine {
     /// Sets the timer of an open gate. Has no effect on other tasks.
     pub(super) fn await_gate(&mut self, now: Now, id: TaskId) {
@@ -24,7 +27,17 @@ impl Engine {
 
     /// Finishes a gate whose time has passed. Returns false if the task is not a gate.
     pub(super) fn expire_gate(&mut self, now: Now, id: TaskId) -> bool {
-        let Some(gate) = self.db.get(id).and_then(|task| task.gate()) else { return false };
+        let task = self.db.get(id);
+        let Some((gate, of)) = task.and_then(|task| task.gate().zip(task.step_of())) else { return false };
+        // The message has arrived in time. The gate receives it once the workflow waits again.
+        if gate
+            .topic
+            .as_ref()
+            .is_some_and(|topic| self.db.unread_messages(of.run).any(|it| it.topic == topic))
+        {
+            self.waiting.delay(id, now.at + RECHECK_AFTER);
+            return true;
+        }
         let wait = span(Duration::from_millis(gate.wait_ms.unwrap_or(0)));
         match gate::event(gate).map(|event| format!("{event} did not arrive within {wait}")) {
             Some(note) => self.finish(now, id, TaskState::TimedOut, Some(&note)),

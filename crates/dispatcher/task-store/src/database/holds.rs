@@ -89,7 +89,14 @@ impl Database {
         let last_start = task.rate().zip(task.attempts.last());
         let counted =
             last_start.map_or(0, |((_, rate), last)| last.assigned_ms.saturating_add(rate.period_ms));
-        let until_ms = task.held_until_ms.max(inherited).max(counted);
+        // The archived record of a run lists its steps.
+        let is_listed = self
+            .unarchived
+            .as_ref()
+            .zip(self.run_of(task))
+            .is_some_and(|(backlog, run)| backlog.contains(run));
+        let listed = if is_listed { now_ms.saturating_add(millis(WAITER)) } else { 0 };
+        let until_ms = task.held_until_ms.max(inherited).max(counted).max(listed);
         let hook = || task.state().is_failure().then(|| hook_task(&hook_key(task)));
         let is_open = |hook: &TaskId| self.get(*hook).is_some_and(|hook| !hook.state().is_final());
         self.hold_by_owner(task.id)

@@ -135,6 +135,10 @@ impl Unarchived {
         true
     }
 
+    pub(super) fn contains(&self, task: &Task) -> bool {
+        self.tasks.contains_key(&(task.archive, task.id))
+    }
+
     /// Sets the size of a task in the log, if the task is waiting.
     pub(super) fn weigh(&mut self, task: &Task, bytes: u64) {
         if let Some(waiting) = self.tasks.get_mut(&(task.archive, task.id)) {
@@ -154,7 +158,7 @@ impl Unarchived {
             (self.bytes_max / HEADROOM_SHARE).saturating_sub(held_bytes.saturating_sub(self.bytes_max));
         let has_room =
             self.bytes() <= self.bytes_max || self.bytes.used(Account::of(task)) as u64 <= headroom;
-        let holds = self.has_space && has_room && self.tasks.contains_key(&(task.archive, task.id));
+        let holds = self.has_space && has_room && self.contains(task);
         self.is_holding |= holds;
         holds
     }

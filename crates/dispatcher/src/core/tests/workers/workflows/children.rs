@@ -1,6 +1,7 @@
 //! Workflows as steps of other workflows.
 
 use proto::TaskId;
+use proto::job::Resume;
 use proto::task::{Limit, TaskState};
 use proto::workflow::{DEPTH_MAX, Work};
 
@@ -53,7 +54,7 @@ fn a_cancellation_reaches_the_child_and_the_parent_waits_for_its_cleanups() {
 }
 
 #[test]
-fn a_retry_of_the_parent_continues_a_failed_child_unless_that_has_cleaned_up() {
+fn a_retry_of_the_parent_continues_a_failed_child_and_needs_force_if_that_has_cleaned_up() {
     for has_cleanup in [false, true] {
         let (mut shop, parent, first) = family(has_cleanup);
         shop.fail("ship");
@@ -66,14 +67,22 @@ fn a_retry_of_the_parent_continues_a_failed_child_unless_that_has_cleaned_up() {
         shop.decide(fail(Some("order")));
         assert_eq!(shop.leader.core.db().required_bytes(), 0);
         assert!(shop.retry(first).unwrap_err().contains("is a step of run"));
-        shop.retry(parent).unwrap();
+        if has_cleanup {
+            assert!(shop.retry(parent).unwrap_err().contains("in its child order, its cleanups have run"));
+        }
+        let options = Resume { force: has_cleanup, ..Resume::default() };
+        shop.leader.core.resume_run(shop.leader.now(), &parent.to_string(), &options).unwrap();
+        shop.settle();
         shop.fail_over();
         let attempt = shop.held.iter().find(|(_, it)| it.workflow.as_ref().unwrap().run == parent).unwrap().0;
         shop.end_attempt(*attempt, proto::worker::WorkerOutcome::Succeeded).decided =
             Some(Box::new(Ok(run(vec![child("order")]))));
         shop.settle();
-        let expected = if has_cleanup { "" } else { "charge=succeeded" };
-        assert_eq!((shop.replay().run != first, outcomes(shop.replay()).as_str()), (has_cleanup, expected));
+        let replay = shop.replay();
+        assert_eq!(
+            (replay.run, outcomes(replay).as_str(), replay.forced),
+            (first, "charge=succeeded", has_cleanup)
+        );
         shop.decide(succeed("5"));
         assert_eq!(results(shop.replay()), "order=5");
     }

@@ -10,8 +10,8 @@ use rand::{RngExt, SeedableRng};
 use task_engine::testing::{LeaderCore, levels};
 
 use super::fixture::{
-    Shop, any, child, decision, message, outcomes, receive, restart, results, run, signal, sleep, step,
-    step_of_bytes, succeed, workflow,
+    Shop, any, child, cleanup, decision, message, outcomes, receive, restart, results, run, signal, sleep,
+    step, step_of_bytes, succeed, workflow,
 };
 use crate::core::tests::workers::fixture::Explain;
 
@@ -91,13 +91,40 @@ fn a_message_that_arrives_while_the_workflow_finishes_is_received_or_rejected() 
     assert_eq!(outcomes(shop.replay()), "next=timed_out");
     shop.send(id, "items", "1").unwrap();
     let mut last = succeed("0");
-    last.registers.cleanups.push(super::fixture::cleanup("discarded", false));
+    last.registers.cleanups.push(cleanup("discarded", false));
     shop.decide(last.clone());
     assert_eq!((outcomes(shop.replay()).as_str(), shop.replay().cleanups.len()), ("", 0));
     shop.decide(run(vec![receive("next", "items", Some(500))]));
     assert_eq!(results(shop.replay()), "next=1");
     shop.decide(last);
     assert!(shop.send(id, "items", "2").unwrap_err().message.contains("is finishing"));
+}
+
+#[test]
+fn a_timeout_does_not_overtake_a_message_that_arrives_during_a_decision() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    shop.decide(decision(vec![receive("next", "items", Some(1_000)), step("a")], any(&["next", "a"])));
+    shop.succeed("a", "0");
+    shop.send(id, "items", "1").unwrap();
+    shop.pass(3_000);
+    shop.decide(decision(Vec::new(), any(&["next"])));
+    assert_eq!(results(shop.replay()), "a=0 next=1");
+}
+
+#[test]
+fn a_timeout_is_final_once_a_cleanup_may_have_followed_from_it() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    shop.decide(decision(vec![receive("next", "items", Some(500)), step("a")], any(&["next"])));
+    shop.pass(500);
+    let mut reaction = Decision { seen: Some(1), ..decision(Vec::new(), any(&["a"])) };
+    reaction.registers.cleanups.push(cleanup("undo", true));
+    shop.decide(reaction);
+    shop.send(id, "items", "1").unwrap();
+    shop.succeed("a", "0");
+    shop.decide(succeed("0"));
+    assert_eq!(shop.outcome(id), (TaskState::Succeeded, "the workflow returned with 1 unread message"));
 }
 
 #[test]

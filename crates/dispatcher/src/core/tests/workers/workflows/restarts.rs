@@ -66,6 +66,14 @@ fn a_cancellation_or_a_failed_cleanup_prevents_a_restart() {
     assert_eq!(shop.task(id).state(), TaskState::Cancelled);
 
     let (mut shop, id) = restarting();
+    shop.cancel(id);
+    shop.succeed("unlock", "null");
+    shop.fail("refund");
+    shop.retry(id).unwrap();
+    shop.succeed("refund", "null");
+    assert_eq!(shop.outcome(id), (TaskState::Failed, "the workflow had been stopped"));
+
+    let (mut shop, id) = restarting();
     shop.fail("unlock");
     assert!(matches!(shop.outcome(id), (TaskState::Failed, note) if note.ends_with("did not restart")));
     shop.retry(id).unwrap();

@@ -105,6 +105,15 @@ fn a_burst_whose_steps_exceed_the_budget_finishes_unaided() {
 }
 
 #[test]
+fn workflows_begin_and_finish_in_a_log_that_another_kind_has_filled() {
+    let mut shop = Shop::new();
+    (0..4).for_each(|_| _ = add_waiting(&mut shop, 1, LARGE_BYTES * 2 / 3));
+    shop.budget = Some(BUDGET);
+    (0..200).for_each(|_| _ = shop.leader.submit(workflow()));
+    assert_eq!(work_off(&mut shop, two_steps, 1_000).0, 200);
+}
+
+#[test]
 fn a_log_that_is_already_above_the_ceiling_drains() {
     let mut shop = Shop::new();
     shop.worker.request.kinds = vec![ORDER.to_owned()];
