@@ -176,14 +176,14 @@ fn all_admitted_workflows_finish_in_a_full_log_or_queue_and_within_a_quota() {
 }
 
 #[test]
-fn workflows_whose_results_do_not_fit_together_finish_within_the_ceiling() {
+fn workflows_whose_results_do_not_fit_together_finish_within_the_ceiling_and_the_reserve() {
     const BUDGET: u64 = 4_000_000;
     let mut shop = Shop::new();
     (shop.budget, shop.worker.request.slots) = (Some(BUDGET), 32);
     (0..600).for_each(|_| _ = shop.leader.submit(workflow()));
     shop.settle();
     finish_with_late_signals(&mut shop, 600, 4_000, |db| {
-        assert!(db.required_bytes() < BUDGET * 3 / 2, "{}", db.required_bytes());
+        assert!(db.required_bytes() < BUDGET * 3 / 2 + BUDGET / 8, "{}", db.required_bytes());
     });
 }
 

@@ -119,7 +119,7 @@ fn a_log_that_is_already_above_the_ceiling_drains() {
     shop.worker.request.kinds = vec![ORDER.to_owned()];
     (0..40).for_each(|_| _ = shop.leader.submit(workflow()));
     work_off(&mut shop, fan_out, 1);
-    (0..10).for_each(|_| _ = shop.leader.submit(workflow()));
+    (0..10).for_each(|_| _ = shop.submit(workflow()));
     assert!(shop.leader.core.db().required_bytes() > 6 * BUDGET);
     shop.budget = Some(BUDGET);
     shop.fail_over();
