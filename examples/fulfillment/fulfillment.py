@@ -31,7 +31,7 @@ def transaction() -> Iterator[sqlite3.Connection]:
         yield db
 
 
-app = App("fulfillment")
+app = App("fulfillment", edition="0.5")
 outbox = Outbox(app, connect)
 
 

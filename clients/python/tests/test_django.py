@@ -21,7 +21,7 @@ os.environ["DJANGO_SETTINGS_MODULE"] = "mailer.settings"
 django.setup()
 
 from mailer import tasks  # noqa: E402
-from taskd_worker.django import get_app, using  # noqa: E402
+from taskd_worker.django import TaskdBackend, get_app, using  # noqa: E402
 from taskd_worker.django._compat import exceptions, signals  # noqa: E402
 
 
@@ -189,3 +189,14 @@ def test_overlapping_async_tasks_replace_only_a_broken_connection(
         monkeypatch.setattr("django.db.backends.sqlite3.base.DatabaseWrapper.is_usable", lambda _: False)
         attempt(lambda: setattr(connection, "errors_occurred", True))
         assert not attempt()
+
+
+def test_the_edition_selects_defaults() -> None:
+    def configured(**options: object) -> Any:
+        backend = {"BACKEND": "taskd_worker.django.TaskdBackend", "OPTIONS": options}
+        return TaskdBackend("default", backend)
+
+    backend = configured(EDITION="0.5", CAPTURE_LOGS=False)
+    assert (backend._app()._typed, backend._app()._capture_logs, list(backend.check())) == (True, False, [])
+    (problem,) = configured(EDITION="5").check()
+    assert (problem.id, "unknown edition '5'" in problem.msg) == ("taskd.E003", True)

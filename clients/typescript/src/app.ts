@@ -13,6 +13,7 @@ import {
   type Handler,
   type WorkflowOptions,
 } from "./definition.js";
+import { type Defaults, defaultsOf } from "./edition.js";
 import { type AroundHook, execute } from "./execute.js";
 import type { Flow } from "./flow.js";
 import { Handle, type WaitOptions } from "./handle.js";
@@ -27,6 +28,8 @@ import type { Duration } from "./time.js";
 
 /** The settings of an app. */
 export interface AppOptions {
+  /** Selects the recommended defaults of a release, which the other options override. */
+  edition?: "0.5" | undefined;
   /** `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`; several nodes are separated by commas. The default is `TASKD_URL`. */
   url?: string | undefined;
   /** The bearer token. The default is `TASKD_BEARER`. */
@@ -66,6 +69,7 @@ export class App {
   /** The prefix of the task kinds. */
   readonly name: string;
   #options: AppOptions;
+  readonly #defaults: Defaults;
   readonly #client: Client;
   readonly #definitions = new Map<string, Definition>();
   readonly #schedules = new Map<string, () => object>();
@@ -79,7 +83,8 @@ export class App {
 
   constructor(name: string, options: AppOptions = {}) {
     checkName("app name", name);
-    rejectUnknown(options, ["url", "token", "caFile", "requestTimeout", "codec", "captureLogs"]);
+    rejectUnknown(options, ["edition", "url", "token", "caFile", "requestTimeout", "codec", "captureLogs"]);
+    this.#defaults = defaultsOf(options.edition);
     const { codec } = options;
     if (codec && (typeof codec.serialize !== "function" || typeof codec.deserialize !== "function"))
       throw new TypeError("codec must have the methods serialize and deserialize");
@@ -225,7 +230,7 @@ export class App {
         kinds: [...this.#definitions.keys()],
         queues: Object.fromEntries(Array.from(this.#definitions, ([kind, { queue }]) => [kind, queue])),
         atMostOnce: [...this.#definitions].flatMap(([kind, { onLost }]) => (onLost === "fail" ? kind : [])),
-        captureLogs: this.#options.captureLogs,
+        captureLogs: this.#options.captureLogs ?? this.#defaults.captureLogs,
         hasOutbox: this.#outbox !== undefined,
         schedules: Array.from(this.#schedules, ([name, body]) => [name, body()]),
         settings: resolveSettings(this.#options),
@@ -271,6 +276,7 @@ export class App {
       retryOn,
       onLost: defaults.onLost,
       version,
+      isStrict: this.#defaults.strictReplay,
     };
     const task = createTask(this.#client, definition, defaults, (callback) => this.#register(callback));
     this.#register(definition);

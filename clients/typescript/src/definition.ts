@@ -63,6 +63,8 @@ export interface Definition {
   readonly isCallback?: boolean;
   /** Set if the handler is a workflow function, which receives a `Flow` before its arguments. */
   readonly version?: number;
+  /** True if a replay that may have a wrong result suspends the workflow, instead of causing a warning. */
+  readonly isStrict?: boolean;
   /** The kind of the task's failure callback. */
   failureKind?: string;
 }

@@ -13,6 +13,7 @@ from . import _json, _kinds, _typed
 from ._client import Client
 from ._context import Context
 from ._duration import Duration, seconds
+from ._edition import defaults_of
 from ._endpoints import Settings
 from ._flow import Flow
 from ._graph import Step
@@ -57,6 +58,7 @@ class _WorkflowDecorator(Protocol):
 class App:
     """A set of tasks. It connects on first use, and can be shared between threads and forked processes.
 
+    `edition` selects the recommended defaults of a release, which the other options override.
     `url`, `token` and `ca_file` default to `TASKD_URL`, `TASKD_BEARER` and `TASKD_CA_FILE`. `typed`
     converts arguments and results according to their annotations, and requires pydantic. `qualified_names`
     includes the module in each kind. `capture_logs` stores the last log records of a failed attempt.
@@ -66,17 +68,20 @@ class App:
         self,
         name: str,
         *,
+        edition: Literal["0.5"] | None = None,
         url: str | None = None,
         token: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
         request_timeout: Duration = 15,
-        typed: bool = False,
+        typed: bool | None = None,
         qualified_names: bool = False,
-        capture_logs: bool = False,
+        capture_logs: bool | None = None,
     ) -> None:
         if not KIND.fullmatch(name):
             raise ValueError(f"invalid app name {name!r}: expected letters, digits, '.', '_' or '-'")
-        if typed:
+        self._defaults = defaults_of(edition)
+        self._typed = self._defaults.typed if typed is None else typed
+        if self._typed:
             _typed.require_pydantic()
         self.name = name
         """The prefix of the task kinds."""
@@ -84,9 +89,8 @@ class App:
         self._client = Client(settings, seconds(request_timeout, "request_timeout"))
         self._transport: Transport = self._client
         self._outbox: Outbox | None = None
-        self._typed = typed
         self._qualified_names = qualified_names
-        self._capture_logs = capture_logs
+        self._capture_logs = self._defaults.capture_logs if capture_logs is None else capture_logs
         self._tasks: dict[str, Handler] = {}
         self._callback_kinds: dict[str, str] = {}
         self._scheduled: dict[str, Callable[[], bytes]] = {}

@@ -17,7 +17,9 @@ _PYDANTIC_MIN = (2, 11)
 
 
 def require_pydantic() -> None:
-    message = "typed values require pydantic 2.11 or later: run `pip install 'pydantic>=2.11'`"
+    message = (
+        "typed values require pydantic 2.11 or later: run `pip install 'pydantic>=2.11'`, or set typed=False"
+    )
     try:
         import pydantic
     except ImportError as error:

@@ -7,6 +7,7 @@
 |                 | `incidents, incidents`              | Report these crashes and kills of other processes |
 |                 | `fork, serial, incidents`           | Fork a process with the attached descriptors      |
 | Any process     | `ready, description`, `error, text` | The result of loading the application             |
+| First process   | `pool, name`                        | The pool that the app selects, without `--pool`   |
 | Fork parent     | `exited, serial, code`              | A forked process has exited                       |
 | Handler process | `forked, pid`                       | The process has its own group and guard           |
 |                 | `report, key, fields`               | Progress or a checkpoint                          |

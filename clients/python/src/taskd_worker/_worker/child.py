@@ -38,6 +38,9 @@ def main(config: dict[str, Any], descriptors: list[int]) -> None:
     with _reporting_errors(sock):
         app = loading.load(config)
         settings = loading.configure(app, config)
+        if not config["pool"]:
+            config = loading.with_default_pool(app, config)
+            sock.sendall(channel.encode("pool", config["pool"]))
     if config["pool"] == "thread":
         _serve(ThreadExecutor(app, config, sock, children), app, settings, config, sock)
     elif forked := fork_parent.serve(sock):

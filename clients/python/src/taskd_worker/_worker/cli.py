@@ -40,6 +40,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("select the rows with --kind, --invalid or --all")
     if args.command in ("relay", "outbox"):
         return outbox_commands.run(args, _name(args))
+    if args.processes is None:
+        args.processes = 1
+    elif args.pool is None:
+        args.pool = "thread"
     if args.pool == "process" and args.processes != 1:
         parser.error("with --pool process, set the number of processes with --concurrency")
     if args.processes * args.concurrency > _SLOTS_MAX:
@@ -72,9 +76,6 @@ def _run(args: argparse.Namespace) -> int:
                 logs.log.warning("TASKD_URL is set: unset it so that clients use the development node")
             os.environ["TASKD_URL"] = node.url
             os.environ.pop("TASKD_BEARER", None)
-        processes, concurrency = args.processes, args.concurrency
-        if args.pool == "process":
-            processes, concurrency = concurrency, 1
         child = {
             "pool": args.pool,
             "tasks_max": args.max_tasks_per_process,
@@ -83,12 +84,12 @@ def _run(args: argparse.Namespace) -> int:
             "django": args.django,
             "backend": args.backend or "default",
             "queues": args.queue,
-            "concurrency": concurrency,
+            "concurrency": args.concurrency,
             "log_level": args.log_level.upper(),
             "dev_url": node.url if node else None,
         }
         timeouts = args.shutdown_timeout, args.kill_grace
-        config = Config(processes, _name(args), dict(args.label), *timeouts, child, not args.no_relay)
+        config = Config(args.processes, _name(args), dict(args.label), *timeouts, child, not args.no_relay)
         return Supervisor(config, node.process if node else None).run()
 
 
@@ -128,15 +129,14 @@ def _parser() -> argparse.ArgumentParser:
         add(
             "--pool",
             choices=["thread", "process"],
-            default="thread",
-            help="run each task in a thread, or in its own forked process (default: thread)",
+            help="run each task in a thread, or in its own forked process (default: thread, or process if "
+            "the app has an edition and synchronous handlers)",
         )
         count = _integer(1, _SLOTS_MAX)
         add(
             "--processes",
             metavar="N",
             type=count,
-            default=1,
             help="processes of the thread pool (default: 1)",
         )
         add(
@@ -144,7 +144,7 @@ def _parser() -> argparse.ArgumentParser:
             metavar="M",
             type=count,
             default=8,
-            help="tasks per process, or processes with --pool process (default: 8)",
+            help="tasks per process, or processes of the process pool (default: 8)",
         )
         add(
             "--max-tasks-per-process",

@@ -10,6 +10,7 @@ from .._app import App
 from .._endpoints import Settings
 from .._log import logger
 from .._outbox import Outbox
+from .._workflow import Workflow
 from . import logs, origin
 
 # The limit of the worker protocol.
@@ -70,12 +71,21 @@ def _configure_logging(config: dict[str, Any]) -> None:
         logs.log.addHandler(handler)
 
 
+def with_default_pool(app: App, config: dict[str, Any]) -> dict[str, Any]:
+    """Returns the configuration with the pool that the app's edition selects."""
+    handlers = [app._tasks[kind] for kind in _kinds(app, config)]
+    # A workflow function is synchronous, but does not block.
+    blocks = any(not (handler._is_async or isinstance(handler, Workflow)) for handler in handlers)
+    if not (app._defaults.process_pool and blocks):
+        return {**config, "pool": "thread"}
+    config = {**config, "pool": "process", "concurrency": 1}
+    reject_green_threads(config)
+    return config
+
+
 def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
     """Returns what the supervisor needs to know about the app."""
-    try:
-        kinds = app._kinds(config["queues"])
-    except ValueError as error:
-        raise LoadError(str(error)) from None
+    kinds = _kinds(app, config)
     return {
         "kinds": kinds,
         "at_most_once": {kind for kind in kinds if app._tasks[kind]._spec.values.get("on_lost") == "fail"},
@@ -96,6 +106,13 @@ def reject_green_threads(config: dict[str, Any]) -> None:
                 f"workers do not support the monkey patching of {name.partition('.')[0]}: "
                 "move it to a module that only the web server imports"
             )
+
+
+def _kinds(app: App, config: dict[str, Any]) -> list[str]:
+    try:
+        return app._kinds(config["queues"])
+    except ValueError as error:
+        raise LoadError(str(error)) from None
 
 
 def _named_app(target: str) -> App:

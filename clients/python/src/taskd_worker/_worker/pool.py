@@ -59,13 +59,13 @@ class Pool:
         self.incidents: deque[Incident] = deque(maxlen=_INCIDENTS_MAX)
         self.exit_seconds = 0.0
         """The time that a process has for the application's cleanup."""
-        self.forks: bool = config["pool"] == "process"
+        self.forks = False
         self.is_shared: bool = config["concurrency"] > 1
         """True if regular processes run several attempts concurrently."""
         self._selector = selector
         self._size = size
         self._slots: int = size * config["concurrency"]
-        self._config = config
+        self._config = dict(config)
         self._forward = on_message
         self._on_exit = on_exit
         self._backoffs = {role: Backoff(_RESTART_SECONDS_MIN, _RESTART_SECONDS_MAX) for role in Role}
@@ -73,10 +73,12 @@ class Pool:
         self._check_at = 0.0
         self._replacing = True
         # The role of the processes that are started for isolated attempts.
-        self._fresh_role = Role.REGULAR if self.forks else Role.EXTRA
+        self._fresh_role = Role.EXTRA
         self._failing_until = 0.0
         self._created_at = clock()
         self._slow_start_seconds = math.inf
+        if config["pool"]:
+            self._select(config["pool"])
 
     def lacks_fresh(self) -> bool:
         """Returns true if new processes fail or hang at startup.
@@ -201,6 +203,17 @@ class Pool:
             if process.pid == pid:
                 self._remove(process, code)
 
+    def _select(self, pool: str) -> None:
+        """Fixes the kind of pool until the worker exits. Without `--pool`, the first process reports it."""
+        self._config["pool"] = pool
+        if pool == "process":
+            self.forks, self.is_shared, self._fresh_role = True, False, Role.REGULAR
+            self._size, self._config["concurrency"] = self._slots, 1
+            # The process that has imported the app continues as the fork parent.
+            self.parents, self.processes = self.processes, []
+            for parent in self.parents:
+                parent.role = Role.PARENT
+
     def _replenish(self, now: float) -> None:
         if self.forks and all(parent.outdated for parent in self.parents):
             self._start(Role.PARENT, now)
@@ -282,6 +295,9 @@ class Pool:
 
     def _on_message(self, process: Process, message: Message) -> None:
         match message:
+            case ("pool", pool):
+                if not process.retired:
+                    self._select(pool)
             case ("forked", pid):
                 if not process.is_dead:
                     process.pid, process.deadline, self._check_at = pid, math.inf, 0

@@ -38,6 +38,7 @@ from ._result import TaskResult, set_return_value
 
 _OPTIONS = (
     "NAME",
+    "EDITION",
     "URL",
     "TOKEN",
     "CA_FILE",
@@ -130,12 +131,13 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             get("NAME", "django"),
             get("OUTBOX"),
             get("OUTBOX_WINDOW", WINDOW),
+            edition=get("EDITION"),
             url=get("URL"),
             token=get("TOKEN"),
             ca_file=get("CA_FILE"),
             request_timeout=get("REQUEST_TIMEOUT", 15),
-            typed=get("TYPED", False),
-            capture_logs=get("CAPTURE_LOGS", False),
+            typed=get("TYPED"),
+            capture_logs=get("CAPTURE_LOGS"),
         )
 
     def _uses_outbox(self) -> bool:

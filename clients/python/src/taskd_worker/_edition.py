@@ -1,0 +1,23 @@
+"""The defaults that each edition selects. A released edition never changes."""
+
+from typing import NamedTuple
+
+
+class Defaults(NamedTuple):
+    typed: bool = False
+    capture_logs: bool = False
+    process_pool: bool = False
+    """True if a worker with synchronous handlers uses the process pool."""
+    strict_replay: bool = False
+
+
+_EDITIONS = {"0.5": Defaults(typed=True, capture_logs=True, process_pool=True, strict_replay=True)}
+
+
+def defaults_of(edition: object) -> Defaults:
+    if edition is None:
+        return Defaults()
+    if not isinstance(edition, str) or edition not in _EDITIONS:
+        known = " or ".join(map(repr, _EDITIONS))
+        raise ValueError(f"unknown edition {edition!r:.80}: this version of taskd-worker supports {known}")
+    return _EDITIONS[edition]

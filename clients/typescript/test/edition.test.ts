@@ -1,0 +1,30 @@
+// The defaults that an edition selects. workflows.test.ts covers strict replay.
+
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+
+import { App, type AppOptions } from "taskd-worker";
+
+function describeApp(options: AppOptions): { kinds: string[]; captureLogs: boolean } {
+  const app = new App("shop", options);
+  app.task("charge", () => undefined);
+  const runtime = Reflect.get(app, Symbol.for("taskd-worker.runtime")) as () => {
+    describe(): ReturnType<typeof describeApp>;
+  };
+  const { kinds, captureLogs } = runtime.call(app).describe();
+  return { kinds, captureLogs };
+}
+
+describe("editions", () => {
+  it("selects defaults that options override, and keeps the kinds", () => {
+    const kinds = ["shop.charge"];
+    assert.deepEqual(describeApp({}), { kinds, captureLogs: false });
+    assert.deepEqual(describeApp({ edition: "0.5" }), { kinds, captureLogs: true });
+    assert.deepEqual(describeApp({ edition: "0.5", captureLogs: false }), { kinds, captureLogs: false });
+  });
+
+  it("rejects an unknown edition", () => {
+    for (const edition of ["0.4", "0.6", "", 0.5])
+      assert.throws(() => new App("shop", { edition: edition as never }), /unknown edition .* supports '0\.5'/);
+  });
+});
