@@ -34,9 +34,12 @@ class Site:
     project: Project
     client: Client
 
-    def worker(self, version: int = 1, token: str | None = None, url: str | None = None) -> Worker:
+    def worker(
+        self, version: int = 1, token: str | None = None, url: str | None = None, edition: str = ""
+    ) -> Worker:
         url = url or ",".join(node.url for node in self.cluster.nodes)
-        token, env = token or self.cluster.workflow_token, {"SUITE_VERSION": str(version)}
+        token = token or self.cluster.workflow_token
+        env = {"SUITE_VERSION": str(version), "SUITE_EDITION": edition}
         flags = ("--concurrency", str(SLOTS))
         return self.project.worker(
             self.runtime, self.client.app, url, *flags, token=token, module="workflows", env=env
@@ -256,6 +259,49 @@ def test_deployments_keep_versions_and_repair_suspended_workflows(fresh: Site) -
     for id, tag in broken.values():
         assert (fresh.client.result(id), fresh.marks(tag)) == ("fixed", ["first", "second"])
     stop(fixed, fresh.cluster)
+
+
+def begin_payout(site: Site) -> tuple[str, str]:
+    """Leaves a workflow that has paid by wire and is ready to continue, and no worker."""
+    worker = site.worker(1)
+    id, tag = site.submit("payout")
+    site.wait_for_reason(id, "settled")
+    stop(worker, site.cluster)
+    site.client.signal(id, "settled")
+    return id, tag
+
+
+def test_edition_suspends_a_divergence_and_a_direct_call(fresh: Site) -> None:
+    id, tag = begin_payout(fresh)
+    worker = fresh.worker(2, edition="0.5")
+    direct, direct_tag = fresh.submit("direct")
+    fresh.wait_for_reason(id, "suspended", "instant", "has not reached the recorded step", "wire")
+    fresh.wait_for_reason(direct, "suspended", "mark is called as a function")
+    assert (fresh.marks(tag), fresh.marks(direct_tag)) == (["wire"], [])
+    stop(worker, fresh.cluster)
+
+    worker = fresh.worker(3, edition="0.5")
+    assert (fresh.client.result(id), fresh.marks(tag)) == (None, ["wire", "instant"])
+    stop(worker, fresh.cluster)
+
+
+def test_divergence_and_direct_call_only_warn_without_an_edition(fresh: Site) -> None:
+    id, tag = begin_payout(fresh)
+    worker = fresh.worker(2)
+    direct, direct_tag = fresh.submit("direct")
+    assert fresh.client.results([id, direct]) == [None, None]
+    assert (fresh.marks(tag), fresh.marks(direct_tag)) == (["wire", "instant"], ["charge", "pack", "charge"])
+    stop(worker, fresh.cluster)
+    assert worker.process.output().count("with an edition, this suspends the workflow") == 2
+
+
+def test_retry_is_not_a_divergence(fresh: Site) -> None:
+    worker = fresh.worker(edition="0.5")
+    id, tag = fresh.submit("wrapped")
+    assert fresh.failure(id).message == "declined"
+    fresh.cluster.leader().cli("task", "retry", id)
+    poll("the repetition", lambda: fresh.marks(tag) == ["decline"] * 2)
+    stop(worker, fresh.cluster)
 
 
 def test_worker_needs_a_submit_grant_for_the_steps(fresh: Site) -> None:

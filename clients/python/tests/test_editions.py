@@ -1,4 +1,4 @@
-"""The defaults that an edition selects. `test_workflows.py` covers strict replay."""
+"""The defaults that an edition selects. `test_strict_replay.py` covers strict replay."""
 
 import signal
 from datetime import date

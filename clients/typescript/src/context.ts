@@ -75,7 +75,11 @@ export const currentAttempt = new AsyncLocalStorage<
       traceparent: string | undefined;
       context(): Context;
       /** Set while a workflow function runs. */
-      replay?: { abort(error: unknown): void; race(members: readonly unknown[]): void };
+      replay?: {
+        abort(error: unknown): void;
+        race(members: readonly unknown[]): void;
+        checkDirectCall(kind: string): void;
+      };
     }
   | undefined
 >();

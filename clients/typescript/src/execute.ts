@@ -40,8 +40,8 @@ export function execute(
   start: Start,
   controls: Controls,
 ): Promise<Outcome> {
-  const { kind, handler, retryOn, version } = definition;
-  const replay = version && start.workflow ? new Replay(kind, start.workflow, version) : undefined;
+  const { kind, handler, retryOn, version, isStrict = false } = definition;
+  const replay = version && start.workflow ? new Replay(kind, start.workflow, version, isStrict) : undefined;
   if (start.workflow && (start.workflow.version ?? 1) > (version ?? 0)) {
     const message = version
       ? `${kind} needs version ${start.workflow.version}, but this worker has ${version}`

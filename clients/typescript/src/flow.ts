@@ -3,6 +3,7 @@
 import { createHash } from "node:crypto";
 
 import { type Codec, decode, encodeValue } from "./codec.js";
+import { checkStepName } from "./definition.js";
 import { TooLarge } from "./json.js";
 import { type TaskDocument, VALUE_BYTES_MAX, WORKFLOW_PAYLOAD_BYTES_MAX } from "./protocol.js";
 import type { Replay } from "./replay.js";
@@ -140,6 +141,14 @@ export class Flow {
         throw new TypeError(`cleanup ${name}: expected { on: "always" } or { on: "failure" }`);
       if (this.#replay.claim(name, "cleanup"))
         this.#replay.addCleanup({ name, task: stepDocument(name, call), on });
+    });
+  }
+
+  /** Lets a replay skip a recorded step or cleanup. It neither cancels nor undoes anything. */
+  drop(name: string): void {
+    this.#replay.attempt(() => {
+      checkStepName(name);
+      this.#replay.audit.reach(name);
     });
   }
 

@@ -6,6 +6,7 @@
 
 import v8 from "node:v8";
 
+import { Audit } from "./audit.js";
 import { decodeResult } from "./codec.js";
 import { currentAttempt, detached } from "./context.js";
 import { checkStepName } from "./definition.js";
@@ -55,6 +56,8 @@ interface Waiter {
 
 interface Value {
   name: string;
+  /** The position in the function, if the value is new. */
+  place: Error | undefined;
   compute(): Promise<string>;
   resolve(text: string): void;
 }
@@ -68,6 +71,7 @@ export class Replay {
   readonly id: string;
   readonly version: number;
   readonly values: Map<string, string>;
+  readonly audit: Audit;
   /** The started tasks that are not part of a race. A success waits for them. */
   readonly required = new Set<string>();
   /** The step that each promise of a result, or of its `then`, waits for. */
@@ -90,6 +94,8 @@ export class Replay {
   readonly #lastWaiter: Waiter = { mode: "all", missing: new Set(), resolve: () => undefined };
   /** Set as soon as the workflow has an outcome, or the function has made a mistake. */
   #end: { result: unknown } | { error: unknown } | undefined;
+  /** True if the function has thrown the error in `#end`. An exceeded limit or a lost result can end the replay anywhere. */
+  #hasThrown = false;
   /** Set while the function of a value runs. */
   #interrupt: (() => void) | undefined;
 
@@ -97,6 +103,7 @@ export class Replay {
     kind: string,
     { run, version, values = {}, cleanups = [], steps = [] }: History,
     latest: number,
+    isStrict: boolean,
   ) {
     this.id = run;
     this.version = version ?? latest;
@@ -106,6 +113,7 @@ export class Replay {
     this.#kinds = new Map(steps.map(({ name, kind }) => [name, kind]));
     for (const name of cleanups) this.#kinds.set(name, "cleanup");
     this.#count = this.#kinds.size;
+    this.audit = new Audit(kind, run, this.#kinds.keys(), isStrict);
     for (const name of this.values.keys()) this.#kinds.set(name, "value");
     const texts = [...this.values.values(), ...steps.map(({ result = "" }) => result)];
     const bytes = texts.reduce((sum, text) => sum + text.length, 0);
@@ -122,8 +130,19 @@ export class Replay {
     const end = this.#end;
     // A timer can still resume the function.
     this.#end = { result: undefined };
-    if (!end) return { ...decision, wait: this.#condition() };
-    if ("error" in end) return { ...decision, steps: [], outcome: this.#failure(end.error) };
+    if (!end) {
+      const wait = this.#condition();
+      this.audit.checkPath();
+      return { ...decision, wait };
+    }
+    if ("error" in end) {
+      const outcome = this.#failure(end.error);
+      this.audit.noteEffect("fails", () => end.error);
+      if (this.#hasThrown) this.audit.checkPath();
+      return { ...decision, steps: [], outcome };
+    }
+    this.audit.noteEffect("returns", () => undefined);
+    this.audit.checkPath();
     try {
       return { ...decision, steps: [], outcome: { result: encode(end.result) ?? "null" } };
     } catch (error) {
@@ -152,6 +171,15 @@ export class Replay {
     this.#end ??= { error };
   }
 
+  checkDirectCall(kind: string): void {
+    try {
+      this.audit.reportDirectCall(kind);
+    } catch (error) {
+      this.abort(error);
+      throw error;
+    }
+  }
+
   /** Treats the members of `Promise.race` or `Promise.any` like those of `flow.first`. */
   race(members: readonly unknown[]): void {
     for (const member of members) this.required.delete(this.sources.get(member) ?? "");
@@ -165,6 +193,7 @@ export class Replay {
         `the name ${JSON.stringify(name)} is used twice: in a loop, include the index in the name`,
       );
     this.#claimed.add(name);
+    this.audit.reach(name);
     const recorded = this.#kinds.get(name);
     if (recorded === undefined || recorded === kind) return recorded === undefined;
     throw new Error(
@@ -176,11 +205,13 @@ export class Replay {
   addStep(step: NewStep): void {
     this.#charge(step, 1);
     this.#added.steps.push(step);
+    this.audit.noteEffect(`starts the step ${JSON.stringify(step.name)}`, () => new Error());
   }
 
   addCleanup(cleanup: Cleanup): void {
     this.#charge(cleanup, 1);
     this.#added.cleanups.push(cleanup);
+    this.audit.noteEffect(`registers the cleanup ${JSON.stringify(cleanup.name)}`, () => new Error());
   }
 
   record(name: string, text: string): void {
@@ -193,8 +224,8 @@ export class Replay {
   value(name: string, compute: () => Promise<string>): Promise<string> {
     return new Promise((resolve) =>
       this.attempt(() => {
-        this.claim(name, "value");
-        this.#requestedValues.push({ name, compute, resolve });
+        const place = this.claim(name, "value") ? new Error() : undefined;
+        this.#requestedValues.push({ name, place, compute, resolve });
       }),
     );
   }
@@ -268,7 +299,10 @@ export class Replay {
       const result = await call();
       this.attempt(() => (this.#returned = { result }));
     } catch (error) {
-      this.attempt(() => this.abort(error));
+      this.attempt(() => {
+        this.#hasThrown = true;
+        this.abort(error);
+      });
     }
   }
 
@@ -277,6 +311,9 @@ export class Replay {
     if (!value) return false;
     if (!this.values.has(value.name)) {
       try {
+        // The effects of a value's function do not wait for the decision.
+        this.audit.noteEffect(`computes the value ${JSON.stringify(value.name)}`, () => value.place);
+        this.audit.checkPath();
         this.record(value.name, await this.#compute(value));
       } catch (error) {
         this.abort(error);

@@ -1,5 +1,6 @@
 import type { Client } from "./backend.js";
 import { encodeArguments } from "./codec.js";
+import { currentAttempt } from "./context.js";
 import { ATTEMPT_OPTIONS, type Definition, type Failure, type Handler } from "./definition.js";
 import type { Handle } from "./handle.js";
 import { compileOptions, type TaskOptions } from "./options.js";
@@ -54,6 +55,7 @@ export function createTask<A extends unknown[], R>(
   function call(...args: A): R | Promise<R> {
     if (version)
       throw new TypeError(`the workflow ${kind} cannot be called: submit it; in tests, use app.testing()`);
+    currentAttempt.getStore()?.replay?.checkDirectCall(kind);
     return handler(...args) as R | Promise<R>;
   }
 

@@ -1,4 +1,4 @@
-// The defaults that an edition selects. workflows.test.ts covers strict replay.
+// The defaults that an edition selects. strict-replay.test.ts covers strict replay.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";

@@ -9,6 +9,7 @@ import { setTimeout } from "node:timers/promises";
 import { App, context, Fail, SignalTimeout, TaskFailed } from "taskd-worker";
 
 const VERSION = Number(process.env.SUITE_VERSION ?? 1);
+const EDITION = process.env.SUITE_EDITION || undefined;
 const directory = dirname(process.env.SUITE_RECORDS);
 const marks = openSync(join(directory, "marks"), "a");
 
@@ -21,7 +22,7 @@ async function mark(tag, name, seen = null, ms = 0) {
 }
 
 export function define(name) {
-  const app = new App(name, { requestTimeout: "60s" });
+  const app = new App(name, { edition: EDITION, requestTimeout: "60s" });
   const tasks = {};
   const marked = (flow, tag, name, seen) => flow.run(name, tasks.mark.step(tag, name, seen));
 
@@ -97,7 +98,10 @@ export function define(name) {
     },
 
     async wrapped(flow, tag) {
-      await flow.run("charge", tasks.decline.step(tag)).catch((cause) => Promise.reject(new Fail("declined", { cause })));
+      await flow.run("charge", tasks.decline.step(tag)).catch(async (cause) => {
+        await flow.value("failed_at", Date.now);
+        throw new Fail("declined", { cause });
+      });
     },
 
     async holding(flow, tag) {
@@ -116,6 +120,18 @@ export function define(name) {
       if (bug === "submit") await tasks.mark.submit(tag, "submitted");
       await flow.run(bug === "duplicate" ? "first" : "second", tasks.mark.step(tag, "second"));
       return "fixed";
+    },
+
+    /** Takes another path after version 1, and declares that in version 3. */
+    async payout(flow, tag) {
+      if (VERSION >= 3) for (const name of ["wire", "settled"]) flow.drop(name);
+      await marked(flow, tag, VERSION === 1 ? "wire" : "instant");
+      await flow.signal("settled");
+    },
+
+    async direct(flow, tag) {
+      void tasks.mark(tag, "charge");
+      await marked(flow, tag, "pack");
     },
 
     /** Runs batches of tasks, or of sleeps if `length` is 0. */

@@ -11,6 +11,7 @@ from recording import RECORDS
 from taskd_worker import App, Fail, Flow, SignalTimeout, Task, TaskFailed, context
 
 VERSION = int(os.environ.get("SUITE_VERSION", "1"))
+EDITION: Any = os.environ.get("SUITE_EDITION") or None
 
 marks = os.open(RECORDS.with_name("marks"), os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
@@ -51,7 +52,7 @@ def where() -> object:
 
 
 def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
-    app = App(name, request_timeout=60)
+    app = App(name, edition=EDITION, request_timeout=60)
     handlers: list[Callable[..., Any]] = [mark, report, hold, decline, text, where]
     tasks: dict[str, Task[..., Any]] = {handler.__name__: app.task(handler) for handler in handlers}
 
@@ -119,6 +120,7 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
         try:
             flow.run("charge", tasks["decline"].step(tag))
         except TaskFailed as error:
+            flow.value("failed_at", time.time)
             raise Fail("declined") from error
 
     @workflow
@@ -139,6 +141,20 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
             tasks["mark"].submit(tag, "submitted")
         flow.run("first" if bug == "duplicate" else "second", tasks["mark"].step(tag, "second"))
         return "fixed"
+
+    @workflow
+    def payout(flow: Flow, tag: str) -> None:
+        """Takes another path after version 1, and declares that in version 3."""
+        if VERSION >= 3:
+            flow.drop("wire")
+            flow.drop("settled")
+        marked(flow, tag, "wire" if VERSION == 1 else "instant")
+        flow.signal("settled")
+
+    @workflow
+    def direct(flow: Flow, tag: str) -> None:
+        tasks["mark"](tag, "charge", None)
+        marked(flow, tag, "pack")
 
     @workflow
     def large(flow: Flow, tag: str, batches: list[int], length: int) -> list[int]:

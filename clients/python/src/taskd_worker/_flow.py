@@ -11,6 +11,7 @@ from typing import Any, Generic, Literal, TypeVar
 from . import _json, _trace
 from ._duration import Duration, milliseconds
 from ._graph import Step
+from ._handle import check_step_name
 from ._replay import Replay
 from ._submit import WORKFLOW_PAYLOAD_BYTES_MAX, Call
 
@@ -122,6 +123,7 @@ class Flow:
         replay = self._replay
         with replay:
             if replay.claim(name, "value"):
+                replay.check_path(f"computes the value {name!r}")
                 result = replay.outside(function)
                 replay.record(name, _json.encode(result, f"the value {name!r}", _VALUE_BYTES_MAX))
         value: R = json.loads(replay.values[name])
@@ -138,6 +140,12 @@ class Flow:
                 raise ValueError(f'invalid on {on!r:.80}: expected "always" or "failure"')
             if self._replay.claim(name, "cleanup"):
                 self._replay.add("cleanups", {"name": name, "task": _document(name, call), "on": on})
+
+    def drop(self, name: str) -> None:
+        """Lets a replay skip a recorded step or cleanup. It neither cancels nor undoes anything."""
+        with self._replay:
+            check_step_name(name)
+            self._replay.audit.reach(name)
 
     def _members(self, steps: Iterable[Pending[R]]) -> list[Pending[R]]:
         # A generator can run any workflow code, whose errors are not those of this operation.

@@ -9,10 +9,12 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, Literal, NoReturn, TypeVar
 
 from . import _json, _results
+from ._audit import Audit
 from ._errors import Fail, SignalTimeout, TaskdError, TaskFailed, failure_of
 from ._execution import application_frames, describe_error
 from ._handle import check_step_name
@@ -38,7 +40,7 @@ class _Suspended(BaseException):
 class Replay:
     """The history of a workflow, and what one call of its function adds to it."""
 
-    def __init__(self, kind: str, history: Mapping[str, Any], version: int) -> None:
+    def __init__(self, kind: str, history: Mapping[str, Any], version: int, is_strict: bool) -> None:
         self.id: str = history["run"]
         self.version: int = history.get("version", version)
         self.values: dict[str, str] = dict(history.get("values", {}))
@@ -51,6 +53,7 @@ class Replay:
         self._kinds: dict[str, str] = {step["name"]: step["kind"] for step in steps}
         self._kinds.update(dict.fromkeys(cleanups, "cleanup"))
         self._count = len(self._kinds)
+        self.audit = Audit(kind, self.id, self._kinds, is_strict)
         self._kinds.update(dict.fromkeys(self.values, "value"))
         self._claimed: set[str] = set()
         self._decision: dict[str, Any] = {"version": self.version}
@@ -68,9 +71,14 @@ class Replay:
             if unfinished := sorted(self.required - self._finished.keys()):
                 self._decision.setdefault("wait", {"all": unfinished})
             if "wait" not in self._decision:
+                self.audit.note_effect("returns", lambda: None)
                 self._decision["outcome"] = {"result": encode(result) or "null"}
         except (Fail, TaskdError) as error:
+            self.audit.note_effect("fails", partial(application_frames, error))
             self._decision["outcome"] = self._failure(error)
+        # An exceeded limit or a lost result can end the replay anywhere.
+        if self._fault is None:
+            self.audit.check_path()
         if "outcome" in self._decision:
             self._decision.pop("steps", None)
         texts = [*self.values.values(), *(step.get("result", "") for step in self._finished.values())]
@@ -98,6 +106,7 @@ class Replay:
         if name in self._claimed:
             raise ValueError(f"the name {name!r} is used twice: in a loop, include the index in the name")
         self._claimed.add(name)
+        self.audit.reach(name)
         if (recorded := self._kinds.get(name, kind)) != kind:
             raise ValueError(
                 f"the step {name!r} was recorded as {recorded}, but is now {kind}: "
@@ -105,12 +114,22 @@ class Replay:
             )
         return name not in self._kinds
 
+    def check_path(self, action: str) -> None:
+        """Precedes an effect that does not wait for the decision."""
+        self.audit.note_effect(action, _place)
+        self._audited(self.audit.check_path)
+
+    def check_direct_call(self, kind: str) -> None:
+        self._audited(lambda: self.audit.report_direct_call(kind, _place()))
+
     def add(self, section: Literal["steps", "cleanups"], entry: dict[str, Any]) -> None:
         self._count += 1
         if self._count > STEPS_MAX:
             raise Fail(f"the workflow exceeds the limit of {STEPS_MAX} steps: continue in a new workflow")
         self._charge(entry)
         self._decision.setdefault(section, []).append(entry)
+        action = "starts the step" if section == "steps" else "registers the cleanup"
+        self.audit.note_effect(f"{action} {entry['name']!r}", _place)
 
     def record(self, name: str, text: str) -> None:
         self._charge({name: text})
@@ -154,7 +173,7 @@ class Replay:
             raise TaskdError(f"the step {name!r} succeeded, but {error}") from None
 
     def _call(self, function: Callable[[], object]) -> object:
-        token, tracer, result = replaying.set(self.abort), sys.gettrace(), None
+        token, tracer, result = replaying.set(self), sys.gettrace(), None
         try:
             result = function()
         except BaseException as error:
@@ -185,6 +204,15 @@ class Replay:
             message = f"step {name} failed: {error.message or error.state}"
             details.update(type=error.type, message=_json.truncated(message, 512))
         return {"error": details} if name is None else {"error": details, "step": name}
+
+    def _audited(self, check: Callable[[], None]) -> None:
+        """Like `with self`, for an error that already has the frames of the workflow function."""
+        try:
+            check()
+        except RuntimeError as error:
+            if not self._is_final:
+                self._fault = error
+            self._suspend()
 
     def _charge(self, entry: object) -> None:
         self._added_bytes += len(_json.dumps(entry).encode())
@@ -226,6 +254,11 @@ def _with_callers(traceback: TracebackType | None) -> TracebackType | None:
     for frame in _callers():
         traceback = TracebackType(traceback, frame, frame.f_lasti, frame.f_lineno)
     return traceback
+
+
+def _place() -> TracebackType | None:
+    """Returns the current position in the workflow function."""
+    return _with_callers(None)
 
 
 def _leave_except_clause() -> None:

@@ -14,6 +14,7 @@ from ._handle import Handle
 from ._handler import Failure, FailureCallback, Handler, Invocation, RetryPolicy
 from ._options import Options, Spec
 from ._signature import Signature
+from ._transport import replaying
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -52,6 +53,8 @@ class Task(Handler, Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls the function directly."""
+        if replay := replaying.get():
+            replay.check_direct_call(self.kind)
         result: R = self._function(*args, **kwargs)
         return result
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Generator
 from contextvars import ContextVar
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar
 
 from ._errors import RequestError
 
@@ -36,16 +36,19 @@ class Request(NamedTuple):
 Operation = Generator[Request, dict[str, Any], T]
 
 
-# While a workflow function runs, the function that ends its replay with an error.
-replaying: ContextVar[Callable[[Exception], NoReturn] | None] = ContextVar(
-    "taskd_worker.replaying", default=None
-)
+class RunningReplay(Protocol):
+    def abort(self, error: Exception) -> NoReturn: ...
+    def check_direct_call(self, kind: str) -> None: ...
+
+
+# Set while a workflow function runs.
+replaying: ContextVar[RunningReplay | None] = ContextVar("taskd_worker.replaying", default=None)
 
 
 def reject_in_workflow() -> None:
     """Rejects an action that every replay of a workflow function would repeat."""
-    if abort := replaying.get():
-        abort(
+    if replay := replaying.get():
+        replay.abort(
             RuntimeError(
                 "a workflow function cannot submit tasks or use handles, because it is replayed: "
                 "use flow.run(name, task.step(...)), or move the call into a step or flow.value()"

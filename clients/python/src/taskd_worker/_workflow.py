@@ -54,7 +54,7 @@ class Workflow(Task[..., Any]):
     def _prepare(self, context: Context) -> Invocation:
         if not (history := context._start.get("workflow")):
             raise Fail(f"{self.kind} is a workflow, but was submitted without the option `workflow`")
-        replay = Replay(self.kind, history, self._version)
+        replay = Replay(self.kind, history, self._version, self._app._defaults.strict_replay)
         if replay.version > self._version:
             raise Declined(f"{self.kind} needs version {replay.version}, but this worker has {self._version}")
         payload = _payload.read(context)

@@ -1,0 +1,62 @@
+"""Detects replays whose result may be wrong.
+
+A replay that adds a step or a cleanup, or that ends the workflow, must reach every recorded step and cleanup.
+Values are exempt, because a retry of a workflow retains those that follow the steps that it removes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from types import TracebackType
+
+from ._log import logger
+
+# The workflow kinds and the topics that this process has warned about.
+_warned: set[tuple[str, str]] = set()
+
+
+class Audit:
+    """The checks of one replay. A violation is raised if the app is strict, and is otherwise logged."""
+
+    def __init__(self, kind: str, id: str, recorded: Iterable[str], is_strict: bool) -> None:
+        self._kind = kind
+        self._id = id
+        self._unreached = dict.fromkeys(recorded)
+        self._is_strict = is_strict
+        self._first_effect: tuple[str, TracebackType | None] | None = None
+
+    def reach(self, name: str) -> None:
+        self._unreached.pop(name, None)
+
+    def note_effect(self, action: str, place: Callable[[], TracebackType | None]) -> None:
+        """Records an effect for `check_path`. The function can still reach the recorded steps after it."""
+        if self._unreached and not self._first_effect:
+            self._first_effect = action, place()
+
+    def check_path(self) -> None:
+        if self._unreached and self._first_effect:
+            action, place = self._first_effect
+            name, *others = self._unreached
+            more = f" and {len(others)} more" if others else ""
+            message = (
+                f"the replay {action}, but has not reached the recorded step {name!r}{more}: restore the "
+                f"earlier path and change it with flow.version, or call flow.drop({name!r})"
+            )
+            self._violate("path", RuntimeError(message).with_traceback(place))
+
+    def report_direct_call(self, kind: str, place: TracebackType | None) -> None:
+        message = (
+            f"the task {kind} is called as a function, so every replay runs it again: "
+            "use flow.run(name, task.step(...))"
+        )
+        self._violate(kind, RuntimeError(message).with_traceback(place))
+
+    def _violate(self, topic: str, error: Exception) -> None:
+        if self._is_strict:
+            raise error
+        self._warn(topic, f"{error} (with an edition, this suspends the workflow)", error)
+
+    def _warn(self, topic: str, message: str, error: Exception | None = None) -> None:
+        if (self._kind, topic) not in _warned:
+            _warned.add((self._kind, topic))
+            logger().warning("workflow %s %s: %s", self._kind, self._id, message, exc_info=error)

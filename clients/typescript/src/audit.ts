@@ -1,0 +1,74 @@
+// Detects replays whose result may be wrong.
+//
+// A replay that adds a step or a cleanup, or that ends the workflow, must reach every recorded step and cleanup. Values are exempt,
+// because a retry of a workflow retains those that follow the steps that it removes.
+
+/** The workflow kinds and the topics that this process has warned about. */
+const warned = new Set<string>();
+
+/**
+ * The checks of one replay. A violation throws its error if the app is strict, and is otherwise logged.
+ *
+ * @internal
+ */
+export class Audit {
+  readonly #kind: string;
+  readonly #id: string;
+  readonly #unreached: Set<string>;
+  readonly #isStrict: boolean;
+  #firstEffect: { action: string; place: unknown } | undefined;
+
+  constructor(kind: string, id: string, recorded: Iterable<string>, isStrict: boolean) {
+    this.#kind = kind;
+    this.#id = id;
+    this.#unreached = new Set(recorded);
+    this.#isStrict = isStrict;
+  }
+
+  reach(name: string): void {
+    this.#unreached.delete(name);
+  }
+
+  /** Records an effect for `checkPath`. The function can still reach the recorded steps after it. */
+  noteEffect(action: string, place: () => unknown): void {
+    if (this.#unreached.size > 0) this.#firstEffect ??= { action, place: place() };
+  }
+
+  checkPath(): void {
+    const [first, ...others] = this.#unreached;
+    if (first === undefined || !this.#firstEffect) return;
+    const { action, place } = this.#firstEffect;
+    const name = JSON.stringify(first);
+    const more = others.length > 0 ? ` and ${others.length} more` : "";
+    const error = new Error(
+      `the replay ${action}, but has not reached the recorded step ${name}${more}: restore the ` +
+        `earlier path and change it with flow.version, or call flow.drop(${name})`,
+    );
+    error.stack = String(error) + framesOf(place);
+    this.#violate("path", error);
+  }
+
+  reportDirectCall(kind: string): void {
+    const message =
+      `the task ${kind} is called as a function, so every replay runs it again: ` +
+      "use flow.run(name, task.step(...))";
+    this.#violate(kind, new Error(message));
+  }
+
+  #violate(topic: string, error: Error): void {
+    if (this.#isStrict) throw error;
+    this.#warn(topic, `${error.message} (with an edition, this suspends the workflow)${framesOf(error)}`);
+  }
+
+  #warn(topic: string, message: string): void {
+    const key = `${this.#kind} ${topic}`;
+    if (!warned.has(key)) process.emitWarning(`workflow ${this.#kind} ${this.#id}: ${message}`);
+    warned.add(key);
+  }
+}
+
+/** Returns the stack of an error without its message. */
+function framesOf(error: unknown): string {
+  const stack = error instanceof Error ? (error.stack ?? "") : "";
+  return /\n {4}at .*/s.exec(stack)?.[0] ?? "";
+}

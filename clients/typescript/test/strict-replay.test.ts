@@ -1,0 +1,132 @@
+// Replays whose result may be wrong, in test mode. tests/workers runs them against a node.
+
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { setImmediate } from "node:timers/promises";
+
+import { App, Fail, type Flow, type Task } from "taskd-worker";
+
+type Body = (shop: Shop, flow: Flow) => unknown;
+
+const warnings: string[] = [];
+process.on("warning", ({ message }) => warnings.push(message));
+
+let count = 0;
+
+class Shop {
+  readonly app: App;
+  readonly calls: string[] = [];
+  readonly act: Task<[string], void>;
+
+  constructor(edition?: "0.5") {
+    this.app = new App(`shop${count++}`, { edition });
+    this.act = this.app.task("act", (what: string) => void this.calls.push(what));
+    this.app.testing();
+  }
+
+  async run(flow: Flow, ...names: string[]): Promise<void> {
+    for (const name of names) await flow.run(name, this.act.step(name));
+  }
+
+  async resultOf(body: (flow: Flow) => unknown): Promise<unknown> {
+    return (await this.app.workflow("order", body).submit()).result();
+  }
+
+  /** Runs `old` until it waits for a signal, and returns the result of continuing with `changed`. */
+  async redeploy(old: Body, changed: Body): Promise<string> {
+    let body = old;
+    const payout = this.app.workflow("payout", async (flow) => {
+      await body(this, flow);
+      await flow.signal("settled");
+      return "done";
+    });
+    const handle = await payout.submit();
+    body = changed;
+    await handle.signal("settled");
+    return handle.result();
+  }
+
+  async warnings(): Promise<string[]> {
+    await setImmediate();
+    return warnings.filter((message) => message.includes(` ${this.app.name}.`));
+  }
+
+  async assertWarnedOnce(pattern: RegExp): Promise<void> {
+    const [warning = "", ...others] = await this.warnings();
+    assert.match(warning, pattern);
+    assert.deepEqual(others, []);
+  }
+}
+
+describe("a replay that leaves the recorded path", () => {
+  const wire: Body = (shop, flow) => shop.run(flow, "wire");
+  const instant: Body = (shop, flow) => shop.run(flow, "instant");
+  const divergences: Record<string, Body> = {
+    'starts the step "instant"': instant,
+    'starts the step "pause"': (_, flow) => flow.sleep("pause", 1),
+    'registers the cleanup "undo"': (shop, flow) => flow.cleanup("undo", shop.act.step("undo")),
+    'computes the value "id"': (shop, flow) => flow.value("id", () => shop.calls.push("value")),
+    fails: () => Promise.reject(new Fail("rejected")),
+    returns: () => undefined,
+  };
+  for (const [action, changed] of Object.entries(divergences)) {
+    it(`is suspended before it ${action}`, async () => {
+      const shop = new Shop("0.5");
+      const place = action === "returns" ? "" : ".*strict-replay.test.js";
+      const expected = new RegExp(`suspended.*replay ${action}, but .* step "wire"${place}`, "s");
+      await assert.rejects(shop.redeploy(wire, changed), expected);
+      assert.deepEqual(shop.calls, ["wire"]);
+    });
+  }
+
+  it("warns once without an edition", async () => {
+    const shop = new Shop();
+    assert.deepEqual([await shop.redeploy(wire, instant), shop.calls], ["done", ["wire", "instant"]]);
+    await shop.assertWarnedOnce(/recorded step "wire".*strict-replay.test.js/s);
+  });
+
+  it("must reach a recorded cleanup", async () => {
+    const cleanup = (name: string): Body => (shop, flow) => flow.cleanup(name, shop.act.step(name));
+    await assert.rejects(new Shop("0.5").redeploy(cleanup("refund"), cleanup("renamed")), /step "refund"/);
+  });
+
+  it("can drop a step", async () => {
+    const shop = new Shop("0.5");
+    await shop.redeploy(wire, (_, flow) => {
+      for (const name of ["wire", "settled", "unknown"]) flow.drop(name);
+      return instant(shop, flow);
+    });
+    assert.deepEqual(shop.calls, ["wire", "instant"]);
+  });
+
+  it("can reorder steps, and start one early", async () => {
+    const shop = new Shop("0.5");
+    await shop.redeploy(
+      (_, flow) => flow.value("unused", () => 1).then(() => shop.run(flow, "a", "b")),
+      (_, flow) => (flow.start("c", shop.act.step("c")), shop.run(flow, "b", "a")),
+    );
+    assert.deepEqual(shop.calls, ["a", "b", "c"]);
+  });
+});
+
+describe("a task that a workflow calls as a function", () => {
+  const callDirectly = (shop: Shop): Promise<unknown> =>
+    shop.resultOf(async (flow) => {
+      await flow.value("allowed", async () => (await shop.act("value"), null));
+      await (async () => shop.act("charge"))().catch(() => undefined);
+      await shop.run(flow, "pack");
+    });
+
+  it("suspends the workflow", async () => {
+    const shop = new Shop("0.5");
+    await assert.rejects(callDirectly(shop), /suspended.*act is called as a function.*strict-replay.test.js/s);
+    assert.deepEqual(shop.calls, ["value"]);
+  });
+
+  it("causes one warning without an edition", async () => {
+    const shop = new Shop();
+    await callDirectly(shop);
+    assert.deepEqual(shop.calls, ["value", "charge", "pack", "charge"]);
+    await shop.assertWarnedOnce(/is called as a function/);
+  });
+});
