@@ -124,6 +124,15 @@ def test_concurrent_steps_replay_with_the_same_winner(site: Site) -> None:
     assert sorted(site.marks(tag)) == ["after-fast", "hold"]
 
 
+def test_loser_of_a_race_starts_nothing_after_the_return(site: Site) -> None:
+    id, tag = site.submit("deadline")
+    site.wait_for_mark(tag, "hold")
+    site.client.signal(id, "deadline")
+    site.wait_for_mark(tag, "apologize")
+    (site.project.directory / f"release-{tag}").touch()
+    assert (site.client.result(id), site.marks(tag)) == (None, ["hold", "apologize"])
+
+
 @pytest.mark.parametrize("site", [*SDKS, PROCESS_POOL], indirect=True)
 def test_early_signal_is_stored_and_cannot_change(fresh: Site) -> None:
     id, tag = fresh.submit("order", delay="300ms")

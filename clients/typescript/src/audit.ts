@@ -55,6 +55,11 @@ export class Audit {
     this.#violate(kind, new Error(message));
   }
 
+  reportWithheld(name: string): void {
+    const reason = "the function has returned while the loser of a race was running";
+    this.#warn("withheld", `the step ${JSON.stringify(name)} does not start, because ${reason}`);
+  }
+
   #violate(topic: string, error: Error): void {
     if (this.#isStrict) throw error;
     this.#warn(topic, `${error.message} (with an edition, this suspends the workflow)${framesOf(error)}`);

@@ -77,7 +77,7 @@ export const currentAttempt = new AsyncLocalStorage<
       /** Set while a workflow function runs. */
       replay?: {
         abort(error: unknown): void;
-        race(members: readonly unknown[]): void;
+        race(race: unknown, members: readonly unknown[], isArray: boolean): void;
         checkDirectCall(kind: string): void;
       };
     }

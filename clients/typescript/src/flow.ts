@@ -160,7 +160,7 @@ export class Flow {
     };
     const result = (): Promise<R> => {
       const promise = wait();
-      this.#replay.sources.set(promise, name);
+      this.#replay.branches.setSource(promise, name);
       return promise;
     };
     const pending = { name, result };

@@ -4,11 +4,10 @@
 // Concurrent branches and `Promise.race` therefore behave alike in every replay. The event loop does not turn in the meantime, so a
 // timer or a request never completes. Once the decision is final, the promises of the flow stay pending, and no `finally` block runs.
 
-import v8 from "node:v8";
-
 import { Audit } from "./audit.js";
+import { Branches } from "./branches.js";
 import { decodeResult } from "./codec.js";
-import { currentAttempt, detached } from "./context.js";
+import { currentAttempt } from "./context.js";
 import { checkStepName } from "./definition.js";
 import { describeError, Fail, SignalTimeout, TaskFailed } from "./errors.js";
 import { clip } from "./json.js";
@@ -31,21 +30,6 @@ const warnings = new Set<string>();
 function warnOnce(message: string): void {
   if (!warnings.has(message)) process.emitWarning(message);
   warnings.add(message);
-}
-
-let observesRaces = false;
-
-/** Reports the members of `Promise.race` and `Promise.any` to the running replay. Other callers are not affected. */
-function observeRaces(): void {
-  if (observesRaces) return;
-  observesRaces = true;
-  for (const name of ["race", "any"]) {
-    const original = Reflect.get(Promise, name) as (members: unknown) => unknown;
-    Reflect.set(Promise, name, function (this: unknown, members: unknown): unknown {
-      if (Array.isArray(members)) currentAttempt.getStore()?.replay?.race(members);
-      return original.call(this, members);
-    });
-  }
 }
 
 interface Waiter {
@@ -74,8 +58,7 @@ export class Replay {
   readonly audit: Audit;
   /** The started tasks that are not part of a race. A success waits for them. */
   readonly required = new Set<string>();
-  /** The step that each promise of a result, or of its `then`, waits for. */
-  readonly sources = new Map<unknown, string>();
+  readonly branches = new Branches();
   readonly #kind: string;
   readonly #undelivered: StepRecord[];
   readonly #delivered = new Map<string, StepRecord>();
@@ -90,6 +73,10 @@ export class Replay {
   #count: number;
   /** Set when the function has returned. Branches that it has not awaited can still be running. */
   #returned: { result: unknown } | undefined;
+  /** The losers of races that were pending when the function returned. */
+  #losers: unknown[] | undefined;
+  /** The steps that were requested too late to start. Their promises stay pending. */
+  readonly #withheld = new Set<string>();
   /** Waits for the required tasks after the function has returned. */
   readonly #lastWaiter: Waiter = { mode: "all", missing: new Set(), resolve: () => undefined };
   /** Set as soon as the workflow has an outcome, or the function has made a mistake. */
@@ -123,7 +110,6 @@ export class Replay {
 
   /** Calls the function and returns the decision. Rejects with the error of a bug in the function. */
   async decide(call: () => unknown, encode: (result: unknown) => string | undefined): Promise<Decision> {
-    observeRaces();
     await this.#drive(call);
     const { values, cleanups, steps } = this.#added;
     const decision = { version: this.version, values: Object.fromEntries(values), cleanups, steps };
@@ -181,8 +167,10 @@ export class Replay {
   }
 
   /** Treats the members of `Promise.race` or `Promise.any` like those of `flow.first`. */
-  race(members: readonly unknown[]): void {
-    for (const member of members) this.required.delete(this.sources.get(member) ?? "");
+  race(race: unknown, members: readonly unknown[], isArray: boolean): void {
+    this.branches.addRace(race, members);
+    // Released programs can rely on the completion of steps in another iterable.
+    if (isArray) for (const member of members) this.required.delete(this.branches.sourceOf(member) ?? "");
   }
 
   /** Reserves a name, and returns true if the history does not have it. */
@@ -203,6 +191,7 @@ export class Replay {
   }
 
   addStep(step: NewStep): void {
+    if (this.#withhold(step.name)) return;
     this.#charge(step, 1);
     this.#added.steps.push(step);
     this.audit.noteEffect(`starts the step ${JSON.stringify(step.name)}`, () => new Error());
@@ -225,6 +214,7 @@ export class Replay {
     return new Promise((resolve) =>
       this.attempt(() => {
         const place = this.claim(name, "value") ? new Error() : undefined;
+        if (place && this.#withhold(name)) return;
         this.#requestedValues.push({ name, place, compute, resolve });
       }),
     );
@@ -266,15 +256,8 @@ export class Replay {
     if (!attempt) throw new Error("a decision needs an attempt");
     // The worker must not wait for the promises that a replay leaves pending.
     const scope = { ...attempt, start: { ...attempt.start, hasEnded: true }, replay: this };
-    // A branch can fail long before the function awaits it, which is not an unhandled rejection.
-    const promises: Promise<unknown>[] = [];
-    const stopHook = v8.promiseHooks.onInit((promise, parent) => {
-      if (currentAttempt.getStore() !== scope) return;
-      promises.push(promise);
-      const source = this.sources.get(parent);
-      if (source !== undefined) this.sources.set(promise, source);
-    }) as () => void;
-    // Only foreign work can settle one of them during a value's function, or after the replay.
+    const stopObserving = this.branches.observe(() => currentAttempt.getStore() === scope);
+    // Only foreign work can settle a promise of the function during a value's function, or after the replay.
     let isOver = false;
     const onSettled = (): void =>
       isOver ? warnOnce(`the workflow ${this.#kind} ${FOREIGN}`) : this.#interrupt?.();
@@ -284,12 +267,12 @@ export class Replay {
       currentAttempt.run(scope, () => void this.#run(call));
       do {
         await new Promise((resolve) => nextTick(resolve));
-        detached(() => promises.splice(0).forEach((promise) => void promise.then(onSettled, onSettled)));
+        this.branches.watch(onSettled);
         // The promises that have already settled report that now.
         await Promise.resolve();
       } while (!this.#end && ((await this.#deliverValue()) || (!this.#succeed() && this.#deliverOutcomes())));
     } finally {
-      stopHook();
+      stopObserving();
       nextTick(() => (isOver = true));
     }
   }
@@ -339,10 +322,27 @@ export class Replay {
   /** Ends the replay if the function has returned and the required tasks have finished. Returns true in that case. */
   #succeed(): boolean {
     if (!this.#returned) return false;
-    this.#lastWaiter.missing = new Set([...this.required].filter((name) => !this.#delivered.has(name)));
+    this.#losers ??= this.branches.losers();
+    const isMissing = (name: string): boolean => !this.#delivered.has(name) && !this.#withheld.has(name);
+    this.#lastWaiter.missing = new Set([...this.required].filter(isMissing));
     if (this.#lastWaiter.missing.size > 0) this.#waiters.add(this.#lastWaiter);
     else this.#end ??= this.#returned;
     return this.#end !== undefined;
+  }
+
+  /**
+   * Withholds a new step or value if the function has returned and the loser of a race may be requesting it. Returns true in that case.
+   * JavaScript does not reveal which async function is running, so this affects all branches.
+   */
+  #withhold(name: string): boolean {
+    const mayRun = (loser: unknown): boolean => {
+      const source = this.branches.sourceOf(loser);
+      return this.branches.isPending(loser) && (source === undefined || this.#delivered.has(source));
+    };
+    if (!this.#losers?.some(mayRun)) return false;
+    this.#withheld.add(name);
+    this.audit.reportWithheld(name);
+    return true;
   }
 
   /** Delivers outcomes until one of them resumes the function. Returns false if none does. */
@@ -369,7 +369,7 @@ export class Replay {
     const names = [first, ...others].flatMap(({ mode, missing }) =>
       [...missing].slice(mode === "all" ? -1 : 0),
     );
-    return { any: [...new Set(names)] };
+    return { any: [...new Set(names)].filter((name) => !this.#withheld.has(name)) };
   }
 
   /** Returns the outcome for an error that fails the workflow, and throws any other. */

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
-import { App, Fail, type Flow, type Task } from "taskd-worker";
+import { App, Fail, type Flow, type Task, type Testing } from "taskd-worker";
 
 type Body = (shop: Shop, flow: Flow) => unknown;
 
@@ -17,11 +17,12 @@ class Shop {
   readonly app: App;
   readonly calls: string[] = [];
   readonly act: Task<[string], void>;
+  readonly tasks: Testing;
 
   constructor(edition?: "0.5") {
     this.app = new App(`shop${count++}`, { edition });
     this.act = this.app.task("act", (what: string) => void this.calls.push(what));
-    this.app.testing();
+    this.tasks = this.app.testing();
   }
 
   async run(flow: Flow, ...names: string[]): Promise<void> {
@@ -128,5 +129,78 @@ describe("a task that a workflow calls as a function", () => {
     await callDirectly(shop);
     assert.deepEqual(shop.calls, ["value", "charge", "pack", "charge"]);
     await shop.assertWarnedOnce(/is called as a function/);
+  });
+});
+
+describe("the loser of a race", () => {
+  const slow = (shop: Shop, flow: Flow, name: string, delay = "1h"): Promise<void> =>
+    flow.run(name, shop.act.using({ delay }).step(name));
+  const fulfil = async (shop: Shop, flow: Flow): Promise<void> => {
+    await slow(shop, flow, "reserve");
+    await shop.run(flow, "charge", "ship");
+  };
+  const races: Record<string, (shop: Shop, flow: Flow, deadline: Promise<void>) => Promise<unknown>> = {
+    "an async function": (shop, flow, deadline) => Promise.race([fulfil(shop, flow), deadline]),
+    "a member of a set": (shop, flow, deadline) => Promise.any(new Set([fulfil(shop, flow), deadline])),
+    "a group": (shop, flow, deadline) => Promise.race([Promise.all([fulfil(shop, flow)]), deadline]),
+    "a callback": (shop, flow, deadline) =>
+      Promise.race([slow(shop, flow, "reserve").then(() => shop.run(flow, "charge")), deadline]),
+    "a value": (shop, flow, deadline) =>
+      Promise.race([
+        slow(shop, flow, "reserve").then(() => flow.value("id", () => shop.calls.push("value"))),
+        deadline,
+      ]),
+  };
+  for (const [form, race] of Object.entries(races)) {
+    it(`starts nothing after the return, as ${form}`, async () => {
+      const shop = new Shop();
+      await shop.resultOf(async (flow) => {
+        await race(shop, flow, flow.sleep("deadline", "1s"));
+        await shop.run(flow, "apologize");
+        void slow(shop, flow, "survey", "2h");
+      });
+      assert.deepEqual(shop.calls, ["apologize", "reserve", "survey"]);
+      await shop.assertWarnedOnce(/does not start, because the function has returned/);
+    });
+  }
+
+  it("continues while the function waits for it", async () => {
+    const shop = new Shop("0.5");
+    await shop.resultOf(async (flow) => {
+      const work = fulfil(shop, flow);
+      await Promise.race([work, flow.sleep("deadline", "1s")]);
+      await shop.run(flow, "remind");
+      await work;
+    });
+    assert.deepEqual(shop.calls, ["remind", "reserve", "charge", "ship"]);
+  });
+
+  it("does not stop other branches while it waits for a known step", async () => {
+    const shop = new Shop("0.5");
+    await shop.resultOf(async (flow) => {
+      await Promise.race([shop.run(flow, "work"), flow.sleep("deadline", "1d").then(() => "late")]);
+      void fulfil(shop, flow);
+    });
+    assert.deepEqual(shop.calls, ["work", "reserve", "charge", "ship"]);
+  });
+
+  it("replays the steps that release 0.4 has started after the return", async () => {
+    const shop = new Shop("0.5");
+    let isReleased = true;
+    const order = shop.app.workflow("order", async (flow) => {
+      const work = async (): Promise<void> => {
+        await slow(shop, flow, "reserve");
+        await slow(shop, flow, "charge");
+        await shop.run(flow, "ship");
+      };
+      const members = [work(), flow.sleep("deadline", "1s")];
+      // A race that the SDK does not observe records the same history as that release.
+      await (isReleased ? new Promise((won) => members.forEach((it) => it.then(won))) : Promise.race(members));
+    });
+    const handle = await order.submit();
+    await shop.tasks.run({ advance: "90m" });
+    isReleased = false;
+    await handle.result();
+    assert.deepEqual(shop.calls, ["reserve", "charge"]);
   });
 });

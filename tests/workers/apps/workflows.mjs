@@ -129,6 +129,15 @@ export function define(name) {
       await flow.signal("settled");
     },
 
+    async deadline(flow, tag) {
+      const fulfil = async () => {
+        await flow.run("hold", tasks.hold.step(tag));
+        await marked(flow, tag, "charge");
+      };
+      await Promise.race([fulfil(), flow.signal("deadline")]);
+      void marked(flow, tag, "apologize");
+    },
+
     async direct(flow, tag) {
       void tasks.mark(tag, "charge");
       await marked(flow, tag, "pack");

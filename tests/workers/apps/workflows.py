@@ -152,6 +152,13 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
         flow.signal("settled")
 
     @workflow
+    def deadline(flow: Flow, tag: str) -> None:
+        held = flow.start("hold", tasks["hold"].step(tag))
+        if flow.first([held, flow.start_signal("deadline")]) is held:
+            marked(flow, tag, "charge")
+        flow.start("apologize", tasks["mark"].step(tag, "apologize"))
+
+    @workflow
     def direct(flow: Flow, tag: str) -> None:
         tasks["mark"](tag, "charge", None)
         marked(flow, tag, "pack")
