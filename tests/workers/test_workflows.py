@@ -304,6 +304,26 @@ def test_divergence_and_direct_call_only_warn_without_an_edition(fresh: Site) ->
     assert worker.process.output().count("with an edition, this suspends the workflow") == 2
 
 
+@pytest.mark.parametrize("site", ["typescript"], indirect=True)
+def test_error_in_a_branch_suspends_with_an_edition_and_otherwise_warns(fresh: Site) -> None:
+    worker = fresh.worker(edition="0.5")
+    id, tag = fresh.submit("careless")
+    fresh.wait_for_reason(id, "suspended", "TypeError")
+    assert fresh.marks(tag) == []
+    stop(worker, fresh.cluster)
+    worker = fresh.worker()
+    assert (fresh.client.result(id), fresh.marks(tag)) == (None, ["ship"])
+    stop(worker, fresh.cluster)
+    assert worker.process.output().count("a branch has an unhandled error") == 1
+
+
+def test_ignored_failure_of_a_step_warns(fresh: Site) -> None:
+    worker = fresh.worker()
+    assert fresh.client.result(fresh.submit("forgetful")[0]) is None
+    stop(worker, fresh.cluster)
+    assert worker.process.output().count("without handling the failure of the step") == 1
+
+
 def test_retry_is_not_a_divergence(fresh: Site) -> None:
     worker = fresh.worker(edition="0.5")
     id, tag = fresh.submit("wrapped")

@@ -6,7 +6,7 @@ from contextlib import ExitStack, suppress
 from typing import Any, Literal
 
 import pytest
-from taskd_worker import App, Fail, Flow
+from taskd_worker import App, Fail, Flow, TaskFailed
 
 numbers = itertools.count()
 
@@ -141,3 +141,19 @@ def test_a_direct_call_warns_once_without_an_edition(lenient: Shop, caplog: pyte
     assert lenient.calls == ["value", "charge", "pack", "charge"]
     assert len(caplog.records) == 1
     assert "is called as a function" in caplog.text
+
+
+@pytest.mark.parametrize("is_handled", [False, True])
+def test_an_ignored_failure_warns(strict: Shop, caplog: pytest.LogCaptureFixture, is_handled: bool) -> None:
+    decline = strict.app.task(name="decline")(lambda: 1 / 0)
+
+    @strict.app.workflow
+    def order(flow: Flow) -> str:
+        receipt = flow.start("receipt", decline.step())
+        if is_handled:
+            with suppress(TaskFailed):
+                receipt.result()
+        return "done"
+
+    assert order.submit().result() == "done"
+    assert ("without handling the failure of the step 'receipt'" in caplog.text) != is_handled

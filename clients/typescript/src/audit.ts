@@ -3,6 +3,8 @@
 // A replay that adds a step or a cleanup, or that ends the workflow, must reach every recorded step and cleanup. Values are exempt,
 // because a retry of a workflow retains those that follow the steps that it removes.
 
+import { describeError } from "./errors.js";
+
 /** The workflow kinds and the topics that this process has warned about. */
 const warned = new Set<string>();
 
@@ -53,6 +55,16 @@ export class Audit {
       `the task ${kind} is called as a function, so every replay runs it again: ` +
       "use flow.run(name, task.step(...))";
     this.#violate(kind, new Error(message));
+  }
+
+  reportUnhandled(error: unknown): void {
+    if (this.#isStrict) throw error;
+    const { message, traceback = message } = describeError(error);
+    this.#warn("branch", `a branch has an unhandled error (with an edition, this stops the workflow): ${traceback}`);
+  }
+
+  reportIgnored(name: string): void {
+    this.#warn("ignored", `the function returns without handling the failure of the step ${JSON.stringify(name)}`);
   }
 
   reportWithheld(name: string): void {

@@ -111,6 +111,7 @@ export class Replay {
   /** Calls the function and returns the decision. Rejects with the error of a bug in the function. */
   async decide(call: () => unknown, encode: (result: unknown) => string | undefined): Promise<Decision> {
     await this.#drive(call);
+    this.#checkBranches();
     const { values, cleanups, steps } = this.#added;
     const decision = { version: this.version, values: Object.fromEntries(values), cleanups, steps };
     const end = this.#end;
@@ -129,6 +130,7 @@ export class Replay {
     }
     this.audit.noteEffect("returns", () => undefined);
     this.audit.checkPath();
+    this.#reportIgnoredFailures();
     try {
       return { ...decision, steps: [], outcome: { result: encode(end.result) ?? "null" } };
     } catch (error) {
@@ -372,12 +374,43 @@ export class Replay {
     return { any: [...new Set(names)].filter((name) => !this.#withheld.has(name)) };
   }
 
-  /** Returns the outcome for an error that fails the workflow, and throws any other. */
-  #failure(thrown: unknown): Decision["outcome"] {
-    // `Promise.any` wraps the errors of its members.
+  /** Treats the unhandled error of a branch like an error of the function, if the app is strict. */
+  #checkBranches(): void {
+    const hasFailed = this.#end !== undefined && "error" in this.#end;
+    if (hasFailed && !this.#hasThrown) return;
+    const succeeds = this.#end !== undefined && !hasFailed;
+    for (const error of this.branches.unhandledErrors()) {
+      // The function can still await a branch that has failed without a bug.
+      if (this.#failures.has(this.#unwrap(error)) || (error instanceof Fail && !succeeds)) continue;
+      try {
+        this.audit.reportUnhandled(error);
+      } catch {
+        this.#end = { error };
+        this.#hasThrown = true;
+        return;
+      }
+    }
+  }
+
+  #reportIgnoredFailures(): void {
+    const unhandled = new Set(this.branches.unhandledErrors().map((error) => this.#unwrap(error)));
+    const ignored = new Set(this.required);
+    for (const error of unhandled) ignored.add(this.#failures.get(error) ?? "");
+    for (const [error, name] of this.#failures) if (!unhandled.has(error)) ignored.delete(name);
+    for (const { name, state } of this.#delivered.values())
+      if (state !== "succeeded" && ignored.has(name)) this.audit.reportIgnored(name);
+  }
+
+  /** Returns the first error of a `Promise.any` whose members are failed steps, and otherwise `thrown`. */
+  #unwrap(thrown: unknown): unknown {
     const isAny =
       thrown instanceof AggregateError && thrown.errors.every((error) => this.#failures.has(error));
-    const cause: unknown = isAny ? thrown.errors[0] : thrown;
+    return isAny ? thrown.errors[0] : thrown;
+  }
+
+  /** Returns the outcome for an error that fails the workflow, and throws any other. */
+  #failure(thrown: unknown): Decision["outcome"] {
+    const cause = this.#unwrap(thrown);
     // `Fail` can wrap the error of a step, which a retry of the workflow then repeats.
     const step = this.#failures.get(cause instanceof Fail ? cause.cause : cause);
     if (step === undefined && !(cause instanceof Fail)) throw thrown;

@@ -204,3 +204,93 @@ describe("the loser of a race", () => {
     assert.deepEqual(shop.calls, ["reserve", "charge"]);
   });
 });
+
+describe("an error in a branch", () => {
+  const bug = (): never => {
+    throw new TypeError("no contact");
+  };
+  const unhandled: Record<string, (flow: Flow) => unknown> = {
+    "an async function": async () => bug(),
+    "a function that awaits a plain value": async () => (await 1, bug()),
+    "a function that awaits a thenable": async () => (await { then: (next: () => void) => next() }, bug()),
+    "a callback": (flow) => flow.sleep("pause", 1).then(bug),
+    "a group": () => Promise.all([(async () => bug())()]).finally(() => undefined),
+  };
+  for (const [form, branch] of Object.entries(unhandled)) {
+    const order = (shop: Shop): Promise<unknown> =>
+      shop.resultOf(async (flow) => {
+        void branch(flow);
+        await flow.sleep("later", "1h");
+        await shop.run(flow, "ship");
+      });
+
+    it(`suspends the workflow, in ${form}`, async () => {
+      const shop = new Shop("0.5");
+      await assert.rejects(order(shop), /suspended.*TypeError: no contact/);
+      assert.deepEqual(shop.calls, []);
+    });
+
+    it(`warns once without an edition, in ${form}`, async () => {
+      const shop = new Shop();
+      await order(shop);
+      await shop.assertWarnedOnce(/unhandled error.*TypeError: no contact/);
+    });
+  }
+
+  it("is not reported if the function handles it", async () => {
+    const shop = new Shop("0.5");
+    const fail = async (): Promise<never> => bug();
+    await shop.resultOf(async (flow) => {
+      fail().catch(() => flow.signal("never"));
+      await Promise.allSettled([fail(), (async () => fail())()]);
+      await Promise.any([fail(), flow.sleep("a", 1)]);
+      await Promise.race([flow.sleep("b", 1), flow.sleep("timeout", 2).then(bug)]);
+      const generate = async function* (): AsyncGenerator<never> {
+        yield fail();
+      };
+      for (const items of [() => [fail()], generate]) {
+        try {
+          for await (const item of items()) shop.calls.push(item);
+        } catch {
+          shop.calls.length = 0;
+        }
+      }
+      await flow.sleep("c", "1h");
+    });
+    assert.deepEqual(await shop.warnings(), []);
+  });
+
+  it("fails the workflow at its return if it is Fail", async () => {
+    const shop = new Shop("0.5");
+    const result = shop.resultOf(async (flow) => {
+      void Promise.reject(new Fail("sold out"));
+      await shop.run(flow, "ship");
+      flow.cleanup("undo", shop.act.step("undo"), { on: "failure" });
+    });
+    await assert.rejects(result, { state: "failed", message: "sold out" });
+    assert.deepEqual(shop.calls, ["ship", "undo"]);
+  });
+
+  const uses: [string, boolean, (flow: Flow, decline: Task<[], never>) => unknown][] = [
+    ["never read", true, (flow, decline) => flow.start("receipt", decline.step())],
+    ["not caught", true, (flow, decline) => void (async () => flow.run("receipt", decline.step()))()],
+    [
+      "caught later",
+      false,
+      async (flow, decline) => {
+        const receipt = flow.run("receipt", decline.step());
+        await flow.sleep("pause", "1h");
+        await receipt.catch(() => undefined);
+      },
+    ],
+  ];
+  for (const [use, warns, body] of uses) {
+    it(`${warns ? "warns" : "does not warn"} if it is a step's failure that is ${use}`, async () => {
+      const shop = new Shop("0.5");
+      const decline = shop.app.task("decline", bug);
+      await shop.resultOf(async (flow) => void (await body(flow, decline)));
+      if (warns) await shop.assertWarnedOnce(/without handling the failure of the step "receipt"/);
+      else assert.deepEqual(await shop.warnings(), []);
+    });
+  }
+});

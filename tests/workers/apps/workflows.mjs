@@ -138,6 +138,15 @@ export function define(name) {
       void marked(flow, tag, "apologize");
     },
 
+    async careless(flow, tag) {
+      void (async () => flow.run("receipt", tasks.mark.step(tag.contact.email)))();
+      await marked(flow, tag, "ship");
+    },
+
+    async forgetful(flow) {
+      flow.start("receipt", tasks.decline.step());
+    },
+
     async direct(flow, tag) {
       void tasks.mark(tag, "charge");
       await marked(flow, tag, "pack");

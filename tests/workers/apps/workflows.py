@@ -159,6 +159,10 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
         flow.start("apologize", tasks["mark"].step(tag, "apologize"))
 
     @workflow
+    def forgetful(flow: Flow, _tag: str) -> None:
+        flow.start("receipt", tasks["decline"].step())
+
+    @workflow
     def direct(flow: Flow, tag: str) -> None:
         tasks["mark"](tag, "charge", None)
         marked(flow, tag, "pack")

@@ -51,6 +51,9 @@ class Audit:
         )
         self._violate(kind, RuntimeError(message).with_traceback(place))
 
+    def report_ignored(self, name: str) -> None:
+        self._warn("ignored", f"the function returns without handling the failure of the step {name!r}")
+
     def _violate(self, topic: str, error: Exception) -> None:
         if self._is_strict:
             raise error

@@ -72,6 +72,9 @@ class Replay:
                 self._decision.setdefault("wait", {"all": unfinished})
             if "wait" not in self._decision:
                 self.audit.note_effect("returns", lambda: None)
+                for name in sorted(self.required - {name for _, name in self._failures}):
+                    if self._finished[name]["state"] != "succeeded":
+                        self.audit.report_ignored(name)
                 self._decision["outcome"] = {"result": encode(result) or "null"}
         except (Fail, TaskdError) as error:
             self.audit.note_effect("fails", partial(application_frames, error))
