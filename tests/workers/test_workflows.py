@@ -183,6 +183,22 @@ def test_failed_step_fails_the_workflow_after_its_cleanup(site: Site) -> None:
     assert site.marks(tag) == ["undo"]
 
 
+OMITS_CLEANUPS = pytest.mark.xfail(
+    reason="the node omits the cleanups from a workflow's own error", strict=True
+)
+
+
+@pytest.mark.parametrize("fails", [False, pytest.param(True, marks=OMITS_CLEANUPS)])
+def test_failed_cleanup_reaches_the_result_and_the_callback(site: Site, fails: bool) -> None:
+    id, tag = site.submit("unrefunded", fails)
+    message = site.failure(id).message
+    site.wait_for_mark(tag, "callback")
+    *others, callback = read_marks(site.project.directory)[tag]
+    assert ([mark.name for mark in others], callback.seen) == (["undo"] * fails, message)
+    assert ("step ship failed: no funds" in message) == fails
+    assert message.startswith("cleanup give-back failed: ")
+
+
 def test_retry_repeats_the_step_that_caused_fail(site: Site) -> None:
     id, tag = site.submit("wrapped")
     assert site.failure(id).message == "declined"

@@ -115,6 +115,37 @@ def test_cleanups_run_after_a_cancellation_and_a_timeout() -> None:
     assert calls[-5:] == [2, "a", "b", "close", "refund"]
 
 
+@pytest.mark.parametrize(
+    ("end", "state", "cause"),
+    [
+        ("return", "failed", ""),
+        ("fail", "failed", "; sold out"),
+        ("cancel", "failed", "; the workflow had been cancelled"),
+        ("wait", "timed_out", "; the workflow exceeded its timeout"),
+    ],
+)
+def test_failed_cleanups_are_named_with_the_cause(end: str, state: str, cause: str) -> None:
+    @app.workflow(name=f"cleaned-{end}", timeout="1d")
+    def cleaned(flow: Flow) -> None:
+        flow.cleanup("undo", echo.step("undo"), on="failure")
+        flow.cleanup("a", decline.step())
+        flow.cleanup("b", decline.step())
+        if end == "fail":
+            raise Fail("sold out")
+        if end != "return":
+            flow.signal("never")
+
+    cleaned.on_failure(lambda failure: calls.append(failure.error.message))
+    handle = cleaned.submit()
+    if end == "cancel":
+        handle.cancel()
+    with pytest.raises(TaskFailed) as failed:
+        handle.result()
+    message = f"cleanup b failed: no funds; cleanup a failed: no funds{cause}"
+    assert (failed.value.state, failed.value.message) == (state, message)
+    assert calls == ["undo"] * (end != "return") + [message]
+
+
 def test_failures_can_be_caught() -> None:
     def careful(flow: Flow) -> list[str]:
         with pytest.raises(TaskFailed) as failed:

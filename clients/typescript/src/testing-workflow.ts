@@ -72,6 +72,7 @@ export class Run {
   readonly #cancellers = new Set<() => void>();
   #wait: Decision["wait"] = { all: [] };
   #outcome: Final | undefined;
+  readonly #cleanupErrors: RemoteError[] = [];
   #isConcluded = false;
 
   constructor(task: Submission, host: Host) {
@@ -209,12 +210,12 @@ export class Run {
       if (on === "failure" && outcome.state === "succeeded") continue;
       return this.#submit(name, task, ({ state, error }) => {
         const message = `cleanup ${name} failed: ${error?.message ?? state}`;
-        if (state !== "succeeded") this.#outcome = { state: "failed", error: { ...error, message } };
+        if (state !== "succeeded") this.#cleanupErrors.push({ ...error, message });
       });
     }
     if (this.#isConcluded) return;
     this.#isConcluded = true;
-    this.#host.conclude(outcome);
+    this.#host.conclude(afterCleanups(outcome, this.#cleanupErrors));
   }
 
   #submit(name: string, task: TaskDocument, then: (final: Final) => void, history?: History): void {
@@ -225,6 +226,17 @@ export class Run {
     });
     this.#cancellers.add(cancel);
   }
+}
+
+/** Returns the final outcome, whose message names the failed cleanups before the workflow's own error. */
+function afterCleanups(outcome: Final, errors: readonly RemoteError[]): Final {
+  if (errors.length === 0) return outcome;
+  const { state, error } = outcome;
+  const messages = errors.map(({ message }) => message);
+  if (state === "cancelled") messages.push("the workflow had been cancelled");
+  if (state === "succeeded" || state === "cancelled")
+    return { state: "failed", error: { ...errors[0], message: messages.join("; ") } };
+  return { state, error: { ...error, message: [...messages, error?.message].join("; ") } };
 }
 
 function keysOf(task: TaskDocument | undefined): string[] {

@@ -99,6 +99,30 @@ describe("workflows in test mode", () => {
     assert.deepEqual(calls.slice(-5), [2, "a", "b", "close", "refund"]);
   });
 
+  for (const [end, state, cause] of [
+    ["return", "failed", ""],
+    ["fail", "failed", "; sold out"],
+    ["cancel", "failed", "; the workflow had been cancelled"],
+    ["wait", "timed_out", "; the workflow exceeded its timeout"],
+  ]) {
+    it(`names failed cleanups with the cause, after the end "${end}"`, async () => {
+      const cleaned = app.workflow("cleaned", { timeout: "1d" }, async (flow) => {
+        flow.cleanup("undo", echo.step("undo"), { on: "failure" });
+        flow.cleanup("a", decline.step());
+        flow.cleanup("b", decline.step());
+        if (end === "fail") throw new Fail("sold out");
+        if (end !== "return") await flow.signal("never");
+      });
+      cleaned.onFailure(({ error }) => calls.push(error.message));
+      const handle = await cleaned.submit();
+      if (end === "cancel") await handle.cancel();
+      const message = `cleanup b failed: no funds; cleanup a failed: no funds${cause}`;
+      await assert.rejects(handle.result(), { state, message });
+      await tasks.run();
+      assert.deepEqual(calls, end === "return" ? [message] : ["undo", message]);
+    });
+  }
+
   it("passes failures to the function, which can catch them", async () => {
     const caught = await resultOf(async (flow) => [
       await flow

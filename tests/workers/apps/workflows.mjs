@@ -147,6 +147,12 @@ export function define(name) {
       flow.start("receipt", tasks.decline.step());
     },
 
+    async unrefunded(flow, tag, fails) {
+      flow.cleanup("undo", tasks.mark.step(tag, "undo"), { on: "failure" });
+      flow.cleanup("give-back", tasks.decline.step());
+      if (fails) await flow.run("ship", tasks.decline.step());
+    },
+
     async direct(flow, tag) {
       void tasks.mark(tag, "charge");
       await marked(flow, tag, "pack");
@@ -176,6 +182,7 @@ export function define(name) {
 
   for (const [task, handler] of Object.entries(handlers)) tasks[task] = app.task(task, handler);
   for (const [task, handler] of Object.entries(workflows)) tasks[task] = app.workflow(task, { version: VERSION }, handler);
+  tasks.unrefunded.onFailure(({ args, error }) => mark(args[0], "callback", error.message));
   return { app, tasks };
 }
 

@@ -163,6 +163,15 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
         flow.start("receipt", tasks["decline"].step())
 
     @workflow
+    def unrefunded(flow: Flow, tag: str, fails: bool) -> None:
+        flow.cleanup("undo", tasks["mark"].step(tag, "undo"), on="failure")
+        flow.cleanup("give-back", tasks["decline"].step())
+        if fails:
+            flow.run("ship", tasks["decline"].step())
+
+    tasks["unrefunded"].on_failure(lambda failure: mark(failure.args[0], "callback", failure.error.message))
+
+    @workflow
     def direct(flow: Flow, tag: str) -> None:
         tasks["mark"](tag, "charge", None)
         marked(flow, tag, "pack")

@@ -45,6 +45,7 @@ class Run:
         self._tasks: dict[str, Record] = {}
         self._wait: dict[str, list[str]] | None = {"all": []}
         self._outcome: Outcome | None = None
+        self._cleanup_errors: list[dict[str, Any]] = []
 
     def __str__(self) -> str:
         subject = f"the workflow {self._record.spec['kind']}"
@@ -167,7 +168,7 @@ class Run:
         def finished(end: Outcome) -> None:
             if end["state"] != "succeeded":
                 message = f"cleanup {cleanup['name']} failed: {end['error']['message']}"
-                self._outcome = {"state": "failed", "error": {**end["error"], "message": message}}
+                self._cleanup_errors.append({**end["error"], "message": message})
 
         while self._cleanups:
             cleanup = self._cleanups.pop()
@@ -175,6 +176,7 @@ class Run:
                 self._submit(cleanup["name"], cleanup["task"], finished)
                 return
         if not self._record.is_finished:
+            outcome = _after_cleanups(outcome, self._cleanup_errors)
             self._queue.conclude(self._record, outcome["state"], outcome)
 
     def _submit(self, name: str, spec: dict[str, Any], then: Callable[[Outcome], None]) -> None:
@@ -188,6 +190,18 @@ class Run:
         self._queue.submit(id, {**spec, "step": step})
         self._tasks[id] = self._queue.records[id]
         self._tasks[id].on_finished = finished
+
+
+def _after_cleanups(outcome: Outcome, errors: list[dict[str, Any]]) -> Outcome:
+    """Returns the final outcome, whose message names the failed cleanups before the workflow's own error."""
+    if not errors:
+        return outcome
+    state, messages = outcome["state"], [error["message"] for error in errors]
+    if state in ("succeeded", "cancelled"):
+        messages += ["the workflow had been cancelled"] * (state == "cancelled")
+        return {"state": "failed", "error": {**errors[0], "message": "; ".join(messages)}}
+    own = outcome["error"]
+    return {"state": state, "error": {**own, "message": "; ".join([*messages, own["message"]])}}
 
 
 def _keys(spec: dict[str, Any]) -> set[str]:
