@@ -60,11 +60,13 @@ export class Audit {
   reportUnhandled(error: unknown): void {
     if (this.#isStrict) throw error;
     const { message, traceback = message } = describeError(error);
-    this.#warn("branch", `a branch has an unhandled error (with an edition, this stops the workflow): ${traceback}`);
+    const problem = "a branch has an unhandled error (with an edition, this stops the workflow)";
+    this.#warn("branch", `${problem}: ${traceback}`);
   }
 
   reportIgnored(name: string): void {
-    this.#warn("ignored", `the function returns without handling the failure of the step ${JSON.stringify(name)}`);
+    const step = JSON.stringify(name);
+    this.#warn("ignored", `the function returns without handling the failure of the step ${step}`);
   }
 
   reportWithheld(name: string): void {

@@ -24,7 +24,7 @@ describe("editions", () => {
   });
 
   it("rejects an unknown edition", () => {
-    for (const edition of ["0.4", "0.6", "", 0.5])
-      assert.throws(() => new App("shop", { edition: edition as never }), /unknown edition .* supports '0\.5'/);
+    for (const edition of ["0.4", "0.6", "", 0.5] as never[])
+      assert.throws(() => new App("shop", { edition }), /unknown edition .* supports '0\.5'/);
   });
 });

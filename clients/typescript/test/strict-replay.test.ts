@@ -120,7 +120,7 @@ describe("a task that a workflow calls as a function", () => {
 
   it("suspends the workflow", async () => {
     const shop = new Shop("0.5");
-    await assert.rejects(callDirectly(shop), /suspended.*act is called as a function.*strict-replay.test.js/s);
+    await assert.rejects(callDirectly(shop), /suspended.*called as a function.*strict-replay.test.js/s);
     assert.deepEqual(shop.calls, ["value"]);
   });
 
@@ -195,7 +195,8 @@ describe("the loser of a race", () => {
       };
       const members = [work(), flow.sleep("deadline", "1s")];
       // A race that the SDK does not observe records the same history as that release.
-      await (isReleased ? new Promise((won) => members.forEach((it) => it.then(won))) : Promise.race(members));
+      if (isReleased) await new Promise((won) => members.forEach((member) => member.then(won)));
+      else await Promise.race(members);
     });
     const handle = await order.submit();
     await shop.tasks.run({ advance: "90m" });
