@@ -61,7 +61,7 @@ impl Maintenance {
         if self.removal != current {
             let is_current =
                 own.is_some_and(|it| it.member == session.member && it.peer.identity == local.identity());
-            let is_due = session.is_out_of_service
+            let is_due = session.should_leave
                 && is_current
                 && found.roster.may_leave(node, &BTreeSet::new())
                 && found.roster.may_leave(node, &found.absent(&session.link, layout).await?);

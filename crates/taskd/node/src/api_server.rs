@@ -305,8 +305,11 @@ impl Api for ApiServer {
         match &order {
             VipOrder::Drain { .. } => self.vip_order_here(context, order).await,
             VipOrder::Undrain { node } => {
-                self.end_maintenance_of(node).await?;
-                self.vip_order_here(context, order).await
+                if !self.is_in_maintenance(node) {
+                    return self.vip_order_here(context, order).await;
+                }
+                Box::pin(self.undo_maintenance(context, node)).await?;
+                Ok(format!("{node} is no longer in maintenance"))
             }
             VipOrder::Move { .. } | VipOrder::Release { .. } => {
                 at_leader!(self, context, via, Vip, vip_order(order), |_| {
@@ -340,8 +343,10 @@ impl Api for ApiServer {
     }
 
     async fn operate(self, context: Context, via: Via, order: OperateOrder) -> Result<OperateDone> {
-        if let OperateOrder::Undrain { node } = &order {
-            self.end_maintenance_of(node).await?;
+        if let OperateOrder::Undrain { node } = &order
+            && self.is_in_maintenance(node)
+        {
+            Box::pin(self.unmark(node)).await?;
         }
         at_leader!(self, context, via, Operate, operate(order))
     }
@@ -361,7 +366,7 @@ impl Api for ApiServer {
     async fn forget_node(self, context: Context, via: Via, node: NodeId) -> Result<()> {
         self.leader_supports(Feature::NodeDepartures, "forget nodes")?;
         // The leader removes the node itself, so that its own list is updated immediately.
-        at_leader!(self, context, via, Lead, forget_node(node), |_| self.remove_node(node.clone()))
+        at_leader!(self, context, via, Lead, forget_node(node), |_| self.forget(context, &node))
     }
 
     async fn release_node(self, context: Context, via: Via, node: NodeId) -> Result<NodeReleased> {

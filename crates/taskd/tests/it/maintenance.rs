@@ -3,7 +3,7 @@
 use harness::{Keeper, until};
 use serde_json::json;
 
-use crate::failsafe::{PAST_THE_FENCE, Ticker, ready, reports, short_fence};
+use crate::failsafe::{PAST_THE_FENCE, Ticker, ready, reports, short_fence, summary_with};
 use crate::support::node::TASKD;
 use crate::support::{Cluster, SOON};
 
@@ -21,6 +21,7 @@ async fn the_leader_is_taken_out_and_its_absence_leaves_failsafe_mode_available(
     waiting.refused(1, &["waiting for 1 task to finish"]);
     assert!(waiting.stdout.contains("must stay on"), "{waiting:?}");
     reports(&cluster, json!({ "roster": ["n1", "n2", "n3"] })).await;
+    summary_with(&cluster, "but still runs tasks").await;
     task.succeeds_in_its_first_attempt(&cluster).await;
     let entered = cluster.cli(&["maintenance", "enter", &out]).await;
     assert!(
@@ -30,12 +31,13 @@ async fn the_leader_is_taken_out_and_its_absence_leaves_failsafe_mode_available(
     assert_ne!(cluster.leader(cluster.node(others[0])).await.0, out);
 
     // The node stays out across a restart, and a power loss of its machine is no fault.
-    cluster.node_mut(&out).kill();
+    cluster.node_mut(&out).stop().await;
+    ready(&cluster, &others).await;
     cluster.node_mut(&out).spawn();
     cluster.healthy(3).await;
     cluster.node_mut(&out).kill();
     let status = cluster.healthy(2).await;
-    assert!(status["notes"].to_string().contains("new disk"), "{status:#}");
+    assert!(status["summary"].to_string().contains("new disk"), "{status:#}");
     ready(&cluster, &others).await;
     let task = Ticker::start(&cluster, others[0]).await;
     keeper.kill().await;
@@ -62,7 +64,7 @@ async fn one_of_two_nodes_stays_on_the_roster_and_says_so() {
     let last = cluster.cli(&["maintenance", "enter", "n1"]).await;
     last.refused(0, &["no other node in service can lead"]);
 
-    // A released command that returns a part of the node to service ends its maintenance.
+    // A released command that undrains the node ends its whole maintenance.
     for (command, node, remaining) in [("node", "n1", json!(["n2"])), ("vip", "n2", json!([]))] {
         assert_eq!(cluster.cli(&[command, "undrain", node]).await.code, 0);
         until("the mark is removed", SOON, async || {
@@ -71,6 +73,10 @@ async fn one_of_two_nodes_stays_on_the_roster_and_says_so() {
             (json!(marked) == remaining).then_some(())
         })
         .await;
+        let status = cluster.cli(&["maintenance", "status", node]).await;
+        assert_eq!(status.stdout.trim(), format!("{node} is in service"), "{status:?}");
+        let vips = cluster.cli(&["vip", "list", "-o", "json"]).await.json();
+        assert!(vips["drained"][node].is_null(), "{vips:#}");
     }
 }
 
@@ -82,4 +88,52 @@ async fn a_task_does_not_wait_for_its_own_node() {
     cluster.reaches(&id, &["failed"]).await;
     let output = cluster.cli(&["task", "logs", &id]).await;
     assert!(output.stdout.contains("would wait for itself; use --no-wait"), "{output:?}");
+}
+
+#[tokio::test]
+async fn runs_that_need_the_node_delay_it_and_forgetting_the_node_ends_its_maintenance() {
+    let mut cluster = Cluster::start(2).await;
+    let file = cluster.dir.path().join("jobs.toml");
+    let jobs = r#"
+        [job.roll]
+        node_by_node = true
+        step.first = { command = ["true"] }
+        step.wait = { sleep = "1h", after = ["first"] }
+
+        [job.copy]
+        step.first = { command = ["true"], labels = { node = "n1" } }
+        step.wait = { sleep = "1h", after = ["first"] }
+        step.undo = { command = ["true"], undoes = "first" }
+    "#;
+    std::fs::write(&file, jobs).unwrap();
+    cluster.cli(&["config", "apply", file.to_str().unwrap()]).await.refused(0, &[]);
+    let mut runs = Vec::new();
+    for job in ["roll", "copy"] {
+        runs.push(cluster.cli(&["job", "run", job]).await.stdout.trim().to_owned());
+    }
+    until("both runs sleep", SOON, async || {
+        let list =
+            cluster.cli(&["task", "list", "--steps", "--state", "succeeded", "-o", "json"]).await.stdout;
+        runs.iter().all(|run| list.contains(run)).then_some(())
+    })
+    .await;
+    for run in &runs {
+        cluster
+            .cli(&["maintenance", "enter", "n1", "--timeout", "1s"])
+            .await
+            .refused(1, &[&format!("run {run} to complete")]);
+        cluster.cli(&["task", "cancel", run]).await;
+    }
+    cluster.cli(&["maintenance", "enter", "n1"]).await.refused(0, &[]);
+
+    cluster.nodes[0].stop().await;
+    for command in ["release", "forget"] {
+        until(command, SOON, async || (cluster.cli(&["node", command, "n1"]).await.code == 0).then_some(()))
+            .await;
+    }
+    until("nothing refers to n1", SOON, async || {
+        let status = cluster.nodes[1].status().await?;
+        (!status["summary"].to_string().contains("n1") && status["maintenance"].is_null()).then_some(())
+    })
+    .await;
 }
