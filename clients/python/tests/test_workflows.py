@@ -261,11 +261,14 @@ MISTAKES: dict[str, Callable[[Flow], object]] = {
     "ZeroDivisionError": lambda flow: flow.value("a", lambda: 1 / 0),
     "is not JSON": lambda flow: flow.value("a", date.today),
     "maximum 4096": lambda flow: flow.value("a", lambda: "x" * 4096),
-    "maximum 16384": lambda flow: flow.run("a", echo.step("x" * 16384)),
+    "maximum 262144": lambda flow: flow.run("a", echo.step("x" * 262144)),
     "700 KiB": lambda flow: [flow.start(str(n), echo.step("x" * 16000)) for n in range(50)],
     "single task": lambda flow: flow.run("a", chain(echo.step(1), echo.step(2))),
     "option key": lambda flow: flow.run("a", echo.using(key="1").step(1)),
-    "cannot be the workflow": lambda flow: flow.run("a", order.step(1)),
+    "must be a task": lambda flow: flow.cleanup("a", order.step(1)),
+    "invalid topic": lambda flow: flow.receive("a", ""),
+    "at most 32 names": lambda flow: [flow.publish(str(n), n) for n in range(33)],
+    "invalid arguments": lambda flow: flow.restart(1),
     "at least one": lambda flow: flow.first([]),
 }
 
@@ -328,7 +331,7 @@ def test_invalid_definitions() -> None:
         app.workflow(version=0)(lambda flow: None)
     with pytest.raises(TypeError, match="set it on a step"):
         order.using(retries=1)
-    with pytest.raises(ValueError, match="maximum 16384"):
-        app.workflow(name="long")(lambda flow, text: None).submit("x" * 16384)
+    with pytest.raises(ValueError, match="maximum 262144"):
+        app.workflow(name="long")(lambda flow, text: None).submit("x" * 262144)
     with pytest.raises(TypeError, match="cannot be called"):
         order(1)

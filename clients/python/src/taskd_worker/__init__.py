@@ -5,6 +5,8 @@ from ._context import Context, Input, Origin, RunStep, context
 from ._errors import (
     Fail,
     Interrupted,
+    LimitExceeded,
+    MessageTimeout,
     RequestError,
     ResultExpired,
     Retry,
@@ -35,6 +37,8 @@ __all__ = [
     "Input",
     "Interrupted",
     "Job",
+    "LimitExceeded",
+    "MessageTimeout",
     "Origin",
     "Outbox",
     "Pending",

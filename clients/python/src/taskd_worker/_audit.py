@@ -54,6 +54,13 @@ class Audit:
     def report_ignored(self, name: str) -> None:
         self._warn("ignored", f"the function returns without handling the failure of the step {name!r}")
 
+    def report_changed(self, name: str) -> None:
+        self._warn(
+            "changed",
+            f"the arguments of the step {name!r} differ from those with which it was started: make the "
+            "function deterministic, for example by sorting a set before iterating over it",
+        )
+
     def _violate(self, topic: str, error: Exception) -> None:
         if self._is_strict:
             raise error

@@ -9,9 +9,28 @@ class Defaults(NamedTuple):
     process_pool: bool = False
     """True if a worker with synchronous handlers uses the process pool."""
     strict_replay: bool = False
+    catchable_limits: bool = False
+    """True if a workflow function can catch an exceeded limit."""
+    log_once: bool = False
+    """True if a replay omits the log records of earlier replays."""
+    enqueue_on_commit: bool = False
+    """True if the Django backend delays a submission until the open transaction commits."""
+    spans: bool = False
+    """True if each attempt has an OpenTelemetry span."""
 
 
-_EDITIONS = {"0.5": Defaults(typed=True, capture_logs=True, process_pool=True, strict_replay=True)}
+_EDITIONS = {
+    "0.5": Defaults(
+        typed=True,
+        capture_logs=True,
+        process_pool=True,
+        strict_replay=True,
+        catchable_limits=True,
+        log_once=True,
+        enqueue_on_commit=True,
+        spans=True,
+    )
+}
 
 
 def defaults_of(edition: object) -> Defaults:

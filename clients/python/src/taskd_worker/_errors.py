@@ -127,6 +127,26 @@ class SignalTimeout(TaskdError):
         return f"the signal {self.signal} did not arrive in time"
 
 
+class MessageTimeout(TaskdError):
+    """A workflow did not receive a message within its timeout."""
+
+    __module__ = "taskd_worker"
+
+    def __init__(self, topic: str) -> None:
+        super().__init__(topic)
+        self.topic = topic
+        """The topic of the message."""
+
+    def __str__(self) -> str:
+        return f"no message on the topic {self.topic} arrived in time"
+
+
+class LimitExceeded(TaskdError):
+    """A method of `Flow` had no effect, because it would have exceeded a limit. Requires an edition."""
+
+    __module__ = "taskd_worker"
+
+
 def failure_of(outcome: Mapping[str, Any]) -> TaskFailed:
     """Converts the outcome of a task that did not succeed."""
     error = outcome.get("error") or {}

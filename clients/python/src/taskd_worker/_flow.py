@@ -2,28 +2,27 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
-from collections.abc import Callable, Iterable
-from datetime import timedelta
-from typing import Any, Generic, Literal, TypeVar
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta, timezone
+from typing import Any, Generic, Literal, NoReturn, TypeVar
 
 from . import _json, _trace
+from ._decision import check_size
 from ._duration import Duration, milliseconds
 from ._graph import Step
 from ._handle import check_step_name
 from ._replay import Replay
-from ._submit import WORKFLOW_PAYLOAD_BYTES_MAX, Call
+from ._submit import Call
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
-# The cluster's limit.
-_VALUE_BYTES_MAX = 4096
+_EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 
 class Pending(Generic[R_co]):
-    """A step, a sleep or a wait for a signal that a workflow has started."""
+    """A step, a sleep, or a wait for a signal or a message that a workflow has started."""
 
     def __init__(self, replay: Replay, name: str, decode: Callable[[Any], Any] | None = None) -> None:
         self.name = name
@@ -36,7 +35,7 @@ class Pending(Generic[R_co]):
 
     def result(self) -> R_co:
         """Waits for the step and returns its result. Raises `TaskFailed` or `SignalTimeout`."""
-        self._replay.wait("all", [self.name])
+        self._replay.wait_for_all([self.name])
         plain = self._replay.result(self.name)
         with self._replay:
             value: R_co = self._decode(plain) if self._decode else plain
@@ -46,28 +45,38 @@ class Pending(Generic[R_co]):
 class Flow:
     """The first argument of a workflow function. Each step, value and cleanup needs a unique name."""
 
-    def __init__(self, replay: Replay) -> None:
-        self.id: str = replay.id
+    def __init__(self, replay: Replay, encode: Callable[[Sequence[Any], Mapping[str, Any]], Call]) -> None:
+        self.id: str = replay.history.id
         """The ID of the workflow."""
         self.version: int = replay.version
         """The version of the code that started the workflow."""
         self._replay = replay
+        self._encode = encode
 
     def __repr__(self) -> str:
         return f"<Flow {self.id}>"
 
     def run(self, name: str, step: Step[R]) -> R:
-        """Runs a task as a step, and returns its result. Raises `TaskFailed`."""
+        """Runs a task or a workflow as a step, and returns its result. Raises `TaskFailed`."""
         return self.start(name, step).result()
 
     def start(self, name: str, step: Step[R]) -> Pending[R]:
-        """Starts a task as a step without waiting for it."""
-        with self._replay:
+        """Starts a task or a workflow as a step without waiting for it."""
+        replay = self._replay
+        with replay:
             call = _single_call(name, step)
-            if self._replay.claim(name, call.spec.kind):
-                self._replay.add("steps", {"name": name, "task": _document(name, call)})
-        self._replay.required.add(name)
-        return Pending(self._replay, name, call.decode_result)
+            if replay.claim(name, call.spec.kind):
+                if "workflow" in call.spec.values:
+                    replay.require_upgrade("child workflows")
+                digest = {} if call.digest is None else {"digest": call.digest}
+                replay.add("steps", {"name": name, "task": _document(name, call), **digest})
+            elif (
+                call.digest is not None
+                and replay.history.steps[name].get("digest", call.digest) != call.digest
+            ):
+                replay.audit.report_changed(name)
+        replay.required.add(name)
+        return Pending(replay, name, call.decode_result)
 
     def sleep(self, name: str, duration: Duration) -> None:
         """Waits for a time, without occupying a worker."""
@@ -91,9 +100,16 @@ class Flow:
         """Starts the wait for a signal without blocking the workflow."""
         with self._replay:
             if self._replay.claim(name, "signal"):
-                limit = {} if timeout is None else {"timeout_ms": _delay(timeout, "timeout")}
-                self._replay.add("steps", {"name": name, "signal": True, **limit})
+                self._replay.add("steps", {"name": name, "signal": True, **_timeout_field(timeout)})
         return Pending(self._replay, name)
+
+    def receive(self, name: str, topic: str, *, timeout: Duration | None = None) -> Any:
+        """Waits for the oldest unread message of a topic, and returns its value. Raises `MessageTimeout`."""
+        return self._start_receive(name, topic, timeout).result()
+
+    def start_receive(self, name: str, topic: str) -> Pending[Any]:
+        """Returns a wait for a message. It takes a message only while the workflow waits for it."""
+        return self._start_receive(name, topic, None)
 
     def all(self, steps: Iterable[Pending[R]]) -> list[R]:
         """Waits until all steps have finished, and returns their results in order.
@@ -101,22 +117,18 @@ class Flow:
         Raises the error of the first step in the list that did not succeed.
         """
         members = self._members(steps)
-        self._replay.wait("all", [member.name for member in members])
+        self._replay.wait_for_all([member.name for member in members])
         return [member.result() for member in members]
 
     def first(self, steps: Iterable[Pending[R]]) -> Pending[R]:
         """Returns the step that finishes first, even if it fails. The others run until the workflow ends."""
         replay, members = self._replay, {member.name: member for member in self._members(steps)}
         replay.required.difference_update(members)
-        # The TypeScript SDK derives the same name.
-        record = "first:" + hashlib.sha256("\n".join(members).encode()).hexdigest()[:32]
         with replay:
             if not members:
                 raise ValueError("flow.first() needs at least one step")
-            if record not in replay.values:
-                replay.wait("any", list(members))
-                replay.record(record, _json.dumps(replay.earliest(members)))
-        return members[json.loads(replay.values[record])]
+            winner = replay.wait_for_first(list(members))
+        return members[winner]
 
     def value(self, name: str, function: Callable[[], R]) -> R:
         """Calls a function once, and records its JSON result of up to 4 KiB for all replays."""
@@ -125,9 +137,32 @@ class Flow:
             if replay.claim(name, "value"):
                 replay.check_path(f"computes the value {name!r}")
                 result = replay.outside(function)
-                replay.record(name, _json.encode(result, f"the value {name!r}", _VALUE_BYTES_MAX))
-        value: R = json.loads(replay.values[name])
+                _json.check(result, f"the value {name!r}")
+                replay.decision.record(name, _json.dumps(result))
+        value: R = json.loads(replay.decision.values[name])
         return value
+
+    def now(self) -> datetime:
+        """Returns the time of the workflow's start or of the latest outcome that it has awaited, in UTC."""
+        with self._replay:
+            self._replay.require_upgrade("flow.now()")
+        return _EPOCH + timedelta(milliseconds=self._replay.history.now_ms)
+
+    def publish(self, name: str, value: object) -> None:
+        """Sets the JSON value that `Handle.get` returns, from the workflow's next wait or its end."""
+        with self._replay:
+            check_step_name(name)
+            self._replay.require_upgrade("flow.publish()")
+            _json.check(value, f"the published value {name!r}")
+            self._replay.decision.publish(name, _json.dumps(value))
+
+    def restart(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+        """Ends the function like a return, and calls it again with these arguments and an empty history."""
+        with self._replay:
+            self._replay.require_upgrade("flow.restart()")
+            payload = self._encode(args, kwargs).payload(_trace.outgoing())
+            check_size(payload, "the payload of the restart", _json.VALUE_BYTES_MAX)
+        self._replay.restart(payload)
 
     def cleanup(self, name: str, step: Step[object], *, on: Literal["always", "failure"] = "always") -> None:
         """Registers a task that runs when the workflow finishes. Cleanups run in reverse order.
@@ -136,6 +171,8 @@ class Flow:
         """
         with self._replay:
             call = _single_call(name, step)
+            if "workflow" in call.spec.values:
+                raise TypeError(f"the cleanup {name!r} must be a task, but is the workflow {call.spec.kind}")
             if on not in ("always", "failure"):
                 raise ValueError(f'invalid on {on!r:.80}: expected "always" or "failure"')
             if self._replay.claim(name, "cleanup"):
@@ -146,6 +183,15 @@ class Flow:
         with self._replay:
             check_step_name(name)
             self._replay.audit.reach(name)
+
+    def _start_receive(self, name: str, topic: str, timeout: Duration | None) -> Pending[Any]:
+        with self._replay:
+            check_step_name(topic, "topic")
+            if self._replay.claim(name, "message"):
+                self._replay.require_upgrade("messages")
+                self._replay.add("steps", {"name": name, "topic": topic, **_timeout_field(timeout)})
+        self._replay.topics[name] = topic
+        return Pending(self._replay, name)
 
     def _members(self, steps: Iterable[Pending[R]]) -> list[Pending[R]]:
         # A generator can run any workflow code, whose errors are not those of this operation.
@@ -165,6 +211,10 @@ def _delay(duration: Duration, name: str) -> int:
     return 1 if is_past else max(milliseconds(duration, name), 1)
 
 
+def _timeout_field(timeout: Duration | None) -> dict[str, int]:
+    return {} if timeout is None else {"timeout_ms": _delay(timeout, "timeout")}
+
+
 def _single_call(name: str, step: object) -> Call:
     if (call := Step._single(step)) is None:
         raise TypeError(f"the step {name!r:.140} must be a single task.step(...), but is {step!r:.80}")
@@ -172,12 +222,7 @@ def _single_call(name: str, step: object) -> Call:
 
 
 def _document(name: str, call: Call) -> dict[str, Any]:
-    options, kind = call.spec.values, call.spec.kind
-    if "workflow" in options:
-        raise TypeError(f"the step {name!r} cannot be the workflow {kind}: submit it from a task")
-    if rejected := options.keys() & {"key", "unique", "debounce", "debounce_max"}:
+    if rejected := call.spec.values.keys() & {"key", "unique", "debounce", "debounce_max"}:
         option = min(rejected)
         raise ValueError(f"the step {name!r} cannot have the option {option}: add using({option}=None)")
-    document: dict[str, Any] = _json.loads(f"{{{call.members(_trace.outgoing())}}}")
-    _json.limited(document["payload"], f"the payload of the step {name!r}", WORKFLOW_PAYLOAD_BYTES_MAX)
-    return document
+    return {**_json.loads(f"{{{call.all_fields()}}}"), "payload": call.payload(_trace.outgoing())}

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+import os
 import re
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NoReturn, TypeVar
 from urllib.parse import quote
 
 from . import _json, _results, _waiting
+from ._backoff import Backoff
 from ._duration import Duration, seconds
 from ._errors import RequestError, ResultExpired, TaskdError, failure_of
 from ._transport import Operation, Request, Transport
@@ -23,6 +27,13 @@ _SHARED_WAIT_SECONDS_MIN = 1.0
 # The cluster's limits.
 _STEP_NAME_BYTES_MAX = 128
 _SIGNAL_BYTES_MAX = 4096
+_MESSAGE_BYTES_MAX = 16 * 1024
+
+# The bounds of the interval at which `get` polls.
+_POLL_SECONDS_MIN = 0.05
+_POLL_SECONDS_MAX = 1.0
+
+_FINAL_STATES = ("succeeded", "cancelled", "failed", "timed_out", "lost", "dead")
 
 _CONTROL_OR_SURROGATE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
@@ -113,6 +124,82 @@ class Handle(Generic[R_co]):
         """The async variant of `signal`."""
         await self._transport.arun(self._signal(name, value))
 
+    def send(self, topic: str, value: object = None, *, key: str | None = None) -> None:
+        """Sends a message with a JSON value of up to 16 KiB to a workflow. A repeated `key` has no effect.
+
+        Raises `RequestError` with the status 429 if the workflow has too many unread messages, and 409 if it
+        has finished.
+        """
+        self._transport.run(self._send(topic, value, key))
+
+    async def asend(self, topic: str, value: object = None, *, key: str | None = None) -> None:
+        """The async variant of `send`."""
+        await self._transport.arun(self._send(topic, value, key))
+
+    def get(self, name: str, *, timeout: Duration | None = None) -> Any:
+        """Waits until a workflow has published `name`, and returns the latest value.
+
+        Raises `TimeoutError`, or `TaskdError` if the workflow has finished without publishing it.
+        """
+        deadline = deadline_after(timeout)
+        pauses = self._pauses(name, deadline)
+        while (text := self._transport.run(self._published(name, deadline))) is None:
+            time.sleep(next(pauses))
+        return _json.loads(text)
+
+    async def aget(self, name: str, *, timeout: Duration | None = None) -> Any:
+        """The async variant of `get`."""
+        deadline = deadline_after(timeout)
+        pauses = self._pauses(name, deadline)
+        while (text := await self._transport.arun(self._published(name, deadline))) is None:
+            await asyncio.sleep(next(pauses))
+        return _json.loads(text)
+
+    def _send(self, topic: str, value: object, key: str | None) -> Operation[None]:
+        # With a key, the request is safe to repeat.
+        key = os.urandom(16).hex() if key is None else key
+        check_step_name(topic, "topic")
+        check_step_name(key, "key")
+        text = _json.encode(value, f"the message for {topic!r}", _MESSAGE_BYTES_MAX)
+        body = f'{{"value":{text},"key":{_json.dumps(key)}}}'.encode()
+        try:
+            yield Request("POST", f"/v1/tasks/{self.id}/messages/{quote(topic, safe='')}", body)
+        except RequestError as error:
+            yield from self._explain(error, "messages")
+
+    def _published(self, name: str, deadline: float | None) -> Operation[str | None]:
+        """Returns a published value as JSON, or None if the workflow can still publish it."""
+        check_step_name(name)
+        request = Request("GET", f"/v1/runs/{self.id}/published/{quote(name, safe='')}", deadline=deadline)
+        try:
+            response = yield from _waiting.until_deadline(request, f"the value {name!r}")
+        except RequestError as error:
+            yield from self._explain(error, "published values")
+        text: str | None = response.get("value")
+        if text is None and (state := response["state"]) in _FINAL_STATES:
+            raise TaskdError(
+                f"the workflow {self.id} has finished in state {state} without publishing {name!r}"
+            )
+        return text
+
+    def _pauses(self, name: str, deadline: float | None) -> Iterator[float]:
+        """Yields the pauses between the requests of `get`, and raises `TimeoutError` at the deadline."""
+        backoff = Backoff(_POLL_SECONDS_MIN, _POLL_SECONDS_MAX)
+        while (remaining := math.inf if deadline is None else deadline - time.monotonic()) > 0:
+            yield min(backoff.next_delay(), remaining)
+        raise TimeoutError(
+            f"timed out while waiting for the workflow {self.id} to publish {name!r}; "
+            f"see `taskd task why {self.id}`"
+        )
+
+    def _explain(self, error: RequestError, feature: str) -> Operation[NoReturn]:
+        """Raises the cause of a rejection. A node of release 0.4 responds with 404 for a running workflow."""
+        if error.status != 404:
+            raise error
+        if (yield from self._status()).state in _FINAL_STATES:
+            raise ResultExpired(self.id) from error
+        raise RequestError(f"{error} ({feature} require a workflow and taskd 0.5)", 404) from error
+
     def _signal(self, name: str, value: object) -> Operation[None]:
         check_step_name(name)
         body = f'{{"value":{_json.encode(value, f"the signal {name!r}", _SIGNAL_BYTES_MAX)}}}'
@@ -172,10 +259,10 @@ class Handle(Generic[R_co]):
         return value
 
 
-def check_step_name(name: object) -> None:
+def check_step_name(name: object, subject: str = "name") -> None:
     is_text = isinstance(name, str) and not _CONTROL_OR_SURROGATE.search(name)
     if not (is_text and 0 < len(str(name).encode()) <= _STEP_NAME_BYTES_MAX):
-        raise ValueError(f"invalid name {name!r:.140}: expected 1 to 128 bytes of printable text")
+        raise ValueError(f"invalid {subject} {name!r:.140}: expected 1 to 128 bytes of printable text")
 
 
 def deadline_after(timeout: Duration | None) -> float | None:

@@ -6,28 +6,29 @@ nothing that the function does while it unwinds can change the workflow.
 
 from __future__ import annotations
 
+import hashlib
 import inspect
+import json
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
 from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, Literal, NoReturn, TypeVar
 
-from . import _json, _results
+from . import _json, _replay_log, _results
 from ._audit import Audit
-from ._errors import Fail, SignalTimeout, TaskdError, TaskFailed, failure_of
+from ._decision import UPGRADE_HINT, Decision, Exceeded
+from ._edition import Defaults
+from ._errors import Fail, LimitExceeded, MessageTimeout, SignalTimeout, TaskdError, TaskFailed, failure_of
 from ._execution import application_frames, describe_error
 from ._handle import check_step_name
+from ._history import History
 from ._log import warn_once
 from ._transport import replaying
 
 T = TypeVar("T")
-
-# The cluster's limits.
-STEPS_MAX = 1000
-HISTORY_BYTES_MAX = 2 * 1024 * 1024
-# The cluster's limit of 1 MiB, less the room for the awaited names or the outcome.
-_ADDITIONS_BYTES_MAX = 700 * 1024
 
 # A function that catches this many suspensions is in a loop.
 _SUSPENSIONS_MAX = 16
@@ -38,62 +39,61 @@ class _Suspended(BaseException):
 
 
 class Replay:
-    """The history of a workflow, and what one call of its function adds to it."""
+    """A single call of a workflow function."""
 
-    def __init__(self, kind: str, history: Mapping[str, Any], version: int, is_strict: bool) -> None:
-        self.id: str = history["run"]
-        self.version: int = history.get("version", version)
-        self.values: dict[str, str] = dict(history.get("values", {}))
+    def __init__(self, kind: str, history: History, version: int, defaults: Defaults) -> None:
+        self.history = history
+        self.version = history.version or version
+        self.decision = Decision(history, self.version)
+        self.audit = Audit(
+            kind, history.id, () if history.is_forced else history.kinds, defaults.strict_replay
+        )
         self.required: set[str] = set()
-        """The started tasks that are not part of a race. A success waits for them."""
+        """The started tasks that are not part of a race. A success and a restart wait for them."""
+        self.topics: dict[str, str] = {}
+        """The topic of each step that receives a message."""
         self._kind = kind
-        steps, cleanups = history.get("steps", ()), history.get("cleanups", ())
-        # In the order in which they finished.
-        self._finished = {step["name"]: step for step in steps if "state" in step}
-        self._kinds: dict[str, str] = {step["name"]: step["kind"] for step in steps}
-        self._kinds.update(dict.fromkeys(cleanups, "cleanup"))
-        self._count = len(self._kinds)
-        self.audit = Audit(kind, self.id, self._kinds, is_strict)
-        self._kinds.update(dict.fromkeys(self.values, "value"))
-        self._claimed: set[str] = set()
-        self._decision: dict[str, Any] = {"version": self.version}
-        self._added_bytes = 0
-        # The exceptions that the function has received, and the names of their steps.
-        self._failures: list[tuple[Exception, str]] = []
+        self._defaults = defaults
+        self._claimed: dict[str, str] = {}
+        # The number of times that each name has exceeded a limit.
+        self._rejections: Counter[str] = Counter()
+        # The exceptions that fail the workflow unless they are caught, and the names of their steps.
+        self._failures: list[tuple[Exception, str | None]] = []
+        # The failed steps that the function has consumed since its last request, and those before it.
+        self._recent_failures: set[str] = set()
+        self._handled: set[str] = set()
+        self._successor: str | None = None
         self._fault: Exception | None = None
         self._is_final = self._is_in_value = False
         self._suspensions = 0
 
     def decide(self, function: Callable[[], object], encode: Callable[[Any], str | None]) -> dict[str, Any]:
         """Calls the function and returns the decision. Raises the exception of a bug in the function."""
-        try:
-            result = self._call(function)
-            if unfinished := sorted(self.required - self._finished.keys()):
-                self._decision.setdefault("wait", {"all": unfinished})
-            if "wait" not in self._decision:
-                self.audit.note_effect("returns", lambda: None)
-                for name in sorted(self.required - {name for _, name in self._failures}):
-                    if self._finished[name]["state"] != "succeeded":
-                        self.audit.report_ignored(name)
-                self._decision["outcome"] = {"result": encode(result) or "null"}
-        except (Fail, TaskdError) as error:
-            self.audit.note_effect("fails", partial(application_frames, error))
-            self._decision["outcome"] = self._failure(error)
-        # An exceeded limit or a lost result can end the replay anywhere.
-        if self._fault is None:
-            self.audit.check_path()
-        if "outcome" in self._decision:
-            self._decision.pop("steps", None)
-        texts = [*self.values.values(), *(step.get("result", "") for step in self._finished.values())]
-        if 2 * self._count > STEPS_MAX or 2 * sum(map(len, texts)) > HISTORY_BYTES_MAX:
+        fields = self.decision.fields
+        with _replay_log.once(self._is_repeating) if self._defaults.log_once else nullcontext():
+            try:
+                result = self._call(function)
+                if "wait" not in fields:
+                    self._conclude(partial(encode, result))
+            except (Fail, TaskdError) as error:
+                self.audit.note_effect("fails", partial(application_frames, error))
+                fields["outcome"] = self._failure(error)
+            # An exceeded limit or a lost result can end the replay anywhere.
+            if self._fault is None:
+                self.audit.check_path()
+        if "wait" not in fields:
+            fields.pop("steps", None)
+        if self.decision.has_used_half():
             warn_once(f"a workflow {self._kind} has used half of its 1,000 steps or its 2 MiB of history")
-        return self._decision
+        return fields
 
     def __enter__(self) -> None:
         """Begins a part of a flow method, whose errors the function must not mistake for those of a step."""
         self._check_open()
 
     def __exit__(self, _type: object, error: BaseException | None, _frames: object) -> None:
+        if isinstance(error, Exceeded):
+            self._reject(error)
         if isinstance(error, Exception):
             self.abort(error)
 
@@ -103,19 +103,28 @@ class Replay:
             self._fault = error.with_traceback(_with_callers(application_frames(error)))
         self._suspend()
 
+    def require_upgrade(self, feature: str) -> None:
+        if not self.history.is_upgraded:
+            raise RuntimeError(f"the cluster does not support {feature} yet: {UPGRADE_HINT}")
+
     def claim(self, name: str, kind: str) -> bool:
         """Reserves a name, and returns true if the history does not have it."""
         check_step_name(name)
         if name in self._claimed:
             raise ValueError(f"the name {name!r} is used twice: in a loop, include the index in the name")
-        self._claimed.add(name)
+        if message := self.history.values.get(self._rejection_record(name)):
+            raise Exceeded(json.loads(message), name)
+        self._claimed[name] = kind
         self.audit.reach(name)
-        if (recorded := self._kinds.get(name, kind)) != kind:
+        self._handled |= self._recent_failures
+        self._recent_failures.clear()
+        recorded = "value" if name in self.history.values else self.history.kinds.get(name)
+        if recorded not in (None, kind):
             raise ValueError(
                 f"the step {name!r} was recorded as {recorded}, but is now {kind}: "
                 "restore it, and use flow.version to change it for new workflows"
             )
-        return name not in self._kinds
+        return recorded is None
 
     def check_path(self, action: str) -> None:
         """Precedes an effect that does not wait for the decision."""
@@ -126,17 +135,9 @@ class Replay:
         self._audited(lambda: self.audit.report_direct_call(kind, _place()))
 
     def add(self, section: Literal["steps", "cleanups"], entry: dict[str, Any]) -> None:
-        self._count += 1
-        if self._count > STEPS_MAX:
-            raise Fail(f"the workflow exceeds the limit of {STEPS_MAX} steps: continue in a new workflow")
-        self._charge(entry)
-        self._decision.setdefault(section, []).append(entry)
+        self.decision.add(section, entry)
         action = "starts the step" if section == "steps" else "registers the cleanup"
         self.audit.note_effect(f"{action} {entry['name']!r}", _place)
-
-    def record(self, name: str, text: str) -> None:
-        self._charge({name: text})
-        self.values[name] = self._decision.setdefault("values", {})[name] = text
 
     def outside(self, function: Callable[[], T]) -> T:
         """Calls the function of a value, which can make requests but cannot use the flow."""
@@ -149,23 +150,40 @@ class Replay:
         self._check_open()
         return result
 
-    def wait(self, mode: Literal["all", "any"], names: Sequence[str]) -> None:
+    def wait_for_all(self, names: Sequence[str]) -> None:
         """Returns if the steps have finished, and otherwise ends the replay."""
         self._check_open()
-        missing = [name for name in names if name not in self._finished]
-        if missing and (mode == "all" or len(missing) == len(names)):
-            self._decision["wait"] = {mode: list(dict.fromkeys(missing))}
-            self._suspend()
+        if missing := [name for name in names if name not in self.history.finished]:
+            self._wait("all", missing)
+        for name in names:
+            self._consume(name)
 
-    def earliest(self, names: Collection[str]) -> str:
-        return next(str(name) for name in self._finished if name in names)
+    def wait_for_first(self, names: Sequence[str]) -> str:
+        """Returns the winner of a race, or ends the replay."""
+        # The TypeScript SDK derives the same name.
+        record = _internal_name("first", "\n".join(names))
+        if record not in self.decision.values:
+            unfinished = [name for name in names if name not in self.history.finished]
+            signals = [name for name in unfinished if self._claimed[name] == "signal"]
+            topics = [self.topics[name] for name in unfinished if name in self.topics]
+            if (earliest := self.history.winner(names, signals, topics)) is None:
+                self._wait("any", unfinished)
+            self.decision.record_internal(record, _json.dumps(earliest))
+        winner: str = json.loads(self.decision.values[record])
+        # A retry of the workflow can repeat the winner.
+        if winner in self.history.finished:
+            self._consume(winner)
+        return winner
 
     def result(self, name: str) -> Any:
         """Returns the JSON result of a finished step, or raises its error."""
-        step = self._finished[name]
+        step = self.history.steps[name]
         if step["state"] != "succeeded":
-            is_timeout = (step["kind"], step["state"]) == ("signal", "timed_out")
-            error = SignalTimeout(name) if is_timeout else failure_of(step)
+            error: Exception = failure_of(step)
+            if step["state"] == "timed_out" and step["kind"] == "signal":
+                error = SignalTimeout(name)
+            elif step["state"] == "timed_out" and step["kind"] == "message":
+                error = MessageTimeout(self.topics[name])
             self._failures.append((error, name))
             raise error
         if reason := step.get("unavailable"):
@@ -174,6 +192,13 @@ class Replay:
             return _results.decode(step.get("result"))
         except TypeError as error:
             raise TaskdError(f"the step {name!r} succeeded, but {error}") from None
+
+    def restart(self, payload: str) -> NoReturn:
+        """Ends the replay like a return, but with a successor instead of a result."""
+        self._successor = payload
+        if not self._unfinished_tasks():
+            self.audit.note_effect("restarts", _place)
+        self._suspend()
 
     def _call(self, function: Callable[[], object]) -> object:
         token, tracer, result = replaying.set(self), sys.gettrace(), None
@@ -195,18 +220,75 @@ class Replay:
             raise TypeError(not_async(self._kind))
         return result
 
+    def _conclude(self, encode_result: Callable[[], str | None]) -> None:
+        """Completes the decision of a function that has returned or restarted."""
+        fields, history = self.decision.fields, self.history
+        if unfinished := self._unfinished_tasks():
+            fields["wait"] = {"all": unfinished}
+            return
+        self.audit.note_effect("returns", lambda: None)
+        for name in sorted(self.required - history.consumed):
+            if history.has_failed(name):
+                self.audit.report_ignored(name)
+        if self._successor is None:
+            fields["outcome"] = {"result": encode_result() or "null"}
+        else:
+            fields["restart"] = {"payload": self._successor, "read_signals": history.read_signals()}
+
     def _failure(self, error: Exception) -> dict[str, Any]:
         """Returns the outcome for an exception that fails the workflow, and raises any other."""
         # `Fail` can wrap the error of a step, which a retry of the workflow then repeats.
         causes = (error, error.__cause__, error.__context__) if isinstance(error, Fail) else (error,)
-        name = next((name for cause in causes for failure, name in self._failures if failure is cause), None)
-        if name is None and not isinstance(error, Fail):
+        names = [name for cause in causes for failure, name in self._failures if failure is cause]
+        if not names and not isinstance(error, Fail):
             raise error
-        details = describe_error(error)
+        outcome: dict[str, Any] = {"error": describe_error(error)}
+        if name := next(filter(None, names), None):
+            outcome["step"] = name
         if isinstance(error, TaskFailed):
             message = f"step {name} failed: {error.message or error.state}"
-            details.update(type=error.type, message=_json.truncated(message, 512))
-        return {"error": details} if name is None else {"error": details, "step": name}
+            outcome["error"].update(type=error.type, message=_json.truncated(message, 512))
+        failed = filter(self.history.has_failed, self.history.finished)
+        if unhandled := [name for name in failed if name not in self._handled]:
+            outcome["unhandled"] = unhandled
+        return outcome
+
+    def _reject(self, exceeded: Exceeded) -> NoReturn:
+        """Raises an exceeded limit in the function, or ends the replay if the app has no edition."""
+        message, name = str(exceeded), exceeded.name
+        if not self._defaults.catchable_limits:
+            self.abort(Fail(message) if exceeded.is_fatal else ValueError(message))
+        error = LimitExceeded(message)
+        if name is not None:
+            self._claimed.pop(name, None)
+        if exceeded.is_fatal:
+            # The number of steps never decreases, so later replays raise the error without a record.
+            self._failures.append((error, None))
+        elif name is not None:
+            # A later replay could stay within the limit, for example because it adds fewer steps.
+            record = self._rejection_record(name)
+            if record not in self.decision.values:
+                with self:
+                    self.decision.record_internal(record, _json.dumps(message))
+            self._rejections[name] += 1
+        raise error from None
+
+    def _rejection_record(self, name: str) -> str:
+        """Returns the name of the value that exists if the next use of `name` has exceeded a limit."""
+        return _internal_name("limit", f"{name}\n{self._rejections.get(name, 0)}")
+
+    def _consume(self, name: str) -> None:
+        self.history.consume(name)
+        if self.history.has_failed(name):
+            self._recent_failures.add(name)
+
+    def _unfinished_tasks(self) -> list[str]:
+        return sorted(self.required - self.history.finished.keys())
+
+    def _is_repeating(self) -> bool:
+        """Returns true if another replay runs the current code too, or has already run it."""
+        # The `finally` blocks that a wait unwinds run again when the function really leaves them.
+        return (self.history.is_repeating and not self._is_in_value) or "wait" in self.decision.fields
 
     def _audited(self, check: Callable[[], None]) -> None:
         """Like `with self`, for an error that already has the frames of the workflow function."""
@@ -217,19 +299,15 @@ class Replay:
                 self._fault = error
             self._suspend()
 
-    def _charge(self, entry: object) -> None:
-        self._added_bytes += len(_json.dumps(entry).encode())
-        if self._added_bytes > _ADDITIONS_BYTES_MAX:
-            raise ValueError(
-                f"the workflow adds more than {_ADDITIONS_BYTES_MAX // 1024} KiB of steps and values without "
-                "waiting: start the steps in batches, or pass references to large data"
-            )
-
     def _check_open(self) -> None:
         if self._is_final:
             self._suspend()
         if self._is_in_value:
             self.abort(RuntimeError("the function of flow.value() cannot use the flow"))
+
+    def _wait(self, mode: Literal["all", "any"], names: Sequence[str]) -> NoReturn:
+        self.decision.fields["wait"] = {mode: list(dict.fromkeys(names))}
+        self._suspend()
 
     def _suspend(self) -> NoReturn:
         self._is_final = True
@@ -237,6 +315,10 @@ class Replay:
         if self._suspensions > _SUSPENSIONS_MAX:
             _leave_except_clause()
         raise _Suspended
+
+
+def _internal_name(prefix: str, text: str) -> str:
+    return f"{prefix}:{hashlib.sha256(text.encode()).hexdigest()[:32]}"
 
 
 def not_async(kind: str) -> str:

@@ -19,7 +19,7 @@ from ._log import warn_once
 # The only key of the object that replaces a result without a JSON form. Its value is the reason.
 _UNSERIALIZABLE = "$unserializable"
 
-_LAZY = (Awaitable, Generator, AsyncGenerator, map, filter)
+LAZY = (Awaitable, Generator, AsyncGenerator, map, filter)
 
 
 def encode(value: object, subject: str) -> str:
@@ -44,7 +44,7 @@ def decode(text: str | None) -> Any:
 
 def _converted(value: object, subject: str) -> object:
     try:
-        value = _plain(value)
+        value = plain(value)
         _json.check(value, "the value")
     except Fail as error:
         raise Fail(f"{subject} {error}") from None
@@ -56,11 +56,11 @@ def _converted(value: object, subject: str) -> object:
     return value
 
 
-def _plain(value: Any) -> object:
+def plain(value: Any) -> object:
     """Converts common types to their usual JSON form, and leaves the others unchanged."""
     match value:
         case Enum():
-            return _plain(value.value)
+            return plain(value.value)
         case None | str() | int():
             return value
         case numbers.Integral():
@@ -76,21 +76,21 @@ def _plain(value: Any) -> object:
         case bytes() | bytearray() | memoryview():
             return bytes(value).decode()
         case Mapping():
-            items = {_key(key): _plain(item) for key, item in value.items()}
+            items = {_key(key): plain(item) for key, item in value.items()}
             if len(items) < len(value):
                 raise ValueError("two keys are equal as strings")
             return items
         case Sequence() | AbstractSet() | ValuesView():
-            return [_plain(item) for item in value]
-    if isinstance(value, _LAZY):
+            return [plain(item) for item in value]
+    if isinstance(value, LAZY):
         raise Fail(f"contains a value of type {type(value).__name__}, whose code may not have run")
     if hasattr(type(value), "model_dump"):
-        return _plain(value.model_dump(mode="json"))
+        return plain(value.model_dump(mode="json"))
     if dataclasses.is_dataclass(type(value)):
-        return {field.name: _plain(getattr(value, field.name)) for field in dataclasses.fields(value)}
+        return {field.name: plain(getattr(value, field.name)) for field in dataclasses.fields(value)}
     return value
 
 
 def _key(key: object) -> str:
-    key = _plain(key)
+    key = plain(key)
     return key if isinstance(key, str) else _json.dumps(key)

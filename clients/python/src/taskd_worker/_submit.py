@@ -24,9 +24,6 @@ _BATCH_BYTES_MAX = 2 * 1024 * 1024
 # The node inserts a task for each part of this size of a longer list of dependencies.
 _JOIN_SIZE = 64
 
-# The limit for the payload of a workflow, and of each of its steps.
-WORKFLOW_PAYLOAD_BYTES_MAX = 16 * 1024
-
 _TRANSIENT_STATUSES = {"full": 429, "no_leader": 503, "unknown": 504, "internal": 500}
 
 
@@ -41,13 +38,23 @@ class Call(NamedTuple):
     """The members of the payload's JSON object."""
     piped: bool
     decode_result: Callable[[Any], Any] | None = None
+    digest: int | None = None
+    """The digest of the arguments, if the call was created in a workflow function."""
 
     def members(self, traceparent: str | None, passing: str | None = None, *, hooks: bool = True) -> str:
-        """Returns `fields` together with the payload."""
-        kind, fields, payload = self.spec.kind, self.fields, self.arguments
+        """Returns `all_fields` together with the payload. Raises `ValueError` if that is too large."""
+        payload = self.payload(traceparent, passing, hooks=hooks)
+        _json.limited(payload, f"the payload of {self.spec.kind}")
+        return f'{self.all_fields()},"payload":{_json.dumps(payload)}'
+
+    def all_fields(self) -> str:
+        """Returns `fields` together with the failure callback."""
         # A callback can be registered after a step or a copy of its task was created.
-        if callback := self.app._callback_kinds.get(kind):
-            fields += f',"on_failure_kind":"{callback}"'
+        callback = self.app._callback_kinds.get(self.spec.kind)
+        return f'{self.fields},"on_failure_kind":"{callback}"' if callback else self.fields
+
+    def payload(self, traceparent: str | None, passing: str | None = None, *, hooks: bool = True) -> str:
+        kind, payload = self.spec.kind, self.arguments
         headers: dict[str, Any] = {}
         for hook in self.app._submit_hooks if hooks else ():
             hook(kind, headers)
@@ -57,9 +64,7 @@ class Call(NamedTuple):
             payload += f',"traceparent":"{traceparent}"'
         if passing:
             payload += f',"pass":"{passing}"'
-        bytes_max = WORKFLOW_PAYLOAD_BYTES_MAX if "workflow" in self.spec.values else _json.VALUE_BYTES_MAX
-        payload = _json.limited(f"{{{payload}}}", f"the payload of {kind}", bytes_max)
-        return f'{fields},"payload":{_json.dumps(payload)}'
+        return f"{{{payload}}}"
 
 
 class Node(NamedTuple):
@@ -71,10 +76,15 @@ class Node(NamedTuple):
     passing: str | None = None
 
 
-def one(transport: Transport, call: Call) -> Operation[Handle[Any]]:
+def request_of(call: Call) -> tuple[str, Request]:
+    """Returns a new task ID, and the request that submits the task."""
     id = os.urandom(16).hex()
-    body = f"{{{call.members(_trace.outgoing())}}}".encode()
-    response = yield Request("PUT", f"/v1/tasks/{id}", body)
+    return id, Request("PUT", f"/v1/tasks/{id}", f"{{{call.members(_trace.outgoing())}}}".encode())
+
+
+def one(transport: Transport, call: Call) -> Operation[Handle[Any]]:
+    id, request = request_of(call)
+    response = yield request
     # `existing` in the response is also true if only the response to an earlier try was lost.
     return Handle(transport, response["id"], response["id"] != id, call.decode_result)
 

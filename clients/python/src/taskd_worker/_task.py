@@ -7,7 +7,7 @@ import functools
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from . import _json, _kinds, _payload, _submit
+from . import _digest, _json, _kinds, _payload, _submit
 from ._context import Context
 from ._graph import Group, Step
 from ._handle import Handle
@@ -83,7 +83,7 @@ class Task(Handler, Generic[P, R]):
         return await self._group(arguments).asubmit()
 
     def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[R]:
-        """Returns a step for a chain, a group or a schedule."""
+        """Returns a step for a chain, a group, a schedule or a workflow."""
         return Step([self._call(args, kwargs)])
 
     def pipe(self: Task[Concatenate[Any, Q], R], /, *args: Q.args, **kwargs: Q.kwargs) -> Step[R]:
@@ -113,12 +113,13 @@ class Task(Handler, Generic[P, R]):
 
     def _call(self, args: Sequence[Any], kwargs: Mapping[str, Any], piped: bool = False) -> _submit.Call:
         signature, spec = self._signature, self._spec
-        args, kwargs = signature.encode(args, kwargs, piped)
-        fields = spec.fields(signature.select(spec.placeholders, args, kwargs, piped))
-        arguments = f'"args":{_json.dumps(args)}'
-        if kwargs:
-            arguments += f',"kwargs":{_json.dumps(kwargs)}'
-        return _submit.Call(self._app, spec, fields, arguments, piped, signature.decode_result)
+        plain_args, plain_kwargs = signature.encode(args, kwargs, piped)
+        fields = spec.fields(signature.select(spec.placeholders, plain_args, plain_kwargs, piped))
+        arguments = f'"args":{_json.dumps(plain_args)}'
+        if plain_kwargs:
+            arguments += f',"kwargs":{_json.dumps(plain_kwargs)}'
+        digest = _digest.of_arguments(args, kwargs) if replaying.get() else None
+        return _submit.Call(self._app, spec, fields, arguments, piped, signature.decode_result, digest)
 
     def _prepare(self, context: Context) -> Invocation:
         payload = _payload.read(context)

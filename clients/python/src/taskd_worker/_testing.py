@@ -19,7 +19,7 @@ from . import _execution
 from ._context import Context, current
 from ._duration import Duration, milliseconds
 from ._errors import RequestError
-from ._testing_queue import UNFINISHED, Queue, Submitted
+from ._testing_queue import UNFINISHED, Queue, Record, Submitted
 from ._transport import Request, Transport
 
 if TYPE_CHECKING:
@@ -173,16 +173,21 @@ class _LocalTransport(Transport):
         self.queue.now_ms = max(self.queue.now_ms, until_ms)
 
     def _rounds(self, request: Request) -> Iterator[None]:
-        """Like `advance`, but for as long as a wait for results needs it."""
-        if request.path != "/v1/tasks/wait":
+        """Like `advance`, but for as long as a wait for results or for a published value needs it."""
+        queue, path = self.queue, request.path.split("/")[3:]
+        if path == ["wait"]:
+            ids, name, may_wait = json.loads(request.body)["ids"], None, bool(request.wait)
+        elif path[1:2] == ["published"]:
+            ids, name = path[:1], unquote(path[2])
+            may_wait = request.deadline is None or request.deadline > time.monotonic()
+        else:
             return
-        queue = self.queue
-        awaited = [queue.records.get(id) for id in json.loads(request.body)["ids"]]
+        awaited = [queue.records.get(id) for id in ids]
         for _ in range(_TIMERS_MAX):
             yield
             with self._lock:
-                unfinished = [record for record in awaited if record and not record.is_finished]
-                if len(unfinished) < len(awaited) or not (request.wait and queue.is_idle):
+                unfinished = [record for record in awaited if record and _is_awaited(record, name)]
+                if len(unfinished) < len(awaited) or not (may_wait and queue.is_idle):
                     return
                 if not queue.fire_timer(math.inf):
                     break
@@ -199,7 +204,7 @@ class _LocalTransport(Transport):
 
     def _runs_tasks(self, request: Request) -> bool:
         # Tasks that a handler submits run after the handler has returned.
-        creates_work = request.method == "PUT" or request.path == "/v1/tasks"
+        creates_work = request.method == "PUT" or request.path == "/v1/tasks" or "/messages/" in request.path
         if not creates_work and request.path.endswith("/cancel"):
             # The cleanups of a workflow.
             creates_work = self.queue.records[request.path.split("/")[3]].run is not None
@@ -251,11 +256,28 @@ class _LocalTransport(Transport):
                 raise RequestError(f"task {path[0]} does not exist", 404)
             if path[1:] == ["cancel"]:
                 self.queue.cancel(record)
-            elif path[1:2] == ["signals"]:
-                if record.run is None:
-                    raise RequestError(f"task {record.id} is not a workflow", 400)
-                record.run.signal(unquote(path[2]), body["value"])
+            elif len(path) == 3:
+                return _respond_for_workflow(record, path[1], unquote(path[2]), body)
             return record.view()
+
+
+def _respond_for_workflow(record: Record, resource: str, name: str, body: dict[str, Any]) -> dict[str, Any]:
+    if record.run is None:
+        raise RequestError(f"task {record.id} is not a workflow", 400)
+    if resource == "published":
+        return {"state": record.state, "value": record.run.published.get(name)}
+    if resource == "messages":
+        record.run.send(name, body["value"], body["key"])
+    else:
+        record.run.signal(name, body["value"])
+    return {}
+
+
+def _is_awaited(record: Record, name: str | None) -> bool:
+    """Returns true if a wait for the task's result, or for the published value `name`, must continue."""
+    if name is not None and (record.run is None or name in record.run.published):
+        return False
+    return not record.is_finished
 
 
 def _close_loop(loop: asyncio.AbstractEventLoop) -> None:

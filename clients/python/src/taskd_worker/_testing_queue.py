@@ -92,8 +92,8 @@ class Queue:
         self._snoozed: list[Record] = []
         self._by_key: dict[str, Record] = {}
         self._by_unique: dict[tuple[str, str], Record] = {}
-        self.now_ms = 0
-        """The simulated time of workflows."""
+        self.now_ms = time.time_ns() // 1_000_000
+        """The simulated time of workflows, in Unix milliseconds."""
         self._timers: list[tuple[int, int, Callable[[], None]]] = []
         self._timer_numbers = itertools.count()
         self._running = 0

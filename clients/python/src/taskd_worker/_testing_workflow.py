@@ -7,20 +7,17 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from . import _json
+from ._decision import HISTORY_BYTES_MAX, published_problem
 from ._duration import milliseconds
 from ._errors import RequestError, failure_of
-from ._replay import HISTORY_BYTES_MAX, STEPS_MAX
+from ._log import logger
+from ._testing_history import Inbox, Journal, Outcome
 
 if TYPE_CHECKING:
     from ._testing_queue import Queue, Record
 
-# The state of a task or a gate, with its result or error.
-Outcome = dict[str, Any]
-
-
-# The cluster's charges for an entry of the history, and for an error.
-_ITEM_BYTES = 100
-_ERROR_BYTES = 750
+# The cluster's limit for the number of a workflow's ancestors.
+_DEPTH_MAX = 8
 
 # The options that a workflow passes to its decisions.
 _INHERITED = {"kind", "payload", "priority", "after"}
@@ -32,54 +29,77 @@ class Run:
     def __init__(self, queue: Queue, record: Record) -> None:
         self.bug = ""
         """The error of the decision that has suspended the workflow."""
+        self.published: dict[str, str] = {}
         self._queue = queue
         self._record = record
-        self._history: dict[str, Any] = {"run": record.id}
-        self._history_bytes = 0
-        self._values: dict[str, str] = {}
-        self._cleanups: list[dict[str, Any]] = []
-        self._signals: dict[str, str] = {}
-        self._finished: dict[str, dict[str, Any]] = {}
-        self._unfinished: dict[str, dict[str, Any]] = {}
+        self._depth: int = record.spec.get("depth", 0)
+        self._decision_spec = {name: value for name, value in record.spec.items() if name in _INHERITED}
+        self._inbox = Inbox()
+        self._journal = Journal(self._inbox, lambda: queue.now_ms)
         # The unfinished decision, steps and cleanup.
         self._tasks: dict[str, Record] = {}
-        self._wait: dict[str, list[str]] | None = {"all": []}
+        # None until the workflow starts, and while a decision is unfinished.
+        self._wait: dict[str, list[str]] | None = None
         self._outcome: Outcome | None = None
+        # The `restart` of the last decision. It takes effect after the cleanups, unless one fails.
+        self._restart: dict[str, Any] | None = None
         self._cleanup_errors: list[dict[str, Any]] = []
 
     def __str__(self) -> str:
         subject = f"the workflow {self._record.spec['kind']}"
         if self.bug:
             return f"{subject} is suspended, because {self.bug}"
-        return f"{subject} waits for {', '.join(self._unfinished)}: send signals before requesting the result"
+        names = ", ".join(self._journal.unfinished)
+        children = [str(task.run) for task in self._tasks.values() if task.run]
+        return "\n".join(
+            [f"{subject} waits for {names}: send signals and messages before waiting", *children]
+        )
 
     def start(self) -> None:
         if timeout := self._record.spec.get("run_timeout"):
             self._queue.set_timer(milliseconds(timeout, "timeout"), self._time_out)
-        self._continue()
+        self._begin()
 
     def signal(self, name: str, value: object) -> None:
         text = _json.dumps(value)
-        if self._signals.get(name) == text:
+        if self._inbox.has_signal(name, text):
             return
-        if name in self._signals:
-            raise RequestError(f"the signal {name} has already been sent with another value", 409)
-        if self._record.is_finished or len(self._signals) >= STEPS_MAX:
+        if self._record.is_finished or self._inbox.is_full_of_signals():
             raise RequestError(f"the workflow {self._record.id} accepts no more signals", 409)
-        if self._finished.get(name, {}).get("kind") == "signal":
+        if self._journal.finished.get(name, {}).get("kind") == "signal" and not self._restart:
             raise RequestError(f"the wait for the signal {name} has timed out", 409)
-        self._signals[name] = text
-        if self._unfinished.get(name, {}).get("kind") == "signal":
-            self._finish_step(name, {"state": "succeeded", "result": text})
+        self._inbox.add_signal(name, text)
+        if self._outcome is None:
+            self._journal.deliver_signal(name)
+            self._resume()
+
+    def send(self, topic: str, value: object, key: str) -> None:
+        if self._inbox.has_key(key):
+            return
+        if self._record.is_finished or (self._outcome and not self._restart):
+            raise RequestError(f"the workflow {self._record.id} accepts no more messages", 409)
+        self._inbox.add_message(topic, _json.dumps(value), key)
+        self._resume()
 
     def stop(self, outcome: Outcome) -> None:
         """Sets the outcome, unless there is one, and cancels the unfinished steps."""
-        if self._outcome is None:
-            self._outcome, self.bug = outcome, ""
-            if not (tasks := list(self._tasks.values())):
-                self._continue()
-            for task in tasks:
-                self._queue.cancel(task)
+        if self._restart:
+            self._outcome, self._restart = outcome, None
+        elif self._outcome is None:
+            self._end(outcome)
+
+    def _begin(self) -> None:
+        """Starts the first decision of an empty history."""
+        self._journal = Journal(self._inbox, lambda: self._queue.now_ms)
+        self._outcome = self._restart = None
+        self._decide()
+
+    def _end(self, outcome: Outcome) -> None:
+        self._outcome, self._wait, self.bug = outcome, None, ""
+        if not (tasks := list(self._tasks.values())):
+            self._continue()
+        for task in tasks:
+            self._queue.cancel(task)
 
     def _time_out(self) -> None:
         # A timeout must not hide a bug.
@@ -87,27 +107,27 @@ class Run:
             self.stop({"state": "timed_out", "error": {"message": "the workflow exceeded its timeout"}})
 
     def _continue(self) -> None:
-        if self._outcome is not None:
-            if not self._tasks:
-                self._clean_up(self._outcome)
-        elif self._history_bytes > HISTORY_BYTES_MAX:
+        if self._outcome is None:
+            self._resume()
+        elif not self._tasks:
+            self._clean_up(self._outcome)
+
+    def _resume(self) -> None:
+        """Starts the next decision if the last one has what it waits for."""
+        if self._wait is None:
+            return
+        ((mode, names),) = self._wait.items()
+        is_ready = self._journal.satisfy(mode, names)
+        if self._journal.size > HISTORY_BYTES_MAX:
             message = "the workflow exceeds the limit of 2 MiB of history: return references to large data"
             self.stop({"state": "failed", "error": {"message": message}})
-        elif self._wait is not None:
-            ((mode, names),) = self._wait.items()
-            if (all if mode == "all" else any)(name in self._finished for name in names):
-                self._decide()
+        elif is_ready:
+            self._decide()
 
     def _decide(self) -> None:
         self._wait = None
-        history = {
-            **self._history,
-            "values": dict(self._values),
-            "cleanups": [cleanup["name"] for cleanup in self._cleanups],
-            "steps": [*self._finished.values(), *self._unfinished.values()],
-        }
-        inherited = {name: value for name, value in self._record.spec.items() if name in _INHERITED}
-        self._submit("", {**inherited, "history": history}, self._apply)
+        history = {"run": self._record.id, **self._journal.state()}
+        self._submit("", {**self._decision_spec, "history": history}, self._apply)
 
     def _apply(self, end: Outcome) -> None:
         if self._outcome is not None:
@@ -118,51 +138,49 @@ class Run:
             else:
                 self.bug = str(failure_of(end))
             return
+        self.bug = self._problem_of(decision)
+        if self.bug:
+            return
+        if "outcome" in decision and self._journal.withdraw_timeout():
+            self._decide()
+            return
+        self._journal.register(decision)
+        self.published.update(decision.get("published", {}))
+        for step in decision.get("steps", ()):
+            self._start_step(step)
+        self._wait, self._restart = decision.get("wait"), decision.get("restart")
+        if outcome := decision.get("outcome"):
+            self._end({**outcome, "state": "failed" if "error" in outcome else "succeeded"})
+        elif self._restart:
+            self._end({"state": "succeeded"})
+
+    def _problem_of(self, decision: dict[str, Any]) -> str:
+        """Returns the reason why the cluster would reject a decision, or an empty string."""
         tasks = [step.get("task", {}) for step in decision.get("steps", ())]
         if held := _keys(self._record.spec).intersection(key for task in tasks for key in _keys(task)):
-            self.bug = (
-                f"a step would wait forever for the lock or limit {min(held)}, which its workflow holds"
-            )
-            return
-        self._history.setdefault("version", decision["version"])
-        for name, text in decision.get("values", {}).items():
-            self._values[name] = text
-            self._charge(name, text)
-        for cleanup in decision.get("cleanups", ()):
-            self._cleanups.append(cleanup)
-            self._charge(cleanup["name"], cleanup["task"]["payload"])
-        for step in decision.get("steps", ()):
-            self._start_step(step["name"], step)
-        if outcome := decision.get("outcome"):
-            self.stop({**outcome, "state": "failed" if "error" in outcome else "succeeded"})
-        self._wait = decision.get("wait")
+            return f"a step would wait forever for the lock or limit {min(held)}, which its workflow holds"
+        if self._depth >= _DEPTH_MAX and any(task.get("workflow") for task in tasks):
+            return f"a workflow can have at most {_DEPTH_MAX} levels of children"
+        # The replay does not know the values that were published before a restart.
+        published = {**self.published, **decision.get("published", {})}
+        return published_problem(len(published), sum(len(text.encode()) for text in published.values())) or ""
 
-    def _start_step(self, name: str, step: dict[str, Any]) -> None:
-        task = step.get("task")
-        kind = task["kind"] if task else "signal" if "signal" in step else "sleep"
-        self._unfinished[name] = {"name": name, "kind": kind, "id": os.urandom(16).hex()}
-        self._charge(name, kind)
-        if task:
-            self._submit(name, task, lambda outcome: self._finish_step(name, outcome))
-        elif kind == "signal" and name in self._signals:
-            self._finish_step(name, {"state": "succeeded", "result": self._signals[name]})
-        elif delay := step.get("sleep_ms") or step.get("timeout_ms"):
-            state = "succeeded" if kind == "sleep" else "timed_out"
-            self._queue.set_timer(delay, lambda: self._finish_step(name, {"state": state}))
+    def _start_step(self, step: dict[str, Any]) -> None:
+        name, journal = step["name"], self._journal
+        id = journal.add(step)
 
-    def _finish_step(self, name: str, outcome: Outcome) -> None:
-        if self._outcome is None and (step := self._unfinished.pop(name, None)):
-            # The history has no tracebacks.
-            error = {**outcome.get("error", {}), "traceback": None}
-            self._finished[name] = {**step, **outcome, "error": error}
-            has_failed = outcome["state"] != "succeeded"
-            self._history_bytes += _ERROR_BYTES if has_failed else len(outcome.get("result", "").encode())
-            # A decision that is being applied continues afterward.
-            if self._wait is not None:
-                self._continue()
+        def finish(outcome: Outcome) -> None:
+            # A timer outlasts a restart and a withdrawn timeout, after which another step can have the name.
+            if self._outcome is None and self._journal.unfinished.get(name, {}).get("id") == id:
+                journal.finish(name, outcome)
+                self._resume()
 
-    def _charge(self, name: str, content: str) -> None:
-        self._history_bytes += _ITEM_BYTES + len((name + content).encode())
+        if task := step.get("task"):
+            self._submit(name, {**task, "depth": self._depth + 1}, finish)
+        elif "sleep_ms" in step:
+            self._queue.set_timer(step["sleep_ms"], lambda: finish({"state": "succeeded"}))
+        elif "timeout_ms" in step:
+            self._queue.set_timer(step["timeout_ms"], lambda: finish({"state": "timed_out"}))
 
     def _clean_up(self, outcome: Outcome) -> None:
         def finished(end: Outcome) -> None:
@@ -170,13 +188,22 @@ class Run:
                 message = f"cleanup {cleanup['name']} failed: {end['error']['message']}"
                 self._cleanup_errors.append({**end["error"], "message": message})
 
-        while self._cleanups:
-            cleanup = self._cleanups.pop()
+        for cleanup in reversed(self._journal.cleanups):
             if cleanup["on"] == "always" or outcome["state"] != "succeeded":
+                self._journal.cleanups.remove(cleanup)
                 self._submit(cleanup["name"], cleanup["task"], finished)
                 return
-        if not self._record.is_finished:
-            outcome = _after_cleanups(outcome, self._cleanup_errors)
+        if self._restart and not self._cleanup_errors:
+            self._inbox.remove_signals(self._restart["read_signals"])
+            self._decision_spec.update(payload=self._restart["payload"], after=())
+            self._begin()
+        elif not self._record.is_finished:
+            outcome, self._restart = _after_cleanups(outcome, self._cleanup_errors), None
+            if outcome["state"] == "succeeded" and (count := self._inbox.unread_count):
+                kind = self._record.spec["kind"]
+                logger().warning(
+                    "workflow %s %s succeeded with %d unread messages", kind, self._record.id, count
+                )
             self._queue.conclude(self._record, outcome["state"], outcome)
 
     def _submit(self, name: str, spec: dict[str, Any], then: Callable[[Outcome], None]) -> None:

@@ -25,16 +25,23 @@ def outcomes(ids: Collection[str], deadline: float | None, *, wait: bool) -> Ope
     remaining = math.inf if deadline is None else max(deadline - time.monotonic(), 0)
     duration = min(remaining, _WAIT_SECONDS_MAX) if wait else 0
     body = _json.dumps({"ids": list(ids), "wait_ms": math.ceil(duration * 1000)}).encode()
-    try:
-        response = yield Request("POST", "/v1/tasks/wait", body, duration, deadline)
-    except RequestError as error:
-        is_rejected = error.status is not None and error.status < 500 and error.status != 429
-        if is_rejected or deadline is None or time.monotonic() < deadline:
-            raise
-        raise TimeoutError(f"timed out while waiting for a result: {error}") from error
+    response = yield from until_deadline(
+        Request("POST", "/v1/tasks/wait", body, duration, deadline), "a result"
+    )
     found: dict[str, Outcome] = {id: {} for id in response.get("unknown", ())}
     found.update((task["id"], task) for task in response.get("tasks", ()))
     return found
+
+
+def until_deadline(request: Request, subject: str) -> Operation[dict[str, Any]]:
+    """Sends a request. Raises `TimeoutError` if the cluster is unavailable until the request's deadline."""
+    try:
+        return (yield request)
+    except RequestError as error:
+        is_rejected = error.status is not None and error.status < 500 and error.status != 429
+        if is_rejected or request.deadline is None or time.monotonic() < request.deadline:
+            raise
+        raise TimeoutError(f"timed out while waiting for {subject}: {error}") from error
 
 
 class _Batch:

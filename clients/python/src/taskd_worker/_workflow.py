@@ -11,6 +11,7 @@ from ._context import Context
 from ._errors import Fail
 from ._flow import Flow
 from ._handler import RETRY_ALL, Declined, Invocation
+from ._history import History
 from ._options import Spec
 from ._replay import Replay, not_async
 from ._signature import parameters_of
@@ -52,9 +53,9 @@ class Workflow(Task[..., Any]):
         raise TypeError(f"the workflow {self.kind} cannot be called: submit it; in tests, use app.testing()")
 
     def _prepare(self, context: Context) -> Invocation:
-        if not (history := context._start.get("workflow")):
+        if not (state := context._start.get("workflow")):
             raise Fail(f"{self.kind} is a workflow, but was submitted without the option `workflow`")
-        replay = Replay(self.kind, history, self._version, self._app._defaults.strict_replay)
+        replay = Replay(self.kind, History(state), self._version, self._app._defaults)
         if replay.version > self._version:
             raise Declined(f"{self.kind} needs version {replay.version}, but this worker has {self._version}")
         payload = _payload.read(context)
@@ -62,7 +63,7 @@ class Workflow(Task[..., Any]):
 
         def decide() -> dict[str, Any]:
             args, kwargs = self._signature.decode(plain, payload.kwargs)
-            flow = Flow(replay)
+            flow = Flow(replay, self._call)
             return replay.decide(lambda: self._function(flow, *args, **kwargs), self._signature.encode_result)
 
         return Invocation(self.kind, decide, lambda decision: decision, output="decision")

@@ -30,7 +30,7 @@ T = TypeVar("T")
 _Step = Request | Callable[[], object] | float
 _Route = Generator[_Step, Any, T]
 
-_TASK_PATH = re.compile(r"/v1/tasks/([0-9a-f]{32})(/cancel|/signals/.+)?")
+_TASK_PATH = re.compile(r"/v1/(?:tasks|runs)/([0-9a-f]{32})(/cancel|/(?:signals|messages|published)/.+)?")
 
 # The time for which the cluster is tried before the table is consulted.
 _QUICK_SECONDS = 1.0
@@ -94,17 +94,18 @@ class Router(Transport):
                 if error.status == 404:
                     raise
         assert row is not None
+        is_event = action.startswith(("/signals/", "/messages/"))
         if action == "/cancel" and row["state"] in PENDING:
             yield partial(self._table.cancel, id)
             row = (yield from self._find([id], True, None)).get(id, row)
-        elif action and row["state"] in PENDING:
-            # Only the cluster stores signals, so the row is submitted without waiting for its turn.
+        elif is_event and row["state"] in PENDING:
+            # Only the cluster stores events, so the row is submitted without waiting for its turn.
             row = yield from self._deliver(row)
         if row["state"] == "sent":
-            return (yield request._replace(path=f"/v1/tasks/{row['task_id']}{action}"))
-        if action in ("", "/cancel"):
+            return (yield request._replace(path=request.path.replace(id, row["task_id"], 1)))
+        if not is_event:
             return view_of(row)
-        raise RequestError(f"task {id} accepts no signals: its outbox row is {row['state']}", 409)
+        raise RequestError(f"task {id} accepts no signals or messages: its outbox row is {row['state']}", 409)
 
     def _deliver(self, row: Row) -> _Route[Row]:
         """Submits a row, with retries like a request. Returns the row when it is no longer pending."""
@@ -124,7 +125,7 @@ class Router(Transport):
                 return row
             pause = backoff.next_delay()
             if is_denied or time.monotonic() + pause >= deadline:
-                message = f"cannot signal task {id}, which is still in the outbox: {reason}"
+                message = f"cannot reach task {id}, which is still in the outbox: {reason}"
                 raise RequestError(message, 403 if is_denied else 503)
             yield pause
 

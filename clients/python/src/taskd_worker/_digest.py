@@ -1,0 +1,37 @@
+"""The digest by which a replay detects that the arguments of a step have changed."""
+
+import dataclasses
+import json
+import zlib
+from collections.abc import Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from typing import Any
+
+from . import _results
+from ._errors import Fail
+
+
+def of_arguments(args: Sequence[Any], kwargs: Mapping[str, Any]) -> int | None:
+    """Returns a 32-bit digest that ignores the order of keys and sets, or None if there is no stable one."""
+    try:
+        return zlib.crc32(_canonical([args, kwargs]).encode())
+    except (Fail, TypeError, ValueError, RecursionError):
+        return None
+
+
+def _convert(value: Any) -> object:
+    """Converts a typed value without its serializers, whose output can differ for equal values."""
+    if isinstance(value, AbstractSet):
+        return sorted(map(_canonical, value))
+    if hasattr(type(value), "model_fields"):
+        return dict(value)
+    if dataclasses.is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    if isinstance(value, _results.LAZY) or (plain := _results.plain(value)) is value:
+        raise TypeError("the value has no canonical form")
+    return plain
+
+
+_canonical = json.JSONEncoder(
+    sort_keys=True, separators=(",", ":"), check_circular=False, default=_convert
+).encode
