@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import random
 import shutil
 import signal
 from collections.abc import Iterator
@@ -9,9 +10,10 @@ from pathlib import Path
 from typing import NoReturn
 
 import pytest
-from harness.cluster import ZOOKEEPER_JAR
+from harness.cluster import ZOOKEEPER_JAR, Node, single_node
 from harness.processes import find_program
-from harness.sdks import NPM_PACKAGE
+from harness.sdks import NPM_PACKAGE, SDKS
+from harness.workflows import Site, open_sites
 
 pytest.register_assert_rewrite("conformance")
 
@@ -19,10 +21,13 @@ pytest.register_assert_rewrite("conformance")
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tasks", type=int, default=10_000, help="number of tasks in the long fault test")
     parser.addoption("--workflows", type=int, default=1_000, help="size of the long workflow test")
-    parser.addoption("--seed", type=int, help="seed of the fault tests (default: random)")
+    parser.addoption("--items", type=int, default=5_000, help="size of a batch in the long workflow test")
+    parser.addoption("--burst", type=int, default=450, help="number of workflows in the burst test")
+    parser.addoption("--programs", type=int, default=200, help="size of the long property test")
+    parser.addoption("--seed", type=int, help="seed of the fault and property tests (default: random)")
     parser.addoption("--sessions", type=int, default=1_000, help="number of workers in the scale test")
     parser.addoption("--backlog", type=int, default=100_000, help="number of tasks in the fairness test")
-    parser.addoption("--log-mib", type=int, help="log budget in the overload test (default: the node's)")
+    parser.addoption("--log-mib", type=int, help="log budget under overload (default: the node's)")
     parser.addoption("--transactions", type=int, default=20_000, help="size of the outbox's fault test")
     parser.addoption("--future-rows", type=int, default=10_000_000, help="size of the outbox's latency test")
     parser.addoption("--due-rows", type=int, default=1_000_000, help="size of the outbox's backlog test")
@@ -71,3 +76,27 @@ def npm_package() -> Path:
 def stack() -> Iterator[contextlib.ExitStack]:
     with contextlib.ExitStack() as opened:
         yield opened
+
+
+@pytest.fixture
+def seed(request: pytest.FixtureRequest, tmp_path: Path) -> int:
+    chosen: int = request.config.getoption("--seed") or random.randrange(1, 10**6)
+    print(f"seed {chosen}; logs and records in {tmp_path}")
+    return chosen
+
+
+@pytest.fixture(scope="session")
+def workflow_node(tmp_path_factory: pytest.TempPathFactory, taskd: Path, npm_package: Path) -> Iterator[Node]:
+    """A single node without access rules, which tests of workflows share."""
+    settings = {"coordination.session_timeout": "20s"}
+    with contextlib.closing(single_node(taskd, tmp_path_factory.mktemp("node"), settings)) as node:
+        yield node
+
+
+@pytest.fixture(scope="session")
+def conversations(
+    tmp_path_factory: pytest.TempPathFactory, taskd: Path, npm_package: Path
+) -> Iterator[dict[str, Site]]:
+    """The sites of `apps/conversations.py` and its counterpart, by SDK."""
+    with contextlib.ExitStack() as stack:
+        yield open_sites(stack, taskd, tmp_path_factory.mktemp("conversations"), "conversations", SDKS)

@@ -159,15 +159,8 @@ class Run:
 
 @pytest.fixture
 def run(
-    request: pytest.FixtureRequest,
-    stack: contextlib.ExitStack,
-    tmp_path: Path,
-    taskd: Path,
-    haproxy: Path,
-    npm_package: Path,
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, haproxy: Path, npm_package: Path, seed: int
 ) -> Run:
-    seed = request.config.getoption("--seed") or random.randrange(1, 10**6)
-    print(f"seed {seed}; logs and records in {tmp_path}")
     return Run(stack, tmp_path, taskd, haproxy, seed)
 
 

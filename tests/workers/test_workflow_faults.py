@@ -2,6 +2,8 @@
 
 Workers of both SDKs serve the same kinds, so each workflow passes between the languages. Version 2 is
 deployed halfway. A finished workflow is purged quickly, so a dependent task records its result.
+
+The programs in `examples/workflows` run through the same faults, each on a worker of its SDK.
 """
 
 import contextlib
@@ -16,6 +18,7 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import Cluster, Node, short_fence
+from harness.examples import Examples, Send, Sizes, message_violations
 from harness.marks import Mark, read_marks
 from harness.processes import poll
 from harness.sdks import SDKS, Client, ClientError, Project, Worker, chain, pipe, step
@@ -88,11 +91,11 @@ def violations(number: int, id: str, marks: list[Mark], has_partitions: bool = F
 
 
 class Run:
-    """A cluster with two workers and one client of each SDK."""
+    """A cluster with two workers and one client of each SDK, and a third worker for its examples."""
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path, taskd: Path, seed: int) -> None:
         self.random = random.Random(seed)
-        self.cluster = Cluster(stack, taskd, directory, APP, SETTINGS)
+        self.cluster = Cluster(stack, taskd, directory, APP, SETTINGS, other_apps=["examples"])
         self.project = Project(stack, directory)
         self.url = ",".join(node.url for node in self.cluster.nodes)
         self.version = 1
@@ -100,6 +103,10 @@ class Run:
         token = self.cluster.submit_token
         self.clients = [Client(self.project.client(sdk, self.url, token), APP, "workflows") for sdk in SDKS]
         self.workers = [self.deploy(sdk) for sdk in SDKS * 2]
+        self.examples = {
+            sdk: Examples(sdk, self.cluster, self.project, client.process)
+            for sdk, client in zip(SDKS, self.clients, strict=True)
+        }
         self.wait_for_workers()
 
     def deploy(self, sdk: str) -> Worker:
@@ -127,9 +134,14 @@ class Run:
             if error.name != "ResultExpired":
                 raise
 
-    def kill_worker(self, index: int) -> None:
+    def replace_worker(self, index: int) -> None:
         self.workers[index].process.close()
         self.workers[index] = self.deploy(SDKS[index % 2])
+
+    def kill_worker(self, index: int) -> None:
+        """Kills a worker, and also the one that runs the examples of its SDK."""
+        self.replace_worker(index)
+        self.examples[SDKS[index % 2]].replace_worker()
 
     def stop_leader(self, number: signal.Signals) -> None:
         node = self.cluster.leader()
@@ -152,20 +164,12 @@ class Run:
     def upgrade(self, indexes: range) -> None:
         self.version = 2
         for index in indexes:
-            self.kill_worker(index)
+            self.replace_worker(index)
         self.wait_for_workers()
 
 
 @pytest.fixture
-def run(
-    request: pytest.FixtureRequest,
-    stack: contextlib.ExitStack,
-    tmp_path: Path,
-    taskd: Path,
-    npm_package: Path,
-) -> Run:
-    seed = request.config.getoption("--seed") or random.randrange(1, 10**6)
-    print(f"seed {seed}; logs and records in {tmp_path}")
+def run(stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, npm_package: Path, seed: int) -> Run:
     return Run(stack, tmp_path, taskd, seed)
 
 
@@ -174,7 +178,7 @@ def is_purged(node: Node, id: str) -> bool:
         return response.status == 404
 
 
-def check(run: Run, workflows: int, rounds: int) -> None:
+def check(run: Run, workflows: int, rounds: int, sizes: Sizes) -> None:
     start, faults = time.monotonic(), [fault for _ in range(rounds) for fault in run.faults()]
     # Both versions run during the fault in the middle.
     faults.insert(len(faults) // 2, ("deployments", lambda: run.upgrade(range(2))))
@@ -190,8 +194,8 @@ def check(run: Run, workflows: int, rounds: int) -> None:
     def has_started(batch: range) -> bool:
         return not marks().keys().isdisjoint(map(str, batch))
 
-    with ThreadPoolExecutor(8) as pool:
-        for (name, inject), batch in zip(faults, batches, strict=True):
+    with ThreadPoolExecutor(8) as pool, ThreadPoolExecutor(16) as users:
+        for index, ((name, inject), batch) in enumerate(zip(faults, batches, strict=True)):
             print(f"{time.monotonic() - start:6.1f} s: {name}")
             # Half of the waiting workflows wait through another fault.
             run.random.shuffle(unsignalled)
@@ -199,6 +203,8 @@ def check(run: Run, workflows: int, rounds: int) -> None:
             requests = [pool.submit(run.submit, number) for number in batch]
             requests += [pool.submit(run.send_signal, number) for number in due]
             poll("a step of the batch", functools.partial(has_started, batch))
+            for examples in run.examples.values():
+                requests += map(users.submit, examples.actions(sizes, index, len(faults)))
             time.sleep(run.random.uniform(0, 0.2))
             inject()
             for request in requests:
@@ -218,6 +224,8 @@ def check(run: Run, workflows: int, rounds: int) -> None:
         for number, id in run.ids.items()
         for problem in violations(number, id, found[str(number)])
     ]
+    for sdk, examples in run.examples.items():
+        problems += [f"examples of {sdk}: {problem}" for problem in examples.finish(120 + workflows / 5)]
     assert not problems, "\n".join([f"{len(problems)} violations", *problems[:20]])
 
     # The faults, the deployment and the retention must have had an effect.
@@ -227,6 +235,8 @@ def check(run: Run, workflows: int, rounds: int) -> None:
     assert {sdk for sdk, _ in origins} == {*SDKS}
     assert epoch > 2 * rounds
     poll("a workflow to be purged", lambda: any(is_purged(leader, run.ids[number]) for number in batches[-1]))
+    for sdk, examples in run.examples.items():
+        print(f"examples of {sdk}: {examples.summary()}")
     repeated = sum(len(marks) - len({mark.name for mark in marks}) for marks in found.values())
     injected = ", ".join(f"{count} {name}" for name, count in sorted(Counter(n for n, _ in faults).items()))
     print(
@@ -255,11 +265,22 @@ def test_checker_detects_repeated_steps_and_lost_signals() -> None:
     assert "not finish" in next(violations(1, "w", marks))
 
 
+def test_checker_detects_lost_repeated_and_reordered_messages() -> None:
+    # The first two sends overlap, and the third follows both.
+    sends = [Send("a", 0, 2, 7), Send("b", 1, 3, 8), Send("c", 4, 5, None)]
+    assert not list(message_violations(sends, ["a", "b", "c"]))
+    assert "lost" in next(message_violations(sends, ["a", "c"]))
+    assert "not sent, or repeated" in next(message_violations(sends, ["a", "b", "b", "c"]))
+    assert "sequence" in next(message_violations(sends, ["b", "a", "c"]))
+    assert "acknowledged before" in next(message_violations(sends, ["a", "c", "b"]))
+
+
 def test_each_fault_once(run: Run) -> None:
-    check(run, workflows=60, rounds=1)
+    check(run, workflows=60, rounds=1, sizes=Sizes(turns=52, changes=14, items=30, chunk=10))
 
 
 @pytest.mark.long
 def test_many_faults(run: Run, request: pytest.FixtureRequest) -> None:
     workflows = request.config.getoption("--workflows")
-    check(run, workflows, rounds=max(1, workflows // 200))
+    sizes = Sizes(turns=200, changes=workflows // 4, items=request.config.getoption("--items"), chunk=100)
+    check(run, workflows, rounds=max(1, workflows // 200), sizes=sizes)

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
-from harness.cluster import Cluster, Node
+from harness.cluster import Cluster
 from harness.processes import DEADLINE_S
 from harness.sdks import Client, Project
 
@@ -15,12 +15,6 @@ pytestmark = [pytest.mark.long, pytest.mark.usefixtures("npm_package")]
 APP = "flows"
 WORKFLOWS = 40_000
 BATCH = 500
-
-
-def metric(node: Node, name: str) -> float:
-    with node.open("/metrics") as response:
-        lines = response.read().decode().splitlines()
-    return sum(float(line.split()[-1]) for line in lines if line.startswith(name))
 
 
 def wait_until_idle(cluster: Cluster) -> None:
@@ -51,7 +45,7 @@ def test_waiting_workflows_survive_a_leader_crash(
     status = Path(f"/proc/{leader.process.child.pid}/status").read_text()
     print(
         f"\n{WORKFLOWS:,} workflows wait after {time.monotonic() - start:.0f} s; the log has "
-        f"{metric(leader, 'taskd_log_live_bytes') / 2**20:.0f} MiB, and the leader "
+        f"{leader.metric('taskd_log_live_bytes') / 2**20:.0f} MiB, and the leader "
         f"{int(status.partition('VmRSS:')[2].split()[0]) // 1024} MiB"
     )
 

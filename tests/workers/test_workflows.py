@@ -1,85 +1,22 @@
 """Workflows of both SDKs against three nodes. Clients have only a `submit` grant, and no token has a role."""
 
 import contextlib
-import itertools
-import json
 import signal
 import sqlite3
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 from conftest import provided
-from harness.cluster import Cluster, Node, Settings, single_node
+from harness.cluster import Node
 from harness.marks import read_marks
 from harness.outbox import Ledger
 from harness.postgres import Postgres
 from harness.processes import ROOT, Process, poll, run
 from harness.proxy import Proxy
-from harness.sdks import CLIENTS, PROCESS_POOL, RUNTIMES, SDKS, Client, ClientError, Project, Worker, sdk_of
-
-APP = "flows"
-SLOTS = 2
-numbers = itertools.count()
-
-
-@dataclass
-class Site:
-    """An app with a client and workers of one runtime."""
-
-    runtime: str
-    cluster: Cluster
-    project: Project
-    client: Client
-
-    def worker(
-        self, version: int = 1, token: str | None = None, url: str | None = None, edition: str = ""
-    ) -> Worker:
-        url = url or ",".join(node.url for node in self.cluster.nodes)
-        token = token or self.cluster.workflow_token
-        env = {"SUITE_VERSION": str(version), "SUITE_EDITION": edition}
-        flags = ("--concurrency", str(SLOTS))
-        return self.project.worker(
-            self.runtime, self.client.app, url, *flags, token=token, module="workflows", env=env
-        )
-
-    def submit(self, workflow: str, *args: object, **options: object) -> tuple[str, str]:
-        """Returns the ID of the workflow and the tag of its marks."""
-        tag = f"tag{next(numbers)}"
-        return self.client.submit(workflow, tag, *args, **options), tag
-
-    def marks(self, tag: str) -> list[str]:
-        return [mark.name for mark in read_marks(self.project.directory)[tag]]
-
-    def wait_for_mark(self, tag: str, name: str) -> None:
-        poll(f"the step {name} of {tag}", lambda: name in self.marks(tag))
-
-    def wait_for_reason(self, id: str, *texts: str) -> None:
-        """Waits until `task why` mentions all texts."""
-        why = ""
-
-        def is_explained() -> bool:
-            nonlocal why
-            why = json.dumps(self.cluster.leader().get(f"/v1/tasks/{id}/why"))
-            return all(text in why for text in texts)
-
-        with contextlib.suppress(TimeoutError):
-            poll("the reason", is_explained)
-        assert all(text in why for text in texts), why
-
-    def failure(self, id: str) -> ClientError:
-        with pytest.raises(ClientError) as raised:
-            self.client.result(id)
-        assert raised.value.name == "TaskFailed"
-        return raised.value
-
-
-def stop(worker: Worker, cluster: Cluster) -> None:
-    worker.wait_until(cluster.leader(), "ready")
-    worker.process.signal(signal.SIGTERM)
-    assert worker.process.wait() == 0
+from harness.sdks import CLIENTS, PROCESS_POOL, RUNTIMES, SDKS, ClientError
+from harness.workflows import SLOTS, Site, open_sites, stop
 
 
 @pytest.fixture(scope="module")
@@ -87,21 +24,8 @@ def sites(
     tmp_path_factory: pytest.TempPathFactory, taskd: Path, npm_package: Path
 ) -> Iterator[dict[str, Site]]:
     """The sites whose workers all tests share."""
-    directory = tmp_path_factory.mktemp("workflows")
-    settings: Settings = {"coordination.session_timeout": "20s", "election.hold_down": "1s"}
     with contextlib.ExitStack() as stack:
-        cluster, project = Cluster(stack, taskd, directory, APP, settings), Project(stack, directory)
-        url = ",".join(node.url for node in cluster.nodes)
-        clients = {sdk: project.client(sdk, url, cluster.submit_token) for sdk in SDKS}
-        found = {
-            runtime: Site(
-                runtime, cluster, project, Client(clients[sdk_of(runtime)], f"{APP}.{runtime}", "workflows")
-            )
-            for runtime in RUNTIMES
-        }
-        for site in found.values():
-            site.worker()
-        yield found
+        yield open_sites(stack, taskd, tmp_path_factory.mktemp("workflows"), "workflows", RUNTIMES)
 
 
 @pytest.fixture(params=SDKS)
@@ -111,15 +35,13 @@ def site(request: pytest.FixtureRequest, sites: dict[str, Site]) -> Site:
 
 @pytest.fixture
 def fresh(site: Site) -> Site:
-    """A site without workers."""
-    client = Client(site.client.process, f"{APP}.app{next(numbers)}", "workflows")
-    return Site(site.runtime, site.cluster, site.project, client)
+    return site.fresh()
 
 
 def test_concurrent_steps_replay_with_the_same_winner(site: Site) -> None:
     id, tag = site.submit("race")
     site.wait_for_mark(tag, "after-fast")
-    (site.project.directory / f"release-{tag}").touch()
+    site.release(tag)
     assert site.client.result(id) == ["fast", ["held", "xx"]]
     assert sorted(site.marks(tag)) == ["after-fast", "hold"]
 
@@ -129,7 +51,7 @@ def test_loser_of_a_race_starts_nothing_after_the_return(site: Site) -> None:
     site.wait_for_mark(tag, "hold")
     site.client.signal(id, "deadline")
     site.wait_for_mark(tag, "apologize")
-    (site.project.directory / f"release-{tag}").touch()
+    site.release(tag)
     assert (site.client.result(id), site.marks(tag)) == (None, ["hold", "apologize"])
 
 
@@ -183,12 +105,7 @@ def test_failed_step_fails_the_workflow_after_its_cleanup(site: Site) -> None:
     assert site.marks(tag) == ["undo"]
 
 
-OMITS_CLEANUPS = pytest.mark.xfail(
-    reason="the node omits the cleanups from a workflow's own error", strict=True
-)
-
-
-@pytest.mark.parametrize("fails", [False, pytest.param(True, marks=OMITS_CLEANUPS)])
+@pytest.mark.parametrize("fails", [False, True])
 def test_failed_cleanup_reaches_the_result_and_the_callback(site: Site, fails: bool) -> None:
     id, tag = site.submit("unrefunded", fails)
     message = site.failure(id).message
@@ -385,25 +302,17 @@ def test_workflows_survive_a_leader_change(sites: dict[str, Site]) -> None:
         assert site.client.result(id)["delivery"] == tag
         assert sorted(site.marks(tag)) == ["charge", "close", "pack-0", "pack-1", "ship"]
     for site, id, tag in early:
-        (site.project.directory / f"release-{tag}").touch()
+        site.release(tag)
         assert (site.client.result(id), site.marks(tag)) == (None, ["hold", "close"])
     leader.wait_until_ready()
 
 
-@pytest.fixture(scope="module")
-def node(taskd: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    settings = {"coordination.session_timeout": "20s"}
-    with contextlib.closing(single_node(taskd, tmp_path_factory.mktemp("node"), settings)) as started:
-        yield started
-
-
-@pytest.mark.usefixtures("npm_package")
 def test_signal_reaches_a_workflow_that_is_still_a_row(
-    node: Node, stack: contextlib.ExitStack, tmp_path: Path
+    workflow_node: Node, stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     server = Postgres(stack, provided("TASKD_POSTGRES"), tmp_path / "postgres.log")
     for sdk in SDKS:
-        ledger = Ledger(stack, tmp_path / sdk, server, node.url, sdk)
+        ledger = Ledger(stack, tmp_path / sdk, server, workflow_node.url, sdk)
         ledger.call("create")
         # The second row resolves to the workflow of the first.
         first, second = (ledger.add(task="approval", key="7") for _ in range(2))
@@ -413,9 +322,9 @@ def test_signal_reaches_a_workflow_that_is_still_a_row(
         assert [ledger.result(first), ledger.result(second)] == [{"by": sdk}] * 2
 
 
-def test_example(node: Node, stack: contextlib.ExitStack, tmp_path: Path) -> None:
+def test_example(workflow_node: Node, stack: contextlib.ExitStack, tmp_path: Path) -> None:
     example = ROOT / "examples/fulfillment"
-    env = {"TASKD_URL": node.url, "PYTHONPATH": f"{example}:{CLIENTS / 'python/src'}"}
+    env = {"TASKD_URL": workflow_node.url, "PYTHONPATH": f"{example}:{CLIENTS / 'python/src'}"}
 
     def command(line: str, check: bool = True) -> str:
         return run([sys.executable, example / "fulfillment.py", *line.split()], tmp_path, env, check)

@@ -40,6 +40,10 @@ async function call({ app, tasks }, request) {
       return app.handle(id).cancel();
     case "signal":
       return app.handle(id).signal(request.name, request.value);
+    case "send":
+      return app.handle(id).send(request.topic, request.value, { key: request.key ?? undefined });
+    case "get":
+      return app.handle(id).get(request.name, wait);
   }
   throw new Error(`unknown call ${request.call}`);
 }
@@ -50,7 +54,7 @@ for await (const line of createInterface({ input: process.stdin })) {
   call(apps.get(request.app), request)
     .then(
       (value) => ({ value: value ?? null }),
-      ({ name, state, type, message, traceback }) => ({ error: { name, state, type, message, traceback } }),
+      ({ name, state, status, type, message, traceback }) => ({ error: { name, state, status, type, message, traceback } }),
     )
     .then((response) => process.stdout.write(`${JSON.stringify({ number: request.number, ...response })}\n`));
 }

@@ -44,6 +44,10 @@ def call(app: App, tasks: dict[str, Any], request: dict[str, Any]) -> Any:
             return app.handle(request["id"]).cancel()
         case "signal":
             return app.handle(request["id"]).signal(request["name"], request["value"])
+        case "send":
+            return app.handle(request["id"]).send(request["topic"], request["value"], key=request["key"])
+        case "get":
+            return app.handle(request["id"]).get(request["name"], timeout=request["timeout"])
     raise NotImplementedError(request["call"])
 
 
@@ -55,7 +59,8 @@ def respond(request: dict[str, Any]) -> None:
         fields = {name: getattr(error, name) for name in ("state", "type", "message", "traceback")}
         response = {"error": {"name": "TaskFailed", **fields}}
     except Exception as error:  # noqa: BLE001
-        response = {"error": {"name": type(error).__name__, "message": str(error)}}
+        status = getattr(error, "status", None)
+        response = {"error": {"name": type(error).__name__, "message": str(error), "status": status}}
     with output:
         print(json.dumps({"number": request["number"], **response}), flush=True)
 

@@ -1,25 +1,14 @@
 // Workflows in several deployments, which `SUITE_VERSION` selects. `workflows.py` defines the same ones.
 
 import { randomUUID } from "node:crypto";
-import { existsSync, openSync, writeSync } from "node:fs";
-import { dirname, join } from "node:path";
 import process from "node:process";
-import { setTimeout } from "node:timers/promises";
 
 import { App, context, Fail, SignalTimeout, TaskFailed } from "taskd-worker";
 
+import { hold, mark } from "./marking.mjs";
+
 const VERSION = Number(process.env.SUITE_VERSION ?? 1);
 const EDITION = process.env.SUITE_EDITION || undefined;
-const directory = dirname(process.env.SUITE_RECORDS);
-const marks = openSync(join(directory, "marks"), "a");
-
-/** Records its call for `harness/marks.py`, and returns a text that identifies the call. */
-async function mark(tag, name, seen = null, ms = 0) {
-  const call = `${context().id}.${context().attempt}`;
-  writeSync(marks, `${JSON.stringify([tag, name, call, seen])}\n`);
-  await setTimeout(ms);
-  return call;
-}
 
 export function define(name) {
   const app = new App(name, { edition: EDITION, requestTimeout: "60s" });
@@ -29,12 +18,7 @@ export function define(name) {
   const handlers = {
     mark,
     report: (result, tag) => mark(tag, "report", result),
-    /** Runs until the file `release-TAG` exists. */
-    async hold(tag) {
-      await mark(tag, "hold");
-      while (!(existsSync(join(directory, `release-${tag}`)) || context().signal.aborted)) await setTimeout(20);
-      return "held";
-    },
+    hold,
     async decline(tag) {
       if (tag) await mark(tag, "decline");
       throw new RangeError("no funds");

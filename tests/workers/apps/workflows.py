@@ -1,39 +1,20 @@
 """Workflows in several deployments, which `SUITE_VERSION` selects. `workflows.mjs` defines the same ones."""
 
-import json
 import os
 import secrets
 import time
 from collections.abc import Callable
 from typing import Any
 
-from recording import RECORDS
+from marking import hold, mark
 from taskd_worker import App, Fail, Flow, SignalTimeout, Task, TaskFailed, context
 
 VERSION = int(os.environ.get("SUITE_VERSION", "1"))
 EDITION: Any = os.environ.get("SUITE_EDITION") or None
 
-marks = os.open(RECORDS.with_name("marks"), os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-
-
-def mark(tag: str, name: str, seen: object = None, ms: int = 0) -> str:
-    """Records its call for `harness/marks.py`, and returns a text that identifies the call."""
-    call = f"{context().id}.{context().attempt}"
-    os.write(marks, json.dumps([tag, name, call, seen]).encode() + b"\n")
-    time.sleep(ms / 1000)
-    return call
-
 
 def report(result: object, tag: str) -> None:
     mark(tag, "report", result)
-
-
-def hold(tag: str) -> str:
-    """Runs until the file `release-TAG` exists."""
-    mark(tag, "hold")
-    while not (RECORDS.with_name(f"release-{tag}").exists() or context().cancelled):
-        time.sleep(0.02)
-    return "held"
 
 
 def decline(tag: str = "") -> None:

@@ -6,7 +6,7 @@ import json
 import os
 import shutil
 import signal
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -105,6 +105,12 @@ class Node:
                 raise RuntimeError(f"POST {path} returned {response.status}: {response.read()!r}")
             return json.load(response)
 
+    def metric(self, name: str) -> float:
+        """Returns the sum of the samples whose names start with `name`."""
+        with self.open("/metrics") as response:
+            lines = response.read().decode().splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith(name))
+
     def attempts(self, task: str) -> list[Any]:
         """Returns a task's attempts, without those that a worker declined or never received."""
         view = self.get(f"/v1/tasks/{task}")
@@ -128,19 +134,27 @@ def single_node(taskd: Path, directory: Path, settings: Settings) -> Node:
 class Cluster:
     """Three nodes. `work_token` and `submit_token` each have one grant for `app`; `workflow_token` has both.
 
+    The grants also cover `other_apps`.
     The nodes use a new keeper, unless `settings` contains `coordination.hosts`.
     """
 
     def __init__(
-        self, stack: contextlib.ExitStack, taskd: Path, directory: Path, app: str, settings: Settings
+        self,
+        stack: contextlib.ExitStack,
+        taskd: Path,
+        directory: Path,
+        app: str,
+        settings: Settings,
+        other_apps: Sequence[str] = (),
     ) -> None:
+        kinds = json.dumps([f"{each}.*" for each in (app, *other_apps)])
         rules = f'operator = ["user:{os.getuid()}", "token:admin"]\n'
         tokens = {}
         for name in ("admin", "work", "submit", "work-submit"):
             created = json.loads(run([taskd, "token", "new", name, "-o", "json"]))
             tokens[name] = created["token"]
             rules += f'[token.{name}]\nsha256 = "{created["sha256"]}"\n'
-            rules += "".join(f'{grant} = ["{app}.*"]\n' for grant in name.split("-") if grant != "admin")
+            rules += "".join(f"{grant} = {kinds}\n" for grant in name.split("-") if grant != "admin")
         self.work_token: str = tokens["work"]
         self.submit_token: str = tokens["submit"]
         self.workflow_token: str = tokens["work-submit"]

@@ -1,4 +1,4 @@
-"""The records that the steps in `apps/workflows.py` append to a shared file, in the order of their calls."""
+"""The records that the steps in `apps/marking.py` append to a shared file, in the order of their calls."""
 
 import json
 from collections import defaultdict

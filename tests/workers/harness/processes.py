@@ -137,6 +137,12 @@ class Process:
     def output(self) -> str:
         return self.log.read_text(errors="replace")
 
+    def finish(self, timeout_s: float = DEADLINE_S) -> str:
+        """Waits for a successful exit, and returns the output."""
+        if code := self.child.wait(timeout_s):
+            raise RuntimeError(f"exit code {code}:\n{self.output()[-4000:]}")
+        return self.output()
+
     def until(self, what: str, probe: Callable[[], T | None]) -> T:
         """Polls like `poll`, but fails immediately if the process exits."""
 

@@ -26,6 +26,8 @@ class Proxy:
 
     def __init__(self, upstream_port: int, drop: Callable[[bytes], bool] = lambda _: False) -> None:
         self.dropped = 0
+        # The size of all forwarded requests and responses, with their heads.
+        self.forwarded_bytes = 0
         self.body_bytes_max = math.inf
         # Changes the body of each response. None replaces the response with status 504.
         self.rewrite: Callable[[bytes], bytes | None] = lambda body: body
@@ -81,6 +83,7 @@ class Proxy:
                 while await reader.read(1 << 16):
                     pass
                 return
+            self.forwarded_bytes += len(data)
             writer.write(data)
             await writer.drain()
 
@@ -94,6 +97,7 @@ class Proxy:
             if (changed := self.rewrite(body)) is None:
                 writer.write(TIMED_OUT)
             else:
+                self.forwarded_bytes += len(head) + len(changed)
                 writer.write(CONTENT_LENGTH.sub(b"content-length: %d" % len(changed), head) + changed)
             await writer.drain()
 

@@ -18,6 +18,7 @@ from .records import Execution, Records
 
 CLIENTS = ROOT / "clients"
 NPM_PACKAGE = CLIENTS / "typescript"
+EXAMPLES = ROOT / "examples/workflows"
 
 SDKS = ("python", "typescript")
 PROCESS_POOL = "process-pool"
@@ -62,10 +63,11 @@ def group(*members: Plan) -> Plan:
 class ClientError(Exception):
     """An exception that an SDK's client raised. `name` is its class."""
 
-    def __init__(self, fields: Mapping[str, str]) -> None:
+    def __init__(self, fields: Mapping[str, Any]) -> None:
         super().__init__(fields)
         self.name = fields["name"]
         self.state = fields.get("state")
+        self.status = fields.get("status")
         self.type = fields.get("type")
         self.message = fields["message"]
         self.traceback = fields.get("traceback") or ""
@@ -148,12 +150,18 @@ class Client:
     def signal(self, task: str, name: str, value: object = None) -> None:
         self._call("signal", id=task, name=name, value=value)
 
+    def send(self, task: str, topic: str, value: object = None, key: str | None = None) -> None:
+        self._call("send", id=task, topic=topic, value=value, key=key)
+
+    def get(self, task: str, name: str, timeout_s: float = DEADLINE_S) -> Any:
+        return self._call("get", id=task, name=name, timeout=timeout_s)
+
     def _call(self, call: str, **fields: object) -> Any:
         return self.process.call({"app": self.app, "module": self.module, "call": call, **fields})
 
 
 class Project:
-    """A copy of `apps` in which both SDKs can be imported. Its processes are killed when `stack` closes."""
+    """A copy of `apps` and `EXAMPLES` that can import both SDKs. Closing `stack` kills its processes."""
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path, clients: Path = CLIENTS) -> None:
         """`clients` contains the SDKs to use."""
@@ -161,6 +169,9 @@ class Project:
         self._clients = clients
         self.directory = directory / "apps"
         shutil.copytree(ROOT / "tests/workers/apps", self.directory)
+        for sdk in SDKS:
+            ignored = shutil.ignore_patterns(".*", "__pycache__", "calls.jsonl", "node_modules", "package*")
+            shutil.copytree(EXAMPLES / sdk, self.directory, ignore=ignored, dirs_exist_ok=True)
         (self.directory / "node_modules").mkdir()
         (self.directory / "node_modules/taskd-worker").symlink_to(clients / "typescript")
         self.records = Records(self.directory / "records")
@@ -202,6 +213,14 @@ class Project:
         return run(
             [interpreter, self.directory / file], cwd or self.directory, self._environment(url, "") | env
         )
+
+    def program(self, sdk: str, module: str, url: str, *args: str) -> Process:
+        """Starts an SDK's variant of a module."""
+        command = [sys.executable, f"{module}.py"] if sdk == "python" else ["node", f"{module}.mjs"]
+        log = self.directory / f"{sdk}-{module}-{next(self._numbers)}.log"
+        process = Process([*command, *args], log, env=self._environment(url, ""))
+        self.stack.callback(process.close)
+        return process
 
     def started(self, task: str, count: int = 1) -> Execution:
         """Waits until a task's handler has been called `count` times, and returns that call."""

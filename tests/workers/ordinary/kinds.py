@@ -20,6 +20,8 @@ from . import ledger, shop
 # The deadline of each wait. It exceeds the longest backoff of a suspended workflow.
 WITHIN_S = 90
 FIRST_TO_LAST = ["first", "start", "end", "last"]
+# The first messages of a conversation. It restarts after the second, and waits after the third.
+BEFORE_OPERATION = ["one", "two", "pause", "four", "five"]
 
 
 class Kind(NamedTuple):
@@ -153,6 +155,29 @@ def finish_waiting(subject: str, id: str) -> None:
     finishes("first", "signalled")(subject, id)
 
 
+def begin_conversation(subject: str) -> str:
+    handle = shop.conversation.submit(subject, 0)
+    for text in BEFORE_OPERATION:
+        handle.send("inbox", text, key=text)
+    wait_for(subject, "pause")
+    return handle.id
+
+
+def finish_conversation(subject: str, id: str) -> None:
+    """Repeats the earlier messages, whose keys must still be known, and then sends the others."""
+    handle, texts = shop.conversation.handle(id), [*BEFORE_OPERATION, "six", "seven"]
+    expect(
+        "published value before the signal", handle.get("received", timeout=WITHIN_S), texts.index("pause")
+    )
+    for text in texts:
+        handle.send("inbox", text, key=text)
+    handle.send("inbox", None)
+    handle.signal("continue")
+    expect("result", handle.result(WITHIN_S), len(texts))
+    expect("effects", ledger.events(subject), texts)
+    expect("published value", handle.get("received", timeout=WITHIN_S), len(texts))
+
+
 def begin_suspended(subject: str) -> str:
     id = reaches("first", shop.suspended.step)(subject)
     poll("the suspension", lambda: "a bug" in taskd("task", "why", id)["reason"], WITHIN_S)
@@ -234,6 +259,7 @@ KINDS = [
     Kind("workflow-asleep", reaches("first", shop.asleep.step), finishes("first", "last")),
     Kind("workflow-waiting", reaches("first", shop.waiting.step), finish_waiting),
     Kind("workflow-suspended", begin_suspended, finish_suspended),
+    Kind("conversation", begin_conversation, finish_conversation, 5),
     Kind("idempotency-key", reaches("charged", keyed), finish_key),
     Kind("future-rows", begin_future_rows, finish_future_rows),
     Kind("orders", count_orders, finish_orders),

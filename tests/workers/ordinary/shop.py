@@ -91,6 +91,21 @@ def waiting(flow: Flow, subject: str) -> str:
 
 
 @app.workflow
+def conversation(flow: Flow, subject: str, received: int) -> int:
+    """Records two messages between restarts, until it receives None. Returns the number of messages."""
+    for _ in range(2):
+        flow.publish("received", received)
+        if (text := flow.receive(f"message-{received}", "inbox")) is None:
+            return received
+        flow.run(f"record-{received}", perform.step(subject, text))
+        received += 1
+        # The remaining messages are unread during the operation, and then pass through restarts.
+        if text == "pause":
+            flow.signal("continue")
+    flow.restart(subject, received)
+
+
+@app.workflow
 def suspended(flow: Flow, subject: str) -> str:
     flow.run("first", perform.step(subject, "first"))
     if not ledger.is_released(subject):

@@ -1,0 +1,48 @@
+"""Child workflows of both SDKs against three nodes."""
+
+import pytest
+from harness.marks import read_marks
+from harness.sdks import SDKS
+from harness.workflows import Site
+
+
+@pytest.fixture(params=SDKS)
+def site(request: pytest.FixtureRequest, conversations: dict[str, Site]) -> Site:
+    return conversations[request.param]
+
+
+def begin_child(site: Site) -> tuple[str, str, str]:
+    """Returns the IDs of a parent and of its child, which is in a long step, and their tag."""
+    id, tag = site.submit("parent", "holding", True)
+    site.wait_for_mark(tag, "hold")
+    return id, read_marks(site.project.directory)[tag][1].seen, tag
+
+
+def test_the_cancellation_of_a_parent_reaches_its_child(site: Site) -> None:
+    id, child, tag = begin_child(site)
+    site.client.cancel(id)
+    assert site.failure(id).state == "cancelled"
+    assert site.marks(tag) == ["before", "begin", "hold", "undo"]
+    assert site.failure(child).state == "cancelled"
+
+
+def test_the_cancellation_of_a_child_reaches_its_parent(site: Site) -> None:
+    id, child, tag = begin_child(site)
+    site.client.cancel(child)
+    assert site.client.result(id) == "cancelled"
+    assert site.marks(tag) == ["before", "begin", "hold", "undo"]
+
+
+def test_a_retry_resumes_the_failed_child(site: Site) -> None:
+    id, tag = site.submit("parent", "shipment", False)
+    assert site.failure(id).message == "step child failed: step label failed: the carrier is down"
+    site.release(tag)
+    site.cli("task", "retry", id)
+    assert site.client.result(id) == "shipped"
+    assert site.marks(tag) == ["before", "pack", "label", "label", "ship"]
+
+
+def test_children_have_at_most_eight_levels(site: Site) -> None:
+    assert site.client.result(site.submit("nested", 8)[0]) == 8
+    id, _ = site.submit("nested", 9)
+    assert "8 levels" in site.failure(id).message
