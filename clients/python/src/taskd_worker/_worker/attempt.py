@@ -26,6 +26,8 @@ class Attempt:
         self.key = key
         self.kind: str = start["kind"]
         self.process = process
+        self.workflow: dict[str, Any] | None = start.get("workflow")
+        """The history that a decision replays."""
         self.started_ms = int(time.time() * 1000)
         self.progress_timeout: float = (start.get("progress_timeout_ms") or math.inf) / 1000
         self.progress_deadline = now + self.progress_timeout

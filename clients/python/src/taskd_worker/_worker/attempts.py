@@ -11,6 +11,7 @@ from . import channel, children
 from .attempt import STOP_REASONS, TIMEOUTS, Attempt, ended
 from .channel import Key, Message
 from .guard import clock
+from .histories import Histories, missing
 from .logs import log
 from .placement import Placement
 from .pool import Pool
@@ -32,10 +33,13 @@ _HINT = (
 class Attempts:
     """The attempts that are running in handler processes."""
 
-    def __init__(self, session: Session, pool: Pool, placement: Placement, kill_grace: float) -> None:
+    def __init__(
+        self, session: Session, pool: Pool, placement: Placement, histories: Histories, kill_grace: float
+    ) -> None:
         self._session = session
         self._pool = pool
         self._placement = placement
+        self._histories = histories
         self._kill_grace = kill_grace
         self._running: dict[Key, Attempt] = {}
         # For a killed process, the end of its attempts that were not asked to stop.
@@ -46,7 +50,7 @@ class Attempts:
     def start(self, starts: Iterable[dict[str, Any]], now: float) -> None:
         """Starts the attempts that have a process, and passes the current lease to the guards."""
         for start in starts:
-            self._placement.add(start, now)
+            self._accept(start, now)
         batches: dict[Process, list[dict[str, Any]]] = {}
         for key, start, process in self._placement.place(now):
             attempt = self._running[key] = Attempt(key, start, process, now)
@@ -185,6 +189,15 @@ class Attempts:
             kill_at = min(map(self._kill_at, tolerant), default=math.inf)
         return min(self._next_check, kill_at)
 
+    def _accept(self, start: dict[str, Any], now: float) -> None:
+        if not (state := start.get("workflow")):
+            self._placement.add(start, now)
+        elif whole := self._histories.complete(state):
+            self._placement.add({**start, "workflow": whole}, now)
+        else:
+            key = (start["attempt"]["task"], start["attempt"]["number"])
+            self._session.end(key, channel.encode_end(missing(state)))
+
     def _set_tolerance(self, attempt: Attempt, seconds: float) -> None:
         # An earlier attempt may have left code running, which must not benefit from the tolerance.
         if attempt.process.served == 1:
@@ -246,6 +259,10 @@ class Attempts:
         if attempt.outcome:
             attempt.process.stopping -= 1
         self._pool.vacate(attempt.process, attempt.key)
+        if attempt.workflow and "cursor" in attempt.workflow:
+            members = channel.encode_end(
+                self._histories.retain(attempt.workflow, channel.decode_end(members))
+            )
         self._session.end(attempt.key, members, attempt.started_ms)
         self._exit_if_drained(attempt.process)
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from .. import __version__, _json
 from .._duration import seconds
-from . import logs, outbox_commands, output
+from . import histories, logs, outbox_commands, output
 from .supervisor import Config, Supervisor
 
 # The limits of the worker protocol.
@@ -50,6 +50,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error(f"--processes times --concurrency must not exceed {_SLOTS_MAX}")
     if len(args.label) > _LABELS_MAX:
         parser.error(f"a worker can have at most {_LABELS_MAX} labels")
+    cache_bytes = os.environ.get("TASKD_WORKFLOW_CACHE_BYTES") or str(histories.DEFAULT_BYTES)
+    if not re.fullmatch(r"[0-9]{1,15}", cache_bytes):
+        parser.error(f"invalid TASKD_WORKFLOW_CACHE_BYTES {cache_bytes!r:.80}: expected a number of bytes")
+    args.cache_bytes = int(cache_bytes)
     # Until the supervisor handles signals, SIGTERM must also run the cleanup.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
@@ -88,8 +92,16 @@ def _run(args: argparse.Namespace) -> int:
             "log_level": args.log_level.upper(),
             "dev_url": node.url if node else None,
         }
-        timeouts = args.shutdown_timeout, args.kill_grace
-        config = Config(args.processes, _name(args), dict(args.label), *timeouts, child, not args.no_relay)
+        config = Config(
+            processes=args.processes,
+            name=_name(args),
+            labels=dict(args.label),
+            shutdown_timeout=args.shutdown_timeout,
+            kill_grace=args.kill_grace,
+            cache_bytes=args.cache_bytes,
+            child=child,
+            relay=not args.no_relay,
+        )
         return Supervisor(config, node.process if node else None).run()
 
 

@@ -19,6 +19,7 @@ from .._http import Response
 from .attempts import Attempts
 from .channel import Message
 from .guard import CLOCK_CHECK_SECONDS, clock
+from .histories import Histories
 from .link import Link
 from .logs import log
 from .placement import Placement
@@ -51,6 +52,8 @@ class Config:
     labels: Mapping[str, str]
     shutdown_timeout: float
     kill_grace: float
+    cache_bytes: int
+    """The memory for the histories of workflows."""
     child: dict[str, Any]
     """The configuration of the handler processes."""
     relay: bool = True
@@ -66,7 +69,8 @@ class Supervisor:
         self._pool = Pool(self._selector, config.processes, config.child, self._on_message, self._on_exit)
         self._pool.exit_seconds = _EXIT_SECONDS
         self._placement = Placement(self._session, self._pool)
-        self._attempts = Attempts(self._session, self._pool, self._placement, config.kill_grace)
+        histories = Histories(config.cache_bytes)
+        self._attempts = Attempts(self._session, self._pool, self._placement, histories, config.kill_grace)
         self._schedules: Schedules | None = None
         self._relay = RelayProcess(config.child, config.name)
         # Under `nohup`, the worker outlives its terminal.
