@@ -3,19 +3,20 @@
 import asyncio
 import os
 from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
 
 import django
 import pytest
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 from django.core import checks
 from django.db import connection, transaction
-from django.test import override_settings
+from django.test import TestCase, override_settings
 from django.utils import timezone
 from processes import WORKER, Dev, Worker, environment, until
-from taskd_worker import App, TaskFailed, _django_db
+from taskd_worker import App, TaskFailed, Testing, _django_db
 
 os.environ["DJANGO_SETTINGS_MODULE"] = "mailer.settings"
 django.setup()
@@ -200,3 +201,60 @@ def test_the_edition_selects_defaults() -> None:
     assert (backend._app()._typed, backend._app()._capture_logs, list(backend.check())) == (True, False, [])
     (problem,) = configured(EDITION="5").check()
     assert (problem.id, "unknown edition '5'" in problem.msg) == ("taskd.E003", True)
+
+
+@contextmanager
+def edition(**options: object) -> Iterator[Testing]:
+    backend = {"BACKEND": "taskd_worker.django.TaskdBackend", "OPTIONS": {"EDITION": "0.5", **options}}
+    with override_settings(TASKS={"default": backend}), get_app().testing(eager=False) as testing:
+        yield testing
+    connection.close()
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_edition_enqueues_on_commit(
+    is_async: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    enqueue = async_to_sync(tasks.send.aenqueue) if is_async else tasks.send.enqueue
+    announced = []
+
+    def receiver(task_result: Any, **_: object) -> None:
+        announced.append(task_result.id)
+
+    signals.task_enqueued.connect(receiver)
+    with edition() as testing:
+        ids = [enqueue("outside").id]
+        with transaction.atomic():
+            ids.append(enqueue("committed").id)
+            with suppress(KeyError), transaction.atomic():
+                enqueue("rolled back")
+                raise KeyError
+            with pytest.raises(ValueError, match="too large"):
+                enqueue("x" * 262144)
+            assert [task.id for task in testing.submitted] == announced == ids[:1]
+        assert [task.id for task in testing.submitted] == announced == ids
+
+
+def test_a_commit_resolves_a_key_to_the_existing_task(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with edition() as testing:
+        with transaction.atomic():
+            results = [using(tasks.send, key="7").enqueue("ada") for _ in range(2)]
+        assert [result.id for result in results] == [task.id for task in testing.submitted] * 2
+
+
+def test_the_option_and_a_test_case_enqueue_immediately(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with edition(ENQUEUE_ON_COMMIT=False) as testing, transaction.atomic():
+        assert tasks.send.enqueue("ada").id == testing.submitted[0].id
+    with edition() as testing:
+        blocks = TestCase._enter_atomics()
+        try:
+            assert tasks.send.enqueue("ada").id == testing.submitted[0].id
+        finally:
+            TestCase._rollback_atomics(blocks)

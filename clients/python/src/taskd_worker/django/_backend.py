@@ -30,8 +30,8 @@ from .._errors import RequestError
 from .._kinds import KIND
 from .._options import Spec
 from .._outbox import WINDOW, Outbox
-from .._transport import Operation, Request
-from . import _outbox
+from .._transport import Operation, Request, Transport
+from . import _commit, _outbox
 from ._compat import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
 from ._definition import definition_of, overrides_of, signature_of
 from ._result import TaskResult, set_return_value
@@ -47,6 +47,7 @@ _OPTIONS = (
     "TASK_OPTIONS",
     "TYPED",
     "CAPTURE_LOGS",
+    "ENQUEUE_ON_COMMIT",
     "OUTBOX",
     "OUTBOX_WINDOW",
 )
@@ -90,12 +91,16 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             raise InvalidTask(_invalid_kind(kind))
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        result = self._app()._transport.run(self._enqueue(task, args, kwargs))
-        signals.task_enqueued.send(type(self), task_result=result)
+        transactions = _commit.open_transactions() if self._waits_for_commit() else []
+        result = self._app()._transport.run(self._enqueue(task, args, kwargs, transactions))
+        _commit.after(transactions, lambda: signals.task_enqueued.send(type(self), task_result=result))
         return result
 
     async def aenqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        transport, operation = self._app()._transport, self._enqueue(task, args, kwargs)
+        # Async code runs in a transaction if `async_to_sync` was called in an atomic block.
+        if self._waits_for_commit() and await sync_to_async(_commit.open_transactions)():
+            return await sync_to_async(self.enqueue)(task, args, kwargs)
+        transport, operation = self._app()._transport, self._enqueue(task, args, kwargs, [])
         result = await (sync_to_async(transport.run) if self._uses_outbox() else transport.arun)(operation)
         await signals.task_enqueued.asend(type(self), task_result=result)
         return result
@@ -144,6 +149,11 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         app = self._app()
         return app._outbox is not None and app._transport is app._client
 
+    def _waits_for_commit(self) -> bool:
+        is_enabled = self.options.get("ENQUEUE_ON_COMMIT", self._app()._defaults.enqueue_on_commit)
+        # A row of the outbox is already a part of the transaction.
+        return bool(is_enabled) and not self._uses_outbox()
+
     def _unsent(self, id: object) -> dict[str, Any] | None:
         if self._uses_outbox() and isinstance(id, str) and TASK_ID.fullmatch(id):
             return _outbox.unsent(self.options["OUTBOX"], id)
@@ -174,7 +184,10 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             options["rate_key"] = self._scope(path)
         return self._default_spec(task.queue_name, path).updated(defined, parameters).updated(options)
 
-    def _enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Operation[Any]:
+    def _enqueue(
+        self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any], transactions: Sequence[Any]
+    ) -> Operation[Any]:
+        """Returns the result. With `transactions`, the task is validated now and submitted after them."""
         self.validate_task(task)
         path, app = task.module_path, self._app()
         signature = signature_of(task, app._typed)
@@ -192,10 +205,15 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         payload = _json.dumps({"args": [path, *args], "kwargs": kwargs, "enqueued_ms": now_ms})[1:-1]
         call = _submit.Call(app, spec, fields, payload, False)
         if app._outbox and self._uses_outbox():
-            handle, _ = app._outbox._add(connections[self.options["OUTBOX"]], call)
+            id = app._outbox._add(connections[self.options["OUTBOX"]], call)[0].id
+        elif transactions:
+            id, request = _submit.request_of(call)
         else:
-            handle = yield from _submit.one(app._transport, call)
-        return self._result(task, handle.id, "READY", args, kwargs, enqueued_at=from_ms(now_ms))
+            id = (yield from _submit.one(app._transport, call)).id
+        result = self._result(task, id, "READY", args, kwargs, enqueued_at=from_ms(now_ms))
+        if transactions:
+            _commit.after(transactions, functools.partial(_submit_committed, app._transport, request, result))
+        return result
 
     def _get_result(self, id: object, unsent: dict[str, Any] | None) -> Operation[Any]:
         missing = exceptions.TaskResultDoesNotExist(id)
@@ -276,6 +294,11 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         if issubclass(type(task), base.Task):
             return task
         raise LookupError(f"{path!r:.200} is not a function that is decorated with @task")
+
+
+def _submit_committed(transport: Transport, request: Request, result: Any) -> None:
+    # With `key` or `unique`, the submission can return another task.
+    object.__setattr__(result, "id", transport.request(request)["id"])
 
 
 def from_ms(time_ms: int | None) -> datetime | None:
