@@ -85,6 +85,7 @@ class _Attempt:
         self._name = context.kind
         self._retry = RETRY_ALL
         self._is_test = app._transport is not app._client
+        self._has_span = app._defaults.spans and _trace.is_available()
         self._scope: AbstractContextManager[None] | None = None
         # In a test, closing a connection would abort the transaction of the test case.
         self.cleans_connections = not self._is_test and _django_db.is_used()
@@ -124,7 +125,9 @@ class _Attempt:
 
     def hook_stack(self) -> AbstractContextManager[ExitStack | None]:
         """Returns the stack for `enter_hooks`. An empty one would be a noticeable part of a short task."""
-        is_needed = self.cleans_connections or self._context.traceparent or self._app._task_hooks
+        is_needed = (
+            self.cleans_connections or self._context.traceparent or self._has_span or self._app._task_hooks
+        )
         return ExitStack() if is_needed else _NO_HOOKS
 
     def enter_hooks(self, stack: ExitStack, cleanup: AbstractContextManager[None]) -> None:
@@ -133,6 +136,8 @@ class _Attempt:
             stack.enter_context(cleanup)
         if context.traceparent and (span := _trace.remote_span(context.traceparent)):
             stack.enter_context(span)
+        if self._has_span:
+            stack.enter_context(_trace.attempt_span(context, self._name))
         for hook in self._app._task_hooks:
             stack.enter_context(hook(context))
 

@@ -18,7 +18,7 @@ from contextlib import suppress
 from types import FrameType
 from typing import Any
 
-from .. import _execution
+from .. import _execution, _trace
 from .._app import App
 from .._backoff import Backoff
 from .._context import Context
@@ -78,6 +78,8 @@ class Executor(ABC):
                 self._call_hook(hook)
             except BaseException:  # noqa: BLE001 - the other hooks must still run
                 logger().exception("a shutdown hook failed")
+        if self._app._defaults.spans:
+            _trace.flush()
 
     @abstractmethod
     def _await(self, awaitable: Awaitable[object]) -> None:
