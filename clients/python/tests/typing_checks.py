@@ -1,6 +1,7 @@
 """Checked by mypy, and never executed. An ignore comment that is not needed is an error."""
 
 from collections.abc import Iterator
+from datetime import datetime
 
 from taskd_worker import App, Context, Flow, Handle, chain, group
 from typing_extensions import assert_type
@@ -31,7 +32,14 @@ def total(flow: Flow, count: int) -> int:
     assert_type(flow.first(sums).result(), int)
     flow.first([flow.start_sleep("limit", "1d"), *sums])
     flow.cleanup("undo", add.step(0, 0), on="never")  # type: ignore[arg-type]
+    assert_type(flow.now(), datetime)
     return sum(flow.all(sums))
+
+
+@app.workflow
+def endless(flow: Flow) -> int:
+    assert_type(flow.run("child", total.step(3)), int)
+    flow.restart()
 
 
 async def main() -> None:

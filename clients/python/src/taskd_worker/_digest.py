@@ -3,7 +3,6 @@
 import dataclasses
 import json
 import zlib
-from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any
 
@@ -11,10 +10,10 @@ from . import _results
 from ._errors import Fail
 
 
-def of_arguments(args: Sequence[Any], kwargs: Mapping[str, Any]) -> int | None:
+def of(arguments: object) -> int | None:
     """Returns a 32-bit digest that ignores the order of keys and sets, or None if there is no stable one."""
     try:
-        return zlib.crc32(_canonical([args, kwargs]).encode())
+        return zlib.crc32(_canonical(arguments).encode())
     except (Fail, TypeError, ValueError, RecursionError):
         return None
 

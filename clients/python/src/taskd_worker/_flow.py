@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import Any, Generic, Literal, NoReturn, TypeVar
 
-from . import _json, _trace
+from . import _digest, _json, _trace
 from ._decision import check_size
 from ._duration import Duration, milliseconds
 from ._graph import Step
@@ -17,6 +17,9 @@ from ._submit import Call
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
+
+# Larger arguments are compared only until a replay has seen the step's outcome, because a digest takes time.
+_ALWAYS_COMPARED_BYTES_MAX = 1024
 
 _EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
@@ -68,13 +71,10 @@ class Flow:
             if replay.claim(name, call.spec.kind):
                 if "workflow" in call.spec.values:
                     replay.require_upgrade("child workflows")
-                digest = {} if call.digest is None else {"digest": call.digest}
-                replay.add("steps", {"name": name, "task": _document(name, call), **digest})
-            elif (
-                call.digest is not None
-                and replay.history.steps[name].get("digest", call.digest) != call.digest
-            ):
-                replay.audit.report_changed(name)
+                entry = {"name": name, "task": _document(name, call), "digest": _digest.of(call.original)}
+                replay.add("steps", {field: value for field, value in entry.items() if value is not None})
+            else:
+                self._compare_arguments(name, call)
         replay.required.add(name)
         return Pending(replay, name, call.decode_result)
 
@@ -183,6 +183,14 @@ class Flow:
         with self._replay:
             check_step_name(name)
             self._replay.audit.reach(name)
+
+    def _compare_arguments(self, name: str, call: Call) -> None:
+        history = self._replay.history
+        recorded = history.steps[name].get("digest")
+        if recorded is None or (len(call.arguments) > _ALWAYS_COMPARED_BYTES_MAX and history.was_seen(name)):
+            return
+        if _digest.of(call.original) not in (recorded, None):
+            self._replay.audit.report_changed(name)
 
     def _start_receive(self, name: str, topic: str, timeout: Duration | None) -> Pending[Any]:
         with self._replay:

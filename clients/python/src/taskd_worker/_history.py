@@ -38,8 +38,11 @@ class History:
     def consume(self, name: str) -> None:
         self.consumed.add(name)
         self.now_ms = max(self.now_ms, self.steps[name].get("finished_ms", 0))
-        if self.finished[name] >= self._seen:
-            self.is_repeating = False
+        self.is_repeating = self.is_repeating and self.was_seen(name)
+
+    def was_seen(self, name: str) -> bool:
+        """Returns true if the step had already finished in the previous decision's history."""
+        return self.finished.get(name, self._seen) < self._seen
 
     def has_failed(self, name: str) -> bool:
         return bool(self.steps[name]["state"] != "succeeded")

@@ -38,8 +38,8 @@ class Call(NamedTuple):
     """The members of the payload's JSON object."""
     piped: bool
     decode_result: Callable[[Any], Any] | None = None
-    digest: int | None = None
-    """The digest of the arguments, if the call was created in a workflow function."""
+    original: object = None
+    """The arguments before their encoding."""
 
     def members(self, traceparent: str | None, passing: str | None = None, *, hooks: bool = True) -> str:
         """Returns `all_fields` together with the payload. Raises `ValueError` if that is too large."""

@@ -7,7 +7,7 @@ import functools
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from . import _digest, _json, _kinds, _payload, _submit
+from . import _json, _kinds, _payload, _submit
 from ._context import Context
 from ._graph import Group, Step
 from ._handle import Handle
@@ -118,8 +118,9 @@ class Task(Handler, Generic[P, R]):
         arguments = f'"args":{_json.dumps(plain_args)}'
         if plain_kwargs:
             arguments += f',"kwargs":{_json.dumps(plain_kwargs)}'
-        digest = _digest.of_arguments(args, kwargs) if replaying.get() else None
-        return _submit.Call(self._app, spec, fields, arguments, piped, signature.decode_result, digest)
+        return _submit.Call(
+            self._app, spec, fields, arguments, piped, signature.decode_result, (args, kwargs)
+        )
 
     def _prepare(self, context: Context) -> Invocation:
         payload = _payload.read(context)
