@@ -2,18 +2,22 @@
 
 import asyncio
 import itertools
+import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import date, datetime, timedelta, timezone
+from pathlib import Path
 from typing import Any
 
 import pytest
+from processes import Dev
 from taskd_worker import (
     App,
     Fail,
     Flow,
     Handle,
     MessageTimeout,
+    Outbox,
     RequestError,
     ResultExpired,
     TaskdError,
@@ -77,7 +81,7 @@ def test_messages_arrive_in_order_and_once_per_key() -> None:
 
 
 def test_unread_messages_are_bounded_and_reported(caplog: pytest.LogCaptureFixture) -> None:
-    handle = start(lambda flow: [flow.signal("go"), flow.receive("one", "t"), flow.signal("end")])
+    handle = start(lambda flow: [flow.signal("go"), flow.receive("one", "t"), flow.receive("two", "end")])
     for number in range(1000):
         handle.send("t", number)
     with pytest.raises(RequestError) as raised:
@@ -85,7 +89,7 @@ def test_unread_messages_are_bounded_and_reported(caplog: pytest.LogCaptureFixtu
     assert raised.value.status == 429
     handle.signal("go")
     handle.send("t", key="late")
-    handle.signal("end")
+    handle.send("end")
     assert handle.result() == [None, 0, None]
     assert "succeeded with 1000 unread messages" in caplog.text
 
@@ -179,6 +183,21 @@ def test_published_values_are_the_latest_and_outlast_the_workflow() -> None:
         handle.get("unknown")
 
 
+def test_a_workflow_in_the_outbox_has_published_nothing(dev: Dev, tmp_path: Path) -> None:
+    shop = App("unsent", url=dev.url)
+    outbox = Outbox(shop, lambda: sqlite3.connect(tmp_path / "shop.db", check_same_thread=False))
+    outbox.create_table()
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, connection:
+        handle = outbox.add(connection, shop.workflow(name="order")(lambda flow: None).step())
+    with pytest.raises(TimeoutError, match="to publish 'status'"):
+        handle.get("status", timeout=0.2)
+    handle.cancel()
+    with pytest.raises(TaskdError, match="state cancelled without publishing"):
+        handle.get("status")
+    with pytest.raises(RequestError, match="its outbox row is cancelled"):
+        handle.send("news")
+
+
 def test_the_time_follows_the_consumed_outcomes() -> None:
     def timed(flow: Flow) -> list[float]:
         began = flow.now()
@@ -202,8 +221,15 @@ def nested(flow: Flow, levels: int) -> date:
 
 def test_children_return_typed_results_up_to_a_depth() -> None:
     assert nested.submit(8).result() == date(2030, 1, 9)
-    with pytest.raises(RuntimeError, match=r"(?s)waits for child.*suspended.*at most 8 levels"):
+    with pytest.raises(RuntimeError, match=r"(?s)waits for child.*suspended.*maximum 8 levels"):
         nested.submit(9).result()
+
+
+def test_a_step_cannot_need_the_lock_of_an_ancestor() -> None:
+    child = define(lambda flow: flow.run("work", echo.using(lock="a").step(0)))
+    parent = define(lambda flow: flow.run("child", child.step()))
+    with pytest.raises(RuntimeError, match=r"suspended.*wait forever for the lock or limit a"):
+        parent.using(lock="a").submit().result()
 
 
 def test_a_cancellation_reaches_the_child_before_the_cleanups() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
 from ._errors import RequestError
@@ -63,9 +63,11 @@ class Inbox:
     def has_key(self, key: str) -> bool:
         return key in self._unread_keys or key in self._read_keys
 
-    def add_message(self, topic: str, text: str, key: str) -> None:
+    def require_room(self) -> None:
         if self.unread_count >= _MESSAGES_MAX:
             raise RequestError(f"the workflow has {_MESSAGES_MAX} unread messages: try again later", 429)
+
+    def add_message(self, topic: str, text: str, key: str) -> None:
         self._messages.setdefault(topic, deque()).append(Event(next(self.sequence), text, key))
         self._unread_keys.add(key)
 
@@ -155,13 +157,17 @@ class Journal:
         if name in self._inbox.signals and self.unfinished.get(name, {}).get("kind") == "signal":
             self._deliver(name, self._inbox.signals[name])
 
-    def satisfy(self, mode: str, names: Sequence[str]) -> bool:
+    def receivers(self, names: Collection[str]) -> dict[str, str]:
+        """Returns the topic of each unfinished step in `names` that has one, oldest step first."""
+        return {
+            name: self._topics[name] for name in self.unfinished if name in self._topics and name in names
+        }
+
+    def satisfy(self, mode: str, names: Collection[str]) -> bool:
         """Delivers the messages that a decision waits for, and returns true if its wait is over."""
         while not (all if mode == "all" else any)(name in self.finished for name in names):
             oldest = self._inbox.oldest_messages()
-            receivers = [
-                name for name in names if name in self.unfinished and self._topics.get(name) in oldest
-            ]
+            receivers = [name for name, topic in self.receivers(names).items() if topic in oldest]
             if not receivers:
                 return False
             name = min(receivers, key=lambda name: oldest[self._topics[name]])

@@ -32,7 +32,8 @@ class Run:
         self.published: dict[str, str] = {}
         self._queue = queue
         self._record = record
-        self._depth: int = record.spec.get("depth", 0)
+        # The specifications of the workflow's ancestors and of the workflow itself.
+        self._lineage: list[dict[str, Any]] = [*record.spec.get("ancestors", ()), record.spec]
         self._decision_spec = {name: value for name, value in record.spec.items() if name in _INHERITED}
         self._inbox = Inbox()
         self._journal = Journal(self._inbox, lambda: queue.now_ms)
@@ -78,6 +79,9 @@ class Run:
             return
         if self._record.is_finished or (self._outcome and not self._restart):
             raise RequestError(f"the workflow {self._record.id} accepts no more messages", 409)
+        awaited = [name for names in (self._wait or {}).values() for name in names]
+        if topic not in self._journal.receivers(awaited).values():
+            self._inbox.require_room()
         self._inbox.add_message(topic, _json.dumps(value), key)
         self._resume()
 
@@ -157,10 +161,10 @@ class Run:
     def _problem_of(self, decision: dict[str, Any]) -> str:
         """Returns the reason why the cluster would reject a decision, or an empty string."""
         tasks = [step.get("task", {}) for step in decision.get("steps", ())]
-        if held := _keys(self._record.spec).intersection(key for task in tasks for key in _keys(task)):
+        if held := _keys(self._lineage) & _keys(tasks):
             return f"a step would wait forever for the lock or limit {min(held)}, which its workflow holds"
-        if self._depth >= _DEPTH_MAX and any(task.get("workflow") for task in tasks):
-            return f"a workflow can have at most {_DEPTH_MAX} levels of children"
+        if len(self._lineage) > _DEPTH_MAX and any(task.get("workflow") for task in tasks):
+            return f"child workflows are nested too deeply (maximum {_DEPTH_MAX} levels)"
         # The replay does not know the values that were published before a restart.
         published = {**self.published, **decision.get("published", {})}
         return published_problem(len(published), sum(len(text.encode()) for text in published.values())) or ""
@@ -176,7 +180,7 @@ class Run:
                 self._resume()
 
         if task := step.get("task"):
-            self._submit(name, {**task, "depth": self._depth + 1}, finish)
+            self._submit(name, {**task, "ancestors": self._lineage}, finish)
         elif "sleep_ms" in step:
             self._queue.set_timer(step["sleep_ms"], lambda: finish({"state": "succeeded"}))
         elif "timeout_ms" in step:
@@ -231,5 +235,5 @@ def _after_cleanups(outcome: Outcome, errors: list[dict[str, Any]]) -> Outcome:
     return {"state": state, "error": {**own, "message": "; ".join([*messages, own["message"]])}}
 
 
-def _keys(spec: dict[str, Any]) -> set[str]:
-    return {*spec.get("lock", ()), *spec.get("limit", ())}
+def _keys(specs: list[dict[str, Any]]) -> set[str]:
+    return {key for spec in specs for key in (*spec.get("lock", ()), *spec.get("limit", ()))}
