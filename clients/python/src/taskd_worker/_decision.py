@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from collections import defaultdict, deque
 from typing import Any, Literal
 
 from . import _json
@@ -21,6 +23,9 @@ _ADDITIONS_BYTES_MAX = 700 * 1024
 # The additional room for the SDK's own values: the winners of races and the exceeded limits.
 _RESERVE_BYTES = 128 * 1024
 
+# The numbered values that record exceeded limits. The TypeScript SDK uses the same form.
+_REJECTION_PREFIX = "taskd:limit:"
+
 UPGRADE_HINT = "upgrade all nodes to taskd 0.5, and run `taskd cluster finish-upgrade`"
 
 
@@ -30,7 +35,7 @@ class Exceeded(Exception):
     def __init__(self, message: str, name: str | None = None, *, is_fatal: bool = False) -> None:
         super().__init__(message)
         self.name = name
-        """The name of the rejected step, cleanup or value."""
+        """The name that the request has claimed, if any."""
         self.is_fatal = is_fatal
         """True if the error fails the workflow instead of suspending it, unless the function catches it."""
 
@@ -45,6 +50,13 @@ class Decision:
         self._count = len(history.kinds)
         self._added_bytes = 0
         self._published_bytes: dict[str, int] = {}
+        self._rejection_count = 0
+        # The messages of the recorded rejections that the replay has yet to repeat, by name.
+        self._rejections: defaultdict[str, deque[str]] = defaultdict(deque)
+        while text := self.values.get(f"{_REJECTION_PREFIX}{self._rejection_count}"):
+            name, message = json.loads(text)
+            self._rejections[name].append(message)
+            self._rejection_count += 1
 
     def add(self, section: Literal["steps", "cleanups"], entry: dict[str, Any]) -> None:
         name = entry["name"]
@@ -70,6 +82,16 @@ class Decision:
         except Exceeded as error:
             raise ValueError(str(error)) from None
         self.values[name] = self.fields.setdefault("values", {})[name] = text
+
+    def record_rejection(self, name: str, message: str) -> None:
+        """Records an exceeded limit. A later replay could stay within it, because it adds fewer steps."""
+        self.record_internal(f"{_REJECTION_PREFIX}{self._rejection_count}", _json.dumps([name, message]))
+        self._rejection_count += 1
+
+    def repeat_rejection(self, name: str) -> None:
+        """Raises `Exceeded` if an earlier replay has recorded that for this use of `name`."""
+        if messages := self._rejections.get(name):
+            raise Exceeded(messages.popleft())
 
     def publish(self, name: str, text: str) -> None:
         sizes = {**self._published_bytes, name: len(text.encode())}

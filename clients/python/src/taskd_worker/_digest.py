@@ -1,8 +1,8 @@
 """The digest by which a replay detects that the arguments of a step have changed."""
 
 import dataclasses
+import hashlib
 import json
-import zlib
 from collections.abc import Set as AbstractSet
 from typing import Any
 
@@ -13,7 +13,8 @@ from ._errors import Fail
 def of(arguments: object) -> int | None:
     """Returns a 32-bit digest that ignores the order of keys and sets, or None if there is no stable one."""
     try:
-        return zlib.crc32(_canonical(arguments).encode())
+        # The TypeScript SDK derives the same digest for the same JSON.
+        return int.from_bytes(hashlib.sha256(_canonical(arguments).encode()).digest()[:4], "big")
     except (Fail, TypeError, ValueError, RecursionError):
         return None
 
@@ -32,5 +33,5 @@ def _convert(value: Any) -> object:
 
 
 _canonical = json.JSONEncoder(
-    sort_keys=True, separators=(",", ":"), check_circular=False, default=_convert
+    sort_keys=True, ensure_ascii=False, separators=(",", ":"), check_circular=False, default=_convert
 ).encode

@@ -10,7 +10,6 @@ import hashlib
 import inspect
 import json
 import sys
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -55,8 +54,6 @@ class Replay:
         self._kind = kind
         self._defaults = defaults
         self._claimed: dict[str, str] = {}
-        # The number of times that each name has exceeded a limit.
-        self._rejections: Counter[str] = Counter()
         # The exceptions that fail the workflow unless they are caught, and the names of their steps.
         self._failures: list[tuple[Exception, str | None]] = []
         # The failed steps that the function has consumed since its last request, and those before it.
@@ -112,8 +109,7 @@ class Replay:
         check_step_name(name)
         if name in self._claimed:
             raise ValueError(f"the name {name!r} is used twice: in a loop, include the index in the name")
-        if message := self.history.values.get(self._rejection_record(name)):
-            raise Exceeded(json.loads(message), name)
+        self.decision.repeat_rejection(name)
         self._claimed[name] = kind
         self.audit.reach(name)
         self._handled |= self._recent_failures
@@ -161,7 +157,7 @@ class Replay:
     def wait_for_first(self, names: Sequence[str]) -> str:
         """Returns the winner of a race, or ends the replay."""
         # The TypeScript SDK derives the same name.
-        record = _internal_name("first", "\n".join(names))
+        record = "first:" + hashlib.sha256("\n".join(names).encode()).hexdigest()[:32]
         if record not in self.decision.values:
             unfinished = [name for name in names if name not in self.history.finished]
             signals = [name for name in unfinished if self._claimed[name] == "signal"]
@@ -265,17 +261,9 @@ class Replay:
             # The number of steps never decreases, so later replays raise the error without a record.
             self._failures.append((error, None))
         elif name is not None:
-            # A later replay could stay within the limit, for example because it adds fewer steps.
-            record = self._rejection_record(name)
-            if record not in self.decision.values:
-                with self:
-                    self.decision.record_internal(record, _json.dumps(message))
-            self._rejections[name] += 1
+            with self:
+                self.decision.record_rejection(name, message)
         raise error from None
-
-    def _rejection_record(self, name: str) -> str:
-        """Returns the name of the value that exists if the next use of `name` has exceeded a limit."""
-        return _internal_name("limit", f"{name}\n{self._rejections.get(name, 0)}")
 
     def _consume(self, name: str) -> None:
         self.history.consume(name)
@@ -315,10 +303,6 @@ class Replay:
         if self._suspensions > _SUSPENSIONS_MAX:
             _leave_except_clause()
         raise _Suspended
-
-
-def _internal_name(prefix: str, text: str) -> str:
-    return f"{prefix}:{hashlib.sha256(text.encode()).hexdigest()[:32]}"
 
 
 def not_async(kind: str) -> str:
