@@ -39,7 +39,7 @@ class Call(NamedTuple):
     piped: bool
     decode_result: Callable[[Any], Any] | None = None
     original: object = None
-    """The arguments before their encoding."""
+    """The arguments before their encoding. Any keyword arguments are the last one."""
 
     def members(self, traceparent: str | None, passing: str | None = None, *, hooks: bool = True) -> str:
         """Returns `all_fields` together with the payload. Raises `ValueError` if that is too large."""

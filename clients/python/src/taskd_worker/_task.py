@@ -118,9 +118,8 @@ class Task(Handler, Generic[P, R]):
         arguments = f'"args":{_json.dumps(plain_args)}'
         if plain_kwargs:
             arguments += f',"kwargs":{_json.dumps(plain_kwargs)}'
-        return _submit.Call(
-            self._app, spec, fields, arguments, piped, signature.decode_result, (args, kwargs)
-        )
+        original = (*args, kwargs) if kwargs else args
+        return _submit.Call(self._app, spec, fields, arguments, piped, signature.decode_result, original)
 
     def _prepare(self, context: Context) -> Invocation:
         payload = _payload.read(context)
