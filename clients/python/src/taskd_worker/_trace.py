@@ -55,7 +55,7 @@ def attempt_span(context: Context, name: str) -> Iterator[None]:
         "messaging.message.id": context.id,
         "taskd.attempt": context.attempt,
     }
-    with trace.get_tracer("taskd_worker").start_as_current_span(
+    with trace.get_tracer("taskd-worker").start_as_current_span(
         name,
         kind=trace.SpanKind.CONSUMER,
         attributes=attributes,
