@@ -224,6 +224,7 @@ export class App {
 
   /** @internal */
   [RUNTIME](): Runtime {
+    const environment = { client: this.#client, hooks: this.#aroundHooks, defaults: this.#defaults };
     return {
       outbox: this.#outbox,
       describe: () => ({
@@ -256,7 +257,7 @@ export class App {
       current: () => currentAttempt.getStore()?.start,
       execute: (start, controls) => {
         const definition = this.#definitions.get(start.kind);
-        if (definition) return execute(definition, this.#client.codec, this.#aroundHooks, start, controls);
+        if (definition) return execute(definition, environment, start, controls);
         const message = `the app ${this.name} does not define ${start.kind}`;
         return Promise.resolve({
           outcome: "declined",
@@ -276,7 +277,6 @@ export class App {
       retryOn,
       onLost: defaults.onLost,
       version,
-      isStrict: this.#defaults.strictReplay,
     };
     const task = createTask(this.#client, definition, defaults, (callback) => this.#register(callback));
     this.#register(definition);

@@ -2,7 +2,7 @@ import type { Codec } from "./codec.js";
 import { RequestError } from "./errors.js";
 import type { Status } from "./handle.js";
 import type { Json } from "./json.js";
-import type { NewRun, Payload, Submission, TaskResult } from "./protocol.js";
+import type { NewRun, Payload, Published, Submission, TaskResult } from "./protocol.js";
 
 /** The destination of an app's requests: a cluster, or the test mode. */
 export interface Backend {
@@ -23,6 +23,10 @@ export interface Backend {
   cancel(id: string, isStep?: boolean): Promise<void>;
   /** Sends a signal, whose value is JSON text. */
   signal(id: string, name: string, value: string): Promise<void>;
+  /** Sends a message, whose value is JSON text. */
+  send(id: string, topic: string, value: string, key: string): Promise<void>;
+  /** Reads a published value. With `waits`, it resolves only when the value exists or the workflow has finished. */
+  published(id: string, name: string, waits: boolean, signal: AbortSignal): Promise<Published>;
 }
 
 /** The parts of an app that its tasks and jobs use to submit. */
@@ -31,6 +35,11 @@ export interface Client {
   backend(): Backend;
   /** Runs the submit hooks. Returns `undefined` if they set no headers. */
   headers(kind: string): Record<string, Json> | undefined;
+}
+
+/** Returns true if a task or a workflow in this state has finished. */
+export function isFinal(state: string): boolean {
+  return ["succeeded", "cancelled", "failed", "timed_out", "lost", "dead"].includes(state);
 }
 
 /** Returns the outcome that represents a task that the backend does not know. */

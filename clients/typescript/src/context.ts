@@ -65,6 +65,24 @@ export interface Context {
 }
 
 /**
+ * The replay that the code of a workflow function belongs to.
+ *
+ * @internal
+ */
+export interface RunningReplay {
+  /** Ends the replay with an error, which the function cannot catch. */
+  abort(error: unknown): void;
+  /** Reports that the function calls a task directly. */
+  checkDirectCall(kind: string): void;
+  /** Returns `LimitExceeded` for an exceeded limit if the app has an edition, and otherwise `error`. */
+  convertLimit(error: unknown): unknown;
+  /** Replaces a combinator of `Promise`, such as `race`. */
+  combine(name: string, members: unknown): Promise<unknown>;
+  /** Returns true if a line of output repeats that of an earlier replay, and must not be written now. */
+  withholdLine(write: () => void): boolean;
+}
+
+/**
  * The running attempt. Its context is created on first use, because many handlers never need it.
  *
  * @internal
@@ -75,11 +93,7 @@ export const currentAttempt = new AsyncLocalStorage<
       traceparent: string | undefined;
       context(): Context;
       /** Set while a workflow function runs. */
-      replay?: {
-        abort(error: unknown): void;
-        race(race: unknown, members: readonly unknown[], isArray: boolean): void;
-        checkDirectCall(kind: string): void;
-      };
+      replay?: RunningReplay;
     }
   | undefined
 >();

@@ -63,8 +63,6 @@ export interface Definition {
   readonly isCallback?: boolean;
   /** Set if the handler is a workflow function, which receives a `Flow` before its arguments. */
   readonly version?: number;
-  /** True if a replay that may have a wrong result suspends the workflow, instead of causing a warning. */
-  readonly isStrict?: boolean;
   /** The kind of the task's failure callback. */
   failureKind?: string;
 }
@@ -78,10 +76,10 @@ export function checkName(what: string, name: unknown): void {
 }
 
 /** @internal */
-export function checkStepName(name: unknown): void {
+export function checkStepName(name: unknown, what = "name"): void {
   if (typeof name === "string" && /^[^\p{Cc}\p{Surrogate}]+$/u.test(name) && Buffer.byteLength(name) <= 128)
     return;
-  throw new TypeError(`invalid name ${JSON.stringify(name)}: expected 1 to 128 bytes of printable text`);
+  throw new TypeError(`invalid ${what} ${JSON.stringify(name)}: expected 1 to 128 bytes of printable text`);
 }
 
 /** @internal */

@@ -77,6 +77,24 @@ export class SignalTimeout extends TaskdError {
   }
 }
 
+/** A workflow did not receive a message within its timeout. */
+export class MessageTimeout extends TaskdError {
+  override name = "MessageTimeout";
+  /** The topic of the message. */
+  readonly topic: string;
+
+  /** @internal */
+  constructor(topic: string) {
+    super(`no message on the topic ${topic} arrived in time`);
+    this.topic = topic;
+  }
+}
+
+/** A request of a workflow function had no effect, because it would have exceeded a limit. Requires an edition. */
+export class LimitExceeded extends TaskdError {
+  override name = "LimitExceeded";
+}
+
 /** The task is unknown, or its result is no longer retained. */
 export class ResultExpired extends TaskdError {
   override name = "ResultExpired";

@@ -1,8 +1,10 @@
 // Runs one attempt. Handler processes and the test mode share this code.
 
+import type { Client } from "./backend.js";
 import { type Codec, encodeResult } from "./codec.js";
 import { type Context, currentAttempt, detached } from "./context.js";
 import { type Definition, isRetryable } from "./definition.js";
+import type { Defaults } from "./edition.js";
 import { describeError, Fail, messageOf, Retry, Snooze } from "./errors.js";
 import { Flow } from "./flow.js";
 import { clip, encode, type Json } from "./json.js";
@@ -15,9 +17,9 @@ import {
   type Report,
   type Start,
 } from "./protocol.js";
-import { Replay } from "./replay.js";
+import { Replay } from "./replay/replay.js";
 import { captureError, hasSentry, withScope } from "./sentry.js";
-import { withTraceparent } from "./trace.js";
+import { withSpan, withTraceparent } from "./trace.js";
 
 /** The delay of a decision that needs newer code, which another worker may already have. */
 const OLD_VERSION_DELAY_MS = 1000;
@@ -32,16 +34,32 @@ export interface Controls {
   report(report: Report): void;
 }
 
-/** Runs the hooks and the handler. Resolves when all of them have settled, and never rejects. */
+/**
+ * The parts of an app that all of its attempts use.
+ *
+ * @internal
+ */
+interface Environment {
+  readonly client: Client;
+  readonly hooks: readonly AroundHook[];
+  readonly defaults: Defaults;
+}
+
+/**
+ * Runs the hooks and the handler. Resolves when all of them have settled, and never rejects.
+ *
+ * @internal
+ */
 export function execute(
   definition: Definition,
-  codec: Codec | undefined,
-  hooks: readonly AroundHook[],
+  { client, hooks, defaults }: Environment,
   start: Start,
   controls: Controls,
 ): Promise<Outcome> {
-  const { kind, handler, retryOn, version, isStrict = false } = definition;
-  const replay = version && start.workflow ? new Replay(kind, start.workflow, version, isStrict) : undefined;
+  const { kind, handler, retryOn, version } = definition;
+  const { codec } = client;
+  const replay =
+    version && start.workflow ? new Replay(kind, start.workflow, version, defaults.strictReplay) : undefined;
   if (start.workflow && (start.workflow.version ?? 1) > (version ?? 0)) {
     const message = version
       ? `${kind} needs version ${start.workflow.version}, but this worker has ${version}`
@@ -69,7 +87,7 @@ export function execute(
   const invoke = replay
     ? () =>
         replay.decide(
-          () => handler(new Flow(replay, codec), ...args),
+          () => handler(new Flow(replay, client, definition), ...args),
           (result) => encodeResult(result, codec),
         )
     : () => handler(...args);
@@ -78,7 +96,7 @@ export function execute(
   const run = async (): Promise<Outcome> => {
     let hasReturned = false;
     try {
-      const result = await call();
+      const result = await (defaults.spans ? withSpan(start, call) : call());
       if (replay) return { outcome: "succeeded", decision: result as Decision };
       hasReturned = true;
       return { outcome: "succeeded", result: encodeResult(result, codec) };

@@ -2,19 +2,35 @@
 
 import { createHash } from "node:crypto";
 
+import type { Client } from "./backend.js";
 import { type Codec, decode, encodeValue } from "./codec.js";
-import { checkStepName } from "./definition.js";
-import { TooLarge } from "./json.js";
-import { type TaskDocument, VALUE_BYTES_MAX, WORKFLOW_PAYLOAD_BYTES_MAX } from "./protocol.js";
-import type { Replay } from "./replay.js";
-import { type Call, documentOf, singleTask, type Step } from "./steps.js";
+import { checkStepName, type Definition } from "./definition.js";
+import { OverLimit } from "./json.js";
+import {
+  OLD_STEP_PAYLOAD_BYTES_MAX,
+  PUBLISHED_BYTES_MAX,
+  type TaskDocument,
+  VALUE_BYTES_MAX,
+} from "./protocol.js";
+import { digestOf } from "./replay/digest.js";
+import type { Replay } from "./replay/replay.js";
+import { UPGRADE_HINT } from "./replay/timeline.js";
+import { type Call, documentOf, serializeArguments, singleTask, type Step } from "./steps.js";
 import { type Duration, milliseconds } from "./time.js";
 import { currentTraceparent } from "./trace.js";
 
 /** Ten years, the longest delay that the cluster accepts. */
 const DELAY_MS_MAX = 10 * 366 * 86_400_000;
 
-/** A step, a sleep or a wait for a signal that a workflow has started. */
+/** The options that can merge a task with another one, and their fields in the task schema. */
+const DEDUPLICATING_OPTIONS = {
+  key: "idempotency_key",
+  unique: "unique",
+  debounce: "debounce",
+  debounceMax: "debounce_max",
+};
+
+/** A step, a sleep, or a wait for a signal or a message that a workflow has started. */
 export interface Pending<R = unknown> {
   /** The name of the step. */
   readonly name: string;
@@ -31,42 +47,45 @@ export class Flow {
   /** The version of the code that started the workflow. */
   readonly version: number;
   readonly #replay: Replay;
-  readonly #codec: Codec | undefined;
+  readonly #client: Client;
+  readonly #definition: Definition;
   readonly #started = new Set<Pending>();
 
   /** @internal */
-  constructor(replay: Replay, codec: Codec | undefined) {
+  constructor(replay: Replay, client: Client, definition: Definition) {
     this.id = replay.id;
     this.version = replay.version;
     this.#replay = replay;
-    this.#codec = codec;
+    this.#client = client;
+    this.#definition = definition;
   }
 
-  /** Runs a task as a step, and resolves to its result. Rejects with `TaskFailed`. */
+  /** Runs a task or a child workflow as a step, and resolves to its result. Rejects with `TaskFailed`. */
   run<R>(name: string, step: Step<R>): Promise<R> {
-    return this.start(name, step).result();
+    return resultOf(() => this.start(name, step));
   }
 
-  /** Starts a task as a step without waiting for it. */
+  /** Starts a task or a child workflow as a step without waiting for it. */
   start<R>(name: string, step: Step<R>): Pending<R> {
-    const codec = this.#replay.attempt(() => {
+    const replay = this.#replay;
+    replay.attemptWithinLimits(name, () => {
       const call = singleCall(name, step);
-      if (this.#replay.claim(name, call.definition.kind))
-        this.#replay.addStep({ name, task: stepDocument(name, call) });
-      this.#replay.required.add(name);
-      return call.client.codec;
+      if (replay.claim(name, call.definition.kind))
+        replay.addStep({ name, task: this.#stepDocument(name, call), digest: digestOf(call.values) });
+      else replay.compareArguments(name, call.values);
+      replay.required.add(name);
     });
-    return this.#pending(name, codec);
+    return this.#pending(name, singleTask(step)?.client.codec);
   }
 
   /** Waits for a time, without occupying a worker. */
   sleep(name: string, duration: Duration): Promise<void> {
-    return this.startSleep(name, duration).result();
+    return resultOf(() => this.startSleep(name, duration));
   }
 
   /** Starts a sleep without waiting for it. */
   startSleep(name: string, duration: Duration): Pending<void> {
-    this.#replay.attempt(() => {
+    this.#replay.attemptWithinLimits(name, () => {
       if (this.#replay.claim(name, "sleep"))
         this.#replay.addStep({ name, sleep_ms: delayMs(duration, "duration") });
     });
@@ -75,58 +94,113 @@ export class Flow {
 
   /** Waits for a signal, which may already have arrived. Rejects with `SignalTimeout`, or with `TaskFailed` if the sender rejects it. */
   signal<T = unknown>(name: string, options: { timeout?: Duration | undefined } = {}): Promise<T> {
-    return this.startSignal<T>(name, options).result();
+    return resultOf(() => this.startSignal<T>(name, options));
   }
 
   /** Starts the wait for a signal without blocking the workflow. */
   startSignal<T = unknown>(name: string, options: { timeout?: Duration | undefined } = {}): Pending<T> {
-    this.#replay.attempt(() => {
-      if (Object.keys(options).some((option) => option !== "timeout") || typeof options !== "object")
-        throw new TypeError(`signal ${name}: expected options such as { timeout: "7d" }`);
-      if (!this.#replay.claim(name, "signal")) return;
-      const timeout_ms = options.timeout === undefined ? undefined : delayMs(options.timeout, "timeout");
-      this.#replay.addStep({ name, signal: true, timeout_ms });
+    const replay = this.#replay;
+    replay.attemptWithinLimits(name, () => {
+      checkWaitOptions(`signal ${name}`, options);
+      if (replay.claim(name, "signal"))
+        replay.addStep({ name, signal: true, timeout_ms: timeoutMs(options) });
+      replay.timeline.declareSignal(name);
     });
-    return this.#pending(name, this.#codec);
+    return this.#pending(name, this.#client.codec);
+  }
+
+  /** Waits for the oldest unread message on a topic, and resolves to its value. Rejects with `MessageTimeout`. */
+  receive<T = unknown>(
+    name: string,
+    topic: string,
+    options: { timeout?: Duration | undefined } = {},
+  ): Promise<T> {
+    return resultOf(() => this.#startReceive<T>(name, topic, options));
+  }
+
+  /** Starts the wait for a message, for use in `first`. It takes a message only while the workflow waits for it. */
+  startReceive<T = unknown>(name: string, topic: string): Pending<T> {
+    return this.#startReceive(name, topic, {});
   }
 
   /** Waits until all steps have finished. Resolves to their results, or rejects for the first one in the list that did not succeed. */
-  async all<P extends readonly Pending[] | []>(
-    steps: P,
-  ): Promise<{ -readonly [K in keyof P]: ResultOf<P[K]> }> {
-    const members = this.#members(steps);
-    await this.#replay.wait(
-      "all",
-      members.map(({ name }) => name),
-    );
-    const results: unknown[] = [];
-    for (const member of members) results.push(await member.result());
-    return results as { -readonly [K in keyof P]: ResultOf<P[K]> };
+  all<P extends readonly Pending[] | []>(steps: P): Promise<{ -readonly [K in keyof P]: ResultOf<P[K]> }> {
+    return this.#replay.branches.internal(async (branch) => {
+      const members = this.#members(steps);
+      await this.#replay.wait({ mode: "all", names: members.map(({ name }) => name), branch });
+      const results: unknown[] = [];
+      for (const member of members) results.push(await member.result());
+      return results as { -readonly [K in keyof P]: ResultOf<P[K]> };
+    });
   }
 
-  /** Resolves to the step that finishes first, even if it fails. The others run until the workflow ends. */
-  async first<P extends Pending>(steps: readonly P[]): Promise<P> {
+  /** Resolves to the step whose event arrives first, even if it is a failure. The others run until the workflow ends. */
+  first<P extends Pending>(steps: readonly P[]): Promise<P> {
     const replay = this.#replay;
-    const members = new Map(this.#members(steps).map((member) => [member.name, member]));
-    const names = [...members.keys()];
-    if (names.length === 0) replay.abort(new TypeError("flow.first() needs at least one step"));
-    for (const name of names) replay.required.delete(name);
-    // The Python SDK derives the same name.
-    const record = `first:${createHash("sha256").update(names.join("\n")).digest("hex").slice(0, 32)}`;
-    const winner = (): string => JSON.parse(replay.values.get(record) as string) as string;
-    await replay.wait("any", replay.values.has(record) ? [winner()] : names);
-    return replay.read(() => {
-      if (!replay.values.has(record)) replay.record(record, JSON.stringify(replay.earliest(members)));
-      return members.get(winner()) as P;
+    return replay.branches.internal(async (branch) => {
+      const members = new Map(this.#members(steps).map((member) => [member.name, member]));
+      const names = [...members.keys()];
+      if (names.length === 0) replay.abort(new TypeError("flow.first() needs at least one step"));
+      for (const name of names) replay.required.delete(name);
+      // The Python SDK derives the same name.
+      const record = `first:${createHash("sha256").update(names.join("\n")).digest("hex").slice(0, 32)}`;
+      const { values } = replay.additions;
+      const recorded = values.get(record);
+      const winner = recorded ? (JSON.parse(recorded) as string) : replay.timeline.earliest(names);
+      // Without a winner, no member has finished, so the wait does not end in this replay.
+      await replay.wait({ mode: "any", names: winner === undefined ? names : [winner], branch });
+      return replay.read(() => {
+        if (!values.has(record)) replay.additions.addInternalValue(record, JSON.stringify(winner));
+        return members.get(winner as string) as P;
+      });
     });
   }
 
   /** Calls a function once, and records its result of up to 4 KiB for all replays. The function can be async. */
-  async value<T>(name: string, compute: () => T | Promise<T>): Promise<T> {
-    const text = await this.#replay.value(name, async () =>
-      encodeValue(await compute(), `the value ${name}`, VALUE_BYTES_MAX, this.#codec),
+  value<T>(name: string, compute: () => T | Promise<T>): Promise<T> {
+    const { codec } = this.#client;
+    return this.#replay.branches.internal(async () => {
+      const text = await this.#replay.value(name, async () =>
+        encodeValue(await compute(), `the value ${name}`, VALUE_BYTES_MAX, codec),
+      );
+      return this.#replay.read(() => decode(JSON.parse(text), codec) as T);
+    });
+  }
+
+  /** Returns the time of the latest outcome that the function has received, or else that of its start. It is equal in every replay. */
+  now(): Date {
+    const { timeline } = this.#replay;
+    this.#replay.attempt(() => timeline.requireUpgrade("flow.now()"));
+    return new Date(timeline.nowMs);
+  }
+
+  /** Sets the value that `handle.get(name)` returns once the function waits or ends. */
+  publish(name: string, value: unknown): void {
+    const replay = this.#replay;
+    replay.attemptWithinLimits(undefined, () => {
+      checkStepName(name);
+      replay.timeline.requireUpgrade("flow.publish()");
+      const subject = `the published value ${name}`;
+      replay.publish(name, encodeValue(value, subject, PUBLISHED_BYTES_MAX, this.#client.codec));
+    });
+  }
+
+  /**
+   * Ends the function like a return, and calls it again with these arguments and an empty history.
+   * Await or return the promise, which never resolves.
+   */
+  restart(...args: unknown[]): Promise<never> {
+    const replay = this.#replay;
+    const client = this.#client;
+    const definition = this.#definition;
+    return new Promise(() =>
+      replay.attemptWithinLimits(undefined, () => {
+        replay.timeline.requireUpgrade("flow.restart()");
+        const serialized = serializeArguments(definition.kind, args, client.codec);
+        const call = { ...serialized, client, definition, fields: {}, traceparent: undefined, piped: false };
+        replay.restart(documentWithContext(call).payload);
+      }),
     );
-    return this.#replay.read(() => decode(JSON.parse(text), this.#codec) as T);
   }
 
   /**
@@ -134,13 +208,15 @@ export class Flow {
    * With `on: "failure"`, it runs only after a failure, a cancellation or a timeout.
    */
   cleanup(name: string, step: Step, options: { on?: "always" | "failure" } = {}): void {
-    this.#replay.attempt(() => {
+    this.#replay.attemptWithinLimits(name, () => {
       const call = singleCall(name, step);
+      const { kind, version } = call.definition;
+      if (version) throw new TypeError(`the cleanup ${name} cannot be the workflow ${kind}`);
       const { on = "always", ...unknown } = options;
       if (!["always", "failure"].includes(on) || Object.keys(unknown).length > 0)
         throw new TypeError(`cleanup ${name}: expected { on: "always" } or { on: "failure" }`);
       if (this.#replay.claim(name, "cleanup"))
-        this.#replay.addCleanup({ name, task: stepDocument(name, call), on });
+        this.#replay.addCleanup({ name, task: this.#stepDocument(name, call), on });
     });
   }
 
@@ -152,20 +228,51 @@ export class Flow {
     });
   }
 
-  #pending<R>(name: string, codec: Codec | undefined): Pending<R> {
-    const wait = async (): Promise<R> => {
-      await this.#replay.wait("all", [name]);
-      const json = this.#replay.result(name);
-      return this.#replay.read(() => decode(json, codec) as R);
-    };
-    const result = (): Promise<R> => {
-      const promise = wait();
-      this.#replay.branches.setSource(promise, name);
-      return promise;
-    };
+  #startReceive<T>(name: string, topic: string, options: { timeout?: Duration | undefined }): Pending<T> {
+    const replay = this.#replay;
+    let hasTimeout = false;
+    replay.attemptWithinLimits(name, () => {
+      checkStepName(topic, "topic");
+      checkWaitOptions(`receive ${name}`, options);
+      replay.timeline.requireUpgrade("flow.receive()");
+      if (replay.claim(name, "message")) replay.addStep({ name, topic, timeout_ms: timeoutMs(options) });
+      replay.timeline.declareReceive(name, topic);
+      hasTimeout = options.timeout !== undefined;
+    });
+    return this.#pending(name, this.#client.codec, hasTimeout);
+  }
+
+  /** The number of microtasks that a result takes determines the order of concurrent branches in recorded histories. */
+  #pending<R>(name: string, codec: Codec | undefined, hasTimeout = false): Pending<R> {
+    const replay = this.#replay;
+    const result = (): Promise<R> =>
+      replay.branches.internal(async (branch) => {
+        branch.source = name;
+        await replay.wait({ mode: "all", names: [name], branch, hasTimeout });
+        const json = replay.result(name);
+        return replay.read(() => decode(json, codec) as R);
+      });
     const pending = { name, result };
     this.#started.add(pending);
     return pending;
+  }
+
+  #stepDocument(name: string, call: Call): TaskDocument {
+    const { timeline } = this.#replay;
+    if (call.definition.version) timeline.requireUpgrade(`the child workflow ${call.definition.kind}`);
+    for (const [option, field] of Object.entries(DEDUPLICATING_OPTIONS)) {
+      if (field in call.fields)
+        throw new TypeError(
+          `the step ${name} cannot have the option ${option}: add using({ ${option}: undefined })`,
+        );
+    }
+    const document = documentWithContext(call);
+    if (timeline.isUpgraded || Buffer.byteLength(document.payload) <= OLD_STEP_PAYLOAD_BYTES_MAX)
+      return document;
+    throw new OverLimit(
+      `the payload of the step ${name} exceeds the limit of ${OLD_STEP_PAYLOAD_BYTES_MAX} bytes: ` +
+        `pass a reference, or ${UPGRADE_HINT}`,
+    );
   }
 
   #members<P extends Pending>(steps: readonly P[]): P[] {
@@ -176,6 +283,24 @@ export class Flow {
     });
     return members ?? [];
   }
+}
+
+/** Starts a step and returns its result. An exceeded limit rejects the promise. */
+function resultOf<R>(start: () => Pending<R>): Promise<R> {
+  try {
+    return start().result();
+  } catch (error) {
+    return Promise.reject(error as Error);
+  }
+}
+
+function checkWaitOptions(subject: string, options: object): void {
+  if (Object.keys(options).some((option) => option !== "timeout") || typeof options !== "object")
+    throw new TypeError(`${subject}: expected options such as { timeout: "7d" }`);
+}
+
+function timeoutMs({ timeout }: { timeout?: Duration | undefined }): number | undefined {
+  return timeout === undefined ? undefined : delayMs(timeout, "timeout");
 }
 
 /** Converts a duration to positive milliseconds. `due - now` is negative if the time has passed. */
@@ -191,28 +316,8 @@ function singleCall(name: string, step: Step): Call {
   return call;
 }
 
-function stepDocument(name: string, call: Call): TaskDocument {
-  const { kind, version } = call.definition;
-  if (version) throw new TypeError(`the step ${name} cannot be the workflow ${kind}: submit it from a task`);
-  const fields = {
-    key: "idempotency_key",
-    unique: "unique",
-    debounce: "debounce",
-    debounceMax: "debounce_max",
-  };
-  for (const [option, field] of Object.entries(fields)) {
-    if (field in call.fields)
-      throw new TypeError(
-        `the step ${name} cannot have the option ${option}: add using({ ${option}: undefined })`,
-      );
-  }
-  const document = documentOf(
-    call,
-    call.traceparent ?? currentTraceparent(),
-    undefined,
-    call.client.headers(kind),
-  );
-  if (Buffer.byteLength(document.payload) > WORKFLOW_PAYLOAD_BYTES_MAX)
-    throw new TooLarge(`the payload of the step ${name}`, WORKFLOW_PAYLOAD_BYTES_MAX);
-  return document;
+/** Returns the document of a call, with the current trace context and the headers of the submit hooks. */
+function documentWithContext(call: Call): TaskDocument {
+  const traceparent = call.traceparent ?? currentTraceparent();
+  return documentOf(call, traceparent, undefined, call.client.headers(call.definition.kind));
 }

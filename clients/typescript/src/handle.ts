@@ -1,8 +1,9 @@
-import type { Backend } from "./backend.js";
-import { type Codec, decodeResult, encodeValue } from "./codec.js";
+import { type Backend, isFinal } from "./backend.js";
+import { type Codec, decode, decodeResult, encodeValue } from "./codec.js";
 import { checkStepName } from "./definition.js";
-import { RequestError, ResultExpired, TaskFailed } from "./errors.js";
-import { type TaskResult, VALUE_BYTES_MAX } from "./protocol.js";
+import { RequestError, ResultExpired, TaskdError, TaskFailed } from "./errors.js";
+import { randomId } from "./id.js";
+import { MESSAGE_BYTES_MAX, type Published, type TaskResult, VALUE_BYTES_MAX } from "./protocol.js";
 import { type Duration, milliseconds, startTimer } from "./time.js";
 
 /** Limits on a wait for results. Neither of them cancels the task. */
@@ -99,6 +100,46 @@ export class Handle<R = unknown> {
   }
 
   /**
+   * Sends a message with a value of up to 16 KiB to a workflow. A repeated `key` has no effect.
+   * Rejects with `RequestError`, whose status is 429 if too many messages are unread, and 409 if the workflow has finished.
+   */
+  async send(topic: string, value?: unknown, options: { key?: string | undefined } = {}): Promise<void> {
+    // With a key, the request is safe to repeat.
+    const { key = randomId(), ...unknown } = options;
+    if (typeof options !== "object" || Object.keys(unknown).length > 0)
+      throw new TypeError(`send ${topic}: expected options such as { key: "request-7" }`);
+    checkStepName(topic, "topic");
+    checkStepName(key, "key");
+    const text = encodeValue(value, `the message for ${topic}`, MESSAGE_BYTES_MAX, this.#codec);
+    await this.#backend.send(this.id, topic, text, key);
+  }
+
+  /** Waits until a workflow has published `name`, and resolves to the latest value. Rejects with `TaskdError` if it finishes without one. */
+  async get<T = unknown>(name: string, { timeout, signal }: WaitOptions = {}): Promise<T> {
+    checkStepName(name);
+    const timeoutMs = timeout === undefined ? undefined : milliseconds(timeout, "timeout");
+    signal?.throwIfAborted();
+    const timedOut = (): Error =>
+      new DOMException(
+        `workflow ${this.id} did not publish ${name} within ${timeoutMs} ms; see \`taskd task why ${this.id}\``,
+        "TimeoutError",
+      );
+    const request = new AbortController();
+    const { state, value } = await limited<Published>(
+      timeoutMs || undefined,
+      signal,
+      timedOut,
+      (resolve, reject) => {
+        this.#backend.published(this.id, name, timeoutMs !== 0, request.signal).then(resolve, reject);
+        return [() => request.abort()];
+      },
+    );
+    if (value !== undefined) return decode(JSON.parse(value), this.#codec) as T;
+    if (!isFinal(state)) throw timedOut();
+    throw new TaskdError(`workflow ${this.id} has finished in the state ${state} without publishing ${name}`);
+  }
+
+  /**
    * Waits until every handle has cached its outcome.
    *
    * @internal
@@ -123,28 +164,42 @@ export class Handle<R = unknown> {
       }
       return;
     }
-    const cleanups: (() => void)[] = [];
-    try {
-      await new Promise<void>((resolve, reject) => {
-        if (timeoutMs !== undefined)
-          cleanups.push(startTimer(timeoutMs, () => reject(timedOut([...pending][0]))));
-        if (signal) {
-          const abort = (): void => reject(signal.reason);
-          signal.addEventListener("abort", abort);
-          cleanups.push(() => signal.removeEventListener("abort", abort));
-        }
-        for (const handle of pending) {
-          const stop = handle.#backend.watch(handle.id, (outcome) => {
+    await limited<undefined>(
+      timeoutMs,
+      signal,
+      () => timedOut([...pending][0]),
+      (resolve, reject) =>
+        Array.from(pending, (handle) =>
+          handle.#backend.watch(handle.id, (outcome) => {
             if (outcome instanceof Error) return reject(outcome);
             handle.#outcome = outcome;
             pending.delete(handle);
-            if (pending.size === 0) resolve();
-          });
-          cleanups.push(stop);
-        }
-      });
-    } finally {
-      for (const cleanup of cleanups) cleanup();
-    }
+            if (pending.size === 0) resolve(undefined);
+          }),
+        ),
+    );
+  }
+}
+
+/** Waits within a timeout and until `signal` is aborted. `start` begins the work, and returns the functions that end it. */
+async function limited<T>(
+  timeoutMs: number | undefined,
+  signal: AbortSignal | undefined,
+  timedOut: () => Error,
+  start: (resolve: (value: T) => void, reject: (error: unknown) => void) => (() => void)[],
+): Promise<T> {
+  const cleanups: (() => void)[] = [];
+  try {
+    return await new Promise<T>((resolve, reject) => {
+      if (timeoutMs !== undefined) cleanups.push(startTimer(timeoutMs, () => reject(timedOut())));
+      if (signal) {
+        const abort = (): void => reject(signal.reason);
+        signal.addEventListener("abort", abort);
+        cleanups.push(() => signal.removeEventListener("abort", abort));
+      }
+      for (const stop of start(resolve, reject)) cleanups.push(stop);
+    });
+  } finally {
+    for (const cleanup of cleanups) cleanup();
   }
 }

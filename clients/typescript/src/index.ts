@@ -4,6 +4,8 @@ export { context, type Context, type Input, type Origin, type RunStep } from "./
 export type { DefinitionOptions, Failure, WorkflowOptions } from "./definition.js";
 export {
   Fail,
+  LimitExceeded,
+  MessageTimeout,
   RequestError,
   ResultExpired,
   Retry,

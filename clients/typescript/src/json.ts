@@ -7,7 +7,10 @@ const DEPTH_MAX = 100;
 const LONE_SURROGATE = /\p{Surrogate}/u;
 const IDENTIFIER = /^[A-Za-z_$][\w$]*$/;
 
-export class TooLarge extends RangeError {
+/** An exceeded limit of the cluster. */
+export class OverLimit extends RangeError {}
+
+export class TooLarge extends OverLimit {
   constructor(name: string, bytesMax: number) {
     super(`${name} exceeds the limit of ${bytesMax} bytes: store large data elsewhere and pass a reference`);
   }

@@ -3,8 +3,15 @@
 import type { Json } from "./json.js";
 
 export const PAYLOAD_BYTES_MAX = 256 * 1024;
-/** The limit for the payload of a workflow, and of each of its steps. */
-export const WORKFLOW_PAYLOAD_BYTES_MAX = 16 * 1024;
+/** The feature level that has messages, published values, children, restarts and large payloads of steps. */
+export const MESSAGES_LEVEL = 5;
+/** The limit for the payload of a step below that level. */
+export const OLD_STEP_PAYLOAD_BYTES_MAX = 16 * 1024;
+export const MESSAGE_BYTES_MAX = 16 * 1024;
+export const STEPS_MAX = 1000;
+export const HISTORY_BYTES_MAX = 2 * 1024 * 1024;
+export const PUBLISHED_NAMES_MAX = 32;
+export const PUBLISHED_BYTES_MAX = 64 * 1024;
 export const RESULT_BYTES_MAX = 256 * 1024;
 export const CHECKPOINT_BYTES_MAX = 4096;
 /** The limit for a signal and for a value of a workflow. */
@@ -53,6 +60,7 @@ export interface Start {
   workflow?: History;
 }
 
+/** The state of a workflow. Release 0.4 sends only `run`, `version`, `values`, `cleanups` and `steps`. */
 export interface History {
   run: string;
   version?: number;
@@ -60,20 +68,42 @@ export interface History {
   cleanups?: string[];
   /** The finished steps come first, in the order in which they finished. */
   steps?: StepRecord[];
+  level?: number;
+  started_ms?: number;
+  /** The sequence of each signal that no step has received. */
+  unread_signals?: Record<string, number>;
+  /** The sequence of the oldest unread message, by topic. */
+  unread_messages?: Record<string, number>;
+  /** The number of finished steps that the previous decision had. */
+  seen?: number;
+  /** True after a forced retry. */
+  forced?: boolean;
+  /** Identifies this state, if a worker may retain it. */
+  cursor?: string;
+  /** Set if `values`, `cleanups` and `steps` have only the changes since this cursor. */
+  base?: string;
+  /** True if the handler process has also made the previous decision. The process sets this field. */
+  isRevisited?: boolean;
 }
 
 export interface StepRecord extends Omit<TaskResult, "state"> {
   name: string;
-  /** The kind of the task, `sleep` or `signal`. */
+  /** The kind of the task, `sleep`, `signal` or `message`. */
   kind: string;
   state?: string;
+  /** The position of the outcome among the workflow's events. */
+  sequence?: number;
+  finished_ms?: number;
+  digest?: number;
 }
 
 export interface NewStep {
   name: string;
   task?: TaskDocument;
+  digest?: number;
   sleep_ms?: number;
   signal?: true;
+  topic?: string;
   timeout_ms?: number;
 }
 
@@ -83,14 +113,38 @@ export interface Cleanup {
   on: "always" | "failure";
 }
 
-/** What a replay adds to a workflow. It has either `wait` or `outcome`. */
+export interface FailedOutcome {
+  error: RemoteError;
+  step?: string;
+  /** The failed steps after whose errors the code has requested nothing. */
+  unhandled?: string[];
+}
+
+/** What a replay adds to a workflow. It has one of `wait`, `outcome` and `restart`. */
 export interface Decision {
   version: number;
+  seen: number;
   values: Record<string, string>;
   cleanups: Cleanup[];
   steps: NewStep[];
+  published?: Record<string, string>;
   wait?: { any: string[] } | { all: string[] };
-  outcome?: { result: string } | { error: RemoteError; step?: string };
+  outcome?: { result: string } | FailedOutcome;
+  restart?: { payload: string; read_signals: string[] };
+  /** The cursor of the history that the worker retains. */
+  cached?: string;
+}
+
+/** The decision of a worker that does not have the history at `base`. */
+export interface HistoryMissing {
+  history_missing: true;
+  seen?: number;
+}
+
+/** The state of a workflow, and the JSON text of a value if it has published one. */
+export interface Published {
+  state: string;
+  value?: string;
 }
 
 export interface Report {
@@ -105,7 +159,7 @@ export interface Outcome {
   outcome: "succeeded" | "failed" | "declined" | StopReason;
   result?: string;
   error?: RemoteError;
-  decision?: Decision;
+  decision?: Decision | HistoryMissing;
   permanent?: boolean;
   retry_after_ms?: number;
   snoozed?: boolean;

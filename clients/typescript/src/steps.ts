@@ -1,19 +1,13 @@
 // Steps, chains and groups, and their conversion to tasks with dependencies.
 
 import type { Backend, Client } from "./backend.js";
-import type { Codec } from "./codec.js";
+import { type Codec, encodeArguments } from "./codec.js";
 import type { Definition } from "./definition.js";
 import { RequestError } from "./errors.js";
 import { Handle } from "./handle.js";
 import { randomId } from "./id.js";
-import { encode } from "./json.js";
-import {
-  PAYLOAD_BYTES_MAX,
-  type Payload,
-  type Submission,
-  type TaskDocument,
-  WORKFLOW_PAYLOAD_BYTES_MAX,
-} from "./protocol.js";
+import { encode, OverLimit } from "./json.js";
+import { PAYLOAD_BYTES_MAX, type Payload, type Submission, type TaskDocument } from "./protocol.js";
 import { currentTraceparent } from "./trace.js";
 
 /** The node's limit on the dependencies of one task. */
@@ -31,6 +25,8 @@ export interface Call {
   fields: Record<string, unknown>;
   /** The arguments, as a JSON array. */
   args: string;
+  /** The arguments before serialization. */
+  values: readonly unknown[];
   traceparent: string | undefined;
   /** True if the result of the previous step is the first argument. */
   piped: boolean;
@@ -110,6 +106,21 @@ export function chain<R>(...steps: [...(Step | Group)[], Step<R>]): Step<R> {
 /** Returns a group of steps or chains that run in parallel. */
 export function group<R>(steps: Iterable<Step<R>>): Group<R> {
   return new Group(Array.from(steps, checked));
+}
+
+/**
+ * Serializes the arguments of a call.
+ *
+ * @internal
+ */
+export function serializeArguments(
+  kind: string,
+  given: readonly unknown[],
+  codec: Codec | undefined,
+): Pick<Call, "args" | "values"> {
+  // An optional parameter can be passed as undefined.
+  const values = given.slice(0, given.findLastIndex((value) => value !== undefined) + 1);
+  return { args: encodeArguments(values, `${kind}: args`, codec), values };
 }
 
 /**
@@ -196,9 +207,7 @@ export function documentOf(
     else rest += `,"pass":"${pass}"`;
   }
   const payload = `{"args":${args}${rest}}`;
-  const bytesMax = call.definition.version ? WORKFLOW_PAYLOAD_BYTES_MAX : PAYLOAD_BYTES_MAX;
-  if (Buffer.byteLength(payload) > bytesMax) {
-    throw new RangeError(`${kind}: the payload exceeds the limit of ${bytesMax} bytes`);
-  }
+  if (Buffer.byteLength(payload) > PAYLOAD_BYTES_MAX)
+    throw new OverLimit(`${kind}: the payload exceeds the limit of ${PAYLOAD_BYTES_MAX} bytes`);
   return { kind, worker: true, payload, on_failure_kind: failureKind, ...call.fields };
 }

@@ -1,10 +1,9 @@
 import type { Client } from "./backend.js";
-import { encodeArguments } from "./codec.js";
 import { currentAttempt } from "./context.js";
 import { ATTEMPT_OPTIONS, type Definition, type Failure, type Handler } from "./definition.js";
 import type { Handle } from "./handle.js";
 import { compileOptions, type TaskOptions } from "./options.js";
-import { Group, Step } from "./steps.js";
+import { Group, serializeArguments, Step } from "./steps.js";
 
 type Tail<A extends unknown[]> = A extends [unknown?, ...infer Rest] ? Rest : never;
 
@@ -20,7 +19,7 @@ export interface Task<A extends unknown[] = unknown[], R = unknown> {
   submitMany(argumentLists: Iterable<Readonly<A>>): Promise<Handle<R>[]>;
   /** Returns a copy of the task with other options. `undefined` removes an option. */
   using(options: TaskOptions<A>): Task<A, R>;
-  /** Returns a step for a chain, a group or a schedule. */
+  /** Returns a step for a chain, a group, a schedule or a workflow. */
   step(...args: A): Step<R>;
   /** Like `step`, but the result of the previous step becomes the first argument. */
   pipe(...args: Tail<A>): Step<R>;
@@ -44,12 +43,14 @@ export function createTask<A extends unknown[], R>(
   function step(given: readonly unknown[], piped = false): Step<R> {
     if (!Array.isArray(given))
       throw new TypeError(`${kind}: submitMany expects one array of arguments for each task`);
-    // An optional parameter can be passed as undefined.
-    const args = given.slice(0, given.findLastIndex((value) => value !== undefined) + 1);
-    const text = encodeArguments(args, `${kind}: args`, client.codec);
-    const fields = fieldsOf((piped ? [unknownArgument(kind), ...args] : args) as A);
-    if (version) fields.workflow = true;
-    return new Step([{ client, definition, fields, args: text, traceparent, piped }]);
+    try {
+      const { args, values } = serializeArguments(kind, given, client.codec);
+      const fields = fieldsOf((piped ? [unknownArgument(kind), ...values] : values) as A);
+      if (version) fields.workflow = true;
+      return new Step([{ client, definition, fields, args, values, traceparent, piped }]);
+    } catch (error) {
+      throw currentAttempt.getStore()?.replay?.convertLimit(error) ?? error;
+    }
   }
 
   function call(...args: A): R | Promise<R> {

@@ -1,24 +1,23 @@
 // The workflow engine of test mode. Its sleeps and timeouts use a simulated clock.
 
-import { randomUUID } from "node:crypto";
-
 import { RequestError } from "./errors.js";
-import type {
-  Cleanup,
-  Decision,
-  History,
-  NewStep,
-  RemoteError,
-  StepRecord,
-  Submission,
-  TaskDocument,
+import { randomId } from "./id.js";
+import {
+  type Decision,
+  type History,
+  HISTORY_BYTES_MAX,
+  type NewStep,
+  type RemoteError,
+  type Submission,
+  type TaskDocument,
 } from "./protocol.js";
-import { HISTORY_BYTES_MAX, STEPS_MAX } from "./replay.js";
+import { publishedProblem } from "./replay/additions.js";
+import { Inbox } from "./testing-inbox.js";
+import { Journal } from "./testing-journal.js";
 import { milliseconds } from "./time.js";
 
-// The cluster's charges for an entry of the history, and for an error.
-const ITEM_BYTES = 100;
-const ERROR_BYTES = 750;
+/** The cluster's limit for the number of a workflow's ancestors. */
+const DEPTH_MAX = 8;
 
 /**
  * The final state of a task, a gate or a workflow.
@@ -39,52 +38,61 @@ export interface Final {
  * @internal
  */
 export interface Host {
-  /** Submits a task, or a decision if there is a history. Returns a function that cancels it. */
-  submit(
+  /** Submits a step, a child or a cleanup. Returns a function that cancels it. */
+  submitStep(task: Submission, name: string, onFinished: (final: Final) => void): () => void;
+  /** Submits a decision, which has the workflow's inputs unless it has restarted. Returns a function that cancels it. */
+  submitDecision(
     task: Submission,
-    name: string,
-    history: History | undefined,
+    history: History,
+    hasInputs: boolean,
     onFinished: (final: Final) => void,
   ): () => void;
+  /** Returns the simulated time. */
+  nowMs(): number;
   setTimer(delayMs: number, callback: () => void): void;
   conclude(final: Final): void;
 }
 
 /**
- * A workflow. It runs one decision at a time until it has an outcome, and then its cleanups.
+ * A workflow. It runs one decision at a time until it has an outcome or restarts, and then its cleanups.
  *
  * @internal
  */
 export class Run {
   isStarted = false;
+  readonly published = new Map<string, string>();
   /** The error of the decision that has suspended the workflow. */
   #bug: RemoteError | undefined;
   readonly #task: Submission;
+  readonly #ancestors: readonly Submission[];
   readonly #host: Host;
-  #version: number | undefined;
-  #historyBytes = 0;
-  readonly #values = new Map<string, string>();
-  readonly #cleanups: Cleanup[] = [];
-  readonly #signals = new Map<string, string>();
-  readonly #finished = new Map<string, StepRecord>();
-  readonly #unfinished = new Map<string, StepRecord>();
-  /** Functions that cancel the unfinished decision, steps and cleanup. */
+  readonly #inbox = new Inbox();
+  #journal: Journal;
+  /** The payload of the latest restart. */
+  #payload: string | undefined;
+  /** Functions that cancel the unfinished decision and steps. */
   readonly #cancellers = new Set<() => void>();
-  #wait: Decision["wait"] = { all: [] };
+  /** Unset until the workflow starts, and while a decision is unfinished. */
+  #wait: Decision["wait"];
   #outcome: Final | undefined;
+  /** The restart that follows the cleanups, unless one of them fails. */
+  #restart: Decision["restart"];
   readonly #cleanupErrors: RemoteError[] = [];
   #isConcluded = false;
 
-  constructor(task: Submission, host: Host) {
+  constructor(task: Submission, ancestors: readonly Submission[], host: Host) {
+    this.#ancestors = ancestors;
     this.#task = task;
     this.#host = host;
+    this.#journal = new Journal(this.#inbox, () => host.nowMs());
   }
 
   /** Returns the reason why the workflow does not finish. */
   describe(): string {
     const subject = `the workflow ${this.#task.kind}`;
     if (this.#bug) return `${subject} is suspended, because ${this.#bug.traceback ?? this.#bug.message}`;
-    return `${subject} waits for ${[...this.#unfinished.keys()].join(", ")}: send signals before requesting the result`;
+    const names = [...this.#journal.unfinished.keys()].join(", ");
+    return `${subject} waits for ${names}: send signals and messages before waiting`;
   }
 
   start(): void {
@@ -96,133 +104,169 @@ export class Run {
           this.stop({ state: "timed_out", error: { message: "the workflow exceeded its timeout" } });
       });
     }
-    this.#continue();
+    this.#decide();
   }
 
   signal(name: string, text: string): void {
-    if (this.#signals.get(name) === text) return;
-    if (this.#signals.has(name))
-      throw new RequestError(`the signal ${name} has already been sent with another value`, 409);
-    if (this.#isConcluded || this.#signals.size >= STEPS_MAX)
+    if (this.#inbox.hasSignal(name, text)) return;
+    if (this.#isConcluded)
       throw new RequestError(`the workflow ${this.#task.id} accepts no more signals`, 409);
-    if (this.#finished.get(name)?.kind === "signal")
+    if (this.#journal.finished.get(name)?.kind === "signal" && !this.#restart)
       throw new RequestError(`the wait for the signal ${name} has timed out`, 409);
-    this.#signals.set(name, text);
-    if (this.#unfinished.get(name)?.kind === "signal")
-      this.#finishStep(name, { state: "succeeded", result: text });
-  }
-
-  /** Sets the outcome, unless there is one, and cancels the unfinished steps. */
-  stop(outcome: Final): void {
+    this.#inbox.addSignal(name, text);
     if (this.#outcome) return;
-    this.#outcome = outcome;
-    this.#bug = undefined;
-    for (const cancel of [...this.#cancellers]) cancel();
-    this.#continue();
+    this.#journal.deliverSignal(name);
+    this.#resume();
   }
 
-  #continue(): void {
-    const wait = this.#wait;
-    const isFinished = (name: string): boolean => this.#finished.has(name);
-    if (this.#outcome) {
-      if (this.#cancellers.size === 0) this.#cleanUp(this.#outcome);
-    } else if (this.#historyBytes > HISTORY_BYTES_MAX) {
+  send(topic: string, text: string, key: string): void {
+    if (this.#inbox.hasKey(key)) return;
+    if (this.#outcome && !this.#restart)
+      throw new RequestError(`the workflow ${this.#task.id} accepts no more messages`, 409);
+    // A message that the workflow waits for is read immediately.
+    if (!this.#wait || !this.#journal.receivers(this.#wait).has(topic)) this.#inbox.requireRoom();
+    this.#inbox.addMessage(topic, text, key);
+    this.#resume();
+  }
+
+  /** Sets the outcome, unless there is one, and cancels the unfinished steps. The outcome replaces a restart. */
+  stop(outcome: Final): void {
+    if (!this.#outcome) return this.#end(outcome);
+    if (this.#restart) this.#outcome = outcome;
+    this.#restart = undefined;
+  }
+
+  #end(outcome: Final): void {
+    this.#outcome = outcome;
+    this.#bug = this.#wait = undefined;
+    if (this.#cancellers.size === 0) this.#cleanUp(outcome);
+    else for (const cancel of [...this.#cancellers]) cancel();
+  }
+
+  /** Starts the next decision if the last one has what it waits for. */
+  #resume(): void {
+    if (!this.#wait) return;
+    const isReady = this.#journal.satisfy(this.#wait);
+    if (this.#journal.bytes > HISTORY_BYTES_MAX) {
       const message = "the workflow exceeds the limit of 2 MiB of history: return references to large data";
       this.stop({ state: "failed", error: { message } });
-    } else if (wait && ("all" in wait ? wait.all.every(isFinished) : wait.any.some(isFinished))) {
+    } else if (isReady) {
       this.#decide();
     }
   }
 
   #decide(): void {
     this.#wait = undefined;
-    const { id, kind, payload, priority } = this.#task;
-    this.#submit("", { kind, worker: true, payload, priority }, (final) => this.#apply(final), {
-      run: id,
-      version: this.#version,
-      values: Object.fromEntries(this.#values),
-      cleanups: this.#cleanups.map(({ name }) => name),
-      steps: [...this.#finished.values(), ...this.#unfinished.values()],
-    });
+    const { id, kind, priority } = this.#task;
+    const task = {
+      id: randomId(),
+      kind,
+      worker: true,
+      payload: this.#payload ?? this.#task.payload,
+      priority,
+    } as const;
+    this.#track(
+      (onFinished) =>
+        this.#host.submitDecision(task, this.#journal.history(id), this.#payload === undefined, onFinished),
+      (final) => this.#apply(final),
+    );
   }
 
   #apply({ decision, permanent, error }: Final): void {
-    if (this.#outcome) return;
     if (!decision) {
       if (permanent) this.stop({ state: "failed", error });
       else this.#bug = error;
       return;
     }
-    const { version, values, cleanups, steps, wait, outcome } = decision;
-    const held = steps.flatMap(({ task }) => keysOf(task)).find((key) => keysOf(this.#task).includes(key));
-    if (held !== undefined) {
-      this.#bug = {
-        message: `a step would wait forever for the lock or limit ${held}, which its workflow holds`,
-      };
+    const problem = this.#problemOf(decision);
+    if (problem) {
+      this.#bug = { message: problem };
       return;
     }
-    this.#version ??= version;
-    for (const [name, text] of Object.entries(values)) {
-      this.#values.set(name, text);
-      this.#charge(name, text);
-    }
-    this.#cleanups.push(...cleanups);
-    for (const { name, task } of cleanups) this.#charge(name, task.payload);
+    const { steps, published = {}, wait, outcome, restart } = decision;
+    if (outcome && this.#journal.withdrawTimeout()) return this.#decide();
+    this.#journal.register(decision);
+    for (const [name, text] of Object.entries(published)) this.published.set(name, text);
     for (const step of steps) this.#startStep(step);
-    if (outcome) this.stop({ ...outcome, state: "error" in outcome ? "failed" : "succeeded" });
     this.#wait = wait;
+    this.#restart = restart;
+    if (wait) this.#resume();
+    else this.#end({ ...outcome, state: outcome && "error" in outcome ? "failed" : "succeeded" });
   }
 
-  #startStep({ name, task, signal, sleep_ms, timeout_ms }: NewStep): void {
-    const kind = task?.kind ?? (signal ? "signal" : "sleep");
-    this.#unfinished.set(name, { name, kind, id: newId() });
-    this.#charge(name, kind);
-    const finish = (final: Final): void => this.#finishStep(name, final);
-    if (task) this.#submit(name, task, finish);
-    else if (signal && this.#signals.has(name))
-      finish({ state: "succeeded", result: this.#signals.get(name) });
+  /** Returns the reason why the cluster would reject a decision. */
+  #problemOf({ steps, published = {} }: Decision): string | undefined {
+    const heldKeys = [...this.#ancestors, this.#task].flatMap(keysOf);
+    const held = steps.flatMap(({ task }) => keysOf(task)).find((key) => heldKeys.includes(key));
+    if (held !== undefined)
+      return `a step would wait forever for the lock or limit ${held}, which its workflow holds`;
+    if (this.#ancestors.length >= DEPTH_MAX && steps.some(({ task }) => task?.workflow))
+      return `child workflows are nested too deeply (maximum ${DEPTH_MAX} levels)`;
+    // A replay does not know the values that were published before a restart.
+    const texts = new Map([...this.published, ...Object.entries(published)]).values();
+    return publishedProblem(Array.from(texts, (text) => Buffer.byteLength(text)));
+  }
+
+  #startStep(step: NewStep): void {
+    const { name, task, sleep_ms, timeout_ms } = step;
+    const record = this.#journal.add(step);
+    const finish = (final: Final): void => {
+      // A timer outlasts a restart and a withdrawn timeout, after which another step can have the name.
+      if (this.#outcome || this.#journal.unfinished.get(name) !== record) return;
+      this.#journal.finish(name, final);
+      this.#resume();
+    };
+    if (task) this.#track((onFinished) => this.#submitStep(name, task, onFinished), finish);
     else if (sleep_ms) this.#host.setTimer(sleep_ms, () => finish({ state: "succeeded" }));
     else if (timeout_ms) this.#host.setTimer(timeout_ms, () => finish({ state: "timed_out" }));
   }
 
-  #finishStep(name: string, final: Final): void {
-    const step = this.#unfinished.get(name);
-    if (this.#outcome || !step) return;
-    this.#unfinished.delete(name);
-    // The history has no tracebacks.
-    this.#finished.set(name, {
-      ...step,
-      ...final,
-      error: final.error && { ...final.error, traceback: undefined },
-    });
-    this.#historyBytes += final.state === "succeeded" ? Buffer.byteLength(final.result ?? "") : ERROR_BYTES;
-    // A decision that is being applied continues afterward.
-    if (this.#wait) this.#continue();
-  }
-
-  #charge(name: string, content: string): void {
-    this.#historyBytes += ITEM_BYTES + Buffer.byteLength(name + content);
-  }
-
   #cleanUp(outcome: Final): void {
-    for (let cleanup = this.#cleanups.pop(); cleanup; cleanup = this.#cleanups.pop()) {
-      const { name, task, on } = cleanup;
-      if (on === "failure" && outcome.state === "succeeded") continue;
-      return this.#submit(name, task, ({ state, error }) => {
+    const { cleanups } = this.#journal;
+    const index = cleanups.findLastIndex(({ on }) => on === "always" || outcome.state !== "succeeded");
+    const [cleanup] = index < 0 ? [] : cleanups.splice(index, 1);
+    if (cleanup) {
+      const { name, task } = cleanup;
+      this.#submitStep(name, task, ({ state, error }) => {
         const message = `cleanup ${name} failed: ${error?.message ?? state}`;
         if (state !== "succeeded") this.#cleanupErrors.push({ ...error, message });
+        this.#cleanUp(this.#outcome as Final);
       });
+    } else if (this.#restart && this.#cleanupErrors.length === 0) {
+      this.#beginSuccessor(this.#restart);
+    } else {
+      this.#conclude(afterCleanups(outcome, this.#cleanupErrors));
     }
-    if (this.#isConcluded) return;
-    this.#isConcluded = true;
-    this.#host.conclude(afterCleanups(outcome, this.#cleanupErrors));
   }
 
-  #submit(name: string, task: TaskDocument, then: (final: Final) => void, history?: History): void {
-    const cancel = this.#host.submit({ ...task, id: newId() }, name, history, (final) => {
+  #beginSuccessor({ payload, read_signals: readSignals }: NonNullable<Decision["restart"]>): void {
+    for (const name of readSignals) this.#inbox.signals.delete(name);
+    this.#payload = payload;
+    this.#journal = new Journal(this.#inbox, () => this.#host.nowMs());
+    this.#outcome = this.#restart = undefined;
+    this.#decide();
+  }
+
+  #conclude(outcome: Final): void {
+    this.#isConcluded = true;
+    this.#restart = undefined;
+    const { id, kind } = this.#task;
+    const { unreadCount } = this.#inbox;
+    if (outcome.state === "succeeded" && unreadCount > 0)
+      process.emitWarning(`workflow ${kind} ${id} succeeded with ${unreadCount} unread messages`);
+    this.#host.conclude(outcome);
+  }
+
+  #submitStep(name: string, task: TaskDocument, onFinished: (final: Final) => void): () => void {
+    return this.#host.submitStep({ ...task, id: randomId() }, name, onFinished);
+  }
+
+  /** Submits a decision or a step. If the workflow ends first, the cleanups wait for its cancellation instead of calling `then`. */
+  #track(submit: (onFinished: (final: Final) => void) => () => void, then: (final: Final) => void): void {
+    const cancel = submit((final) => {
       this.#cancellers.delete(cancel);
-      then(final);
-      this.#continue();
+      if (!this.#outcome) then(final);
+      else if (this.#cancellers.size === 0) this.#cleanUp(this.#outcome);
     });
     this.#cancellers.add(cancel);
   }
@@ -241,8 +285,4 @@ function afterCleanups(outcome: Final, errors: readonly RemoteError[]): Final {
 
 function keysOf(task: TaskDocument | undefined): string[] {
   return [...(task?.lock ?? []), ...Object.keys(task?.limit ?? {})];
-}
-
-function newId(): string {
-  return randomUUID().replaceAll("-", "");
 }

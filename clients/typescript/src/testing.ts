@@ -8,7 +8,16 @@ import { currentAttempt } from "./context.js";
 import { RequestError, ResultExpired } from "./errors.js";
 import type { Status } from "./handle.js";
 import { parsePayload } from "./payload.js";
-import type { History, RemoteError, Report, Start, Submission, TaskResult } from "./protocol.js";
+import type {
+  Decision,
+  History,
+  Published,
+  RemoteError,
+  Report,
+  Start,
+  Submission,
+  TaskResult,
+} from "./protocol.js";
 import type { Runtime } from "./runtime.js";
 import { type Final, Run } from "./testing-workflow.js";
 import { type Duration, milliseconds } from "./time.js";
@@ -74,8 +83,8 @@ export class TestBackend implements Backend, Testing {
   /** The waiting tasks that are skipped until the next call of `run`. */
   readonly #snoozed = new Set<Entry>();
   readonly #byKey = new Map<string, Entry>();
-  /** The simulated time of workflows. */
-  #nowMs = 0;
+  /** The simulated time of workflows. It starts at the real time. */
+  #nowMs = Date.now();
   /** The earliest timer is the last. */
   readonly #timers: { dueMs: number; callback(): void }[] = [];
   #startUp: Promise<void> | undefined;
@@ -183,7 +192,7 @@ export class TestBackend implements Backend, Testing {
       listener(entry?.outcome ?? unknownTask(id));
     } else {
       entry.listeners.add(listener);
-      this.#runUntilFinished(entry).catch((error: unknown) =>
+      this.#runUntil(entry, () => entry.outcome !== undefined).catch((error: unknown) =>
         listener(error instanceof Error ? error : new Error(String(error))),
       );
     }
@@ -215,11 +224,27 @@ export class TestBackend implements Backend, Testing {
   }
 
   async signal(id: string, name: string, value: string): Promise<void> {
+    this.#workflow(id).run.signal(name, value);
+    await this.#runIfEager();
+  }
+
+  async send(id: string, topic: string, value: string, key: string): Promise<void> {
+    this.#workflow(id).run.send(topic, value, key);
+    await this.#runIfEager();
+  }
+
+  async published(id: string, name: string, waits: boolean): Promise<Published> {
+    const { entry, run } = this.#workflow(id);
+    if (waits) await this.#runUntil(entry, () => run.published.has(name) || entry.outcome !== undefined);
+    else await this.run();
+    return { state: stateOf(entry), value: run.published.get(name) };
+  }
+
+  #workflow(id: string): { entry: Entry; run: Run } {
     const entry = this.#entries.get(id);
     if (!entry) throw new ResultExpired(id);
     if (!entry.run) throw new RequestError(`task ${id} is not a workflow`, 400);
-    entry.run.signal(name, value);
-    await this.#runIfEager();
+    return { entry, run: entry.run };
   }
 
   #cancel(entry: Entry): void {
@@ -228,13 +253,14 @@ export class TestBackend implements Backend, Testing {
     else if (!entry.outcome) this.#finish(entry, { state: "cancelled" });
   }
 
-  async #runUntilFinished(entry: Entry): Promise<void> {
+  /** Runs tasks and advances the clock until `isDone`. Rejects if workflows prevent that. */
+  async #runUntil(entry: Entry, isDone: () => boolean): Promise<void> {
     for (let snoozes = 0, timers = 0; timers < TIMERS_MAX;) {
       await this.run();
       // Time must not pass while the timer of a concurrent wait has work left.
-      for (let last; last !== this.#lastRun && !this.#isInHandler() && !entry.outcome;)
+      for (let last; last !== this.#lastRun && !this.#isInHandler() && !isDone();)
         await (last = this.#lastRun);
-      if (entry.outcome || entry.running) return;
+      if (isDone() || entry.running) return;
       if (this.#snoozed.size > 0) {
         if (++snoozes < SNOOZES_MAX) continue;
         throw new Error(`${entry.task.kind} has not finished after ${SNOOZES_MAX} snoozes`);
@@ -243,17 +269,24 @@ export class TestBackend implements Backend, Testing {
       timers++;
     }
     // Without a workflow of its own, the task depends on one.
-    const runs = (entry.run?.isStarted ? [entry] : [...this.#entries.values()]).flatMap(({ run, outcome }) =>
-      run?.isStarted && !outcome ? run.describe() : [],
-    );
+    const involved = entry.run?.isStarted ? this.#withDescendants(entry) : [...this.#entries.values()];
+    const runs = involved.flatMap(({ run, outcome }) => (run?.isStarted && !outcome ? run.describe() : []));
     if (runs.length > 0) throw new Error(runs.join("\n"));
+  }
+
+  #withDescendants(workflow: Entry): Entry[] {
+    const children = [...this.#entries.values()].filter(
+      ({ run, step, outcome }) => run && !outcome && step?.run === workflow.task.id,
+    );
+    return [workflow, ...children.flatMap((child) => this.#withDescendants(child))];
   }
 
   #isInHandler(): boolean {
     return this.#entries.get(currentAttempt.getStore()?.context().id ?? "")?.running !== undefined;
   }
 
-  #store(task: Submission, after: Entry[]): Entry {
+  /** `ancestors` are the workflows above the task. */
+  #store(task: Submission, after: Entry[], ancestors: readonly Submission[] = []): Entry {
     const { idempotency_key: key, unique } = task;
     const repeated = key === undefined ? undefined : this.#byKey.get(key);
     if (repeated) return repeated;
@@ -261,7 +294,7 @@ export class TestBackend implements Backend, Testing {
     let entry = unique === undefined ? undefined : [...this.#waiting].find(isTwin);
     if (!entry) {
       entry = { task, after, attempts: 0, failures: 0, progress: {}, listeners: new Set() };
-      if (task.workflow) entry.run = this.#createRun(entry);
+      if (task.workflow) entry.run = this.#createRun(entry, ancestors);
       this.#entries.set(task.id, entry);
       this.#waiting.add(entry);
     } else if (task.debounce) {
@@ -271,16 +304,23 @@ export class TestBackend implements Backend, Testing {
     return entry;
   }
 
-  #createRun(workflow: Entry): Run {
-    return new Run(workflow.task, {
-      submit: (task, name, history, onFinished) => {
-        const entry = this.#store(task, history ? workflow.after : []);
+  #createRun(workflow: Entry, ancestors: readonly Submission[]): Run {
+    const attach = (entry: Entry, name: string, onFinished: (final: Final) => void): (() => void) => {
+      const { delay } = entry.task;
+      entry.step = { run: workflow.task.id, workflow: workflow.task.kind, step: name };
+      if (delay) this.#defer(entry, milliseconds(delay, "delay"));
+      entry.listeners.add(onFinished);
+      return () => this.#cancel(entry);
+    };
+    return new Run(workflow.task, ancestors, {
+      submitStep: (task, name, onFinished) =>
+        attach(this.#store(task, [], [...ancestors, workflow.task]), name, onFinished),
+      submitDecision: (task, history, hasInputs, onFinished) => {
+        const entry = this.#store(task, hasInputs ? workflow.after : []);
         entry.history = history;
-        entry.step = { run: workflow.task.id, workflow: workflow.task.kind, step: name };
-        if (task.delay) this.#defer(entry, milliseconds(task.delay, "delay"));
-        entry.listeners.add(onFinished);
-        return () => this.#cancel(entry);
+        return attach(entry, "", onFinished);
       },
+      nowMs: () => this.#nowMs,
       setTimer: (delayMs, callback) => this.#setTimer(delayMs, callback),
       conclude: (final) =>
         ["succeeded", "cancelled"].includes(final.state)
@@ -349,7 +389,9 @@ export class TestBackend implements Backend, Testing {
     entry.running = undefined;
     entry.progress = {};
     if (signal.aborted) this.#finish(entry, { state: "cancelled" });
-    else if (outcome === "succeeded") this.#finish(entry, { state: "succeeded", result, decision });
+    // Test mode sends whole histories, so none can be missing.
+    else if (outcome === "succeeded")
+      this.#finish(entry, { state: "succeeded", result, decision: decision as Decision | undefined });
     else if (snoozed && entry.step) this.#defer(entry, retry_after_ms || 1);
     else if (snoozed) {
       this.#waiting.add(entry);

@@ -25,6 +25,7 @@ async function startPool(
     shutdownTimeoutMs: 25_000,
     tasksMax: Infinity,
     memoryBytesMax: Infinity,
+    cacheBytesMax: 0,
   });
   t.after(() => pool.close(30_000).then(() => rmSync(directory, { recursive: true })));
   const ends = new Map<string, End>();

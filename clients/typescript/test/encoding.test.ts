@@ -13,7 +13,7 @@ const OUTCOMES: Outcome[] = [
   ...RESULTS.map((result): Outcome => ({ outcome: "succeeded", result })),
   {
     outcome: "succeeded",
-    decision: { version: 1, values: {}, cleanups: [], steps: [], wait: { all: ["a"] } },
+    decision: { version: 1, seen: 0, values: {}, cleanups: [], steps: [], wait: { all: ["a"] } },
   },
   { outcome: "failed", permanent: true, error: { message: "two\nlines" } },
   { outcome: "declined" },

@@ -264,7 +264,7 @@ describe("workflows in test mode", () => {
     [/uses the flow/, (flow) => flow.value("a", () => flow.sleep("b", 1))],
     [/no clock/, (flow) => flow.value("a", () => Promise.reject(new Error("no clock")))],
     [/4096 bytes/, (flow) => flow.value("a", () => "x".repeat(4096))],
-    [/16384 bytes/, (flow) => flow.run("a", echo.step("x".repeat(16384)))],
+    [/262144 bytes/, (flow) => flow.run("a", echo.step("x".repeat(262_136)))],
     [
       /700 KiB/,
       (flow) => Array.from({ length: 50 }, (_, n) => flow.start(`${n}`, echo.step("x".repeat(16000)))),
@@ -335,7 +335,7 @@ describe("workflows in test mode", () => {
     await tasks.run();
     assert.deepEqual(calls, [2, 4, [-1]]);
     assert.throws(() => twice.using({ retries: 1 }), /set it on a step/);
-    await assert.rejects(twice.submit("x".repeat(16384) as never), /limit of 16384 bytes/);
+    await assert.rejects(twice.submit("x".repeat(262_144) as never), /limit of 262144 bytes/);
     assert.throws(() => twice(1), /cannot be called/);
     // @ts-expect-error The flow is not an argument.
     assert.ok(twice.step("1"));

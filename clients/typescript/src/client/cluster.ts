@@ -1,11 +1,18 @@
-import type { Backend } from "../backend.js";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { type Backend, isFinal } from "../backend.js";
 import { RequestError, ResultExpired } from "../errors.js";
 import type { Status } from "../handle.js";
-import type { NewRun, Submission, TaskResult } from "../protocol.js";
-import { type Caller, Connection } from "./connection.js";
+import type { NewRun, Published, Submission, TaskResult } from "../protocol.js";
+import { backoffMs } from "../time.js";
+import { type Caller, Connection, type Request } from "./connection.js";
 import type { Settings } from "./settings.js";
 import { Submitter } from "./submitter.js";
 import { Waiter } from "./waiter.js";
+
+/** The bounds of the interval at which a published value is polled. */
+const POLL_MS_MIN = 50;
+const POLL_MS_MAX = 1000;
 
 interface TaskView {
   state: string;
@@ -76,6 +83,25 @@ export class Cluster implements Backend {
     }
   }
 
+  async send(id: string, topic: string, value: string, key: string): Promise<void> {
+    const path = `/v1/tasks/${id}/messages/${encodeURIComponent(topic)}`;
+    const body = `{"value":${value},"key":${JSON.stringify(key)}}`;
+    await this.#callWorkflow(id, "messages", { method: "POST", path, body });
+  }
+
+  async published(id: string, name: string, waits: boolean, signal: AbortSignal): Promise<Published> {
+    const path = `/v1/runs/${id}/published/${encodeURIComponent(name)}`;
+    for (let polls = 1; ; polls++) {
+      const published = await this.#callWorkflow<Published>(id, "published values", {
+        method: "GET",
+        path,
+        signal,
+      });
+      if (!waits || published.value !== undefined || isFinal(published.state)) return published;
+      await sleep(backoffMs(polls, POLL_MS_MIN, POLL_MS_MAX), undefined, { signal });
+    }
+  }
+
   async cancel(id: string, isStep = false): Promise<void> {
     try {
       await this.#connection.call({ method: "POST", path: `/v1/tasks/${id}/cancel`, body: "{}" });
@@ -85,6 +111,17 @@ export class Cluster implements Backend {
       if (error.status === 409 || !this.hasOutbox || isStep) return;
       // An uncommitted row is also unknown, and its task would still run.
       if (((await this.peek(id))?.state ?? "unknown") === "unknown") throw new ResultExpired(id);
+    }
+  }
+
+  /** Sends a request for a feature of workflows. A node of release 0.4 responds with 404 even if the workflow exists. */
+  async #callWorkflow<T>(id: string, feature: string, request: Request): Promise<T> {
+    try {
+      return await this.#connection.call<T>(request);
+    } catch (error) {
+      if (!(error instanceof RequestError && error.status === 404)) throw error;
+      if (isFinal((await this.status(id)).state)) throw new ResultExpired(id);
+      throw new RequestError(`${error.message} (${feature} require a workflow and taskd 0.5)`, 404);
     }
   }
 }

@@ -11,7 +11,7 @@ import { backoffMs } from "../time.js";
 import { Delivery } from "./delivery.js";
 import { type Found, isOutcomeUnknown, isPending, type Table } from "./table.js";
 
-const TASK_PATH = /^\/v1\/tasks\/([0-9a-f]{32})(\/cancel|\/signals\/.+)?$/;
+const TASK_PATH = /^\/v1\/(?:tasks|runs)\/([0-9a-f]{32})(\/cancel|\/(?:signals|messages|published)\/.+)?$/;
 
 /** The time for which the cluster is tried before the table is consulted. */
 const QUICK_MS = 1000;
@@ -51,17 +51,18 @@ export class Router {
         if (!row && isMissing) throw error;
       }
     }
+    const isRead = request.method === "GET";
     if (action === "/cancel" && isPending(row)) {
       await this.#table.cancel(id);
       row = (await this.#find([id], true))[0] ?? row;
-    } else if (action && isPending(row)) {
-      // Only the cluster stores signals, so the row is submitted without waiting for its turn.
+    } else if (!isRead && isPending(row)) {
+      // Only the cluster stores signals and messages, so the row is submitted without waiting for its turn.
       row = await this.#deliver(id);
     }
     if (row.state === "sent")
-      return this.#cluster.call({ ...request, path: `/v1/tasks/${row.task_id}${action}` });
-    if (action === "" || action === "/cancel") return { ...viewOf(row), attempt_count: 0 } as T;
-    throw new RequestError(`task ${id} accepts no signals: its outbox row is ${row.state}`, 409);
+      return this.#cluster.call({ ...request, path: request.path.replace(id, `${row.task_id}`) });
+    if (isRead || action === "/cancel") return { ...viewOf(row), attempt_count: 0 } as T;
+    throw new RequestError(`task ${id} accepts no signals or messages: its outbox row is ${row.state}`, 409);
   }
 
   /** Submits a row, with retries like a request. Returns the row when it is no longer pending. */

@@ -3,6 +3,7 @@ import { parseArgs } from "node:util";
 
 import { SLOTS_MAX } from "../protocol.js";
 import { milliseconds } from "../time.js";
+import { cacheBytesMax } from "./histories.js";
 import { type Level, LEVELS } from "./log.js";
 import type { OutboxCommand } from "./outbox-commands.js";
 import type { WorkerOptions } from "./supervisor.js";
@@ -36,7 +37,7 @@ Options:
   -h, --help                   Print this help
   --version                    Print the version
 
-Environment: TASKD_URL, TASKD_BEARER, TASKD_CA_FILE; for dev, TASKD_BIN
+Environment: TASKD_URL, TASKD_BEARER, TASKD_CA_FILE, TASKD_WORKFLOW_CACHE_BYTES; for dev, TASKD_BIN
 `;
 
 export type Invocation =
@@ -105,6 +106,7 @@ export function parseArguments(args: string[]): Invocation {
     relay: !values["no-relay"],
     labels: Object.fromEntries(values.label.map(label)),
     shutdownTimeoutMs: milliseconds(values["shutdown-timeout"], "--shutdown-timeout"),
+    cacheBytesMax: cacheBytesMax(),
     killGraceMs: milliseconds(values["kill-grace"], "--kill-grace"),
     execArgv: [...process.execArgv, ...values.import.map((module) => `--import=${module}`)],
   };

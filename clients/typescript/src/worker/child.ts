@@ -9,13 +9,15 @@ import { Worker } from "node:worker_threads";
 
 import { describeError } from "../errors.js";
 import type { Controls } from "../execute.js";
-import { attemptKey, type Outcome, type Report, type StopReason } from "../protocol.js";
+import { attemptKey, type History, type Outcome, type Report, type StopReason } from "../protocol.js";
 import type { Runtime } from "../runtime.js";
 import { captureError, captureIncident, flushSentry } from "../sentry.js";
+import { flushSpans } from "../trace.js";
 import { Activity } from "./activity.js";
 import { Addons } from "./addons.js";
 import { mayOverlap } from "./attempt.js";
 import { captureOutput } from "./capture.js";
+import { applyChanges, cacheBytesMax, Histories, historyMissing } from "./histories.js";
 import { LoadError, loadApp } from "./load.js";
 import { renewed } from "./maps.js";
 import { type Command, type Event, FD, formatEvent, HEARTBEAT_MS, PROBE, readMessages } from "./messages.js";
@@ -48,6 +50,8 @@ const memoryBytesMax = Number(memoryLimit);
 /** Set by the end of the first attempt, so that a limit below the size of the app cannot prevent all work. */
 let checksMemory = false;
 let lingers = false;
+
+const histories = new Histories(cacheBytesMax());
 
 let attempts = new Map<string, Attempt>();
 /** Keeps the controller of a settled handler alive for as long as its signal. */
@@ -235,8 +239,21 @@ function run(runtime: Runtime, attempt: Attempt, isLast: boolean): void {
   if (ticket === undefined) return attempt.end({ outcome: "declined" });
   emit({ type: "started", key: attempt.key });
   activity.running = attempt.start.ticket = ticket;
-  void runtime.execute(attempt.start, attempt).then((outcome) => attempt.settle(outcome));
+  const { workflow } = attempt.start;
+  const finished = workflow ? decide(runtime, attempt, workflow) : runtime.execute(attempt.start, attempt);
+  void finished.then((outcome) => attempt.settle(outcome));
   activity.running = 0;
+}
+
+/** Runs a decision. The supervisor sends only the changes to a history that this process retains. */
+async function decide(runtime: Runtime, attempt: Attempt, received: History): Promise<Outcome> {
+  const base = histories.take(received);
+  if (received.base !== undefined && !base) return historyMissing(received);
+  const history = base ? { ...applyChanges(base, received), isRevisited: true } : received;
+  attempt.start.workflow = history;
+  const outcome = await runtime.execute(attempt.start, attempt);
+  histories.retain(history, outcome);
+  return outcome;
 }
 
 /** Waits until only the worker's own handles keep the process alive, for at most `LINGER_MS`. */
@@ -256,7 +273,7 @@ async function exit(runtime: Runtime, commands: Socket): Promise<void> {
   const written = [process.stdout, process.stderr]
     .filter(({ writableLength }) => writableLength > 0)
     .map((stream) => new Promise((done) => stream.write("", done)));
-  await Promise.allSettled([flushSentry(), ...written]);
+  await Promise.allSettled([flushSentry(), flushSpans(), ...written]);
   // A regular exit would wait for the threads of held attempts.
   if (attempts.size > 0) process.on("exit", die);
   process.exit(0);

@@ -3,9 +3,10 @@
 // Shared processes run attempts concurrently. Isolated processes are started on demand, and run a single attempt. A retired
 // process of either role finishes its attempts and exits. All of them together have `processes * concurrency` slots.
 
-import type { End, Report, Start, StopReason } from "../protocol.js";
+import type { Decision, End, History, Report, Start, StopReason } from "../protocol.js";
 import type { Description } from "../runtime.js";
 import { Failures } from "./failures.js";
+import { applyChanges, Histories, historyMissing } from "./histories.js";
 import { Isolation } from "./isolation.js";
 import { log } from "./log.js";
 import type { HandlerProcess } from "./process.js";
@@ -29,16 +30,22 @@ export class Pool {
   readonly #processes: Processes;
   readonly #isolation: Isolation;
   readonly #failures = new Failures();
+  /** Any process can make a workflow's next decision. The one that has made the last also retains the history, and is preferred. */
+  readonly #histories: Histories;
+  readonly #holders = new WeakMap<History, WeakRef<HandlerProcess>>();
   #atMostOnce = new Set<string>();
   #timer: NodeJS.Timeout | undefined;
   #state: "starting" | "running" | "draining" = "starting";
 
   constructor(options: PoolOptions) {
     this.#options = options;
+    this.#histories = new Histories(options.cacheBytesMax);
     this.#processes = new Processes(options, {
       report: (key, report) => this.listener?.report(key, report),
       end: (key, end, start) => {
         this.#failures.record(key, end, start);
+        if (start.workflow && this.#histories.retain(start.workflow, end))
+          (end.decision as Decision).cached = start.workflow.cursor;
         this.listener?.end(key, end);
       },
       change: () => this.#reconcile(),
@@ -83,8 +90,15 @@ export class Pool {
   }
 
   /** Starts the attempt in the least busy process, or queues it for an isolated one. Returns false if no process has room. */
-  run(key: string, start: Start): boolean {
+  run(key: string, received: Start): boolean {
     const { concurrency } = this.#options;
+    const { attempt, workflow } = received;
+    const base = workflow && this.#histories.take(workflow);
+    if (workflow?.base !== undefined && !base) {
+      this.listener?.end(key, { attempt, ...historyMissing(workflow) });
+      return true;
+    }
+    const start = base ? { ...received, workflow: applyChanges(base, workflow) } : received;
     // A 0.3 node reports neither field.
     if (start.isolate === undefined && (this.#atMostOnce.has(start.kind) || this.#failures.isSuspect(start)))
       start.isolate = start.locked = true;
@@ -97,7 +111,10 @@ export class Pool {
     for (const { process, role } of this.#processes.members)
       if (role === "shared" && process.capacity > 0 && process.load < (best?.load ?? concurrency))
         best = process;
-    best?.start(key, start);
+    const holder = base && this.#holders.get(base)?.deref();
+    if (holder && holder.capacity > 0 && holder.load < concurrency) best = holder;
+    best?.start(key, start, best === holder ? received : start);
+    if (best && start.workflow) this.#holders.set(start.workflow, new WeakRef(best));
     if (best?.isRetired) this.#reconcile();
     return best !== undefined;
   }

@@ -196,7 +196,8 @@ export class HandlerProcess {
     this.#send({ type: "incident", incident });
   }
 
-  start(key: string, start: Start): void {
+  /** `abridged` is sent instead of `start`, if the process retains the rest of its workflow's history. */
+  start(key: string, start: Start, abridged = start): void {
     this.#attempts.set(key, { start, timers: {} });
     if (++this.#assigned >= this.#tasksMax) this.retire();
     if (start.disconnect_tolerance_ms && this.#tasksMax === 1) {
@@ -204,7 +205,7 @@ export class HandlerProcess {
       this.#updateWatchdog();
     }
     // The next request is written first, so that the leader processes it while these attempts run.
-    if (this.#unsent.push(start) === 1) setImmediate(() => this.#sendStarts());
+    if (this.#unsent.push(abridged) === 1) setImmediate(() => this.#sendStarts());
   }
 
   /** Aborts the attempt's signal, and kills the process if the attempt has not ended after the grace period. */

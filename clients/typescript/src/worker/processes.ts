@@ -28,6 +28,8 @@ const LOCK_ERROR = /(\b|_)E?LOCK(ED|FILE)?\b/i;
 export interface PoolOptions extends ProcessOptions {
   processes: number;
   concurrency: number;
+  /** The bound of the histories that the supervisor retains. */
+  cacheBytesMax: number;
 }
 
 type Role = "shared" | "isolated";

@@ -3,16 +3,13 @@
 // A replay that adds a step or a cleanup, or that ends the workflow, must reach every recorded step and cleanup. Values are exempt,
 // because a retry of a workflow retains those that follow the steps that it removes.
 
-import { describeError } from "./errors.js";
+import { describeError } from "../errors.js";
+import { warn } from "./output.js";
 
 /** The workflow kinds and the topics that this process has warned about. */
 const warned = new Set<string>();
 
-/**
- * The checks of one replay. A violation throws its error if the app is strict, and is otherwise logged.
- *
- * @internal
- */
+/** The checks of one replay. A violation throws its error if the app is strict, and is otherwise logged. */
 export class Audit {
   readonly #kind: string;
   readonly #id: string;
@@ -70,8 +67,17 @@ export class Audit {
   }
 
   reportWithheld(name: string): void {
-    const reason = "the function has returned while the loser of a race was running";
+    const reason = "the function has returned, and its branch has lost a race";
     this.#warn("withheld", `the step ${JSON.stringify(name)} does not start, because ${reason}`);
+  }
+
+  reportChangedArguments(name: string): void {
+    const step = JSON.stringify(name);
+    const hint = "make the arguments deterministic, or use flow.version to change them";
+    this.#warn(
+      "arguments",
+      `the arguments of the step ${step} differ from those that were recorded: ${hint}`,
+    );
   }
 
   #violate(topic: string, error: Error): void {
@@ -81,7 +87,7 @@ export class Audit {
 
   #warn(topic: string, message: string): void {
     const key = `${this.#kind} ${topic}`;
-    if (!warned.has(key)) process.emitWarning(`workflow ${this.#kind} ${this.#id}: ${message}`);
+    if (!warned.has(key)) warn(`workflow ${this.#kind} ${this.#id}: ${message}`);
     warned.add(key);
   }
 }

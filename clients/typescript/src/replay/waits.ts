@@ -1,0 +1,128 @@
+// The waits of one replay, and the condition that follows from those that remain.
+
+import type { Decision } from "../protocol.js";
+import type { Branch } from "./branch.js";
+import type { Timeline } from "./timeline.js";
+
+/** A wait for steps. */
+export interface Wait {
+  readonly mode: "all" | "any";
+  readonly names: readonly string[];
+  /** The promise through which the function receives the outcomes. */
+  readonly branch: Branch;
+  /** True if a timeout runs whether or not the function awaits the promise. */
+  readonly hasTimeout?: boolean;
+}
+
+interface Waiter extends Required<Wait> {
+  missing: Set<string>;
+  resolve(): void;
+}
+
+export class Waits {
+  readonly #timeline: Timeline;
+  readonly #waiters = new Set<Waiter>();
+  /** The promises that have received the outcome of each step. */
+  readonly #readers = new Map<string, Branch[]>();
+  /** The steps that the workflow waits for after its function has returned. */
+  #final: Set<string> | undefined;
+
+  constructor(timeline: Timeline) {
+    this.#timeline = timeline;
+  }
+
+  /** Calls `resolve` when the outcomes have been delivered. */
+  add(wait: Wait, resolve: () => void): void {
+    const { mode, names, branch, hasTimeout = false } = wait;
+    const missing = new Set(names.filter((name) => !this.#timeline.isDelivered(name)));
+    const waiter = { mode, names, branch, hasTimeout, missing, resolve };
+    if (mode === "all" ? missing.size === 0 : missing.size < names.length) this.#finish(waiter);
+    else this.#waiters.add(waiter);
+  }
+
+  /** Replaces the steps that the workflow waits for after its function has returned. */
+  setFinal(names: readonly string[]): void {
+    this.#final = new Set(names);
+  }
+
+  /** Delivers outcomes until one of them ends a wait. Returns false if none does. */
+  deliver(): boolean {
+    for (let name; (name = this.#timeline.deliverNext()) !== undefined;) {
+      let hasEndedWait = this.#final?.delete(name) === true && this.#final.size === 0;
+      for (const waiter of this.#waiters) {
+        if (!waiter.missing.delete(name) || (waiter.mode === "all" && waiter.missing.size > 0)) continue;
+        this.#waiters.delete(waiter);
+        this.#finish(waiter);
+        hasEndedWait = true;
+      }
+      if (hasEndedWait) return true;
+    }
+    return false;
+  }
+
+  readersOf(name: string): readonly Branch[] {
+    return this.#readers.get(name) ?? [];
+  }
+
+  /** Returns true if `branch` waits for an event that has arrived before `arrival`. */
+  awaitsEventBefore(branch: Branch, arrival: number): boolean {
+    for (const waiter of this.#waiters) {
+      const earliest = this.#timeline.earliest(waiter.missing);
+      if (
+        earliest !== undefined &&
+        this.#timeline.arrivalOf(earliest) < arrival &&
+        waiter.branch.leadsTo(branch)
+      )
+        return true;
+    }
+    return false;
+  }
+
+  /** Returns the condition under which the function can continue, or `undefined` if it does not wait for its flow. */
+  condition(withheld: ReadonlySet<string>): Decision["wait"] {
+    const waiters = [...this.#waiters];
+    const final = [...(this.#final ?? [])];
+    const [first] = waiters;
+    if (!first) return final.length > 0 ? { all: final } : undefined;
+    if (waiters.length === 1 && first.mode === "all" && final.length === 0)
+      return { all: [...first.missing] };
+    const select = (takesMessages: (waiter: Waiter) => boolean): string[] =>
+      [...waiters.flatMap((waiter) => this.#namesOf(waiter, takesMessages)), ...final.slice(-1)].filter(
+        (name) => !withheld.has(name),
+      );
+    let names = select(wantsMessages);
+    // The function waits for a side effect of a loser, such as a promise that the loser resolves.
+    if (names.length === 0) names = select(() => true);
+    // No step may take a message while an earlier event can still decide its race.
+    const unread = names.some((name) => this.#isReceive(name)) ? this.#timeline.earliest(names) : undefined;
+    return { any: unread === undefined ? [...new Set(names)] : [unread] };
+  }
+
+  /** Returns the steps that represent a waiter in a wait for `any`. A step receives a message only if it is listed. */
+  #namesOf(waiter: Waiter, takesMessages: (waiter: Waiter) => boolean): string[] {
+    const missing = [...waiter.missing];
+    const receives = missing.filter((name) => this.#isReceive(name));
+    const others = missing.filter((name) => !this.#isReceive(name));
+    const listed = waiter.mode === "all" ? others.slice(-1) : others;
+    return receives.length > 0 && takesMessages(waiter) ? [...receives, ...listed] : listed;
+  }
+
+  #isReceive(name: string): boolean {
+    return this.#timeline.topicOf(name) !== undefined;
+  }
+
+  #finish({ names, branch, resolve }: Waiter): void {
+    for (const name of names) {
+      if (!this.#timeline.isDelivered(name)) continue;
+      this.#timeline.consume(name);
+      branch.noteArrival(this.#timeline.arrivalOf(name));
+      this.#readers.set(name, [...this.readersOf(name), branch]);
+    }
+    resolve();
+  }
+}
+
+/** A promise that nothing awaits yet can still lose a race, so it must not take a message either. */
+function wantsMessages({ branch, hasTimeout }: Waiter): boolean {
+  return (hasTimeout || branch.hasSubscriber) && !branch.isLoser;
+}
