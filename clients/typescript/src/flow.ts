@@ -144,11 +144,21 @@ export class Flow {
       for (const name of names) replay.required.delete(name);
       // The Python SDK derives the same name.
       const record = `first:${createHash("sha256").update(names.join("\n")).digest("hex").slice(0, 32)}`;
+      const { timeline } = replay;
       const { values } = replay.additions;
       const recorded = values.get(record);
-      const winner = recorded ? (JSON.parse(recorded) as string) : replay.timeline.earliest(names);
+      const winner = recorded ? (JSON.parse(recorded) as string) : timeline.earliest(names);
       // Without a winner, no member has finished, so the wait does not end in this replay.
-      await replay.wait({ mode: "any", names: winner === undefined ? names : [winner], branch });
+      await replay.wait(
+        winner === undefined
+          ? { mode: "any", names, branch }
+          : {
+              mode: "all",
+              names: [winner],
+              branch,
+              after: timeline.rivalsOf(names, timeline.arrivalOf(winner)),
+            },
+      );
       return replay.read(() => {
         if (!values.has(record)) replay.additions.addInternalValue(record, JSON.stringify(winner));
         return members.get(winner as string) as P;

@@ -7,7 +7,7 @@ import v8 from "node:v8";
 
 import { detached } from "../context.js";
 import { Branch, type Subscription } from "./branch.js";
-import { CallStack, type Frame } from "./call-stack.js";
+import { CallStack, type Frame, keepResolveVisible } from "./call-stack.js";
 import { revealSubscribing, subscribingTo } from "./subscribing.js";
 
 /** The promises of one replay. Their rejections are known after `watch` and one further microtask. */
@@ -39,6 +39,7 @@ export class Branches {
 
   /** Observes the promises that are created while `isOwn` returns true. Returns a function that ends the observation. */
   observe(isOwn: () => boolean): () => void {
+    keepResolveVisible();
     const init = (promise: Promise<unknown>, parent: Promise<unknown> | undefined): void => {
       if (this.#isHidden || !isOwn()) return;
       if (!parent) this.#onCreated(promise, new CallStack(init));

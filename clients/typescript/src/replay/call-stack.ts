@@ -7,10 +7,24 @@ export interface Frame {
   readonly place: string;
 }
 
+let isResolveVisible = false;
+
+/** Prevents the optimizer from inlining `Promise.resolve`, whose promise would then appear to be that of an async function. */
+export function keepResolveVisible(): void {
+  if (!isResolveVisible) Reflect.set(Promise, "resolve", new Proxy(Promise.resolve, {}));
+  isResolveVisible = true;
+}
+
+interface Sites {
+  /** The functions that are not built in. The outermost is the first. */
+  readonly callers: NodeJS.CallSite[];
+  readonly isInBuiltIn: boolean;
+}
+
 /** The synchronous calls that have led to a function. They are captured on first use, because that is slow. */
 export class CallStack {
   readonly #callee: (...args: never[]) => unknown;
-  #captured: NodeJS.CallSite[] | undefined;
+  #sites: Sites | undefined;
 
   /** `callee` must be running whenever the stack is used. */
   constructor(callee: (...args: never[]) => unknown) {
@@ -19,25 +33,24 @@ export class CallStack {
 
   /** The innermost frame, unless it is that of a built-in function such as `then`. */
   get top(): Frame | undefined {
-    const depth = this.#sites.length - 1;
-    const site = this.#sites[depth];
-    return site && site.getLineNumber() !== null ? { depth, place: placeOf(site) } : undefined;
+    const { callers, isInBuiltIn } = (this.#sites ??= sitesOf(this.#callee));
+    const site = callers.at(-1);
+    return site && !isInBuiltIn ? { depth: callers.length - 1, place: placeOf(site) } : undefined;
   }
 
   has({ depth, place }: Frame): boolean {
-    const site = this.#sites[depth];
+    const site = (this.#sites ??= sitesOf(this.#callee)).callers[depth];
     return site !== undefined && placeOf(site) === place;
   }
+}
 
-  /** The outermost is the first. */
-  get #sites(): NodeJS.CallSite[] {
-    if (this.#captured) return this.#captured;
-    const sites = capture(this.#callee);
-    // Node.js calls several promise hooks through a function of its own.
-    if (sites[0]?.getFileName() === "node:internal/promise_hooks") sites.shift();
-    while (sites.at(-1)?.isAsync()) sites.pop();
-    return (this.#captured = sites.reverse());
-  }
+function sitesOf(callee: (...args: never[]) => unknown): Sites {
+  const sites = capture(callee);
+  // Node.js calls several promise hooks through a function of its own.
+  if (sites[0]?.getFileName() === "node:internal/promise_hooks") sites.shift();
+  // Whether other built-in functions have a frame can depend on the optimizer.
+  const callers = sites.filter((site) => !site.isAsync() && site.getLineNumber() !== null);
+  return { isInBuiltIn: callers[0] !== sites[0], callers: callers.reverse() };
 }
 
 function capture(callee: (...args: never[]) => unknown): NodeJS.CallSite[] {

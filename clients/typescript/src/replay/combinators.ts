@@ -52,6 +52,11 @@ export class Combinators {
     this.#isByArrival = isByArrival;
   }
 
+  /** True if a race has a candidate, and is not decided yet. */
+  get isRaceDelayed(): boolean {
+    return this.#leaders.size > 0;
+  }
+
   combine(name: string, promises: Promise<unknown>[]): Promise<unknown> {
     return this.#branches.internal((branch) => {
       const inputs = promises.map((promise) => this.#branches.of(promise));

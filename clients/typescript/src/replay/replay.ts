@@ -421,7 +421,7 @@ export class Replay implements RunningReplay {
     encode: (result: unknown) => string | undefined,
   ): Partial<Decision> {
     if (!end) {
-      const wait = this.#waits.condition(this.#withheld);
+      const wait = this.#waits.condition(this.#withheld, this.#combinators.isRaceDelayed);
       if (!wait) throw new Error(`the workflow ${this.#kind} ${FOREIGN}`);
       this.audit.checkPath();
       return { wait };

@@ -15,6 +15,8 @@ export class Timeline {
   readonly #signals = new Set<string>();
   /** The topic of each wait for a message. */
   readonly #topics = new Map<string, string>();
+  /** The waits for messages whose outcomes have not been delivered. */
+  readonly #openReceives = new Set<string>();
   #deliveredCount = 0;
   #isRepeating: boolean;
   #nowMs: number;
@@ -48,6 +50,7 @@ export class Timeline {
 
   declareReceive(name: string, topic: string): void {
     this.#topics.set(name, topic);
+    if (!this.isDelivered(name)) this.#openReceives.add(name);
   }
 
   /** Returns the topic, if the step waits for a message. */
@@ -62,8 +65,10 @@ export class Timeline {
   /** Makes the next outcome available to the function, and returns the name of its step. */
   deliverNext(): string | undefined {
     const step = this.finished[this.#deliveredCount];
-    if (step) this.#deliveredCount++;
-    return step?.name;
+    if (!step) return undefined;
+    this.#deliveredCount++;
+    this.#openReceives.delete(step.name);
+    return step.name;
   }
 
   isDelivered(name: string): boolean {
@@ -86,15 +91,21 @@ export class Timeline {
     const index = this.#indexOf(name);
     const step = this.finished[index];
     // The outcomes that release 0.4 has recorded have no sequence, and precede all others.
-    return step ? (step.sequence ?? index - this.finished.length) : this.unreadArrivalOf(name);
+    return step ? (step.sequence ?? index - this.finished.length) : this.#unreadArrivalOf(name);
   }
 
-  /** Returns the position of the unread signal or message that an unfinished step would receive, or `Infinity`. */
-  unreadArrivalOf(name: string): number {
-    const { unread_signals: signals = {}, unread_messages: messages = {} } = this.#history;
-    const topic = this.#topics.get(name);
-    if (topic !== undefined) return lookUp(messages, topic);
-    return this.#signals.has(name) ? lookUp(signals, name) : Infinity;
+  /**
+   * Returns the undelivered steps that have taken a message before `arrival`, on the topic of one of `names`. Those messages were
+   * unread in an earlier replay, and have delayed the race of `names` there.
+   */
+  rivalsOf(names: Iterable<string>, arrival: number): string[] {
+    const topics = new Set(Array.from(names, (name) => this.#topics.get(name)));
+    return [...this.#openReceives].filter(
+      (name) =>
+        topics.has(this.#topics.get(name)) &&
+        this.step(name)?.state === "succeeded" &&
+        this.arrivalOf(name) < arrival,
+    );
   }
 
   /** Returns the step whose event arrived first, if any has arrived. */
@@ -108,6 +119,14 @@ export class Timeline {
       earliestArrival = arrival;
     }
     return earliest;
+  }
+
+  /** Returns the position of the unread signal or message that an unfinished step would receive, or `Infinity`. */
+  #unreadArrivalOf(name: string): number {
+    const { unread_signals: signals = {}, unread_messages: messages = {} } = this.#history;
+    const topic = this.#topics.get(name);
+    if (topic !== undefined) return lookUp(messages, topic);
+    return this.#signals.has(name) ? lookUp(signals, name) : Infinity;
   }
 
   #indexOf(name: string): number {

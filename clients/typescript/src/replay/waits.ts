@@ -12,9 +12,11 @@ export interface Wait {
   readonly branch: Branch;
   /** True if a timeout runs whether or not the function awaits the promise. */
   readonly hasTimeout?: boolean;
+  /** Finished steps that a wait for `all` also waits for, without receiving their outcomes. */
+  readonly after?: readonly string[];
 }
 
-interface Waiter extends Required<Wait> {
+interface Waiter extends Required<Omit<Wait, "after">> {
   missing: Set<string>;
   resolve(): void;
 }
@@ -33,8 +35,8 @@ export class Waits {
 
   /** Calls `resolve` when the outcomes have been delivered. */
   add(wait: Wait, resolve: () => void): void {
-    const { mode, names, branch, hasTimeout = false } = wait;
-    const missing = new Set(names.filter((name) => !this.#timeline.isDelivered(name)));
+    const { mode, names, branch, hasTimeout = false, after = [] } = wait;
+    const missing = new Set([...names, ...after].filter((name) => !this.#timeline.isDelivered(name)));
     const waiter = { mode, names, branch, hasTimeout, missing, resolve };
     if (mode === "all" ? missing.size === 0 : missing.size < names.length) this.#finish(waiter);
     else this.#waiters.add(waiter);
@@ -45,9 +47,11 @@ export class Waits {
     this.#final = new Set(names);
   }
 
-  /** Delivers outcomes until one of them ends a wait. Returns false if none does. */
+  /** Delivers outcomes until one of them ends a wait. Returns false if there is none to deliver. */
   deliver(): boolean {
+    let hasDelivered = false;
     for (let name; (name = this.#timeline.deliverNext()) !== undefined;) {
+      hasDelivered = true;
       let hasEndedWait = this.#final?.delete(name) === true && this.#final.size === 0;
       for (const waiter of this.#waiters) {
         if (!waiter.missing.delete(name) || (waiter.mode === "all" && waiter.missing.size > 0)) continue;
@@ -55,9 +59,9 @@ export class Waits {
         this.#finish(waiter);
         hasEndedWait = true;
       }
-      if (hasEndedWait) return true;
+      if (hasEndedWait) break;
     }
-    return false;
+    return hasDelivered;
   }
 
   readersOf(name: string): readonly Branch[] {
@@ -66,12 +70,13 @@ export class Waits {
 
   /** Returns true if `branch` waits for an event that has arrived before `arrival`. */
   awaitsEventBefore(branch: Branch, arrival: number): boolean {
+    const timeline = this.#timeline;
     for (const waiter of this.#waiters) {
-      const earliest = this.#timeline.earliest(waiter.missing);
+      if (!waiter.branch.leadsTo(branch)) continue;
+      const names = [...waiter.missing].filter((name) => !this.#isReceive(name) || wantsMessages(waiter));
       if (
-        earliest !== undefined &&
-        this.#timeline.arrivalOf(earliest) < arrival &&
-        waiter.branch.leadsTo(branch)
+        names.some((name) => timeline.arrivalOf(name) < arrival) ||
+        timeline.rivalsOf(names, arrival).length > 0
       )
         return true;
     }
@@ -79,12 +84,12 @@ export class Waits {
   }
 
   /** Returns the condition under which the function can continue, or `undefined` if it does not wait for its flow. */
-  condition(withheld: ReadonlySet<string>): Decision["wait"] {
+  condition(withheld: ReadonlySet<string>, isRaceDelayed: boolean): Decision["wait"] {
     const waiters = [...this.#waiters];
     const final = [...(this.#final ?? [])];
     const [first] = waiters;
     if (!first) return final.length > 0 ? { all: final } : undefined;
-    if (waiters.length === 1 && first.mode === "all" && final.length === 0)
+    if (waiters.length === 1 && first.mode === "all" && final.length === 0 && !isRaceDelayed)
       return { all: [...first.missing] };
     const select = (takesMessages: (waiter: Waiter) => boolean): string[] =>
       [...waiters.flatMap((waiter) => this.#namesOf(waiter, takesMessages)), ...final.slice(-1)].filter(
@@ -103,7 +108,10 @@ export class Waits {
     const missing = [...waiter.missing];
     const receives = missing.filter((name) => this.#isReceive(name));
     const others = missing.filter((name) => !this.#isReceive(name));
-    const listed = waiter.mode === "all" ? others.slice(-1) : others;
+    // An unread signal can delay a race, which the next decision then decides.
+    const isListed = (name: string): boolean =>
+      name === others.at(-1) || this.#timeline.arrivalOf(name) < Infinity;
+    const listed = waiter.mode === "all" ? others.filter(isListed) : others;
     return receives.length > 0 && takesMessages(waiter) ? [...receives, ...listed] : listed;
   }
 
