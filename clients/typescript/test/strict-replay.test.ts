@@ -87,7 +87,10 @@ describe("a replay that leaves the recorded path", () => {
   });
 
   it("must reach a recorded cleanup", async () => {
-    const cleanup = (name: string): Body => (shop, flow) => flow.cleanup(name, shop.act.step(name));
+    const cleanup =
+      (name: string): Body =>
+      (shop, flow) =>
+        flow.cleanup(name, shop.act.step(name));
     await assert.rejects(new Shop("0.5").redeploy(cleanup("refund"), cleanup("renamed")), /step "refund"/);
   });
 
@@ -175,13 +178,30 @@ describe("the loser of a race", () => {
     assert.deepEqual(shop.calls, ["remind", "reserve", "charge", "ship"]);
   });
 
-  it("does not stop other branches while it waits for a known step", async () => {
+  it("does not stop other branches", async () => {
     const shop = new Shop("0.5");
     await shop.resultOf(async (flow) => {
-      await Promise.race([shop.run(flow, "work"), flow.sleep("deadline", "1d").then(() => "late")]);
-      void fulfil(shop, flow);
+      const returning = async (): Promise<void> => fulfil(shop, flow);
+      const loser = returning();
+      void slow(shop, flow, "survey", "2h").then(() => shop.run(flow, "thank"));
+      void (async () => (await slow(shop, flow, "invoice", "3h"), shop.run(flow, "archive")))();
+      await Promise.race([loser, flow.sleep("deadline", "1s")]);
     });
-    assert.deepEqual(shop.calls, ["work", "reserve", "charge", "ship"]);
+    assert.deepEqual(shop.calls, ["reserve", "survey", "thank", "invoice", "archive"]);
+  });
+
+  it("is recognized in optimized code, which can inline Promise.resolve", async () => {
+    const shop = new Shop("0.5");
+    const work = async (steps: (() => Promise<void>)[]): Promise<void> => {
+      void Promise.resolve();
+      for (const step of steps) await step();
+    };
+    await shop.resultOf(async (flow) => {
+      for (let n = 0; n < 3000; n++) void work([]);
+      const loser = work([() => slow(shop, flow, "reserve"), () => shop.run(flow, "charge")]);
+      await Promise.race([loser, flow.sleep("deadline", "1s")]);
+    });
+    assert.deepEqual(shop.calls, ["reserve"]);
   });
 
   it("replays the steps that release 0.4 has started after the return", async () => {
