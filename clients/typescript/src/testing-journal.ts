@@ -33,6 +33,8 @@ export class Journal {
   #seen: number | undefined;
   /** The waits for messages that have timed out since the last step was created. */
   #timeouts: string[] = [];
+  /** The waits whose time has passed while their topics had unread messages. */
+  #overdue: string[] = [];
 
   constructor(inbox: Inbox, nowMs: () => number) {
     this.#inbox = inbox;
@@ -94,6 +96,12 @@ export class Journal {
     this.bytes += state === "succeeded" ? Buffer.byteLength(result ?? "") : ERROR_BYTES;
   }
 
+  /** Ends a wait whose time has passed, as soon as its topic has no unread message. */
+  timeOut(name: string): void {
+    this.#overdue.push(name);
+    this.#finishOverdue();
+  }
+
   /** Finishes the wait for a signal, if both exist. */
   deliverSignal(name: string): void {
     const signal = this.#inbox.signals.get(name);
@@ -119,6 +127,7 @@ export class Journal {
       const message = this.#inbox.takeMessage([...receivers.keys()]);
       if (!message) return false;
       this.#deliver(receivers.get(message.topic) as string, message);
+      this.#finishOverdue();
     }
     return true;
   }
@@ -126,12 +135,26 @@ export class Journal {
   /** Removes a recent wait for a message that has timed out, if a message has arrived since. Returns true in that case. */
   withdrawTimeout(): boolean {
     const { oldestMessages } = this.#inbox;
-    const name = this.#timeouts.find((name) => oldestMessages.has(this.#topics.get(name) as string));
+    // A decision that has seen a timeout may have registered a cleanup because of it.
+    const unseen = [...this.finished.keys()].slice(this.cleanups.length > 0 ? this.#seen : 0);
+    const name = this.#timeouts.find(
+      (name) => unseen.includes(name) && oldestMessages.has(this.#topics.get(name) as string),
+    );
     if (name === undefined) return false;
     this.#timeouts = this.#timeouts.filter((other) => other !== name);
     this.finished.delete(name);
     this.bytes -= ERROR_BYTES + entryBytes(name, "message");
     return true;
+  }
+
+  #finishOverdue(): void {
+    const { oldestMessages } = this.#inbox;
+    for (const name of this.#overdue) {
+      const topic = this.#topics.get(name);
+      const hasMessage = topic !== undefined && oldestMessages.has(topic);
+      if (this.unfinished.has(name) && !hasMessage) this.finish(name, { state: "timed_out" });
+    }
+    this.#overdue = this.#overdue.filter((name) => this.unfinished.has(name));
   }
 
   #deliver(name: string, { text, sequence }: Arrival): void {

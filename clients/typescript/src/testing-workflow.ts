@@ -213,7 +213,8 @@ export class Run {
     const finish = (final: Final): void => {
       // A timer outlasts a restart and a withdrawn timeout, after which another step can have the name.
       if (this.#outcome || this.#journal.unfinished.get(name) !== record) return;
-      this.#journal.finish(name, final);
+      if (timeout_ms) this.#journal.timeOut(name);
+      else this.#journal.finish(name, final);
       this.#resume();
     };
     if (task) this.#track((onFinished) => this.#submitStep(name, task, onFinished), finish);

@@ -99,6 +99,8 @@ class Journal:
         self._values: dict[str, str] = {}
         self._topics: dict[str, str] = {}
         self._last_creation = 0
+        # The waits whose time has passed while their topics had unread messages.
+        self._overdue: list[str] = []
 
     def state(self) -> dict[str, Any]:
         """Returns the field `workflow` of a decision's start, without the ID."""
@@ -152,6 +154,11 @@ class Journal:
         has_failed = outcome["state"] != "succeeded"
         self.size += _ERROR_BYTES if has_failed else len(outcome.get("result", "").encode())
 
+    def time_out(self, name: str) -> None:
+        """Ends a wait whose time has passed, as soon as its topic has no unread message."""
+        self._overdue.append(name)
+        self._finish_overdue()
+
     def deliver_signal(self, name: str) -> None:
         """Finishes the wait for a signal, if both exist."""
         if name in self._inbox.signals and self.unfinished.get(name, {}).get("kind") == "signal":
@@ -172,18 +179,28 @@ class Journal:
                 return False
             name = min(receivers, key=lambda name: oldest[self._topics[name]])
             self._deliver(name, self._inbox.take_message(self._topics[name]))
+            self._finish_overdue()
         return True
 
     def withdraw_timeout(self) -> bool:
         """Removes the last wait for a message if it has timed out, but its message has arrived since."""
         oldest = self._inbox.oldest_messages()
-        for name, step in self.finished.items():
+        # A decision that has seen a timeout may have registered a cleanup because of it.
+        seen = self._fields.get("seen", 0) if self.cleanups else 0
+        for name, step in list(self.finished.items())[seen:]:
             is_last_timeout = step["state"] == "timed_out" and step["sequence"] > self._last_creation
             if is_last_timeout and self._topics.get(name) in oldest:
                 del self.finished[name]
                 self.size -= _ERROR_BYTES + _entry_bytes(name, step["kind"])
                 return True
         return False
+
+    def _finish_overdue(self) -> None:
+        oldest = self._inbox.oldest_messages()
+        for name in self._overdue:
+            if name in self.unfinished and self._topics.get(name) not in oldest:
+                self.finish(name, {"state": "timed_out"})
+        self._overdue = [name for name in self._overdue if name in self.unfinished]
 
     def _deliver(self, name: str, event: Event) -> None:
         self.finish(name, {"state": "succeeded", "result": event.text}, event.sequence)

@@ -176,7 +176,10 @@ class Run:
         def finish(outcome: Outcome) -> None:
             # A timer outlasts a restart and a withdrawn timeout, after which another step can have the name.
             if self._outcome is None and self._journal.unfinished.get(name, {}).get("id") == id:
-                journal.finish(name, outcome)
+                if "timeout_ms" in step:
+                    journal.time_out(name)
+                else:
+                    journal.finish(name, outcome)
                 self._resume()
 
         if task := step.get("task"):
