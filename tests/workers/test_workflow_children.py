@@ -43,6 +43,8 @@ def test_a_retry_resumes_the_failed_child(site: Site) -> None:
 
 
 def test_children_have_at_most_eight_levels(site: Site) -> None:
-    assert site.client.result(site.submit("nested", 8)[0]) == 8
-    id, _ = site.submit("nested", 9)
-    assert "8 levels" in site.failure(id).message
+    id, tag = site.submit("nested", 0)
+    site.wait_for_mark(tag, "deepest")
+    site.wait_for_reason(read_marks(site.project.directory)[tag][0].seen, "suspended", "nested too deeply")
+    site.client.cancel(id)
+    assert site.failure(id).state == "cancelled"

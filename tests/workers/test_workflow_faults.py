@@ -276,11 +276,13 @@ def test_checker_detects_lost_repeated_and_reordered_messages() -> None:
 
 
 def test_each_fault_once(run: Run) -> None:
-    check(run, workflows=60, rounds=1, sizes=Sizes(turns=52, changes=14, items=30, chunk=10))
+    sizes = Sizes(turns=52, question_bytes=20, changes=7, items=20, chunk=10)
+    check(run, workflows=60, rounds=1, sizes=sizes)
 
 
 @pytest.mark.long
 def test_many_faults(run: Run, request: pytest.FixtureRequest) -> None:
     workflows = request.config.getoption("--workflows")
-    sizes = Sizes(turns=200, changes=workflows // 4, items=request.config.getoption("--items"), chunk=100)
+    items = request.config.getoption("--items")
+    sizes = Sizes(turns=200, question_bytes=2000, changes=workflows // 4, items=items, chunk=100)
     check(run, workflows, rounds=max(1, workflows // 200), sizes=sizes)

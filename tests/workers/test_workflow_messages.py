@@ -61,7 +61,7 @@ def test_a_send_whose_response_is_lost_is_stored_once(site: Site, stack: context
 
 def test_an_uncaught_timeout_fails_the_workflow(site: Site) -> None:
     error = site.failure(site.submit("impatient")[0])
-    assert error.type == "MessageTimeout" and "replies" in error.message
+    assert str(error.type).endswith("MessageTimeout") and "replies" in error.message
 
 
 def test_the_loser_of_a_race_takes_no_message_and_unread_ones_are_reported(site: Site) -> None:
@@ -89,13 +89,13 @@ def test_a_successor_has_the_new_version_and_everything_else_of_its_predecessor(
     site.client.send(id, "letters", "dear")
     site.client.signal(id, "renew")
     worker = site.worker(version=8)
-    site.wait_for_reason(id, "finish")
-    status = site.cli("job", "status", id)
-    for text in ("version", "8", key, "restart", "early", "letters", "greeting"):
+    site.wait_for_reason(id, "proceed")
+    status = " ".join(site.cli("job", "status", id).split())
+    for text in (key, "version 8", "restarts 2", "signals early", "1 on topic letters", "published greeting"):
         assert text in status
     assert site.client.submit("renewed", tag, [], key=key) == id
 
-    site.client.signal(id, "finish")
+    site.client.signal(id, "proceed")
     assert site.client.result(id) == [[7, 8, 8], "bird", "dear"]
     assert [(mark.name, mark.seen) for mark in read_marks(site.project.directory)[tag]] == [("close", id)] * 3
     assert site.client.get(id, "greeting") == "hello"

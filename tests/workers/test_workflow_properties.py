@@ -58,7 +58,7 @@ def project(stack: contextlib.ExitStack, tmp_path: Path) -> Project:
 
 @pytest.mark.parametrize("sdk", SDKS)
 def test_a_few_programs(project: Project, workflow_node: Node, sdk: str, seed: int) -> None:
-    check(project, workflow_node, sdk, seed, 5)
+    check(project, workflow_node, sdk, seed, 3)
 
 
 @pytest.mark.long

@@ -1,5 +1,7 @@
 """An operator's commands for workflows that have failed or sleep, with both SDKs."""
 
+import re
+
 import pytest
 from harness.processes import poll
 from harness.sdks import SDKS
@@ -40,7 +42,7 @@ def test_a_retry_after_a_compensation_must_be_forced(
         site.cli("task", "retry", id)
 
     preview = site.cli("task", "retry", "--force", "--dry-run", *flags, id)
-    assert all(name in preview for name in repeated)
+    assert re.findall(r"^(\S+) +run$", preview, re.MULTILINE) == repeated
     assert site.client.status(id)["state"] == "failed"
 
     site.cli("task", "retry", "--force", *flags, id)
@@ -50,7 +52,7 @@ def test_a_retry_after_a_compensation_must_be_forced(
 
 def test_wake_ends_a_sleep(site: Site) -> None:
     id, tag = site.submit("sleepy")
-    site.wait_for_reason(id, "long-nap")
+    site.wait_for_reason(id, "sleeping")
     with pytest.raises(RuntimeError, match="no-nap"):
         site.cli("task", "wake", id, "no-nap")
     site.cli("task", "wake", id, "long-nap")

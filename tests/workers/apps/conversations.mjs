@@ -57,7 +57,7 @@ export function define(name) {
         await flow.signal("renew");
       }
       if (versions.length < 3) return flow.restart(tag, versions);
-      await flow.signal("finish");
+      await flow.signal("proceed");
       return [versions, await flow.signal("early"), await flow.receive("letter", "letters")];
     },
 
@@ -105,8 +105,9 @@ export function define(name) {
       return "shipped";
     },
 
-    async nested(flow, tag, levels) {
-      return levels ? 1 + (await flow.run("child", tasks.nested.step(tag, levels - 1))) : 0;
+    async nested(flow, tag, level) {
+      if (level === 8) await marked(flow, tag, "deepest", flow.id);
+      await flow.run("child", tasks.nested.step(tag, level + 1));
     },
 
     /** Starts a step after another has failed, but before it receives that failure. */

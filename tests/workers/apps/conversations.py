@@ -71,7 +71,7 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
             flow.signal("renew")
         if len(versions) < 3:
             flow.restart(tag, versions)
-        flow.signal("finish")
+        flow.signal("proceed")
         return [versions, flow.signal("early"), flow.receive("letter", "letters")]
 
     @workflow
@@ -118,8 +118,10 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
         return "shipped"
 
     @workflow
-    def nested(flow: Flow, tag: str, levels: int) -> int:
-        return 1 + int(flow.run("child", tasks["nested"].step(tag, levels - 1))) if levels else 0
+    def nested(flow: Flow, tag: str, level: int) -> None:
+        if level == 8:
+            marked(flow, tag, "deepest", flow.id)
+        flow.run("child", tasks["nested"].step(tag, level + 1))
 
     @workflow
     def unrelated(flow: Flow, tag: str) -> str:

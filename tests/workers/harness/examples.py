@@ -24,6 +24,7 @@ FAULTS_PER_BATCH = 8
 
 class Sizes(NamedTuple):
     turns: int
+    question_bytes: int
     # The number of items that each device adds to the cart.
     changes: int
     items: int
@@ -62,8 +63,9 @@ def message_violations(sends: Sequence[Send], received: Sequence[str]) -> Iterat
             latest = send
 
 
-def question(number: int) -> str:
-    return f"question {number}".ljust(2000, ".")
+def question(number: int, size: int = 20) -> str:
+    """Returns a question. The default size is the part that the model records."""
+    return f"question {number}".ljust(size, ".")
 
 
 class Examples:
@@ -97,7 +99,7 @@ class Examples:
             return range(total * fault // faults, total * (fault + 1) // faults)
 
         actions: list[Callable[[], None]] = [
-            functools.partial(self._ask, share(sizes.turns)),
+            functools.partial(self._ask, share(sizes.turns), sizes.question_bytes),
             functools.partial(self._replace_subscription, fault),
             *(functools.partial(self._shop, device, share(sizes.changes)) for device in DEVICES),
         ]
@@ -116,7 +118,9 @@ class Examples:
         ids = [self._chat, *self._subscriptions.values(), *(id for id, _ in self._batches.values())]
 
         def unfinished() -> dict[str, str]:
-            states = {id: self._client.status(id)["state"] for id in ids}
+            # The response also has the final states of purged tasks.
+            finished = self._cluster.leader().post("/v1/tasks/wait", {"ids": ids, "wait_ms": 0})["tasks"]
+            states = dict.fromkeys(ids, "unfinished") | {task["id"]: task["state"] for task in finished}
             return {id: state for id, state in states.items() if state != "succeeded"}
 
         with contextlib.suppress(TimeoutError):
@@ -145,9 +149,9 @@ class Examples:
         flags = ("--concurrency", "3")
         return self._project.worker(self._sdk, self._client.app, url, *flags, token=token, module="worker")
 
-    def _ask(self, numbers: range) -> None:
+    def _ask(self, numbers: range, size: int) -> None:
         for number in numbers:
-            self._send(self._chat, "questions", question(number), str(number))
+            self._send(self._chat, "questions", question(number, size), str(number))
             self._turns += 1
 
     def _shop(self, device: str, numbers: range) -> None:
@@ -182,7 +186,7 @@ class Examples:
         if list(prompts) != [(number,) for number in range(self._turns)]:
             yield f"the chat has {len(prompts)} of {self._turns} turns, or they are out of order"
         for (number,), prompt in prompts.items():
-            if prompt != [question(each)[:20] for each in range(max(number - CONTEXT_TURNS, 0), number + 1)]:
+            if prompt != [question(each) for each in range(max(number - CONTEXT_TURNS, 0), number + 1)]:
                 yield f"turn {number} of the chat has the questions {prompt}"
 
     def _subscription_violations(self) -> Iterator[str]:
