@@ -45,9 +45,10 @@ def test_a_burst_finishes_while_a_schedule_keeps_running(
         leader = cluster.leader()
         log = leader.get("/v1/status")["log"]
         fill_max = max(fill_max, log["live_bytes"] / log["budget_bytes"])
-        # Retention can purge the early results before the end.
         for task in leader.post("/v1/tasks/wait", {"ids": sorted(unfinished)[:1000], "wait_ms": 0})["tasks"]:
-            assert (task["state"], task.get("result")) == ("succeeded", str(STEPS * PAYLOAD_BYTES)), task
+            assert task["state"] == "succeeded", task
+            # A full log purges finished tasks immediately, and retains only their states.
+            assert task.get("unavailable") or task["result"] == str(STEPS * PAYLOAD_BYTES), task
             unfinished.remove(task["id"])
             progress_at = time.monotonic()
         assert time.monotonic() < progress_at + 5 * DEADLINE_S, leader.cli("cluster", "status", check=False)
