@@ -1,82 +1,22 @@
 """Workflows of both SDKs against three nodes. Clients have only a `submit` grant, and no token has a role."""
 
 import contextlib
-import itertools
-import json
 import signal
 import sqlite3
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 from conftest import provided
-from harness.cluster import Cluster, Node, Settings, single_node
+from harness.cluster import Node
 from harness.marks import read_marks
 from harness.outbox import Ledger
 from harness.postgres import Postgres
 from harness.processes import ROOT, Process, poll, run
 from harness.proxy import Proxy
-from harness.sdks import CLIENTS, PROCESS_POOL, RUNTIMES, SDKS, Client, ClientError, Project, Worker, sdk_of
-
-APP = "flows"
-SLOTS = 2
-numbers = itertools.count()
-
-
-@dataclass
-class Site:
-    """An app with a client and workers of one runtime."""
-
-    runtime: str
-    cluster: Cluster
-    project: Project
-    client: Client
-
-    def worker(self, version: int = 1, token: str | None = None, url: str | None = None) -> Worker:
-        url = url or ",".join(node.url for node in self.cluster.nodes)
-        token, env = token or self.cluster.workflow_token, {"SUITE_VERSION": str(version)}
-        flags = ("--concurrency", str(SLOTS))
-        return self.project.worker(
-            self.runtime, self.client.app, url, *flags, token=token, module="workflows", env=env
-        )
-
-    def submit(self, workflow: str, *args: object, **options: object) -> tuple[str, str]:
-        """Returns the ID of the workflow and the tag of its marks."""
-        tag = f"tag{next(numbers)}"
-        return self.client.submit(workflow, tag, *args, **options), tag
-
-    def marks(self, tag: str) -> list[str]:
-        return [mark.name for mark in read_marks(self.project.directory)[tag]]
-
-    def wait_for_mark(self, tag: str, name: str) -> None:
-        poll(f"the step {name} of {tag}", lambda: name in self.marks(tag))
-
-    def wait_for_reason(self, id: str, *texts: str) -> None:
-        """Waits until `task why` mentions all texts."""
-        why = ""
-
-        def is_explained() -> bool:
-            nonlocal why
-            why = json.dumps(self.cluster.leader().get(f"/v1/tasks/{id}/why"))
-            return all(text in why for text in texts)
-
-        with contextlib.suppress(TimeoutError):
-            poll("the reason", is_explained)
-        assert all(text in why for text in texts), why
-
-    def failure(self, id: str) -> ClientError:
-        with pytest.raises(ClientError) as raised:
-            self.client.result(id)
-        assert raised.value.name == "TaskFailed"
-        return raised.value
-
-
-def stop(worker: Worker, cluster: Cluster) -> None:
-    worker.wait_until(cluster.leader(), "ready")
-    worker.process.signal(signal.SIGTERM)
-    assert worker.process.wait() == 0
+from harness.sdks import CLIENTS, PROCESS_POOL, RUNTIMES, SDKS, ClientError
+from harness.workflows import SLOTS, Site, open_sites, stop
 
 
 @pytest.fixture(scope="module")
@@ -84,21 +24,8 @@ def sites(
     tmp_path_factory: pytest.TempPathFactory, taskd: Path, npm_package: Path
 ) -> Iterator[dict[str, Site]]:
     """The sites whose workers all tests share."""
-    directory = tmp_path_factory.mktemp("workflows")
-    settings: Settings = {"coordination.session_timeout": "20s", "election.hold_down": "1s"}
     with contextlib.ExitStack() as stack:
-        cluster, project = Cluster(stack, taskd, directory, APP, settings), Project(stack, directory)
-        url = ",".join(node.url for node in cluster.nodes)
-        clients = {sdk: project.client(sdk, url, cluster.submit_token) for sdk in SDKS}
-        found = {
-            runtime: Site(
-                runtime, cluster, project, Client(clients[sdk_of(runtime)], f"{APP}.{runtime}", "workflows")
-            )
-            for runtime in RUNTIMES
-        }
-        for site in found.values():
-            site.worker()
-        yield found
+        yield open_sites(stack, taskd, tmp_path_factory.mktemp("workflows"), "workflows", RUNTIMES)
 
 
 @pytest.fixture(params=SDKS)
@@ -108,17 +35,24 @@ def site(request: pytest.FixtureRequest, sites: dict[str, Site]) -> Site:
 
 @pytest.fixture
 def fresh(site: Site) -> Site:
-    """A site without workers."""
-    client = Client(site.client.process, f"{APP}.app{next(numbers)}", "workflows")
-    return Site(site.runtime, site.cluster, site.project, client)
+    return site.fresh()
 
 
 def test_concurrent_steps_replay_with_the_same_winner(site: Site) -> None:
     id, tag = site.submit("race")
     site.wait_for_mark(tag, "after-fast")
-    (site.project.directory / f"release-{tag}").touch()
+    site.release(tag)
     assert site.client.result(id) == ["fast", ["held", "xx"]]
     assert sorted(site.marks(tag)) == ["after-fast", "hold"]
+
+
+def test_loser_of_a_race_starts_nothing_after_the_return(site: Site) -> None:
+    id, tag = site.submit("deadline")
+    site.wait_for_mark(tag, "hold")
+    site.client.signal(id, "deadline")
+    site.wait_for_mark(tag, "apologize")
+    site.release(tag)
+    assert (site.client.result(id), site.marks(tag)) == (None, ["hold", "apologize"])
 
 
 @pytest.mark.parametrize("site", [*SDKS, PROCESS_POOL], indirect=True)
@@ -169,6 +103,17 @@ def test_failed_step_fails_the_workflow_after_its_cleanup(site: Site) -> None:
     assert (error.state, error.type) == ("failed", "ValueError" if site.runtime == "python" else "RangeError")
     assert "step charge failed: no funds" in error.message
     assert site.marks(tag) == ["undo"]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_failed_cleanup_reaches_the_result_and_the_callback(site: Site, fails: bool) -> None:
+    id, tag = site.submit("unrefunded", fails)
+    message = site.failure(id).message
+    site.wait_for_mark(tag, "callback")
+    *others, callback = read_marks(site.project.directory)[tag]
+    assert ([mark.name for mark in others], callback.seen) == (["undo"] * fails, message)
+    assert ("step ship failed: no funds" in message) == fails
+    assert message.startswith("cleanup give-back failed: ")
 
 
 def test_retry_repeats_the_step_that_caused_fail(site: Site) -> None:
@@ -258,6 +203,69 @@ def test_deployments_keep_versions_and_repair_suspended_workflows(fresh: Site) -
     stop(fixed, fresh.cluster)
 
 
+def begin_payout(site: Site) -> tuple[str, str]:
+    """Leaves a workflow that has paid by wire and is ready to continue, and no worker."""
+    worker = site.worker(1)
+    id, tag = site.submit("payout")
+    site.wait_for_reason(id, "settled")
+    stop(worker, site.cluster)
+    site.client.signal(id, "settled")
+    return id, tag
+
+
+def test_edition_suspends_a_divergence_and_a_direct_call(fresh: Site) -> None:
+    id, tag = begin_payout(fresh)
+    worker = fresh.worker(2, edition="0.5")
+    direct, direct_tag = fresh.submit("direct")
+    fresh.wait_for_reason(id, "suspended", "instant", "has not reached the recorded step", "wire")
+    fresh.wait_for_reason(direct, "suspended", "mark is called as a function")
+    assert (fresh.marks(tag), fresh.marks(direct_tag)) == (["wire"], [])
+    stop(worker, fresh.cluster)
+
+    worker = fresh.worker(3, edition="0.5")
+    assert (fresh.client.result(id), fresh.marks(tag)) == (None, ["wire", "instant"])
+    stop(worker, fresh.cluster)
+
+
+def test_divergence_and_direct_call_only_warn_without_an_edition(fresh: Site) -> None:
+    id, tag = begin_payout(fresh)
+    worker = fresh.worker(2)
+    direct, direct_tag = fresh.submit("direct")
+    assert fresh.client.results([id, direct]) == [None, None]
+    assert (fresh.marks(tag), fresh.marks(direct_tag)) == (["wire", "instant"], ["charge", "pack", "charge"])
+    stop(worker, fresh.cluster)
+    assert worker.process.output().count("with an edition, this suspends the workflow") == 2
+
+
+@pytest.mark.parametrize("site", ["typescript"], indirect=True)
+def test_error_in_a_branch_suspends_with_an_edition_and_otherwise_warns(fresh: Site) -> None:
+    worker = fresh.worker(edition="0.5")
+    id, tag = fresh.submit("careless")
+    fresh.wait_for_reason(id, "suspended", "TypeError")
+    assert fresh.marks(tag) == []
+    stop(worker, fresh.cluster)
+    worker = fresh.worker()
+    assert (fresh.client.result(id), fresh.marks(tag)) == (None, ["ship"])
+    stop(worker, fresh.cluster)
+    assert worker.process.output().count("a branch has an unhandled error") == 1
+
+
+def test_ignored_failure_of_a_step_warns(fresh: Site) -> None:
+    worker = fresh.worker()
+    assert fresh.client.result(fresh.submit("forgetful")[0]) is None
+    stop(worker, fresh.cluster)
+    assert worker.process.output().count("without handling the failure of the step") == 1
+
+
+def test_retry_is_not_a_divergence(fresh: Site) -> None:
+    worker = fresh.worker(edition="0.5")
+    id, tag = fresh.submit("wrapped")
+    assert fresh.failure(id).message == "declined"
+    fresh.cluster.leader().cli("task", "retry", id)
+    poll("the repetition", lambda: fresh.marks(tag) == ["decline"] * 2)
+    stop(worker, fresh.cluster)
+
+
 def test_worker_needs_a_submit_grant_for_the_steps(fresh: Site) -> None:
     worker = fresh.worker(token=fresh.cluster.work_token)
     id, tag = fresh.submit("guarded")
@@ -294,25 +302,17 @@ def test_workflows_survive_a_leader_change(sites: dict[str, Site]) -> None:
         assert site.client.result(id)["delivery"] == tag
         assert sorted(site.marks(tag)) == ["charge", "close", "pack-0", "pack-1", "ship"]
     for site, id, tag in early:
-        (site.project.directory / f"release-{tag}").touch()
+        site.release(tag)
         assert (site.client.result(id), site.marks(tag)) == (None, ["hold", "close"])
     leader.wait_until_ready()
 
 
-@pytest.fixture(scope="module")
-def node(taskd: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    settings = {"coordination.session_timeout": "20s"}
-    with contextlib.closing(single_node(taskd, tmp_path_factory.mktemp("node"), settings)) as started:
-        yield started
-
-
-@pytest.mark.usefixtures("npm_package")
 def test_signal_reaches_a_workflow_that_is_still_a_row(
-    node: Node, stack: contextlib.ExitStack, tmp_path: Path
+    workflow_node: Node, stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     server = Postgres(stack, provided("TASKD_POSTGRES"), tmp_path / "postgres.log")
     for sdk in SDKS:
-        ledger = Ledger(stack, tmp_path / sdk, server, node.url, sdk)
+        ledger = Ledger(stack, tmp_path / sdk, server, workflow_node.url, sdk)
         ledger.call("create")
         # The second row resolves to the workflow of the first.
         first, second = (ledger.add(task="approval", key="7") for _ in range(2))
@@ -322,9 +322,9 @@ def test_signal_reaches_a_workflow_that_is_still_a_row(
         assert [ledger.result(first), ledger.result(second)] == [{"by": sdk}] * 2
 
 
-def test_example(node: Node, stack: contextlib.ExitStack, tmp_path: Path) -> None:
+def test_example(workflow_node: Node, stack: contextlib.ExitStack, tmp_path: Path) -> None:
     example = ROOT / "examples/fulfillment"
-    env = {"TASKD_URL": node.url, "PYTHONPATH": f"{example}:{CLIENTS / 'python/src'}"}
+    env = {"TASKD_URL": workflow_node.url, "PYTHONPATH": f"{example}:{CLIENTS / 'python/src'}"}
 
     def command(line: str, check: bool = True) -> str:
         return run([sys.executable, example / "fulfillment.py", *line.split()], tmp_path, env, check)

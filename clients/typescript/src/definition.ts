@@ -76,10 +76,10 @@ export function checkName(what: string, name: unknown): void {
 }
 
 /** @internal */
-export function checkStepName(name: unknown): void {
+export function checkStepName(name: unknown, what = "name"): void {
   if (typeof name === "string" && /^[^\p{Cc}\p{Surrogate}]+$/u.test(name) && Buffer.byteLength(name) <= 128)
     return;
-  throw new TypeError(`invalid name ${JSON.stringify(name)}: expected 1 to 128 bytes of printable text`);
+  throw new TypeError(`invalid ${what} ${JSON.stringify(name)}: expected 1 to 128 bytes of printable text`);
 }
 
 /** @internal */

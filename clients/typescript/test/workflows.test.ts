@@ -99,6 +99,30 @@ describe("workflows in test mode", () => {
     assert.deepEqual(calls.slice(-5), [2, "a", "b", "close", "refund"]);
   });
 
+  for (const [end, state, cause] of [
+    ["return", "failed", ""],
+    ["fail", "failed", "; sold out"],
+    ["cancel", "failed", "; the workflow had been cancelled"],
+    ["wait", "timed_out", "; the workflow exceeded its timeout"],
+  ]) {
+    it(`names failed cleanups with the cause, after the end "${end}"`, async () => {
+      const cleaned = app.workflow("cleaned", { timeout: "1d" }, async (flow) => {
+        flow.cleanup("undo", echo.step("undo"), { on: "failure" });
+        flow.cleanup("a", decline.step());
+        flow.cleanup("b", decline.step());
+        if (end === "fail") throw new Fail("sold out");
+        if (end !== "return") await flow.signal("never");
+      });
+      cleaned.onFailure(({ error }) => calls.push(error.message));
+      const handle = await cleaned.submit();
+      if (end === "cancel") await handle.cancel();
+      const message = `cleanup b failed: no funds; cleanup a failed: no funds${cause}`;
+      await assert.rejects(handle.result(), { state, message });
+      await tasks.run();
+      assert.deepEqual(calls, end === "return" ? [message] : ["undo", message]);
+    });
+  }
+
   it("passes failures to the function, which can catch them", async () => {
     const caught = await resultOf(async (flow) => [
       await flow
@@ -240,7 +264,7 @@ describe("workflows in test mode", () => {
     [/uses the flow/, (flow) => flow.value("a", () => flow.sleep("b", 1))],
     [/no clock/, (flow) => flow.value("a", () => Promise.reject(new Error("no clock")))],
     [/4096 bytes/, (flow) => flow.value("a", () => "x".repeat(4096))],
-    [/16384 bytes/, (flow) => flow.run("a", echo.step("x".repeat(16384)))],
+    [/262144 bytes/, (flow) => flow.run("a", echo.step("x".repeat(262_136)))],
     [
       /700 KiB/,
       (flow) => Array.from({ length: 50 }, (_, n) => flow.start(`${n}`, echo.step("x".repeat(16000)))),
@@ -311,7 +335,7 @@ describe("workflows in test mode", () => {
     await tasks.run();
     assert.deepEqual(calls, [2, 4, [-1]]);
     assert.throws(() => twice.using({ retries: 1 }), /set it on a step/);
-    await assert.rejects(twice.submit("x".repeat(16384) as never), /limit of 16384 bytes/);
+    await assert.rejects(twice.submit("x".repeat(262_144) as never), /limit of 262144 bytes/);
     assert.throws(() => twice(1), /cannot be called/);
     // @ts-expect-error The flow is not an argument.
     assert.ok(twice.step("1"));

@@ -1,39 +1,24 @@
 // Workflows in several deployments, which `SUITE_VERSION` selects. `workflows.py` defines the same ones.
 
 import { randomUUID } from "node:crypto";
-import { existsSync, openSync, writeSync } from "node:fs";
-import { dirname, join } from "node:path";
 import process from "node:process";
-import { setTimeout } from "node:timers/promises";
 
 import { App, context, Fail, SignalTimeout, TaskFailed } from "taskd-worker";
 
-const VERSION = Number(process.env.SUITE_VERSION ?? 1);
-const directory = dirname(process.env.SUITE_RECORDS);
-const marks = openSync(join(directory, "marks"), "a");
+import { hold, mark } from "./marking.mjs";
 
-/** Records its call for `harness/marks.py`, and returns a text that identifies the call. */
-async function mark(tag, name, seen = null, ms = 0) {
-  const call = `${context().id}.${context().attempt}`;
-  writeSync(marks, `${JSON.stringify([tag, name, call, seen])}\n`);
-  await setTimeout(ms);
-  return call;
-}
+const VERSION = Number(process.env.SUITE_VERSION ?? 1);
+const EDITION = process.env.SUITE_EDITION || undefined;
 
 export function define(name) {
-  const app = new App(name, { requestTimeout: "60s" });
+  const app = new App(name, { edition: EDITION, requestTimeout: "60s" });
   const tasks = {};
   const marked = (flow, tag, name, seen) => flow.run(name, tasks.mark.step(tag, name, seen));
 
   const handlers = {
     mark,
     report: (result, tag) => mark(tag, "report", result),
-    /** Runs until the file `release-TAG` exists. */
-    async hold(tag) {
-      await mark(tag, "hold");
-      while (!(existsSync(join(directory, `release-${tag}`)) || context().signal.aborted)) await setTimeout(20);
-      return "held";
-    },
+    hold,
     async decline(tag) {
       if (tag) await mark(tag, "decline");
       throw new RangeError("no funds");
@@ -97,7 +82,10 @@ export function define(name) {
     },
 
     async wrapped(flow, tag) {
-      await flow.run("charge", tasks.decline.step(tag)).catch((cause) => Promise.reject(new Fail("declined", { cause })));
+      await flow.run("charge", tasks.decline.step(tag)).catch(async (cause) => {
+        await flow.value("failed_at", Date.now);
+        throw new Fail("declined", { cause });
+      });
     },
 
     async holding(flow, tag) {
@@ -116,6 +104,42 @@ export function define(name) {
       if (bug === "submit") await tasks.mark.submit(tag, "submitted");
       await flow.run(bug === "duplicate" ? "first" : "second", tasks.mark.step(tag, "second"));
       return "fixed";
+    },
+
+    /** Takes another path after version 1, and declares that in version 3. */
+    async payout(flow, tag) {
+      if (VERSION >= 3) for (const name of ["wire", "settled"]) flow.drop(name);
+      await marked(flow, tag, VERSION === 1 ? "wire" : "instant");
+      await flow.signal("settled");
+    },
+
+    async deadline(flow, tag) {
+      const fulfil = async () => {
+        await flow.run("hold", tasks.hold.step(tag));
+        await marked(flow, tag, "charge");
+      };
+      await Promise.race([fulfil(), flow.signal("deadline")]);
+      void marked(flow, tag, "apologize");
+    },
+
+    async careless(flow, tag) {
+      void (async () => flow.run("receipt", tasks.mark.step(tag.contact.email)))();
+      await marked(flow, tag, "ship");
+    },
+
+    async forgetful(flow) {
+      flow.start("receipt", tasks.decline.step());
+    },
+
+    async unrefunded(flow, tag, fails) {
+      flow.cleanup("undo", tasks.mark.step(tag, "undo"), { on: "failure" });
+      flow.cleanup("give-back", tasks.decline.step());
+      if (fails) await flow.run("ship", tasks.decline.step());
+    },
+
+    async direct(flow, tag) {
+      void tasks.mark(tag, "charge");
+      await marked(flow, tag, "pack");
     },
 
     /** Runs batches of tasks, or of sleeps if `length` is 0. */
@@ -142,6 +166,7 @@ export function define(name) {
 
   for (const [task, handler] of Object.entries(handlers)) tasks[task] = app.task(task, handler);
   for (const [task, handler] of Object.entries(workflows)) tasks[task] = app.workflow(task, { version: VERSION }, handler);
+  tasks.unrefunded.onFailure(({ args, error }) => mark(args[0], "callback", error.message));
   return { app, tasks };
 }
 

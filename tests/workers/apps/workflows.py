@@ -1,38 +1,20 @@
 """Workflows in several deployments, which `SUITE_VERSION` selects. `workflows.mjs` defines the same ones."""
 
-import json
 import os
 import secrets
 import time
 from collections.abc import Callable
 from typing import Any
 
-from recording import RECORDS
+from marking import hold, mark
 from taskd_worker import App, Fail, Flow, SignalTimeout, Task, TaskFailed, context
 
 VERSION = int(os.environ.get("SUITE_VERSION", "1"))
-
-marks = os.open(RECORDS.with_name("marks"), os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-
-
-def mark(tag: str, name: str, seen: object = None, ms: int = 0) -> str:
-    """Records its call for `harness/marks.py`, and returns a text that identifies the call."""
-    call = f"{context().id}.{context().attempt}"
-    os.write(marks, json.dumps([tag, name, call, seen]).encode() + b"\n")
-    time.sleep(ms / 1000)
-    return call
+EDITION: Any = os.environ.get("SUITE_EDITION") or None
 
 
 def report(result: object, tag: str) -> None:
     mark(tag, "report", result)
-
-
-def hold(tag: str) -> str:
-    """Runs until the file `release-TAG` exists."""
-    mark(tag, "hold")
-    while not (RECORDS.with_name(f"release-{tag}").exists() or context().cancelled):
-        time.sleep(0.02)
-    return "held"
 
 
 def decline(tag: str = "") -> None:
@@ -51,7 +33,7 @@ def where() -> object:
 
 
 def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
-    app = App(name, request_timeout=60)
+    app = App(name, edition=EDITION, request_timeout=60)
     handlers: list[Callable[..., Any]] = [mark, report, hold, decline, text, where]
     tasks: dict[str, Task[..., Any]] = {handler.__name__: app.task(handler) for handler in handlers}
 
@@ -119,6 +101,7 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
         try:
             flow.run("charge", tasks["decline"].step(tag))
         except TaskFailed as error:
+            flow.value("failed_at", time.time)
             raise Fail("declined") from error
 
     @workflow
@@ -139,6 +122,40 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
             tasks["mark"].submit(tag, "submitted")
         flow.run("first" if bug == "duplicate" else "second", tasks["mark"].step(tag, "second"))
         return "fixed"
+
+    @workflow
+    def payout(flow: Flow, tag: str) -> None:
+        """Takes another path after version 1, and declares that in version 3."""
+        if VERSION >= 3:
+            flow.drop("wire")
+            flow.drop("settled")
+        marked(flow, tag, "wire" if VERSION == 1 else "instant")
+        flow.signal("settled")
+
+    @workflow
+    def deadline(flow: Flow, tag: str) -> None:
+        held = flow.start("hold", tasks["hold"].step(tag))
+        if flow.first([held, flow.start_signal("deadline")]) is held:
+            marked(flow, tag, "charge")
+        flow.start("apologize", tasks["mark"].step(tag, "apologize"))
+
+    @workflow
+    def forgetful(flow: Flow, _tag: str) -> None:
+        flow.start("receipt", tasks["decline"].step())
+
+    @workflow
+    def unrefunded(flow: Flow, tag: str, fails: bool) -> None:
+        flow.cleanup("undo", tasks["mark"].step(tag, "undo"), on="failure")
+        flow.cleanup("give-back", tasks["decline"].step())
+        if fails:
+            flow.run("ship", tasks["decline"].step())
+
+    tasks["unrefunded"].on_failure(lambda failure: mark(failure.args[0], "callback", failure.error.message))
+
+    @workflow
+    def direct(flow: Flow, tag: str) -> None:
+        tasks["mark"](tag, "charge", None)
+        marked(flow, tag, "pack")
 
     @workflow
     def large(flow: Flow, tag: str, batches: list[int], length: int) -> list[int]:

@@ -14,6 +14,7 @@ from ._handle import Handle
 from ._handler import Failure, FailureCallback, Handler, Invocation, RetryPolicy
 from ._options import Options, Spec
 from ._signature import Signature
+from ._transport import replaying
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -52,6 +53,8 @@ class Task(Handler, Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls the function directly."""
+        if replay := replaying.get():
+            replay.check_direct_call(self.kind)
         result: R = self._function(*args, **kwargs)
         return result
 
@@ -80,7 +83,7 @@ class Task(Handler, Generic[P, R]):
         return await self._group(arguments).asubmit()
 
     def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[R]:
-        """Returns a step for a chain, a group or a schedule."""
+        """Returns a step for a chain, a group, a schedule or a workflow."""
         return Step([self._call(args, kwargs)])
 
     def pipe(self: Task[Concatenate[Any, Q], R], /, *args: Q.args, **kwargs: Q.kwargs) -> Step[R]:
@@ -110,12 +113,13 @@ class Task(Handler, Generic[P, R]):
 
     def _call(self, args: Sequence[Any], kwargs: Mapping[str, Any], piped: bool = False) -> _submit.Call:
         signature, spec = self._signature, self._spec
-        args, kwargs = signature.encode(args, kwargs, piped)
-        fields = spec.fields(signature.select(spec.placeholders, args, kwargs, piped))
-        arguments = f'"args":{_json.dumps(args)}'
-        if kwargs:
-            arguments += f',"kwargs":{_json.dumps(kwargs)}'
-        return _submit.Call(self._app, spec, fields, arguments, piped, signature.decode_result)
+        plain_args, plain_kwargs = signature.encode(args, kwargs, piped)
+        fields = spec.fields(signature.select(spec.placeholders, plain_args, plain_kwargs, piped))
+        arguments = f'"args":{_json.dumps(plain_args)}'
+        if plain_kwargs:
+            arguments += f',"kwargs":{_json.dumps(plain_kwargs)}'
+        original = (*args, kwargs) if kwargs else args
+        return _submit.Call(self._app, spec, fields, arguments, piped, signature.decode_result, original)
 
     def _prepare(self, context: Context) -> Invocation:
         payload = _payload.read(context)

@@ -1,0 +1,317 @@
+// Replays whose result may be wrong, in test mode. tests/workers runs them against a node.
+
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { setImmediate } from "node:timers/promises";
+
+import { App, Fail, type Flow, type Task, type Testing } from "taskd-worker";
+
+type Body = (shop: Shop, flow: Flow) => unknown;
+
+const warnings: string[] = [];
+process.on("warning", ({ message }) => warnings.push(message));
+
+let count = 0;
+
+class Shop {
+  readonly app: App;
+  readonly calls: string[] = [];
+  readonly act: Task<[string], void>;
+  readonly tasks: Testing;
+
+  constructor(edition?: "0.5") {
+    this.app = new App(`shop${count++}`, { edition });
+    this.act = this.app.task("act", (what: string) => void this.calls.push(what));
+    this.tasks = this.app.testing();
+  }
+
+  async run(flow: Flow, ...names: string[]): Promise<void> {
+    for (const name of names) await flow.run(name, this.act.step(name));
+  }
+
+  async resultOf(body: (flow: Flow) => unknown): Promise<unknown> {
+    return (await this.app.workflow("order", body).submit()).result();
+  }
+
+  /** Runs `old` until it waits for a signal, and returns the result of continuing with `changed`. */
+  async redeploy(old: Body, changed: Body): Promise<string> {
+    let body = old;
+    const payout = this.app.workflow("payout", async (flow) => {
+      await body(this, flow);
+      await flow.signal("settled");
+      return "done";
+    });
+    const handle = await payout.submit();
+    body = changed;
+    await handle.signal("settled");
+    return handle.result();
+  }
+
+  async warnings(): Promise<string[]> {
+    await setImmediate();
+    return warnings.filter((message) => message.includes(` ${this.app.name}.`));
+  }
+
+  async assertWarnedOnce(pattern: RegExp): Promise<void> {
+    const [warning = "", ...others] = await this.warnings();
+    assert.match(warning, pattern);
+    assert.deepEqual(others, []);
+  }
+}
+
+describe("a replay that leaves the recorded path", () => {
+  const wire: Body = (shop, flow) => shop.run(flow, "wire");
+  const instant: Body = (shop, flow) => shop.run(flow, "instant");
+  const divergences: Record<string, Body> = {
+    'starts the step "instant"': instant,
+    'starts the step "pause"': (_, flow) => flow.sleep("pause", 1),
+    'registers the cleanup "undo"': (shop, flow) => flow.cleanup("undo", shop.act.step("undo")),
+    'computes the value "id"': (shop, flow) => flow.value("id", () => shop.calls.push("value")),
+    fails: () => Promise.reject(new Fail("rejected")),
+    returns: () => undefined,
+  };
+  for (const [action, changed] of Object.entries(divergences)) {
+    it(`is suspended before it ${action}`, async () => {
+      const shop = new Shop("0.5");
+      const place = action === "returns" ? "" : ".*strict-replay.test.js";
+      const expected = new RegExp(`suspended.*replay ${action}, but .* step "wire"${place}`, "s");
+      await assert.rejects(shop.redeploy(wire, changed), expected);
+      assert.deepEqual(shop.calls, ["wire"]);
+    });
+  }
+
+  it("warns once without an edition", async () => {
+    const shop = new Shop();
+    assert.deepEqual([await shop.redeploy(wire, instant), shop.calls], ["done", ["wire", "instant"]]);
+    await shop.assertWarnedOnce(/recorded step "wire".*strict-replay.test.js/s);
+  });
+
+  it("must reach a recorded cleanup", async () => {
+    const cleanup =
+      (name: string): Body =>
+      (shop, flow) =>
+        flow.cleanup(name, shop.act.step(name));
+    await assert.rejects(new Shop("0.5").redeploy(cleanup("refund"), cleanup("renamed")), /step "refund"/);
+  });
+
+  it("can drop a step", async () => {
+    const shop = new Shop("0.5");
+    await shop.redeploy(wire, (_, flow) => {
+      for (const name of ["wire", "settled", "unknown"]) flow.drop(name);
+      return instant(shop, flow);
+    });
+    assert.deepEqual(shop.calls, ["wire", "instant"]);
+  });
+
+  it("can reorder steps, and start one early", async () => {
+    const shop = new Shop("0.5");
+    await shop.redeploy(
+      (_, flow) => flow.value("unused", () => 1).then(() => shop.run(flow, "a", "b")),
+      (_, flow) => (flow.start("c", shop.act.step("c")), shop.run(flow, "b", "a")),
+    );
+    assert.deepEqual(shop.calls, ["a", "b", "c"]);
+  });
+});
+
+describe("a task that a workflow calls as a function", () => {
+  const callDirectly = (shop: Shop): Promise<unknown> =>
+    shop.resultOf(async (flow) => {
+      await flow.value("allowed", async () => (await shop.act("value"), null));
+      await (async () => shop.act("charge"))().catch(() => undefined);
+      await shop.run(flow, "pack");
+    });
+
+  it("suspends the workflow", async () => {
+    const shop = new Shop("0.5");
+    await assert.rejects(callDirectly(shop), /suspended.*called as a function.*strict-replay.test.js/s);
+    assert.deepEqual(shop.calls, ["value"]);
+  });
+
+  it("causes one warning without an edition", async () => {
+    const shop = new Shop();
+    await callDirectly(shop);
+    assert.deepEqual(shop.calls, ["value", "charge", "pack", "charge"]);
+    await shop.assertWarnedOnce(/is called as a function/);
+  });
+});
+
+describe("the loser of a race", () => {
+  const slow = (shop: Shop, flow: Flow, name: string, delay = "1h"): Promise<void> =>
+    flow.run(name, shop.act.using({ delay }).step(name));
+  const fulfil = async (shop: Shop, flow: Flow): Promise<void> => {
+    await slow(shop, flow, "reserve");
+    await shop.run(flow, "charge", "ship");
+  };
+  const races: Record<string, (shop: Shop, flow: Flow, deadline: Promise<void>) => Promise<unknown>> = {
+    "an async function": (shop, flow, deadline) => Promise.race([fulfil(shop, flow), deadline]),
+    "a member of a set": (shop, flow, deadline) => Promise.any(new Set([fulfil(shop, flow), deadline])),
+    "a group": (shop, flow, deadline) => Promise.race([Promise.all([fulfil(shop, flow)]), deadline]),
+    "a callback": (shop, flow, deadline) =>
+      Promise.race([slow(shop, flow, "reserve").then(() => shop.run(flow, "charge")), deadline]),
+    "a value": (shop, flow, deadline) =>
+      Promise.race([
+        slow(shop, flow, "reserve").then(() => flow.value("id", () => shop.calls.push("value"))),
+        deadline,
+      ]),
+  };
+  for (const [form, race] of Object.entries(races)) {
+    it(`starts nothing after the return, as ${form}`, async () => {
+      const shop = new Shop();
+      await shop.resultOf(async (flow) => {
+        await race(shop, flow, flow.sleep("deadline", "1s"));
+        await shop.run(flow, "apologize");
+        void slow(shop, flow, "survey", "2h");
+      });
+      assert.deepEqual(shop.calls, ["apologize", "reserve", "survey"]);
+      await shop.assertWarnedOnce(/does not start, because the function has returned/);
+    });
+  }
+
+  it("continues while the function waits for it", async () => {
+    const shop = new Shop("0.5");
+    await shop.resultOf(async (flow) => {
+      const work = fulfil(shop, flow);
+      await Promise.race([work, flow.sleep("deadline", "1s")]);
+      await shop.run(flow, "remind");
+      await work;
+    });
+    assert.deepEqual(shop.calls, ["remind", "reserve", "charge", "ship"]);
+  });
+
+  it("does not stop other branches", async () => {
+    const shop = new Shop("0.5");
+    await shop.resultOf(async (flow) => {
+      const returning = async (): Promise<void> => fulfil(shop, flow);
+      const loser = returning();
+      void slow(shop, flow, "survey", "2h").then(() => shop.run(flow, "thank"));
+      void (async () => (await slow(shop, flow, "invoice", "3h"), shop.run(flow, "archive")))();
+      await Promise.race([loser, flow.sleep("deadline", "1s")]);
+    });
+    assert.deepEqual(shop.calls, ["reserve", "survey", "thank", "invoice", "archive"]);
+  });
+
+  it("is recognized in optimized code, which can inline Promise.resolve", async () => {
+    const shop = new Shop("0.5");
+    const work = async (steps: (() => Promise<void>)[]): Promise<void> => {
+      void Promise.resolve();
+      for (const step of steps) await step();
+    };
+    await shop.resultOf(async (flow) => {
+      for (let n = 0; n < 3000; n++) void work([]);
+      const loser = work([() => slow(shop, flow, "reserve"), () => shop.run(flow, "charge")]);
+      await Promise.race([loser, flow.sleep("deadline", "1s")]);
+    });
+    assert.deepEqual(shop.calls, ["reserve"]);
+  });
+
+  it("replays the steps that release 0.4 has started after the return", async () => {
+    const shop = new Shop("0.5");
+    let isReleased = true;
+    const order = shop.app.workflow("order", async (flow) => {
+      const work = async (): Promise<void> => {
+        await slow(shop, flow, "reserve");
+        await slow(shop, flow, "charge");
+        await shop.run(flow, "ship");
+      };
+      const members = [work(), flow.sleep("deadline", "1s")];
+      // A race that the SDK does not observe records the same history as that release.
+      if (isReleased) await new Promise((won) => members.forEach((member) => member.then(won)));
+      else await Promise.race(members);
+    });
+    const handle = await order.submit();
+    await shop.tasks.run({ advance: "90m" });
+    isReleased = false;
+    await handle.result();
+    assert.deepEqual(shop.calls, ["reserve", "charge"]);
+  });
+});
+
+describe("an error in a branch", () => {
+  const bug = (): never => {
+    throw new TypeError("no contact");
+  };
+  const unhandled: Record<string, (flow: Flow) => unknown> = {
+    "an async function": async () => bug(),
+    "a function that awaits a plain value": async () => (await 1, bug()),
+    "a function that awaits a thenable": async () => (await { then: (next: () => void) => next() }, bug()),
+    "a callback": (flow) => flow.sleep("pause", 1).then(bug),
+    "a group": () => Promise.all([(async () => bug())()]).finally(() => undefined),
+  };
+  for (const [form, branch] of Object.entries(unhandled)) {
+    const order = (shop: Shop): Promise<unknown> =>
+      shop.resultOf(async (flow) => {
+        void branch(flow);
+        await flow.sleep("later", "1h");
+        await shop.run(flow, "ship");
+      });
+
+    it(`suspends the workflow, in ${form}`, async () => {
+      const shop = new Shop("0.5");
+      await assert.rejects(order(shop), /suspended.*TypeError: no contact/);
+      assert.deepEqual(shop.calls, []);
+    });
+
+    it(`warns once without an edition, in ${form}`, async () => {
+      const shop = new Shop();
+      await order(shop);
+      await shop.assertWarnedOnce(/unhandled error.*TypeError: no contact/);
+    });
+  }
+
+  it("is not reported if the function handles it", async () => {
+    const shop = new Shop("0.5");
+    const fail = async (): Promise<never> => bug();
+    await shop.resultOf(async (flow) => {
+      fail().catch(() => flow.signal("never"));
+      await Promise.allSettled([fail(), (async () => fail())()]);
+      await Promise.any([fail(), flow.sleep("a", 1)]);
+      await Promise.race([flow.sleep("b", 1), flow.sleep("timeout", 2).then(bug)]);
+      const generate = async function* (): AsyncGenerator<never> {
+        yield fail();
+      };
+      for (const items of [() => [fail()], generate]) {
+        try {
+          for await (const item of items()) shop.calls.push(item);
+        } catch {
+          shop.calls.length = 0;
+        }
+      }
+      await flow.sleep("c", "1h");
+    });
+    assert.deepEqual(await shop.warnings(), []);
+  });
+
+  it("fails the workflow at its return if it is Fail", async () => {
+    const shop = new Shop("0.5");
+    const result = shop.resultOf(async (flow) => {
+      void Promise.reject(new Fail("sold out"));
+      await shop.run(flow, "ship");
+      flow.cleanup("undo", shop.act.step("undo"), { on: "failure" });
+    });
+    await assert.rejects(result, { state: "failed", message: "sold out" });
+    assert.deepEqual(shop.calls, ["ship", "undo"]);
+  });
+
+  const uses: [string, boolean, (flow: Flow, decline: Task<[], never>) => unknown][] = [
+    ["never read", true, (flow, decline) => flow.start("receipt", decline.step())],
+    ["not caught", true, (flow, decline) => void (async () => flow.run("receipt", decline.step()))()],
+    [
+      "caught later",
+      false,
+      async (flow, decline) => {
+        const receipt = flow.run("receipt", decline.step());
+        await flow.sleep("pause", "1h");
+        await receipt.catch(() => undefined);
+      },
+    ],
+  ];
+  for (const [use, warns, body] of uses) {
+    it(`${warns ? "warns" : "does not warn"} if it is a step's failure that is ${use}`, async () => {
+      const shop = new Shop("0.5");
+      const decline = shop.app.task("decline", bug);
+      await shop.resultOf(async (flow) => void (await body(flow, decline)));
+      if (warns) await shop.assertWarnedOnce(/without handling the failure of the step "receipt"/);
+      else assert.deepEqual(await shop.warnings(), []);
+    });
+  }
+});
