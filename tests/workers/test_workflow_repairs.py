@@ -42,7 +42,8 @@ def test_a_retry_after_a_compensation_must_be_forced(
         site.cli("task", "retry", id)
 
     preview = site.cli("task", "retry", "--force", "--dry-run", *flags, id)
-    assert re.findall(r"^(\S+) +run$", preview, re.MULTILINE) == repeated
+    compensation = ["unreserve"] if flags else []
+    assert re.findall(r"^(\S+) +run$", preview, re.MULTILINE) == repeated + compensation
     assert site.client.status(id)["state"] == "failed"
 
     site.cli("task", "retry", "--force", *flags, id)

@@ -19,6 +19,8 @@ const FRAMEWORKS: &str = "tests/workers/frameworks";
 
 const OTHER_SUITES: &str =
     "pytest --ignore test_conformance.py --ignore-glob *test_outbox* --ignore-glob *test_workflow*";
+const OTHER_WORKFLOW_SUITES: &str = "pytest test_workflow_messages.py test_workflow_children.py test_workflow_repairs.py \
+    test_workflow_examples.py test_workflow_properties.py test_workflow_traffic.py";
 
 /// The default suites: their names, directories and command lines. Those of one stage mostly wait, so they run concurrently.
 /// More of them at a time would overload two cores, and miss their deadlines.
@@ -32,6 +34,7 @@ const STAGES: &[&[(&str, &str, &str)]] = &[
             SUITES,
             "pytest test_workflow_faults.py test_workflow_operations.py",
         ),
+        ("messages, children, repairs and examples of workflows", SUITES, OTHER_WORKFLOW_SUITES),
     ],
     &[
         ("Python SDK and examples", PYTHON, "pytest -c pyproject.toml . ../../examples"),

@@ -95,11 +95,12 @@ impl Ledger {
 
     fn add_task(&mut self, record: &RunRecord, task: &Task) {
         self.next_order = task.order() + 1;
+        if record.replaced.binary_search(&task.order()).is_ok() {
+            return;
+        }
         if task.is_cleanup() || task.is_decision() {
             self.others.push(task.id());
-        } else if let Some(of) =
-            task.step_of().filter(|_| record.replaced.binary_search(&task.order()).is_err())
-        {
+        } else if let Some(of) = task.step_of() {
             self.bytes += ITEM_BYTES + of.step.len() + task.spec.kind.len();
             self.roles.insert(of.step.as_str().into(), Role::Step(self.steps.len()));
             self.open.push(self.steps.len());

@@ -164,18 +164,31 @@ fn repeated_steps<'a>(
     engine.check_retry(&unblocked, Unmet::Reject)?;
     let mut names = forced_names(history);
     for name in &options.from {
-        let missing = || {
+        names.extend(steps_from(history, name).ok_or_else(|| {
             ApiError::new(
                 ApiErrorKind::NotFound,
                 format!("workflow {id} has no step {:?}", text::excerpt(name, 128)),
             )
-        };
-        names.insert(history.step(name).ok_or_else(missing)?.name);
+        })?);
     }
     if let Some(reason) = excess(history.record, names.len()) {
         return Err(ApiError::new(ApiErrorKind::Conflict, format!("cannot retry workflow {id}: {reason}")));
     }
-    Ok(history.steps().filter(|step| names.contains(step.name)).collect())
+    let cleanups =
+        history.cleanups.iter().map(|(name, task)| Step { name, task, outcome: Some(task.state()) });
+    Ok(history.steps().chain(cleanups).filter(|step| names.contains(step.name)).collect())
+}
+
+/// Returns a step and those that may have followed from it, or a cleanup that has run. Signals and messages stay received, because
+/// nobody would send them again.
+fn steps_from<'a>(history: &History<'a>, name: &str) -> Option<Vec<&'a str>> {
+    if let Some((name, _)) = history.cleanups.get_key_value(name) {
+        return Some(vec![name]);
+    }
+    let first = history.step(name)?;
+    let has_event = |step: &Step<'_>| step.task.gate().is_some_and(|gate| gate.received.is_some());
+    let later = history.steps().filter(|step| first.precedes(step.task) && !has_event(step));
+    Some(later.chain([first]).map(|step| step.name).collect())
 }
 
 /// Describes a retry that repeats `repeated`.
@@ -191,9 +204,11 @@ fn describe(history: &History<'_>, repeated: &[Step<'_>], is_forced: bool) -> Re
         true => (step.name, StepAction::Run),
         false => (step.name, StepAction::Keep),
     });
-    let cleanups = history.registered_cleanups().map(|it| match has_run(&it.name) || only_cleans_up {
-        true => (it.name.as_str(), StepAction::Keep),
-        false => (it.name.as_str(), StepAction::Conditional),
+    let cleanups = history.registered_cleanups().map(|it| {
+        match has_run(&it.name) && !repeated.contains(it.name.as_str()) || only_cleans_up {
+            true => (it.name.as_str(), StepAction::Keep),
+            false => (it.name.as_str(), StepAction::Conditional),
+        }
     });
     let planned = |(name, action): (&str, _)| PlannedStep { name: name.to_owned(), action, changed: false };
     let cleaned_up =

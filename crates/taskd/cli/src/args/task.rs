@@ -304,7 +304,7 @@ pub(crate) struct RetryArgs {
     /// Continue a workflow although later steps or its cleanups may have compensated for the failure; requires the operator role
     #[arg(long, conflicts_with_all = ["filter", "with_dependents", "ignore_dependencies"])]
     pub(crate) force: bool,
-    /// With --force, also repeat this step, even if it has succeeded or its failure was handled (repeatable)
+    /// With --force, also repeat this step and the later ones, or let this cleanup run again, even if they have succeeded (repeatable)
     #[arg(long, value_name = "STEP", requires = "force")]
     pub(crate) from: Vec<String>,
 }

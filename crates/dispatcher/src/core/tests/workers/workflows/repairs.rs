@@ -5,9 +5,7 @@ use proto::job::{Resume, ResumePlan, StepAction};
 use proto::task::TaskState;
 use proto::workflow::Decision;
 
-use super::fixture::{
-    Shop, any, cleanup, decision, fail, outcomes, run, signal, sleep, step, succeed, workflow,
-};
+use super::fixture::{Shop, any, cleanup, decision, fail, outcomes, run, signal, sleep, step, workflow};
 
 fn resume(shop: &mut Shop, id: TaskId, options: &Resume) -> Result<ResumePlan, String> {
     let plan = shop.leader.core.resume_run(shop.leader.now(), &id.to_string(), options);
@@ -38,7 +36,7 @@ fn a_retry_repeats_the_failures_that_the_code_has_not_handled_despite_later_step
 }
 
 #[test]
-fn a_forced_retry_continues_after_a_compensation_and_repeats_no_successful_cleanup() {
+fn a_forced_retry_continues_after_a_compensation_and_repeats_a_successful_cleanup_only_on_request() {
     let mut shop = Shop::new();
     let id = shop.submit(workflow());
     let mut first = run(vec![step("charge"), step("ship")]);
@@ -57,19 +55,19 @@ fn a_forced_retry_continues_after_a_compensation_and_repeats_no_successful_clean
     let plan = resume(&mut shop, id, &Resume { dry_run: true, ..forced("charge") }).unwrap();
     assert_eq!(
         (repeated(&plan), plan.risk.as_deref()),
-        (vec!["charge", "ship"], Some("its cleanups have run"))
+        (vec!["charge", "ship", "undo"], Some("its cleanups have run"))
     );
     assert_eq!(shop.task(id).state(), TaskState::Failed);
     assert_eq!(resume(&mut shop, id, &forced("charge")), Ok(plan));
     shop.fail_over();
-    assert_eq!((outcomes(shop.replay()).as_str(), shop.replay().forced), ("undo=succeeded", true));
+    assert_eq!((outcomes(shop.replay()).as_str(), shop.replay().forced), ("", true));
     shop.decide(run(vec![step("ship")]));
     shop.fail("ship");
     shop.decide(fail(Some("ship")));
     assert_eq!(shop.task(id).state(), TaskState::Failed);
-    shop.retry(id).unwrap();
-    shop.decide(succeed("1"));
-    assert_eq!(shop.task(id).state(), TaskState::Succeeded);
+    resume(&mut shop, id, &forced("refund")).unwrap();
+    shop.decide(fail(None));
+    assert_eq!(shop.names(), "refund");
 }
 
 #[test]
