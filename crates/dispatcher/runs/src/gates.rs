@@ -101,10 +101,16 @@ pub fn wake(
     let sleeps =
         tasks.filter(is_sleeping).filter_map(|task| Some((task.id(), task.step_of()?.step.as_str())));
     let sleeps: Vec<_> = sleeps.filter(|(_, name)| step.is_none_or(|step| step == *name)).collect();
+    let is_named = |task: &&Task| step.is_none() || step == task.step_of().map(|of| of.step.as_str());
+    let steps = db.unfinished_steps(id).filter_map(|id| db.get(id));
+    let child = steps.filter(|task| task.is_child_workflow()).find(is_named).map(Task::id);
     let message = match (&sleeps[..], step) {
         (&[(sleep, _)], _) => {
             engine.abort(now, sleep, TaskState::Succeeded, "an operator ended the sleep early");
             return Ok(sleep);
+        }
+        ([], _) if let Some(child) = child => {
+            format!("workflow {id} is not sleeping, but its child may be; try taskd task wake {child}")
         }
         ([], Some(step)) => format!(
             "task {id} is not sleeping in step {:?}; see taskd task why {id}",

@@ -330,4 +330,5 @@ fn first_start_ms(task: &Task) -> Option<u64> {
         .find(|attempt| !task.never_started(attempt.number))
         .map(|attempt| attempt.assigned_ms)
         .or_else(|| task.gate().map(|_| task.submitted_ms))
+        .or_else(|| task.run.as_ref()?.started_ms)
 }

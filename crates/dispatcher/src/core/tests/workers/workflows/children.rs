@@ -48,7 +48,9 @@ fn a_cancellation_reaches_the_child_and_the_parent_waits_for_its_cleanups() {
     shop.succeed("refund", "null");
     assert_eq!([child, parent].map(|id| shop.task(id).state()), [TaskState::Cancelled; 2]);
 
-    let (mut shop, _, child) = family(false);
+    let (mut shop, parent, child) = family(false);
+    let error = shop.leader.core.wake(shop.leader.now(), &parent.to_string(), Some("order")).unwrap_err();
+    assert!(error.message.ends_with(&format!("taskd task wake {child}")), "{error}");
     shop.cancel(child);
     assert_eq!(outcomes(shop.replay()), "order=cancelled");
 }
