@@ -137,6 +137,12 @@ pub struct Decision {
     pub steps: Vec<NewStep>,
     /// The awaited steps, or the final outcome.
     pub then: Continuation,
+    /// The successor, if the workflow restarts instead of waiting. Requires level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<Successor>,
+    /// Whether the worker lacks the [`Replay::base`]. The decision then waits for nothing, so that it is repeated.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_history_missing: bool,
     /// The published values as JSON text, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<String, String>,
@@ -220,10 +226,6 @@ pub enum Continuation {
     Succeed(Option<String>),
     /// The workflow has raised this error, because of the failure of this step if it names one.
     Fail(TaskError, Option<String>),
-    /// The workflow continues with an empty history. Requires level 5.
-    Restart(Successor),
-    /// The worker lacks the [`Replay::base`], so the decision is repeated. Requires level 5.
-    Repeat,
 }
 
 /// The start of a workflow after its restart.
@@ -264,6 +266,8 @@ impl Decision {
             registers: Registration::default(),
             steps,
             then,
+            restart: None,
+            is_history_missing: false,
             published: BTreeMap::new(),
             unhandled: Vec::new(),
             seen: None,

@@ -55,7 +55,7 @@ pub(super) fn ending(engine: &Engine, history: &History<'_>) -> Option<Ending> {
     let is_running = history.run.state() == TaskState::Running;
     match history.continuation() {
         _ if messages::overtaken(history).is_some() => return None,
-        Some(Continuation::Restart(successor)) if is_running => {
+        _ if is_running && let Some(successor) = history.successor() => {
             return Some(Ending::Restart(successor.clone()));
         }
         Some(Continuation::Succeed(Some(result))) if result.len() > RESULT_BYTES_MAX => {
@@ -92,8 +92,7 @@ pub(super) fn conclude(
     pending: &[(&str, Option<&Task>)],
 ) -> Conclusion {
     let (run, record) = (history.run, history.record);
-    let revokes_restart =
-        !ending.is_success() && matches!(history.continuation(), Some(Continuation::Restart(_)));
+    let revokes_restart = !ending.is_success() && history.successor().is_some();
     let (mut state, mut note, mut result, mut error) = match ending {
         Ending::Succeeded(result) => (TaskState::Succeeded, unread_note(history), result, None),
         Ending::Restart(_) => {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use proto::TaskId;
 use proto::task::TaskState;
-use proto::workflow::{Cleanup, Continuation, Decision, HISTORY_BYTES_MAX, Registration, STEPS_MAX};
+use proto::workflow::{
+    Cleanup, Continuation, Decision, HISTORY_BYTES_MAX, Registration, STEPS_MAX, Successor,
+};
 use task_engine::Engine;
 use task_store::{Database, RunRecord, Task};
 
@@ -92,6 +94,11 @@ impl<'a> History<'a> {
     /// Returns the end of the latest decision, if that has succeeded.
     pub(super) fn continuation(&self) -> Option<&Continuation> {
         self.decision.as_ref().map(|decision| &decision.then)
+    }
+
+    /// Returns the successor if the latest decision restarts the workflow.
+    pub(super) fn successor(&self) -> Option<&Successor> {
+        self.decision.as_ref()?.restart.as_ref()
     }
 
     /// Returns the parts of the latest decision's registration that have not been stored, if there are any.

@@ -197,7 +197,7 @@ fn describe(history: &History<'_>, repeated: &[Step<'_>], is_forced: bool) -> Re
         |name: &str| history.cleanups.get(name).is_some_and(|task| task.state() == TaskState::Succeeded);
     let only_cleans_up = history.has_begun_cleanups() && !is_forced;
     let has_succeeded =
-        matches!(history.continuation(), Some(Continuation::Succeed(_) | Continuation::Restart(_)));
+        matches!(history.continuation(), Some(Continuation::Succeed(_))) || history.successor().is_some();
     let pending = required_cleanups(history, has_succeeded).filter(|it| only_cleans_up && !has_run(&it.name));
     let repeated: BTreeSet<_> = repeated.iter().map(|step| step.name).collect();
     let steps = history.steps().map(|step| match repeated.contains(step.name) {

@@ -101,8 +101,8 @@ fn check(engine: &Engine, history: &History<'_>, decider: &Task, decision: &Deci
             .map_or(Ok(()), check_name)
             .map_err(|error| format!("step {}: topic: {error}", step.name))?;
     }
-    if let Continuation::Restart(successor) = &decision.then {
-        check_payload(successor.payload.len()).map_err(|problem| format!("restart: {problem}"))?;
+    if let Some(successor) = &decision.restart {
+        return check_payload(successor.payload.len()).map_err(|problem| format!("restart: {problem}"));
     }
     let (Continuation::Any(names) | Continuation::All(names)) = &decision.then else { return Ok(()) };
     let is_step = |name: &String| history.step(name).is_some() || added.get(name.as_str()) == Some(&STEP);
@@ -114,7 +114,7 @@ fn check(engine: &Engine, history: &History<'_>, decider: &Task, decision: &Deci
         Continuation::Any(_) => names.is_empty() || names.iter().any(was_known),
         _ => names.iter().all(was_known),
     };
-    if was_satisfied && added.is_empty() {
+    if was_satisfied && added.is_empty() && !decision.is_history_missing {
         return Err(
             "it adds nothing and waits for no unfinished step, so the workflow would not advance".to_owned()
         );
@@ -129,8 +129,8 @@ fn check_features(engine: &Engine, decision: &Decision) -> Result<(), String> {
     let features = [
         (receives, Feature::Messages),
         (!decision.published.is_empty(), Feature::PublishedValues),
-        (matches!(decision.then, Continuation::Restart(_)), Feature::Restarts),
-        (decision.then == Continuation::Repeat, Feature::IncrementalHistories),
+        (decision.restart.is_some(), Feature::Restarts),
+        (decision.is_history_missing, Feature::IncrementalHistories),
         (decision.tasks().any(|(_, task)| task.rules().workflow), Feature::ChildWorkflows),
         (
             decision.tasks().any(|(_, task)| task.payload.len() > PAYLOAD_BYTES_MAX),

@@ -3,7 +3,7 @@
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::gate::{Received, Signal};
-use proto::workflow::{Continuation, STEPS_MAX};
+use proto::workflow::STEPS_MAX;
 use task_engine::{Control, Engine, Now};
 use task_store::{Database, Owner, Task};
 
@@ -89,8 +89,7 @@ pub(super) fn deliver_early_signal(engine: &mut Control<'_>, now: Now, id: TaskI
 
 /// Returns true if the latest decision of a workflow restarts it.
 fn is_restarting(engine: &Engine, run: &Task) -> bool {
-    History::load(engine, run)
-        .is_some_and(|history| matches!(history.continuation(), Some(Continuation::Restart(_))))
+    History::load(engine, run).is_some_and(|history| history.successor().is_some())
 }
 
 /// Makes the signals that gates have received unconsumed again before a restart, except for those that the code has `read`.

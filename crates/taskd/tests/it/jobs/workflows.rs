@@ -66,7 +66,7 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
     let charge = |kind: &str| json!({ "kind": kind, "worker": true });
     let decision = |kind: &str| {
         json!({ "decision": {
-            "version": 2, "values": { "coupon": "5" },
+            "version": 2, "values": { "coupon": "5" }, "published": { "stage": "\"secret\"" },
             "cleanups": [{ "name": "refund", "task": charge("shop.charge"), "on": "failure" }],
             "steps": [{ "name": "charge", "task": charge(kind) }, { "name": "paid/7", "signal": true }],
             "wait": { "all": ["charge", "paid/7"] },
@@ -93,12 +93,17 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
 
     let (signal, value) =
         (format!("PUT /v1/tasks/{id}/signals/paid%2F7"), json!({ "value": { "by": "card" } }));
+    let (message, published) =
+        (format!("POST /v1/tasks/{id}/messages/notes"), format!("/v1/runs/{id}/published/stage"));
     for (caller, status) in [(other, 404), (worker.caller, 404), (reader, 403)] {
+        caller.text(&message, &value, status).await;
+        caller.text(&format!("GET {published}"), &Value::Null, status).await;
         caller.text(&signal, &value, status).await;
         caller.text(&format!("POST /v1/tasks/{id}/cancel"), &json!({}), status).await;
     }
     other.text(&format!("GET /v1/runs/{id}"), &Value::Null, 404).await;
     app.text(&signal, &value, 200).await;
+    app.text(&message, &value, 200).await;
     let start = worker.next().await;
     worker.succeed(&start, decision("shop.charge")).await;
     let start = worker.next().await;
@@ -111,6 +116,10 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
     assert_eq!(replay["steps"][0]["result"], r#"{"by":"card"}"#);
     assert_eq!(app.get(&format!("/v1/runs/{id}")).await["steps"][0]["tasks"][0]["result"], "1");
 
+    assert_eq!(app.get(&published).await, json!({ "state": "running", "value": "\"secret\"" }));
+    let hidden = reader.get(&format!("/v1/runs/{id}")).await.to_string();
+    assert!(!hidden.contains("secret") && !hidden.contains("notes"), "{hidden}");
+
     app.post(&format!("/v1/tasks/{id}/cancel"), json!({}), 200).await;
     worker.sync(&[json!({ "attempt": start["attempt"], "outcome": "cancelled" })]).await;
     let start = worker.next().await;
@@ -119,4 +128,5 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
     assert_eq!(app.wait(&id).await["tasks"][0]["state"], "cancelled");
     let status = cluster.cli(&["job", "status", &id]).await.stdout;
     assert!(status.contains("refund (undoes shop.order)") && status.contains("paid/7"), "{status}");
+    assert!(status.contains("1 on topic notes") && status.contains("stage=\"secret\""), "{status}");
 }

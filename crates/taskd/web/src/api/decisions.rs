@@ -106,25 +106,29 @@ fn parse_decision(json: &RawValue) -> Result<Decision, String> {
         mut steps,
         wait,
         mut outcome,
-        restart,
+        mut restart,
         history_missing,
         published,
         seen,
         cached,
     } = serde_json::from_str(json.get()).map_err(|error| error.to_string())?;
     if history_missing {
-        return Ok(Decision { seen, ..Decision::new(Vec::new(), Continuation::Repeat) });
+        return Ok(Decision {
+            seen,
+            is_history_missing: true,
+            ..Decision::new(Vec::new(), Continuation::All(Vec::new()))
+        });
     }
     let unhandled =
         outcome.as_mut().map(|outcome| std::mem::take(&mut outcome.unhandled)).unwrap_or_default();
-    let mut then = match (wait, outcome, restart) {
+    let mut then = match (wait, outcome, &restart) {
         (Some(WireWait { any: Some(names), all: None }), None, None) => Continuation::Any(names),
         (Some(WireWait { any: None, all: Some(names) }), None, None) => Continuation::All(names),
         (None, Some(WireOutcome { error: Some(error), step, result: None, .. }), None) => {
             Continuation::Fail(error, step)
         }
         (None, Some(WireOutcome { error: None, result, .. }), None) => Continuation::Succeed(result),
-        (None, None, Some(successor)) => Continuation::Restart(successor),
+        (None, None, Some(_)) => Continuation::All(Vec::new()),
         _ => {
             return Err(
                 "expected exactly one of wait.any, wait.all, outcome.result, outcome.error and restart"
@@ -136,10 +140,10 @@ fn parse_decision(json: &RawValue) -> Result<Decision, String> {
     if steps.len().max(cleanups.len()) > STEPS_MAX {
         let mut error = TaskError::default();
         error.message = too_many_steps();
-        then = Continuation::Fail(error, None);
+        (then, restart) = (Continuation::Fail(error, None), None);
         cleanups.truncate(STEPS_MAX);
     }
-    if !matches!(then, Continuation::Any(_) | Continuation::All(_)) {
+    if restart.is_some() || matches!(then, Continuation::Succeed(_) | Continuation::Fail(..)) {
         steps.clear();
     }
     let cleanups = cleanups.into_iter().map(|WireCleanup { name, task, on }| {
@@ -147,7 +151,17 @@ fn parse_decision(json: &RawValue) -> Result<Decision, String> {
     });
     let registers = Registration { version, values, cleanups: cleanups.collect::<Result<_, String>>()? };
     let steps = steps.into_iter().map(parse_step).collect::<Result<_, _>>()?;
-    Ok(Decision { registers, steps, then, published, unhandled, seen, cached })
+    Ok(Decision {
+        registers,
+        steps,
+        then,
+        restart,
+        is_history_missing: false,
+        published,
+        unhandled,
+        seen,
+        cached,
+    })
 }
 
 fn parse_step(

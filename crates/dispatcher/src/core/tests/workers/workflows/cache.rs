@@ -1,7 +1,7 @@
 //! Histories that are sent as changes to a worker that retains them.
 
 use proto::worker::WorkerOutcome;
-use proto::workflow::{Continuation, Decision, Replay};
+use proto::workflow::{Decision, Replay};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
@@ -79,7 +79,7 @@ fn a_miss_a_failure_and_a_retry_are_followed_by_the_whole_history() {
     advance(&mut shop, "a");
     advance(&mut shop, "b");
     assert_eq!((outcomes(shop.replay()).as_str(), shop.replay().seen), ("b=succeeded", Some(7)));
-    shop.decide(Decision { seen: Some(7), ..decision(Vec::new(), Continuation::Repeat) });
+    shop.decide(Decision { seen: Some(7), is_history_missing: true, ..run(Vec::new()) });
     assert_eq!((shop.replay().steps.len(), &shop.replay().base, shop.replay().seen), (2, &None, Some(7)));
 
     advance(&mut shop, "c");

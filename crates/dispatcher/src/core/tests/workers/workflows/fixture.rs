@@ -70,7 +70,7 @@ pub(super) fn any(names: &[&str]) -> Continuation {
 
 pub(super) fn restart(payload: &str, read_signals: &[&str]) -> Decision {
     let read_signals = read_signals.iter().map(|name| (*name).to_owned()).collect();
-    decision(Vec::new(), Continuation::Restart(Successor { payload: payload.to_owned(), read_signals }))
+    Decision { restart: Some(Successor { payload: payload.to_owned(), read_signals }), ..run(Vec::new()) }
 }
 
 /// Returns the results of the steps that have one, as `NAME=RESULT`.
