@@ -18,8 +18,11 @@ async fn the_leader_is_taken_out_and_its_absence_leaves_failsafe_mode_available(
 
     let waiting =
         cluster.cli(&["maintenance", "enter", &out, "--reason", "new disk", "--timeout", "2s"]).await;
-    waiting.refused(1, &["waiting for 1 task to finish"]);
-    assert!(waiting.stdout.contains("must stay on"), "{waiting:?}");
+    // If the first request takes the whole timeout, no progress is printed before the result.
+    assert!(
+        waiting.code == 1 && waiting.stdout.contains("must stay on; waiting for 1 task to finish"),
+        "{waiting:?}"
+    );
     reports(&cluster, json!({ "roster": ["n1", "n2", "n3"] })).await;
     summary_with(&cluster, "but still runs tasks").await;
     task.succeeds_in_its_first_attempt(&cluster).await;
