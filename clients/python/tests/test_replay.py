@@ -119,6 +119,15 @@ def test_a_failure_lists_the_steps_that_the_code_has_not_reacted_to() -> None:
     assert (outcome["step"], outcome["unhandled"]) == ("cause", ["unread", "caught", "cause"])
 
 
+def test_a_failure_omits_the_loser_of_a_race() -> None:
+    def order(flow: Flow) -> None:
+        flow.first([flow.start(name, act.step()) for name in ["a", "b"]]).result()
+        flow.run("ship", act.step())
+
+    outcome = decide(order, step("b"), step("a", "failed"), step("ship", "failed"))["outcome"]
+    assert outcome["unhandled"] == ["ship"]
+
+
 def test_all_handles_every_failure_of_its_members(caplog: pytest.LogCaptureFixture) -> None:
     def tolerant(flow: Flow) -> None:
         with suppress(TaskFailed):

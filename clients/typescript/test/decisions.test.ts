@@ -166,6 +166,24 @@ describe("the unhandled steps of a failure", () => {
       assert.deepEqual(outcome && "error" in outcome && outcome.unhandled, expected);
     });
   }
+
+  const names = ["a", "b"];
+  const races: Record<string, Body> = {
+    "flow.first": (flow, act) => flow.first(names.map((name) => flow.start(name, act.step()))),
+    "Promise.race": (flow, act) => Promise.race(names.map((name) => flow.run(name, act.step()))),
+    "Promise.any": (flow, act) => Promise.any(names.map(async (name) => await flow.run(name, act.step()))),
+  };
+  for (const [name, race] of Object.entries(races)) {
+    it(`exclude the loser of ${name}`, async () => {
+      const body: Body = async (flow, act, self) => {
+        await race(flow, act, self);
+        await flow.run("c", act.step());
+      };
+      const steps = [step("b", "succeeded"), step("a", "failed"), step("c", "failed")];
+      const { outcome } = await decide(body, { level: 5, steps });
+      assert.deepEqual(outcome && "error" in outcome && outcome.unhandled, ["c"]);
+    });
+  }
 });
 
 describe("the digest of a step", () => {

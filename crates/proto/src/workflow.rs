@@ -146,7 +146,7 @@ pub struct Decision {
     /// The published values as JSON text, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<String, String>,
-    /// The failed steps after whose errors the code has requested nothing, if the workflow fails.
+    /// The failed steps after whose errors the code has requested nothing, if the workflow fails. The losers of races are omitted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unhandled: Vec<String>,
     /// The number of finished steps that the replay has seen.

@@ -245,7 +245,9 @@ class Replay:
             message = f"step {name} failed: {error.message or error.state}"
             outcome["error"].update(type=error.type, message=_json.truncated(message, 512))
         failed = filter(self.history.has_failed, self.history.finished)
-        if unhandled := [name for name in failed if name not in self._handled]:
+        # The losers of races are neither required nor consumed.
+        awaited = (self.required | self.history.consumed) - self._handled
+        if unhandled := [name for name in failed if name in awaited]:
             outcome["unhandled"] = unhandled
         return outcome
 

@@ -443,12 +443,16 @@ export class Replay implements RunningReplay {
     }
   }
 
-  /** Returns the failed steps after whose errors the function has requested nothing. */
+  /** Returns the failed steps after whose errors the function has requested nothing, except for the losers of races. */
   #unhandledSteps(): string[] {
-    const isHandled = (name: string): boolean =>
-      this.#waits.readersOf(name).some((reader) => reader.requestsBeforeHandling() < this.branches.requests);
+    const isUnhandled = (name: string): boolean => {
+      const readers = this.#waits.readersOf(name);
+      if (readers.length === 0) return this.required.has(name);
+      const isHandled = readers.some((reader) => reader.requestsBeforeHandling() < this.branches.requests);
+      return !isHandled && readers.some((reader) => !reader.isLoser);
+    };
     return this.timeline.finished.flatMap(({ name, state }) =>
-      state === "succeeded" || isHandled(name) ? [] : name,
+      state !== "succeeded" && isUnhandled(name) ? name : [],
     );
   }
 

@@ -46,12 +46,25 @@ fn may_be_handled(history: &History<'_>, step: &Step<'_>) -> bool {
     !is_unhandled && history.has_successor(step)
 }
 
-/// Returns the steps that a retry repeats. An outage fails concurrent steps together, although the outcome names only one of them.
+/// Returns the failures that a retry repeats. An outage fails concurrent steps together, although the outcome names only one of them.
+fn repeated_failures<'a>(history: &History<'a>) -> BTreeSet<&'a str> {
+    let (Some(cause), Some(decision)) = (failed_step(history), &history.decision) else {
+        return BTreeSet::new();
+    };
+    // The worker omits the failures that it has seen if they lost a race, so that the winner's effect stays the only one.
+    let unseen = history.finished_steps().skip(decision.seen.unwrap_or(0) as usize);
+    let unhandled = decision.unhandled.iter().filter_map(|name| history.step(name));
+    let candidates = unseen.chain(unhandled).chain([cause]);
+    candidates.filter(|step| !may_be_handled(history, step)).map(|step| step.name).collect()
+}
+
+/// Returns the steps that a retry repeats.
 fn affected_steps<'a>(history: &History<'a>) -> impl Iterator<Item = Step<'a>> {
-    let has_failed_step = failed_step(history).is_some();
+    let failures = repeated_failures(history);
     history.steps().filter(move |step| match step.outcome {
         Some(TaskState::Succeeded) => step.has_lost_result(),
-        Some(state) => (has_failed_step || state == TaskState::Cancelled) && !may_be_handled(history, step),
+        Some(TaskState::Cancelled) => !may_be_handled(history, step),
+        Some(_) => failures.contains(step.name),
         // The workflow was stopped before it could resume this child.
         None => step.task.can_be_retried(),
     })

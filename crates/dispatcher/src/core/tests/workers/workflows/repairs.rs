@@ -36,6 +36,18 @@ fn a_retry_repeats_the_failures_that_the_code_has_not_handled_despite_later_step
 }
 
 #[test]
+fn a_retry_retains_the_failed_loser_of_a_race_but_repeats_a_failure_that_the_code_has_not_seen() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    shop.decide(run(vec![step("pay-a"), step("pay-b"), step("ship"), step("mail")]));
+    shop.succeed("pay-b", "1");
+    ["pay-a", "ship", "mail"].into_iter().for_each(|name| shop.fail(name));
+    shop.decide(Decision { unhandled: vec!["ship".to_owned()], seen: Some(3), ..fail(Some("ship")) });
+    let plan = resume(&mut shop, id, &Resume { dry_run: true, ..Resume::default() }).unwrap();
+    assert_eq!(repeated(&plan), ["ship", "mail"]);
+}
+
+#[test]
 fn a_forced_retry_continues_after_a_compensation_and_repeats_a_successful_cleanup_only_on_request() {
     let mut shop = Shop::new();
     let id = shop.submit(workflow());
