@@ -187,7 +187,8 @@ class Flow:
     def _compare_arguments(self, name: str, call: Call) -> None:
         history = self._replay.history
         recorded = history.steps[name].get("digest")
-        if recorded is None or (len(call.arguments) > _ALWAYS_COMPARED_BYTES_MAX and history.was_seen(name)):
+        is_optional = history.is_revisited or len(call.arguments) > _ALWAYS_COMPARED_BYTES_MAX
+        if recorded is None or (is_optional and history.was_seen(name)):
             return
         if _digest.of(call.original) not in (recorded, None):
             self._replay.audit.report_changed(name)

@@ -18,6 +18,8 @@ class History:
         self.version: int | None = state.get("version")
         self.is_upgraded: bool = state.get("level", 0) >= LEVEL
         self.is_forced: bool = state.get("forced", False)
+        self.is_revisited: bool = state.get("revisited", False)
+        """True if the history is from the worker's cache, so that the worker has replayed it before."""
         self.values: Mapping[str, str] = state.get("values", {})
         self.steps: Mapping[str, Mapping[str, Any]] = {step["name"]: step for step in state.get("steps", ())}
         self.kinds: dict[str, str] = {name: step["kind"] for name, step in self.steps.items()}

@@ -47,6 +47,8 @@ class Codec:
             resolved = typing.get_type_hints(holder, namespace, include_extras=True)["value"]
             self._adapter: TypeAdapter[Any] = TypeAdapter(resolved)
             self._adapter.rebuild()
+            # A value of exactly this type is its own JSON form.
+            self._scalar: type | None = resolved if resolved in (str, int, bool) else None
         except Exception as error:  # noqa: BLE001 - an annotation is an arbitrary expression
             reason = str(error).partition("\n")[0].partition(". ")[0]
             kind = UnsupportedType if isinstance(error, PydanticSchemaGenerationError) else TypeError
@@ -54,6 +56,8 @@ class Codec:
 
     def encode(self, value: object) -> Any:
         """Returns the JSON form, after checking that `decode` restores the value."""
+        if type(value) is self._scalar:
+            return value
         try:
             value = self._adapter.validate_python(value, by_name=True)
             text = self._adapter.dump_json(value, by_alias=False, round_trip=True, warnings=False)
@@ -65,6 +69,8 @@ class Codec:
         return json.loads(text)
 
     def decode(self, value: object) -> Any:
+        if type(value) is self._scalar:
+            return value
         try:
             # Strict models accept a string for a date or a UUID only in JSON text.
             return self._adapter.validate_json(_json.dumps(value), by_name=True)

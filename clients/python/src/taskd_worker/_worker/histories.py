@@ -76,6 +76,7 @@ def _merged(base: State, changes: State) -> State:
     steps += changes.get("steps", ())
     return {
         **{name: value for name, value in changes.items() if name != "base"},
+        "revisited": True,
         "values": {**base.get("values", {}), **changes.get("values", {})},
         "cleanups": [*base.get("cleanups", ()), *changes.get("cleanups", ())],
         # The sort is stable, so the finished steps stay in the order in which they finished.
