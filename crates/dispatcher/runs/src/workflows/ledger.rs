@@ -1,6 +1,6 @@
 //! An index of a workflow's steps and registrations. It follows the stored records at a cost that depends only on their changes.
 //!
-//! **Invariant:** an updated ledger equals a new one. Within an [`Edition`], steps and registrations are only added, and outcomes
+//! **Invariant:** an updated ledger equals a new one. Within a [`Generation`], steps and registrations are only added, and outcomes
 //! never change.
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ const ERROR_BYTES: usize = 750;
 
 /// The identity of a history. It changes whenever steps are removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Edition {
+pub(super) struct Generation {
     pub(super) order: u64,
     pub(super) round: u32,
     pub(super) replaced: usize,
@@ -39,7 +39,7 @@ pub(super) enum Role {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ledger {
-    pub(super) edition: Edition,
+    pub(super) generation: Generation,
     /// The position in the order of submission from which tasks have not been examined.
     next_order: u64,
     /// The steps that no retry has replaced, oldest first, with the outcomes that decisions see.
@@ -63,10 +63,10 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Adds the changes since the last call.
     pub(super) fn update(&mut self, engine: &Engine, run: &Task, record: &RunRecord) {
-        let edition =
-            Edition { order: run.history_order(), round: record.round, replaced: record.replaced.len() };
-        if self.edition != edition {
-            *self = Self { edition, ..Self::default() };
+        let generation =
+            Generation { order: run.history_order(), round: record.round, replaced: record.replaced.len() };
+        if self.generation != generation {
+            *self = Self { generation, ..Self::default() };
         }
         self.others.retain(|id| engine.db().get(*id).is_some());
         for task in engine.db().steps_from(run, self.next_order) {

@@ -12,7 +12,7 @@ use task_store::{Owner, Task};
 
 use super::cache::Cache;
 use super::history::{ExceededLimit, History, Step, sequence};
-use super::ledger::{Edition, Ledger};
+use super::ledger::{Generation, Ledger};
 use super::{signals, tasks};
 use crate::Runs;
 
@@ -32,13 +32,13 @@ struct Cursor {
 
 impl Cursor {
     fn format(ledger: &Ledger) -> String {
-        let Ledger { edition, steps, finished, registrations, .. } = ledger;
-        format!("{}{}.{}.{}", Self::prefix(*edition), steps.len(), finished.len(), registrations.len())
+        let Ledger { generation, steps, finished, registrations, .. } = ledger;
+        format!("{}{}.{}.{}", Self::prefix(*generation), steps.len(), finished.len(), registrations.len())
     }
 
     /// Returns `None` unless the text describes an earlier state of this ledger.
     fn parse(ledger: &Ledger, text: &str) -> Option<Self> {
-        let mut numbers = text.strip_prefix(&Self::prefix(ledger.edition))?.split('.');
+        let mut numbers = text.strip_prefix(&Self::prefix(ledger.generation))?.split('.');
         let mut next = |max: usize| numbers.next()?.parse().ok().filter(|number| *number <= max);
         Some(Self {
             steps: next(ledger.steps.len())?,
@@ -47,7 +47,7 @@ impl Cursor {
         })
     }
 
-    fn prefix(Edition { order, round, replaced }: Edition) -> String {
+    fn prefix(Generation { order, round, replaced }: Generation) -> String {
         format!("{order}.{round}.{replaced}/")
     }
 }

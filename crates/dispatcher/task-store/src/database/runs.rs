@@ -90,7 +90,7 @@ impl Database {
         self.runs.unfinished.range(all).map(|(_, id)| *id)
     }
 
-    /// Returns the tasks that a run has created in all of its rounds, oldest first.
+    /// Returns the tasks that a run has created in all of its rounds since its latest restart, oldest first.
     pub fn steps_of(&self, run: &Task) -> impl Iterator<Item = &Task> + use<'_> {
         self.steps_from(run, 0)
     }

@@ -68,7 +68,7 @@ pub struct RunRecord {
     /// The steps of a workflow whose late success a retry has accepted, by [`Task::order`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub revived: Vec<u64>,
-    /// The reason why a finished workflow cannot be retried, if there is one.
+    /// The reason why the retry of a finished workflow has to be forced, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_refusal: Option<String>,
     /// The children of a workflow that the current round retries, by [`Task::order`].
@@ -157,7 +157,7 @@ impl Task {
         self.outcome_order
     }
 
-    /// Returns the reason why a finished workflow cannot be retried, if there is one.
+    /// Returns the reason why the retry of a finished workflow has to be forced, if there is one.
     pub fn retry_blocker(&self) -> Option<&str> {
         self.run.as_ref()?.retry_refusal.as_deref()
     }
