@@ -52,6 +52,7 @@ def test_changes_are_merged_in_the_order_of_the_outcomes() -> None:
     assert cache.complete(changes) == {
         "run": "r",
         "cursor": "2",
+        "revisited": True,
         "values": {"x": "1", "y": "2"},
         "cleanups": ["u", "v"],
         "steps": [*map(finished, "adeb"), {"name": "c"}, {"name": "f"}],
