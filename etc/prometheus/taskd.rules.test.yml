@@ -375,14 +375,25 @@ tests:
         runbook: docs/guides/monitoring.md#taskdnoworkers
   - {eval_time: 16m, alertname: TaskdNoWorkers, exp_alerts: []}
 
-# The outbox shop lags for 15 minutes and has invalid rows, and mail lags briefly.
+# The outbox shop lags for 15 minutes and has invalid rows, and mail lags briefly and then stalls.
 - interval: 1m
   input_series:
   - {series: 'taskd_relay_lag_seconds{job="taskd",instance="n1",outbox="shop"}', values: '400x14 0x5'}
   - {series: 'taskd_relay_invalid_rows{job="taskd",instance="n1",outbox="shop"}', values: '2x20'}
   - {series: 'taskd_relay_lag_seconds{job="taskd",instance="n1",outbox="mail"}', values: '400x3 0x16'}
   - {series: 'taskd_relay_invalid_rows{job="taskd",instance="n1",outbox="mail"}', values: '0x20'}
+  - {series: 'taskd_outbox_stalled{job="taskd",instance="n1",outbox="shop"}', values: '0x20'}
+  - {series: 'taskd_outbox_stalled{job="taskd",instance="n1",outbox="mail"}', values: '0x9 1x10'}
   alert_rule_test:
+  - {eval_time: 11m, alertname: TaskdOutboxStalled, exp_alerts: []}
+  - eval_time: 13m
+    alertname: TaskdOutboxStalled
+    exp_alerts:
+    - exp_labels: {job: taskd, outbox: mail, severity: warning}
+      exp_annotations:
+        summary: Outbox mail of cluster taskd is stalled
+        description: It has no relay, cannot be read or makes no progress. taskd cluster status shows the cause.
+        runbook: docs/guides/monitoring.md#taskdoutboxstalled
   - eval_time: 11m
     alertname: TaskdOutboxLags
     exp_alerts:

@@ -120,6 +120,15 @@ groups:
       description: The tasks wait until a worker for this kind connects. taskd worker list shows the connected workers.
       runbook: docs/guides/monitoring.md#taskdnoworkers
 
+  - alert: TaskdOutboxStalled
+    expr: max by (job, outbox) (taskd_outbox_stalled) == 1
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: Outbox {{ $labels.outbox }} of cluster {{ $labels.job }} is stalled
+      description: It has no relay, cannot be read or makes no progress. taskd cluster status shows the cause.
+      runbook: docs/guides/monitoring.md#taskdoutboxstalled
+
   - alert: TaskdOutboxLags
     expr: max by (job, outbox) (taskd_relay_lag_seconds) > 300
     for: 10m

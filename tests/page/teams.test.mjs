@@ -118,4 +118,7 @@ test("the Workers page lists a relay apart from the workers", options, async () 
   assert.ok((await page.request.post(url, { data: { seq: 1, name: "relay", kinds: [], slots: 0, relay } })).ok());
   await page.locator(".relays tr", { hasText: relay.outbox }).filter({ hasText: "2 min" }).waitFor();
   await page.getByText("No workers are connected.").waitFor();
+  const data = { seq: 2, name: "relay", kinds: [], slots: 0, relay: { ...relay, unreadable: true } };
+  assert.ok((await page.request.post(url, { data })).ok());
+  await page.locator(".relays tr", { hasText: "its relay cannot read it" }).filter({ hasText: "unknown" }).waitFor();
 });

@@ -10,6 +10,7 @@ mod countdowns;
 mod feed;
 mod gauges;
 mod operations;
+mod outboxes;
 mod output;
 mod requests;
 mod stalled_work;
@@ -31,6 +32,7 @@ use task_engine::{Effect, Engine, Now, Settings};
 use task_store::{Database, EventCursor};
 
 use self::feed::nodes::NodesSeen;
+use self::outboxes::Outboxes;
 use self::stalled_work::NodelessScan;
 use crate::changes::FeedEvent;
 use crate::throughput::Throughput;
@@ -49,6 +51,7 @@ pub(crate) struct Core {
     runs: Box<Runs>,
     notices: Box<Notices>,
     hooks: Hooks,
+    outboxes: Outboxes,
     throughput: Throughput,
     nodeless: Box<NodelessScan>,
     /// The position up to which the change feed has read events.
@@ -78,6 +81,7 @@ impl Core {
         let fresh = engine.fleet().fresh;
         Self {
             hooks: Hooks::recover(&engine, progress),
+            outboxes: Outboxes::recover(&engine, now),
             runs: Box::new(Runs::recover(&mut engine.control(), now, progress)),
             notices: Box::new(Notices::recover(&mut engine.control())),
             schedules: Schedules::recover(&mut engine.control(), now, progress),
@@ -133,6 +137,7 @@ impl Core {
     /// Does the periodic work. If `purges` is false, the caller has to call [`purge`](Self::purge) soon.
     pub(crate) fn tick_with(&mut self, now: Now, purges: bool) {
         self.schedules.check_wall_clock(&self.engine, now);
+        self.outboxes.review(&mut self.engine.control(), now);
         self.schedules.fire_timers(now);
         self.schedules.retry_backfills();
         self.engine.tick(now);

@@ -350,6 +350,11 @@ declare_api! {
     /// without a leader. Releases before 0.5.0 do not support this call and close the connection.
     #[rpc(Tokens, need = Operate, audit = None)]
     async fn tokens(via: Via) -> Result<TokenList, ApiError>;
+
+    /// Removes the outboxes of this name that have no relay, so that they are no longer reported as stalled. Releases before 0.5.0
+    /// do not support this call and close the connection.
+    #[rpc(RemoveOutbox, need = Operate, audit = on([format!("{name:.128}")]))]
+    async fn remove_outbox(via: Via, name: String) -> Result<(), ApiError>;
 }
 
 /// Origin of a call: a client, or a peer that forwards it. A forwarded call is not forwarded again.

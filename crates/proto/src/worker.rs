@@ -3,10 +3,13 @@
 //! The JSON form of these types is the protocol, which `docs/reference/worker-protocol.md` specifies. Readers ignore unknown
 //! fields, so later releases can add optional ones. None of the types is stored, except [`TaskError`].
 
+mod relay;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::relay::{OutboxView, RelayReport, RelayView};
 use crate::job::StepOf;
 use crate::message::is_join_name;
 use crate::operate::Annotation;
@@ -99,23 +102,6 @@ pub struct SyncRequest {
     /// True if the worker understands the `workflow` field of a start. Otherwise it receives no decisions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub workflows: bool,
-}
-
-/// The state of a relay, which submits the rows of an outbox as tasks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct RelayReport {
-    /// A name of the outbox for display, up to 128 bytes and without credentials.
-    pub outbox: String,
-    /// The time for which the oldest due, unsent row has waited, in milliseconds. Zero if there is none.
-    #[serde(default)]
-    pub lag_ms: u64,
-    /// The number of rows that are retained with an error.
-    #[serde(default)]
-    pub invalid: u64,
-    /// Up to 256 kinds whose backlog the response should contain.
-    #[serde(default)]
-    pub kinds: Vec<String>,
 }
 
 /// The progress and the checkpoint of a running attempt.
@@ -248,6 +234,15 @@ pub struct SyncResponse {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub backlog: Option<BTreeMap<String, u64>>,
+    /// The part of each `backlog` that counts against the relay's window: the tasks that would keep a further one from starting.
+    /// Set only for relays, and not by releases before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
+    pub runnable: Option<BTreeMap<String, u64>>,
+    /// The ID of the cluster. Set only for relays, and not by releases before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>, nullable = false))]
+    pub cluster: Option<crate::ClusterId>,
     /// A duration in milliseconds such that the cluster knows the ID of every task that has finished within it. Set only for relays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
@@ -388,22 +383,10 @@ pub struct WorkerList {
     /// The outbox relays, sorted by name. At most 2,000 are listed. They do not count as workers.
     #[serde(default)]
     pub relays: Vec<RelayView>,
-}
-
-/// The session of an outbox relay.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-pub struct RelayView {
-    /// The relay's name, with a suffix that identifies the session.
-    pub worker: NodeId,
-    /// The name of the outbox.
-    pub outbox: String,
-    /// The time for which the oldest due, unsent row had waited at the last contact, in milliseconds.
-    pub lag_ms: u64,
-    /// The number of rows that are retained with an error.
-    pub invalid: u64,
-    /// The time since the last contact, in milliseconds.
-    pub last_seen_ms: u64,
+    /// The outboxes that a relay has reported and no operator has removed, sorted by name. At most 2,000 are listed. Not set by
+    /// releases before 0.5.0.
+    #[serde(default)]
+    pub outboxes: Vec<OutboxView>,
 }
 
 /// A worker session.
@@ -498,6 +481,11 @@ impl SyncRequest {
                 "bytes in the name of the outbox",
                 self.relay.as_ref().map_or(0, |relay| relay.outbox.len()),
                 128,
+            ),
+            (
+                "bytes in the ID of the outbox",
+                self.relay.as_ref().and_then(|relay| relay.id.as_ref()).map_or(0, String::len),
+                64,
             ),
             ("bytes in the name", self.name.len(), 256),
             ("bytes in a label key", label_bytes(|(key, _)| key.len()).unwrap_or(0), 64),

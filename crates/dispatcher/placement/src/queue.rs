@@ -76,6 +76,8 @@ struct Lane {
     /// Locks and limits that all tasks of the lane need, sorted. Individual tasks may need more.
     keys: Vec<Limit>,
     tasks: BTreeSet<Place>,
+    /// Number of tasks, including those behind the turns of flows.
+    len: usize,
     waits_for: Option<Limit>,
 }
 
@@ -316,6 +318,19 @@ impl Queue {
         lane.is_some_and(|lane| lane.waits_for.is_none())
     }
 
+    /// Returns the number of the worker tasks of a kind that are not known to wait for a lock, a limit or a rate. `need` is the
+    /// [least](Need::of_worker_kind) of the kind. If `omits_impossible`, tasks that no worker can run do not count either.
+    pub fn runnable(&self, need: &Need, omits_impossible: bool) -> usize {
+        let of_kind = self.by_need.range::<Need, _>(need..).take_while(|(it, _)| it.kind == need.kind);
+        let classes = of_kind.filter(|(it, _)| it.worker.is_some()).filter_map(|(_, id)| self.classes.get(id));
+        let is_impossible = |class: &Class| matches!(class.state, ClassState::Parked(Parked { possible: false, .. }));
+        classes
+            .filter(|class| !(omits_impossible && is_impossible(class)))
+            .filter_map(|class| self.lanes.get(class.lanes.get::<[Limit]>(&[])?))
+            .map(|lane| lane.len)
+            .sum()
+    }
+
     /// Returns, for each of the `limit` oldest classes, its first task that waits for no lock or limit.
     pub fn first_of_classes(&self, limit: usize) -> impl Iterator<Item = TaskId> {
         let classes = self.classes.values().take(limit);
@@ -361,7 +376,7 @@ impl Queue {
         let new = LaneId(self.new_id());
         let Some(lanes) = self.classes.get_mut(&class).map(|class| &mut class.lanes) else { return new };
         *lanes.entry(keys).or_insert_with_key(|keys| {
-            let lane = Lane { class, keys: keys.clone(), tasks: BTreeSet::new(), waits_for: None };
+            let lane = Lane { class, keys: keys.clone(), tasks: BTreeSet::new(), len: 0, waits_for: None };
             self.lanes.insert(new, lane);
             new
         })
@@ -391,6 +406,7 @@ impl Queue {
         let before = lane.tasks.first().copied();
         let len_before = lane.tasks.len();
         change(&mut lane.tasks);
+        lane.len = (lane.len + lane.tasks.len()).saturating_sub(len_before);
         if let Some(class) = self.classes.get_mut(&lane.class) {
             class.len = (class.len + lane.tasks.len()).saturating_sub(len_before);
         }

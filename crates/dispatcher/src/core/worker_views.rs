@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use attempts::{Open, Sent, Worker, millis};
 use placement::Runner;
 use proto::NodeId;
+use proto::api::ApiError;
 use proto::hint::Hint;
 use proto::task::TaskState;
 use proto::worker::{KindView, RelayView, WorkerList, WorkerState, WorkerView};
@@ -20,7 +21,7 @@ const LISTED_MAX: usize = 2_000;
 const KINDS_SHOWN: usize = 16;
 
 impl Core {
-    /// Returns the backlog of each kind, the relays and the number of workers. `with_workers` adds the workers themselves.
+    /// Returns the backlog of each kind, the outboxes, the relays and the number of workers. `with_workers` adds the workers themselves.
     pub(crate) fn workers(&self, now: Now, with_workers: bool) -> WorkerList {
         let mut list = WorkerList::default();
         let mut kinds: BTreeMap<&str, KindView> = BTreeMap::new();
@@ -38,6 +39,7 @@ impl Core {
                     worker: name.clone(),
                     outbox: relay.outbox.clone(),
                     lag_ms: relay.lag_ms,
+                    is_lag_unknown: !relay.knows_lag(!worker.problems.is_empty()),
                     invalid: relay.invalid,
                     last_seen_ms: millis(now.at.since(worker.seen)),
                 }));
@@ -54,10 +56,16 @@ impl Core {
                 list.workers.push(worker_view(now, name, worker, runner, state));
             }
         }
+        list.outboxes = self.outboxes.views(&self.engine, now);
         let kinds = kinds.into_iter().take(LISTED_MAX);
         list.kinds = kinds.map(|(kind, view)| self.complete_kind(now, kind, view)).collect();
         list.oldest_result_ms = self.db().oldest_result_ms().map(|at| now.wall_ms.saturating_sub(at));
         list
+    }
+
+    /// Removes the outboxes of this name that have no relay.
+    pub(crate) fn remove_outbox(&mut self, now: Now, name: &str) -> Result<(), ApiError> {
+        self.outboxes.remove(&mut self.engine.control(), now, name)
     }
 
     fn complete_kind(&self, now: Now, kind: &str, counts: KindView) -> KindView {

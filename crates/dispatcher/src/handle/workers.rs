@@ -36,6 +36,9 @@ impl Handle {
             // The name reaches terminals and metrics. The kinds come from outbox rows, so an invalid one must not fail the
             // request.
             relay.outbox.retain(|c| !text::is_hidden(c));
+            relay.stalled_reason.iter_mut().for_each(|reason| {
+                *reason = text::excerpt(reason, 256).replace(text::is_hidden, " ");
+            });
             relay.kinds.retain(|kind| proto::operate::check_kind(kind).is_ok());
         }
         let id = WorkerId::new(&session, &request.name)
@@ -77,6 +80,14 @@ impl Handle {
     /// This node is not the leader.
     pub async fn workers(&self) -> Result<WorkerList, ApiError> {
         self.execute(Class::Any, immediately, move |driver, now| Ok(driver.core.workers(now, true))).await
+    }
+
+    /// Removes the outboxes of this name that have no relay. Returns once that is stored durably.
+    ///
+    /// # Errors
+    /// There is no such outbox, or this node is not the leader.
+    pub async fn remove_outbox(&self, name: String) -> Result<(), ApiError> {
+        self.change(move |driver, now| driver.core.remove_outbox(now, &name)).await
     }
 
     /// Waits until one of the tasks has finished or is unknown, and returns the results of all finished ones.

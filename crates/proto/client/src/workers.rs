@@ -16,6 +16,15 @@ pub async fn list(client: &Client) -> Result<WorkerList, CallError> {
     call.await
 }
 
+/// Removes the outboxes of this name that have no relay.
+///
+/// # Errors
+/// Returns an error if there is no such outbox, or if the leader or the contacted node runs a release before 0.5.0. See
+/// [`CallError`] for other errors.
+pub async fn remove_outbox(client: &Client, name: &str) -> Result<(), CallError> {
+    client.call_since("0.5.0", TimeLimits::short(), Repeat::No, rpc!(remove_outbox(name.to_owned()))).await
+}
+
 /// Returns the oldest release that understands all options of the tasks. An older node would silently drop the new ones.
 pub(crate) fn release_for<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> &'static str {
     release_of(level::of_tasks(specs))

@@ -123,6 +123,7 @@ features! {
     /// A node of an earlier release stays on the failsafe roster during its maintenance.
     LeavingTheRoster = 5, "nodes that leave the failsafe roster";
     Messages = 5, "messages for workflows";
+    Outboxes = 5, "records of outboxes";
     PublishedValues = 5, "published values of workflows";
     Restarts = 5, "restarts of workflows";
     ServiceTrials = 5, "trials of proposed services";
@@ -177,8 +178,8 @@ mod tests {
         ]),
         (5, &[
             ChildWorkflows, ConnectionResets, ForcedRetries, IncrementalHistories, LargeWorkflowPayloads,
-            LeavingTheRoster, Messages, PublishedValues, Restarts, ServiceTrials, StarvationReports, TokenUsage, Waking,
-            WorkerTolerance,
+            LeavingTheRoster, Messages, Outboxes, PublishedValues, Restarts, ServiceTrials, StarvationReports,
+            TokenUsage, Waking, WorkerTolerance,
         ]),
     ];
 

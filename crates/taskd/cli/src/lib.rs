@@ -152,6 +152,7 @@ pub fn main() -> Exit {
         }),
         Command::Worker(args) => on_client(&args.common, async |client, output| match &args.command {
             WorkerCommand::List => worker::list(client, output).await,
+            WorkerCommand::RemoveOutbox { name } => worker::remove_outbox(client, output, name).await,
         }),
         Command::Kind { common, command } => {
             on_client(&common, async |client, output| incident::kind(client, output, &command).await)

@@ -1,8 +1,8 @@
-//! `taskd worker list`, and the results and errors of worker tasks.
+//! `taskd worker`, and the results and errors of worker tasks.
 
 use client::Client;
 use proto::task::{TaskState, TaskView};
-use proto::worker::{KindView, RelayView, TaskError, WorkerList, WorkerState, WorkerView};
+use proto::worker::{KindView, OutboxView, RelayView, TaskError, WorkerList, WorkerState, WorkerView};
 
 use super::failure::Failure;
 use super::output::{self, Output, Tone, json, span, table};
@@ -14,6 +14,12 @@ const KINDS_SHOWN: usize = 3;
 pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {
     let list = client::workers::list(client).await?;
     output.finish(|| json(&list), || describe(&list))
+}
+
+pub(super) async fn remove_outbox(client: &Client, output: Output, name: &str) -> Result<Exit, Failure> {
+    let removal = client::workers::remove_outbox(client, name).await;
+    removal.map_err(|error| Failure::from(error).look("taskd worker list"))?;
+    output.finish(|| json(&serde_json::json!({ "removed": name })), || format!("removed outbox {name}"))
 }
 
 fn describe(list: &WorkerList) -> String {
@@ -46,6 +52,10 @@ fn describe(list: &WorkerList) -> String {
             &rows,
         ));
     }
+    if !list.outboxes.is_empty() {
+        let rows: Vec<_> = list.outboxes.iter().map(outbox_row).collect();
+        parts.push(table(&["OUTBOX", "LAG", "STATE"], &rows));
+    }
     if !list.relays.is_empty() {
         let rows: Vec<_> = list.relays.iter().map(relay_row).collect();
         parts.push(table(&["RELAY", "OUTBOX", "LAG", "INVALID ROWS", "LAST SEEN"], &rows));
@@ -76,11 +86,20 @@ fn worker_row(worker: &WorkerView) -> (Tone, Vec<String>) {
     (tone, cells)
 }
 
+fn outbox_row(outbox: &OutboxView) -> (Tone, Vec<String>) {
+    let (tone, state) = match (&outbox.stalled, outbox.lag_ms) {
+        (Some(reason), _) => (Tone::Bad, format!("stalled: {reason}")),
+        (None, None) => (Tone::Busy, "waiting for a relay".to_owned()),
+        (None, Some(_)) => (Tone::Plain, "relayed".to_owned()),
+    };
+    (tone, vec![outbox.name.clone(), outbox.lag_ms.map_or_else(|| "unknown".to_owned(), span), state])
+}
+
 fn relay_row(relay: &RelayView) -> (Tone, Vec<String>) {
     let cells = vec![
         relay.worker.to_string(),
         relay.outbox.clone(),
-        span(relay.lag_ms),
+        if relay.is_lag_unknown { "unknown".to_owned() } else { span(relay.lag_ms) },
         relay.invalid.to_string(),
         format!("{} ago", span(relay.last_seen_ms)),
     ];

@@ -574,4 +574,9 @@ impl Api for ApiServer {
     async fn tokens(self, _: Context, via: Via) -> Result<TokenList> {
         Ok(self.token_list(via).await)
     }
+
+    async fn remove_outbox(self, context: Context, via: Via, name: String) -> Result<()> {
+        self.leader_supports(Feature::Outboxes, "remove an outbox")?;
+        at_leader!(self, context, via, Write, remove_outbox(name), "removed")
+    }
 }

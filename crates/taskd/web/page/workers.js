@@ -1,4 +1,4 @@
-// The Workers view: the backlog of each kind, the failures, the connected workers and the outbox relays.
+// The Workers view: the backlog of each kind, the failures, the connected workers and the outboxes.
 import { get, now, part, post } from "./api.js";
 import { reads } from "./cluster.js";
 import { failures, readFailures } from "./failures.js";
@@ -39,7 +39,7 @@ export function workers() {
     ${kinds.length > 0 ? backlog(kinds) : nothing}
     ${failures()}
     ${total > 0 ? sessions(s.workers) : empty("No workers are connected.", "Workers run the functions of an application as tasks. Their tasks wait until one connects.")}
-    ${relays(s.workers.relays ?? [])}
+    ${outboxes(s.workers)}
     ${typeof oldest_result_ms === "number" ? html`<section><p class="dim">The oldest retained result is ${span(oldest_result_ms)} old.</p></section>` : nothing}`;
 }
 
@@ -103,19 +103,26 @@ function sessions({ workers: all, total }) {
   </section>`;
 }
 
-/** @type {(all: RelayView[]) => Html} */
-function relays(all) {
+/** @type {(outbox: OutboxView) => boolean} */
+const isBehind = ({ lag_ms }) => (lag_ms ?? 0) >= LAG_HIGH;
+
+/** @type {(list: WorkerList) => Html} */
+function outboxes({ outboxes: known = [], relays = [] }) {
+  // A leader of release 0.4 lists only relays.
+  /** @type {OutboxView[]} */
+  const all = known.length > 0 ? known : relays.map((relay) => ({ ...relay, name: relay.outbox }));
   if (all.length === 0) return nothing;
-  const [shown, more] = some("relays", all, ({ invalid, lag_ms }) => invalid > 0 || lag_ms >= LAG_HIGH);
+  const [shown, more] = some("outboxes", all, (one) => Boolean(one.stalled || one.invalid) || isBehind(one));
   return html`<section>
-    <h2>Outbox relays</h2>
+    <h2>Outboxes</h2>
     <table class="workers relays">
       ${head(["Outbox"], ["Relay", "wide"], ["Lag", "number"], ["Invalid rows", "number"], ["Last seen", "wide number"])}
-      <tbody>${repeat(shown, ({ worker }) => worker, (one) => html`<tr>
-        <th scope="row"><div>${named(one.outbox)}</div></th>
-        <td class="wide dim">${one.worker}</td>
-        <td class="number">${one.lag_ms >= LAG_HIGH ? state("missed", span(one.lag_ms)) : span(one.lag_ms)}</td>
-        <td class="number">${one.invalid > 0 ? state("failed", count(one.invalid)) : "0"}</td>
+      <tbody>${shown.map((one) => html`<tr>
+        <th scope="row"><div>${named(one.name)}</div>
+          ${one.stalled ? html`<div>${state("failed", "stalled")} <span class="dim">${named(one.stalled)}</span></div>` : nothing}</th>
+        <td class="wide dim">${relays.find(({ outbox }) => outbox === one.name)?.worker ?? "none"}</td>
+        <td class="number">${typeof one.lag_ms !== "number" ? "unknown" : isBehind(one) ? state("missed", span(one.lag_ms)) : span(one.lag_ms)}</td>
+        <td class="number">${one.invalid ? state("failed", count(one.invalid)) : optional(one.invalid, count)}</td>
         <td class="wide number dim">${span(one.last_seen_ms + now() - (s.known.workers ?? now()))} ago</td>
       </tr>`)}</tbody>
     </table>

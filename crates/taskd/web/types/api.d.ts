@@ -275,8 +275,17 @@ interface RelayView {
   last_seen_ms: number;
 }
 
+interface OutboxView {
+  name: string;
+  lag_ms?: number | null;
+  invalid?: number | null;
+  last_seen_ms: number;
+  stalled?: string | null;
+}
+
 interface WorkerList {
   relays?: RelayView[];
+  outboxes?: OutboxView[];
   kinds: KindView[];
   workers: WorkerView[];
   total: number;

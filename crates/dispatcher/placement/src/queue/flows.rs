@@ -181,13 +181,15 @@ impl Queue {
         Some(task)
     }
 
-    /// Updates the task that a flow's turn represents, and the size of its class, after the flow has gained or lost a task.
+    /// Updates the task that a flow's turn represents, and the sizes of its lane and class, after the flow has gained or lost a task.
     fn flow_resized(&mut self, id: FlowId, by: isize) {
         let Some(flow) = self.flows.flows.get(&id) else { return };
         if let Some((_, first)) = flow.tasks.first_key_value() {
             self.tasks.insert(flow.turn, (*first, flow.lane));
         }
-        if let Some(class) = self.lanes.get(&flow.lane).and_then(|lane| self.classes.get_mut(&lane.class)) {
+        let Some(lane) = self.lanes.get_mut(&flow.lane) else { return };
+        lane.len = lane.len.saturating_add_signed(by);
+        if let Some(class) = self.classes.get_mut(&lane.class) {
             class.len = class.len.saturating_add_signed(by);
         }
     }
@@ -217,5 +219,6 @@ impl Queue {
         assert_eq!([by_turn.len(), by_share.values().map(BTreeMap::len).sum()], [flows.len(); 2]);
         assert_eq!(rounds.keys(), by_share.len());
         assert_eq!(self.classes.values().map(|class| class.len).sum::<usize>(), self.len());
+        assert_eq!(self.lanes.values().map(|lane| lane.len).sum::<usize>(), self.len());
     }
 }

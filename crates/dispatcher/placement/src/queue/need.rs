@@ -36,6 +36,19 @@ pub struct Need {
 }
 
 impl Need {
+    /// Returns the requirements of a worker task that any worker of its kind can run. They sort before all others of the kind.
+    pub fn of_worker_kind(kind: &str) -> Self {
+        Self {
+            kind: kind.to_owned(),
+            labels: Vec::new(),
+            terms: Vec::new(),
+            slots: 1,
+            user: None,
+            capabilities: Vec::new(),
+            worker: Some(worker_label(kind)),
+        }
+    }
+
     /// Returns the requirements of a task.
     pub fn of(spec: &TaskSpec) -> Self {
         let placement = spec.rules().placing.as_deref();

@@ -16,6 +16,7 @@
 
 pub(crate) mod outcomes;
 mod responses;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -187,7 +188,8 @@ impl Engine {
         let Some(worker) = self.sessions.get_mut(&id.name) else { return };
         (worker.seq, worker.seen) = (seq, now.at);
         worker.problems = problems.iter().take(PROBLEMS_MAX).map(|text| one_line(text)).collect();
-        (worker.relay, worker.runs_workflows) = (relay, workflows);
+        worker.relay = relay;
+        worker.runs_workflows = workflows;
         worker.is_leaving |= leaving;
         let is_leaving = worker.is_leaving;
         self.renew_lease(now, id);

@@ -36,6 +36,8 @@ pub enum Owner {
     Retention,
     /// The IDs of submissions that resolved to other tasks. Requires level 4.
     Aliases,
+    /// The outboxes that relays have reported. Requires level 5.
+    Outboxes,
 }
 
 /// One part of an entry, as it is stored in the log. A part is written once. Releases before 0.3.0 reject this kind of record.

@@ -29,12 +29,30 @@ attempts that failed.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"workers\": [WORKER…], \"total\", \"kinds\": [KIND…], \"oldest_result_ms\": age
-   of the oldest retained result, or null}
+   of the oldest retained result, or null,
+   \"outboxes\": [OUTBOX…], \"relays\"}
   WORKER  {\"worker\", \"principal\", \"state\": \"ready\"|\"draining\"|\"unresponsive\",
            \"kinds\": the first 16, \"kind_count\", \"slots\", \"used\",
            \"last_seen_ms\": time since the last contact}
   KIND    {\"kind\", \"workers\", \"slots\", \"queued\", \"running\", \"deferred\",
            \"oldest_ms\", \"succeeded_per_minute\", \"failed_per_minute\",
-           \"paused\": {\"by\", \"reason\", \"at_ms\"} or null}")]
+           \"paused\": {\"by\", \"reason\", \"at_ms\"} or null}
+  OUTBOX  {\"name\", \"lag_ms\" and \"invalid\": null if unknown, \"last_seen_ms\",
+           \"stalled\": the reason or null}")]
     List,
+    /// Stop reporting an outbox that is no longer in use; requires the operator role
+    #[command(after_help = "\
+Examples:
+  taskd worker remove-outbox db.example:5432/shop
+
+The cluster retains each outbox that a relay has read, and reports it as stalled
+after a minute without a relay. Stop the relays first. The command does not change
+the database, and a relay that connects later adds the outbox again.
+
+With -o json (stable: fields may be added, but are never renamed or removed):
+  {\"removed\": NAME}")]
+    RemoveOutbox {
+        /// Name of the outbox, as taskd worker list shows it
+        name: String,
+    },
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use instruments::OTHER;
-use proto::worker::{KindView, RelayView, WorkerList};
+use proto::worker::{KindView, OutboxView, WorkerList};
 
 use super::snapshot::{Gauge, by, number, one};
 
@@ -17,6 +17,7 @@ const OUTBOXES_MAX: usize = 100;
 /// Returns the gauges. They exist for each kind that has a worker or an unfinished task.
 pub(super) fn gauges(list: &WorkerList) -> Vec<Gauge> {
     let kinds = bounded(&list.kinds);
+    let outboxes = &list.outboxes;
     let by_kind = |name, help, value: fn(&KindView) -> u64| {
         by(name, help, "kind", kinds.iter().map(|kind| (&kind.kind, number(value(kind)))))
     };
@@ -44,26 +45,36 @@ pub(super) fn gauges(list: &WorkerList) -> Vec<Gauge> {
             "relay_lag_seconds",
             "Time for which the oldest due row of the outbox has waited for a relay",
             "outbox",
-            by_outbox(&list.relays, |relay| relay.lag_ms).map(|(outbox, ms)| (outbox, number(ms) / 1e3)),
+            by_outbox(outboxes, |outbox| outbox.lag_ms).map(|(outbox, ms)| (outbox, number(ms) / 1e3)),
         ),
         by(
             "relay_invalid_rows",
             "Number of rows that the outbox retains with an error",
             "outbox",
-            by_outbox(&list.relays, |relay| relay.invalid).map(|(outbox, rows)| (outbox, number(rows))),
+            by_outbox(outboxes, |outbox| outbox.invalid).map(|(outbox, rows)| (outbox, number(rows))),
+        ),
+        by(
+            "outbox_stalled",
+            "1 if the outbox has no relay, cannot be read or makes no progress",
+            "outbox",
+            by_outbox(outboxes, |outbox| Some(outbox.stalled.is_some().into()))
+                .map(|(outbox, is_stalled)| (outbox, number(is_stalled))),
         ),
     ]
 }
 
-/// Returns the highest value that the relays of each outbox report. Outboxes beyond the limit share the label `other`.
-fn by_outbox(relays: &[RelayView], value: fn(&RelayView) -> u64) -> impl Iterator<Item = (&str, u64)> {
-    let mut highest: BTreeMap<&str, u64> = BTreeMap::new();
-    for relay in relays {
-        let has_label = highest.len() < OUTBOXES_MAX || highest.contains_key(&*relay.outbox);
-        let known = highest.entry(if has_label { &relay.outbox } else { OTHER }).or_default();
-        *known = value(relay).max(*known);
+/// Returns the highest known value of the outboxes of each name. Outboxes beyond the limit share the label `other`.
+fn by_outbox(
+    outboxes: &[OutboxView],
+    value: fn(&OutboxView) -> Option<u64>,
+) -> impl Iterator<Item = (&str, u64)> {
+    let mut highest: BTreeMap<&str, Option<u64>> = BTreeMap::new();
+    for outbox in outboxes {
+        let has_label = highest.len() < OUTBOXES_MAX || highest.contains_key(&*outbox.name);
+        let known = highest.entry(if has_label { &outbox.name } else { OTHER }).or_default();
+        *known = value(outbox).max(*known);
     }
-    highest.into_iter()
+    highest.into_iter().filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// Keeps the kinds with the most tasks, and sums up the rest as `other`. A kind with that name is part of the sum.
@@ -90,15 +101,9 @@ mod tests {
 
     #[test]
     fn outboxes_have_one_value_each_and_bounded_labels() {
-        let relay = |n: u64| RelayView {
-            worker: "relay".parse().unwrap(),
-            outbox: format!("db{}", n / 2),
-            lag_ms: n,
-            invalid: 0,
-            last_seen_ms: 0,
-        };
-        let relays: Vec<_> = (0..300).map(relay).collect();
-        let lags: BTreeMap<_, _> = by_outbox(&relays, |relay| relay.lag_ms).collect();
+        let outbox = |n: u64| OutboxView { name: format!("db{}", n / 2), lag_ms: Some(n), ..OutboxView::default() };
+        let outboxes: Vec<_> = (0..300).map(outbox).collect();
+        let lags: BTreeMap<_, _> = by_outbox(&outboxes, |outbox| outbox.lag_ms).collect();
         assert_eq!((lags.len(), lags["db0"], lags[OTHER]), (101, 1, 299));
     }
 

@@ -121,6 +121,7 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::SetMaintenance { via, node: node.clone(), request: None }, Operator),
         (ApiRequest::Maintenance { via, node: node.clone() }, Reader),
         (ApiRequest::Tokens { via }, Operator),
+        (ApiRequest::RemoveOutbox { via, name: "db/shop".to_owned() }, Operator),
         (ApiRequest::ForgetNode { via, node }, Operator),
         (ApiRequest::Incarnation { via }, Reader),
         (ApiRequest::Audit { via, filter: AuditFilter::default() }, Operator),

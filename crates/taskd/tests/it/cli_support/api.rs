@@ -427,6 +427,10 @@ impl Api for Fake {
         Ok(TokenList::default())
     }
 
+    async fn remove_outbox(self, _: Context, _: Via, _: String) -> Result<(), ApiError> {
+        Ok(())
+    }
+
     async fn restricted(
         self,
         _: Context,

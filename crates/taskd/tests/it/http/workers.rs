@@ -357,6 +357,8 @@ async fn a_relay_reads_the_backlog_of_its_own_kinds_and_is_not_a_worker() {
     let request = |seq: u64, kinds: &[&str], relay: &Value| json!({ "seq": seq, "name": "relay", "kinds": kinds, "slots": 0, "relay": relay });
     let synced = shop.ask(SYNC, request(1, &[], &relay)).await;
     assert_eq!(synced.json()["backlog"], json!({ "shop.charge": 2, "shop.idle": 0 }), "{synced:?}");
+    assert_eq!(synced.json()["runnable"], json!({ "shop.charge": 1, "shop.idle": 0 }));
+    assert_eq!(synced.json()["cluster"], ops.get("/v1/status").await.json()["cluster"]);
     assert_eq!(worker.ask(SYNC, request(2, &[], &relay)).await.status, 403);
     assert_eq!(shop.ask(SYNC, request(3, &["shop.charge"], &relay)).await.status, 400);
     assert_eq!(shop.ask(SYNC, request(4, &[], &Value::Null)).await.status, 403);
@@ -372,4 +374,12 @@ async fn a_relay_reads_the_backlog_of_its_own_kinds_and_is_not_a_worker() {
     assert_eq!(shop.ask(SYNC, request(6, &[], &relay)).await.status, 200);
     let listed = cluster.cli(&["worker", "list"]).await.stdout;
     assert!(listed.contains("no workers are connected") && listed.contains("db\"/shop"), "{listed}");
+
+    let unreadable = json!({ "outbox": "db\"/shop", "unreadable": true });
+    assert_eq!(shop.ask(SYNC, request(7, &[], &unreadable)).await.status, 200);
+    let metrics = ops.get("/metrics").await.body;
+    assert!(metrics.contains(r#"taskd_outbox_stalled{outbox="db\"/shop"} 1"#), "{metrics}");
+    assert!(!metrics.contains("taskd_relay_lag_seconds{"), "{metrics}");
+    let rejected = cluster.cli(&["worker", "remove-outbox", "db/typo"]).await.stderr;
+    assert!(rejected.contains("outbox \"db/typo\" not found"), "{rejected}");
 }

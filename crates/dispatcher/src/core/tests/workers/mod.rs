@@ -4,6 +4,7 @@ mod ends;
 mod fixture;
 mod full_log;
 mod incidents;
+mod outboxes;
 mod results;
 mod workflows;
 

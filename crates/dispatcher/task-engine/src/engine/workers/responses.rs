@@ -39,11 +39,14 @@ impl Engine {
         let worker = self.sessions.get_mut(name)?;
         response.worker = name.to_string();
         response.registered = !std::mem::replace(&mut worker.is_registered, true);
-        response.backlog = worker.relay.as_ref().map(|relay| {
-            relay.kinds.iter().map(|kind| (kind.clone(), self.db.backlog_of(kind).waiting())).collect()
-        });
-        if response.backlog.is_some() && self.has_feature(Feature::RetainedIds) {
-            response.retained_ms = Some(self.db.ids_retained_ms(now.wall_ms));
+        if let Some(relay) = self.sessions.get(name).and_then(|worker| worker.relay.as_ref()) {
+            let by_kind = |count: &dyn Fn(&str) -> u64| relay.kinds.iter().map(|it| (it.clone(), count(it))).collect();
+            response.backlog = Some(by_kind(&|kind| self.db.backlog_of(kind).waiting()));
+            response.runnable = Some(by_kind(&|kind| self.runnable(now, kind)));
+            response.cluster = Some(self.settings.token.cluster);
+            if self.has_feature(Feature::RetainedIds) {
+                response.retained_ms = Some(self.db.ids_retained_ms(now.wall_ms));
+            }
         }
         response.lease_ms = u64::try_from(self.settings.fence_after.as_millis()).unwrap_or(u64::MAX);
         response.from_leader = true;

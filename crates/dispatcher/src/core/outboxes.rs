@@ -1,0 +1,255 @@
+//! The outboxes that the cluster knows, and the reasons why they are stalled.
+//!
+//! The sessions of relays have the current state of each outbox. The log only records that an outbox exists, so that the absence
+//! of its relays is noticed. A relay has to read the table once, or a misspelled URL would be recorded too.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use attempts::{Worker, millis};
+use clock::Instant;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::finding::{Finding, finding};
+use proto::level::Feature;
+use proto::worker::{OutboxView, RelayReport};
+use serde::{Deserialize, Serialize};
+use task_engine::{Control, Engine, Now, span};
+use task_store::Owner;
+
+/// Time without a relay, or without progress, after which an outbox is stalled. It exceeds the gap of an ordinary deployment.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+
+/// Time between two comparisons of the records with the sessions.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Upper bounds on the recorded outboxes, in total and of one authenticated caller.
+const RECORDS_MAX: usize = 1_000;
+const RECORDS_PER_CALLER_MAX: usize = 50;
+
+/// Number of stalled outboxes that the status describes.
+const DESCRIBED_MAX: usize = 8;
+
+/// The stored part of an outbox.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    /// The identity of the table. The relays of release 0.4 report none.
+    id: Option<String>,
+    name: String,
+    principal: Option<Box<str>>,
+    /// True if the outbox is stalled for lack of a relay. A new leader then does not wait again before it reports that.
+    is_abandoned: bool,
+}
+
+#[derive(Debug)]
+struct Outbox {
+    record: Record,
+    is_stored: bool,
+    /// The latest contact with a relay, or the start of the term.
+    seen: Instant,
+}
+
+/// A connected relay.
+#[derive(Clone, Copy, Debug)]
+struct Relay<'a> {
+    session: &'a Worker,
+    report: &'a RelayReport,
+}
+
+/// The recorded outboxes, by the names of their entries.
+#[derive(Debug, Default)]
+pub(super) struct Outboxes {
+    recorded: BTreeMap<String, Outbox>,
+    next_review: Instant,
+}
+
+/// The most informative relay of each outbox that has one.
+#[derive(Debug, Default)]
+struct Relays<'a> {
+    /// By the name of the outbox's entry.
+    recorded: BTreeMap<String, Relay<'a>>,
+    /// By the caller and the name of the outbox.
+    unrecorded: BTreeMap<(Option<&'a str>, &'a str), Relay<'a>>,
+}
+
+impl Relay<'_> {
+    fn is_readable(self) -> bool {
+        self.report.knows_lag(!self.session.problems.is_empty())
+    }
+
+    fn is_better_than(self, other: Self) -> bool {
+        (self.is_readable(), self.session.seen) > (other.is_readable(), other.session.seen)
+    }
+
+    fn stall(self) -> Option<String> {
+        if !self.is_readable() {
+            return Some("its relay cannot read it".to_owned());
+        }
+        let idle = Duration::from_millis(self.report.stalled_ms);
+        let reason = self.report.stalled_reason.as_ref().map_or_else(String::new, |it| format!(" ({it})"));
+        (idle >= STALLED_AFTER).then(|| format!("due rows have not advanced for {}{reason}", span(idle)))
+    }
+
+    fn view(self, now: Now) -> OutboxView {
+        OutboxView {
+            name: self.report.outbox.clone(),
+            lag_ms: self.is_readable().then_some(self.report.lag_ms),
+            invalid: self.is_readable().then_some(self.report.invalid),
+            last_seen_ms: millis(now.at.since(self.session.seen)),
+            stalled: self.stall(),
+        }
+    }
+
+    fn record(self) -> Record {
+        Record {
+            id: self.report.id.clone(),
+            name: self.report.outbox.clone(),
+            principal: self.session.principal.clone(),
+            is_abandoned: false,
+        }
+    }
+}
+
+impl Outbox {
+    /// Returns the record that results from the outbox's relay, or from its absence.
+    fn reviewed(&self, relay: Option<Relay<'_>>, now: Now) -> Record {
+        let known = self.record.clone();
+        match relay {
+            Some(relay) if relay.is_readable() && relay.report.id.is_some() => relay.record(),
+            Some(_) => Record { is_abandoned: false, ..known },
+            None => {
+                Record { is_abandoned: known.is_abandoned || now.at.since(self.seen) >= STALLED_AFTER, ..known }
+            }
+        }
+    }
+
+    fn view_without_relay(&self, now: Now) -> OutboxView {
+        OutboxView {
+            name: self.record.name.clone(),
+            lag_ms: None,
+            invalid: None,
+            last_seen_ms: millis(now.at.since(self.seen)),
+            stalled: self.record.is_abandoned.then(|| "no relay is connected".to_owned()),
+        }
+    }
+}
+
+impl Outboxes {
+    pub(super) fn recover(engine: &Engine, now: Now) -> Self {
+        let outbox = |(key, record): (&str, _)| (key.to_owned(), Outbox { record, is_stored: true, seen: now.at });
+        Self { recorded: engine.db().entries(Owner::Outboxes).map(outbox).collect(), ..Self::default() }
+    }
+
+    /// Records new outboxes, and the changes of known ones.
+    pub(super) fn review(&mut self, engine: &mut Control<'_>, now: Now) {
+        if now.at < self.next_review {
+            return;
+        }
+        self.next_review = now.at + REVIEW_INTERVAL;
+        let relays = self.relays(engine, now);
+        for (key, outbox) in &mut self.recorded {
+            let relay = relays.recorded.get(key).copied();
+            let record = outbox.reviewed(relay, now);
+            outbox.is_stored &= record == outbox.record;
+            outbox.record = record;
+            outbox.seen = relay.map_or(outbox.seen, |relay| relay.session.seen);
+        }
+        let readable = relays.unrecorded.into_values().filter(|relay| relay.is_readable());
+        for record in readable.map(Relay::record).collect::<Vec<_>>() {
+            self.add(record, now);
+        }
+        if engine.has_feature(Feature::Outboxes) {
+            for (key, outbox) in self.recorded.iter_mut().filter(|(_, outbox)| !outbox.is_stored) {
+                engine.put_entry(Owner::Outboxes, key, &outbox.record);
+                outbox.is_stored = true;
+            }
+        }
+    }
+
+    fn add(&mut self, record: Record, now: Now) {
+        let records = || self.recorded.values().map(|outbox| &outbox.record);
+        let own = records().filter(|it| it.principal.is_some() && it.principal == record.principal);
+        if own.count() >= RECORDS_PER_CALLER_MAX || records().any(|it| it.id.is_some() && it.id == record.id) {
+            return;
+        }
+        let mut keys = (0..RECORDS_MAX).map(|number| number.to_string());
+        if let Some(key) = keys.find(|key| !self.recorded.contains_key(key)) {
+            self.recorded.insert(key, Outbox { record, is_stored: false, seen: now.at });
+        }
+    }
+
+    /// Removes the outboxes of this name that have no relay.
+    ///
+    /// # Errors
+    /// There is no such outbox.
+    pub(super) fn remove(&mut self, engine: &mut Control<'_>, now: Now, name: &str) -> Result<(), ApiError> {
+        let Relays { recorded, unrecorded } = self.relays(engine, now);
+        let has_relay = recorded.values().chain(unrecorded.values()).any(|it| it.report.outbox == name);
+        let is_removed = |key: &String, it: &mut Outbox| it.record.name == name && !recorded.contains_key(key);
+        let removed: Vec<_> = self.recorded.extract_if(.., is_removed).collect();
+        for (key, _) in &removed {
+            engine.remove_entry(Owner::Outboxes, key);
+        }
+        let name = text::excerpt(name, 128);
+        match (removed.is_empty(), has_relay) {
+            (false, _) => Ok(()),
+            (true, true) => Err(ApiError::new(
+                ApiErrorKind::Conflict,
+                format!("outbox {name:?} has a relay; stop its relays first"),
+            )),
+            (true, false) => Err(ApiError::new(
+                ApiErrorKind::NotFound,
+                format!("outbox {name:?} not found; taskd worker list shows the outboxes"),
+            )),
+        }
+    }
+
+    /// Lists the outboxes that are recorded or have a relay, sorted by name.
+    pub(super) fn views(&self, engine: &Engine, now: Now) -> Vec<OutboxView> {
+        let relays = self.relays(engine, now);
+        let recorded = self.recorded.iter().map(|(key, outbox)| match relays.recorded.get(key) {
+            Some(relay) => relay.view(now),
+            None => outbox.view_without_relay(now),
+        });
+        let unrecorded = relays.unrecorded.values().take(RECORDS_MAX).map(|relay| relay.view(now));
+        let mut views: Vec<_> = recorded.chain(unrecorded).collect();
+        views.sort_by(|a, b| a.name.cmp(&b.name));
+        views
+    }
+
+    /// Describes the stalled outboxes for the status.
+    pub(super) fn problems(&self, engine: &Engine, now: Now) -> impl Iterator<Item = Finding> {
+        let describe = |OutboxView { name, stalled, .. }| {
+            let hint = "check its workers and their logs; if the outbox is no longer in use, stop its relays and run taskd \
+                        worker remove-outbox";
+            Some(finding(format!("outbox {name} is stalled: {}", stalled?), Some(hint.to_owned()), None))
+        };
+        self.views(engine, now).into_iter().filter_map(describe).take(DESCRIBED_MAX)
+    }
+
+    /// Matches the connected relays with the records. A relay or a record without an ID matches by its caller and name.
+    fn relays<'a>(&self, engine: &'a Engine, now: Now) -> Relays<'a> {
+        let mut by_id = BTreeMap::new();
+        let mut by_name = BTreeMap::new();
+        for (key, Outbox { record, .. }) in &self.recorded {
+            by_id.extend(record.id.as_deref().map(|id| (id, key)));
+            by_name.insert((record.principal.as_deref(), record.name.as_str()), (key, record.id.is_some()));
+        }
+        let mut relays = Relays::default();
+        for (_, session) in engine.sessions().iter() {
+            let is_connected = !session.is_leaving && now.at.since(session.seen) <= engine.worker_silence_max();
+            let Some(report) = session.relay.as_deref().filter(|_| is_connected) else { continue };
+            let relay = Relay { session, report };
+            let name = (session.principal.as_deref(), report.outbox.as_str());
+            let namesake = by_name.get(&name).filter(|(_, has_id)| !has_id || report.id.is_none());
+            let key = report.id.as_deref().and_then(|id| by_id.get(id)).or(namesake.map(|(key, _)| key));
+            let best = match key {
+                Some(key) => relays.recorded.entry((*key).clone()).or_insert(relay),
+                None => relays.unrecorded.entry(name).or_insert(relay),
+            };
+            if relay.is_better_than(*best) {
+                *best = relay;
+            }
+        }
+        relays
+    }
+}

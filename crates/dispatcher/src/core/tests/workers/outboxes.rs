@@ -1,0 +1,148 @@
+//! The window of a relay, and the reports of stalled outboxes.
+
+use proto::api::ApiErrorKind;
+use proto::task::{Limit, TaskSpec};
+use proto::worker::{RelayReport, WorkerOutcome};
+use task_engine::testing::workers::{KIND, Worker, retried, task};
+
+use super::fixture::Leader;
+
+fn relay(name: &str, outbox: &str, id: Option<&str>) -> Worker {
+    let mut relay = Worker::of("token:shop", name, 0);
+    relay.request.kinds.clear();
+    relay.request.relay = Some(Box::new(RelayReport {
+        outbox: outbox.to_owned(),
+        id: id.map(str::to_owned),
+        kinds: vec![KIND.to_owned()],
+        ..RelayReport::default()
+    }));
+    relay
+}
+
+fn report(relay: &mut Worker) -> &mut RelayReport {
+    relay.request.relay.as_mut().unwrap()
+}
+
+/// Returns the runnable tasks and the backlog.
+fn window(leader: &mut Leader, relay: &mut Worker) -> (u64, u64) {
+    let response = leader.sync(relay);
+    (response.runnable.unwrap()[KIND], response.backlog.unwrap()[KIND])
+}
+
+fn run_for(leader: &mut Leader, seconds: u32, relays: &mut [&mut Worker]) {
+    for _ in 0..seconds {
+        for relay in relays.iter_mut() {
+            leader.sync(relay);
+        }
+        leader.pass(1_000);
+    }
+}
+
+fn problems(leader: &Leader) -> Vec<String> {
+    let problems = leader.core.stalled_work(leader.now()).unwrap_or_default().worker_problems;
+    problems.into_iter().map(|it| it.problem).filter(|it| it.starts_with("outbox")).collect()
+}
+
+fn lags(leader: &Leader) -> Vec<(String, Option<u64>)> {
+    leader.core.workers(leader.now(), false).outboxes.into_iter().map(|it| (it.name, it.lag_ms)).collect()
+}
+
+fn locked() -> TaskSpec {
+    let mut spec = task(&[]);
+    spec.rules.as_mut().unwrap().limits.push(Limit { key: "account".to_owned(), max: 1 });
+    spec
+}
+
+#[test]
+fn only_tasks_that_lack_a_slot_count_against_the_window() {
+    let (mut leader, mut relay, mut worker) = (Leader::new(), relay("r", "db", None), Worker::new("w", 3));
+    let mut failing = retried();
+    (failing.retries.backoff_ms, failing.retries.backoff_ms_max) = (3_600_000, 3_600_000);
+    let failing = leader.submit(failing);
+    leader.submit(task(&[failing]));
+    leader.submit(TaskSpec { labels: [("gpu".to_owned(), "yes".to_owned())].into(), ..task(&[]) });
+    for _ in 0..3 {
+        leader.submit(locked());
+    }
+    assert_eq!(window(&mut leader, &mut relay), (5, 6), "without a worker, the whole queue counts");
+
+    let starts = leader.starts(&mut worker);
+    worker.end(*starts.iter().find(|it| it.task == failing).unwrap(), WorkerOutcome::Failed);
+    leader.sync(&mut worker);
+    assert_eq!(window(&mut leader, &mut relay), (0, 5));
+    for _ in 0..4 {
+        leader.submit(task(&[]));
+    }
+    assert_eq!(leader.starts(&mut worker).len(), 2);
+    assert_eq!(window(&mut leader, &mut relay), (2, 7));
+}
+
+#[test]
+fn all_waiting_tasks_count_in_a_cluster_that_is_half_full() {
+    let mut leader = Leader::with(|settings| settings.queue_tasks_max = 10);
+    let (mut relay, mut worker) = (relay("r", "db", None), Worker::new("w", 2));
+    for _ in 0..5 {
+        leader.submit(locked());
+    }
+    leader.sync(&mut worker);
+    assert_eq!(window(&mut leader, &mut relay), (0, 4));
+    leader.submit(locked());
+    assert_eq!(window(&mut leader, &mut relay), (5, 5));
+}
+
+#[test]
+fn an_outbox_without_a_relay_is_reported_across_leaders_until_it_is_removed() {
+    let (mut leader, mut relay) = (Leader::new(), relay("r", "db", Some("1")));
+    run_for(&mut leader, 2, &mut [&mut relay]);
+    assert_eq!(leader.core.remove_outbox(leader.now(), "db").unwrap_err().kind, ApiErrorKind::Conflict);
+    run_for(&mut leader, 50, &mut []);
+    assert_eq!((problems(&leader), lags(&leader)), (vec![], vec![("db".to_owned(), None)]));
+    run_for(&mut leader, 15, &mut []);
+    leader.fail_over();
+    assert_eq!(problems(&leader), ["outbox db is stalled: no relay is connected"]);
+
+    leader.core.remove_outbox(leader.now(), "db").unwrap();
+    leader.pass(1_000);
+    leader.fail_over();
+    assert_eq!(lags(&leader), []);
+    assert_eq!(leader.core.remove_outbox(leader.now(), "db").unwrap_err().kind, ApiErrorKind::NotFound);
+}
+
+#[test]
+fn a_relay_that_cannot_read_or_advance_stalls_its_outbox() {
+    let (mut leader, mut new, mut old) = (Leader::new(), relay("n", "a", Some("1")), relay("o", "b", None));
+    report(&mut new).stalled_ms = 59_000;
+    run_for(&mut leader, 2, &mut [&mut new, &mut old]);
+    assert_eq!(problems(&leader), [""; 0]);
+    report(&mut new).stalled_ms = 60_000;
+    report(&mut new).stalled_reason = Some("the window is full".to_owned());
+    old.request.problems = vec!["no login".to_owned()];
+    run_for(&mut leader, 1, &mut [&mut new, &mut old]);
+    let found = problems(&leader);
+    assert!(found[0].contains("have not advanced") && found[0].ends_with("(the window is full)"), "{found:?}");
+    assert_eq!(found[1], "outbox b is stalled: its relay cannot read it");
+    assert_eq!(lags(&leader), [("a".to_owned(), Some(0)), ("b".to_owned(), None)]);
+}
+
+#[test]
+fn an_upgrade_a_new_address_and_a_typo_leave_no_outbox_behind() {
+    let mut leader = Leader::new();
+    let mut typo = relay("t", "bd", None);
+    report(&mut typo).unreadable = true;
+    for mut relay in [relay("a", "db", None), relay("b", "db", Some("1")), typo, relay("c", "pool", Some("1"))] {
+        run_for(&mut leader, 20, &mut [&mut relay]);
+    }
+    assert_eq!(lags(&leader), [("pool".to_owned(), Some(0))]);
+}
+
+#[test]
+fn a_namesake_does_not_hide_an_outbox_without_a_relay() {
+    let mut leader = Leader::new();
+    run_for(&mut leader, 2, &mut [&mut relay("a", "db", Some("1"))]);
+    let mut foreign = Worker::of("token:other", "c", 0);
+    foreign.request = relay("c", "db", None).request;
+    run_for(&mut leader, 65, &mut [&mut relay("b", "db", Some("2")), &mut foreign]);
+    assert_eq!(problems(&leader), ["outbox db is stalled: no relay is connected"]);
+    leader.core.remove_outbox(leader.now(), "db").unwrap();
+    assert_eq!((problems(&leader).len(), lags(&leader).len()), (0, 2));
+}
