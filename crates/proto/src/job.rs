@@ -20,7 +20,7 @@ use crate::progress::Progress;
 use crate::schedule::ScheduleName;
 use crate::task::{Condition, TaskSpec, TaskState, TaskView};
 use crate::workflow::WorkflowView;
-use crate::{NodeId, TaskId};
+use crate::{Incarnation, NodeId, TaskId};
 
 /// The kind of the tasks that run a job. Their payload is a JSON object that maps parameter names to strings.
 pub const KIND: &str = "job";
@@ -35,6 +35,8 @@ pub const ITEMS_MAX: usize = 10_000;
 /// The maximum size of the parameters of a run, and of the payload of a step after substitution, in bytes. Both are stored in the
 /// task's record. In a workflow, a larger payload is stored separately.
 pub const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
+/// The number of cleanups that a node runs in addition to the tasks in its slots.
+pub const CLEANUP_SLOTS: u32 = 16;
 
 label_id!(
     /// The name of a job: 1 to 63 characters from `a-z`, `0-9` and `-`, with no leading or trailing `-`.
@@ -117,6 +119,12 @@ pub struct Job {
     /// The treatment of unavailable nodes. If this is not set, only a job that runs node by node checks its nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unavailable_nodes: Option<UnavailableNodes>,
+    /// The number of nodes that a run processes at the same time if it proceeds node by node. The default is 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parallel: Option<u32>,
+    /// The number of failed nodes after which such a run still begins further ones. The default is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_failures: Option<u32>,
 }
 
 /// The treatment of nodes that a run requires, and that cannot run its steps.
@@ -193,6 +201,18 @@ pub struct JobStep {
     /// The step that this step undoes. This step is then a *cleanup*, and the other one is its *setup*.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
+    /// Whether the cleanup applies only if the run does not succeed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rollback: bool,
+    /// Whether the effect of a setup outlasts a reboot of its node. The default is [`Job::node_by_node`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub survives_reboot: Option<bool>,
+    /// The time within which the node has to be ready again, in milliseconds, if the command reboots it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reboot_timeout_ms: Option<u64>,
+    /// Whether a resumed run retains the step's success even if it repeats the steps that precede it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub once: bool,
     /// The comparisons that must all be true. The step is skipped otherwise.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub when: Vec<Comparison>,
@@ -218,6 +238,10 @@ impl JobStep {
             after: Vec::new(),
             for_each: None,
             undoes: None,
+            is_rollback: false,
+            survives_reboot: None,
+            reboot_timeout_ms: None,
+            once: false,
             when: Vec::new(),
             allow_failure: None,
             capture: None,
@@ -310,6 +334,15 @@ pub struct StepOf {
     /// The digest of the arguments with which a workflow has added the step. Its SDK compares it in later replays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<u32>,
+    /// The time within which the node has to be ready again, in milliseconds, if the command reboots it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reboot_timeout_ms: Option<u64>,
+    /// The boot of the node in which the latest attempt has run, for a setup, a cleanup or a reboot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<Incarnation>,
+    /// The drained node on which the task may run, because its run has a setup in effect there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setup_node: Option<NodeId>,
 }
 
 /// Returns the position of a plain step's task in the first round of a run. This is a free function because [`StepOf`] is public API.
@@ -327,6 +360,9 @@ pub const fn step_of(run: TaskId, job: Option<JobName>, step: String) -> StepOf 
         workflow: None,
         for_node: None,
         digest: None,
+        reboot_timeout_ms: None,
+        boot: None,
+        setup_node: None,
     }
 }
 
@@ -388,6 +424,9 @@ pub struct StepOutline {
     /// The step that this step undoes, if this step is a cleanup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
+    /// Whether the cleanup applies only if the run does not succeed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rollback: bool,
     /// Whether the step runs only if the comparisons of its `when` key are true.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub conditional: bool,

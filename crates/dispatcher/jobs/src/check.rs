@@ -8,6 +8,8 @@ mod gates;
 mod nodes;
 mod placeholders;
 mod programs;
+mod reboots;
+mod rollbacks;
 
 use std::collections::BTreeSet;
 
@@ -78,6 +80,7 @@ impl Report {
 pub fn add_implied_dependencies(job: &mut Job) {
     placeholders::add_dependencies(job);
     cleanups::complete(job);
+    rollbacks::complete(job);
 }
 
 /// Returns all errors in a job's definition. Call [`add_implied_dependencies`] first.
@@ -113,9 +116,11 @@ pub fn check(job: &Job) -> Vec<Problem> {
         placeholders::check(&with_node, step, &mut report);
         branches::check(&with_node, step, &mut report);
         gates::check(job, step, &mut report);
+        rollbacks::check(job, step, &mut report);
     }
     nodes::check(job, &mut report);
     cleanups::check(job, &mut report);
+    reboots::check(job, &mut report);
     dependencies::check(job, &mut report);
     report.problems
 }

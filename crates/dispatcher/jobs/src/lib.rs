@@ -25,7 +25,7 @@
 //! | `placeholder` | the syntax of placeholders |
 //! | `selectors` | parameters in labels and locks |
 //! | `json` | selection of parts of JSON values, without changing their text |
-//! | `run` | the states of the steps; its submodules add values, tasks, branches, cleanups, nodes and the choice of steps to repeat |
+//! | `run` | the states of the steps; its submodules add values, tasks, branches, cleanups, rollbacks, nodes and the choice of steps to repeat |
 
 mod check;
 mod json;

@@ -5,6 +5,7 @@ mod cleanups;
 mod error;
 mod nodes;
 mod resume;
+mod rollbacks;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use proto::job::{Job, JobStep, StepOutline, StepState};
 use proto::task::{Condition, TaskSpec, TaskState};
 use proto::{NodeId, TaskId};
 
+pub(crate) use self::cleanups::survives_reboot;
 pub use self::error::{DiscardedResult, InputError, StepError};
 pub(crate) use self::nodes::is_bound;
 pub use self::nodes::{result_by_node, with_skipped_nodes};
@@ -47,6 +49,8 @@ pub struct Run {
     /// The unfinished tasks of all steps.
     open: BTreeMap<TaskId, StepId>,
     mode: Mode,
+    /// True if all rollbacks apply.
+    rolls_back: bool,
     /// The node on which the [bound](Self::is_bound) steps run.
     node: Option<NodeId>,
 }
@@ -190,6 +194,7 @@ impl Run {
             finished: 0,
             open,
             mode: Mode::Normal,
+            rolls_back: false,
             node: None,
         }
     }
@@ -239,6 +244,11 @@ impl Run {
         if mode > self.mode {
             self.restore(mode, []);
         }
+    }
+
+    /// Returns the steps that may start.
+    pub const fn mode(&self) -> Mode {
+        self.mode
     }
 
     /// Returns true if the run's mode permits new tasks of this step.
@@ -343,6 +353,9 @@ impl Run {
 
     fn phase_after_dependencies(&self, id: StepId) -> Phase {
         let step = &self.steps[id];
+        if self.defers(id) {
+            return Phase::Unneeded;
+        }
         // A cleanup that is repeated can have another outcome than the one after which its dependents have run.
         if step.setup.is_some() || self.mode != Mode::Normal && !step.tasks.is_empty() {
             return Phase::Released;
@@ -464,6 +477,7 @@ impl Run {
             _ if counts.running > 0 => StepState::Running,
             Phase::Failed if !is_stopped || has_fault() => StepState::Failed,
             Phase::Tolerated => StepState::Failed,
+            Phase::Unneeded if self.is_deferred(step) && self.outcome().is_none() => StepState::Pending,
             Phase::Unneeded => StepState::Skipped,
             _ if self.is_cleanup(step) && self.total(step) == Some(0) => StepState::Skipped,
             Phase::Failed | Phase::Stopped => StepState::Cancelled,
@@ -487,7 +501,7 @@ impl Run {
     /// Returns whether the run has succeeded, once all steps have finished or were skipped.
     pub fn outcome(&self) -> Option<bool> {
         let is_good = |step: &Step| !matches!(step.phase, Phase::Failed | Phase::Stopped);
-        (self.finished == self.steps.len()).then(|| self.steps.iter().all(is_good))
+        (self.finished == self.steps.len()).then(|| !self.rolls_back && self.steps.iter().all(is_good))
     }
 }
 
@@ -514,6 +528,7 @@ pub fn outline(step: &JobStep) -> StepOutline {
         for_each: step.for_each.is_some(),
         all_nodes: step.task.rules().fan_out.is_some_and(|it| it.all_nodes),
         undoes: step.undoes.clone(),
+        rollback: step.is_rollback,
         conditional: !step.when.is_empty(),
         allow_failure: step.allow_failure.is_some(),
     }

@@ -65,6 +65,8 @@ pub struct Fleet {
     epoch: Epoch,
     /// Number of grants that this leader has issued. Each grant is used only once.
     grants_given: u32,
+    /// Number of times that a node has reported another boot than before.
+    boots_seen: u64,
     /// Time after its last acknowledged heartbeat during which a runner counts as present.
     pub fresh: Duration,
     /// Number of times that a node was examined for a task; tests use it to measure the cost.
@@ -82,6 +84,11 @@ impl Fleet {
     #[inline]
     pub fn get(&self, node: &NodeId) -> Option<&Runner> {
         self.list.get(node)
+    }
+
+    /// Returns a number that changes whenever this leader learns of a node's boot.
+    pub const fn boots_seen(&self) -> u64 {
+        self.boots_seen
     }
 
     /// Returns the runners of nodes, without workers.
@@ -371,6 +378,7 @@ impl Fleet {
     pub fn offer(&mut self, node: &NodeId, now: Instant, capacity: Capacity) {
         let Some(runner) = self.list.get_mut(node) else { return };
         let known = &runner.capacity;
+        self.boots_seen += u64::from(known.boot.map(|it| it.id) != capacity.boot.map(|it| it.id));
         let is_worker = runner.seat.is_some();
         let labels = known.labels != capacity.labels
             || runner.labels.is_empty()

@@ -322,8 +322,10 @@ impl Queue {
     /// [least](Need::of_worker_kind) of the kind. If `omits_impossible`, tasks that no worker can run do not count either.
     pub fn runnable(&self, need: &Need, omits_impossible: bool) -> usize {
         let of_kind = self.by_need.range::<Need, _>(need..).take_while(|(it, _)| it.kind == need.kind);
-        let classes = of_kind.filter(|(it, _)| it.worker.is_some()).filter_map(|(_, id)| self.classes.get(id));
-        let is_impossible = |class: &Class| matches!(class.state, ClassState::Parked(Parked { possible: false, .. }));
+        let classes =
+            of_kind.filter(|(it, _)| it.worker.is_some()).filter_map(|(_, id)| self.classes.get(id));
+        let is_impossible =
+            |class: &Class| matches!(class.state, ClassState::Parked(Parked { possible: false, .. }));
         classes
             .filter(|class| !(omits_impossible && is_impossible(class)))
             .filter_map(|class| self.lanes.get(class.lanes.get::<[Limit]>(&[])?))

@@ -29,7 +29,7 @@ impl Runs {
             if let Some(job) = &of.job {
                 set("JOB", job.to_string());
             }
-            let run = self.active.get(&of.run).map(|active| &active.run);
+            let run = self.active.get(&of.run).and_then(|active| active.run_of(of));
             for (name, value) in run.iter().flat_map(|run| run.params()) {
                 set(&format!("PARAM_{}", name.to_ascii_uppercase()), value.clone());
             }
@@ -41,7 +41,7 @@ impl Runs {
             }
         }
         let step = task.step_of().and_then(|of| {
-            let run = &self.active.get(&of.run)?.run;
+            let run = self.active.get(&of.run)?.run_of(of)?;
             run.job().steps.get(run.step_id(&of.step)?)
         });
         StartContext {
@@ -57,7 +57,7 @@ impl Runs {
     /// Returns the outcomes of the steps that a task's step depends on. Returns `None` if the task is not a step.
     fn step_inputs(&self, engine: &Engine, task: &Task) -> Option<Vec<Input>> {
         let of = task.step_of()?;
-        let run = &self.active.get(&of.run)?.run;
+        let run = self.active.get(&of.run)?.run_of(of)?;
         // The inputs were checked before the step's first task was created, and do not change.
         run.inputs(run.step_id(&of.step)?, of.index, &|id| engine.step_result(id)).ok()
     }

@@ -12,8 +12,8 @@ use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Engine, Now, why_finished};
 use task_store::{RunRecord, Task};
 
-use crate::Active;
-use crate::load::{restore, timeout_ms};
+use crate::load::{record_of, restore, timeout_ms};
+use crate::{Active, Runs};
 
 /// Number of pending cleanups that a run's note names.
 const CLEANUPS_NAMED: usize = 3;
@@ -28,16 +28,41 @@ pub(crate) enum End {
     Rejected(String),
 }
 
-/// Finishes a run without unfinished tasks.
-pub(crate) fn finish_run(engine: &mut Control<'_>, now: Now, id: TaskId, active: Active, end: End) {
+impl Runs {
+    /// Finishes a run without unfinished tasks.
+    pub(crate) fn finish_run(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        id: TaskId,
+        active: Active,
+        end: End,
+    ) {
+        let Some(record) = engine.db().get(id).map(record_of) else { return };
+        let left_in_effect = left_in_effect(&active);
+        self.leftovers.extend(left_in_effect.is_some().then_some(id));
+        if record.left_in_effect != left_in_effect {
+            engine.annotate(id, Annotation::Round(Box::new(RunRecord { left_in_effect, ..record })));
+        }
+        conclude(engine, now, id, active, end);
+    }
+}
+
+/// Determines the final state and the note of a run, and applies them.
+fn conclude(engine: &mut Control<'_>, now: Now, id: TaskId, active: Active, end: End) {
     let Some(task) = engine.db().get(id) else { return };
-    let (run, record) = (&active.run, task.run.as_deref().cloned().unwrap_or_default());
-    let failure =
-        first_failure(engine, run, (0..run.job().steps.len()).filter(|step| !run.is_cleanup(*step)));
+    let record = record_of(task);
+    let ordinary_steps =
+        |run: &Run| (0..run.job().steps.len()).filter(|step| !run.is_cleanup(*step)).collect();
+    let (run, failure) = match earliest_failure(engine, &active, ordinary_steps) {
+        Some((run, failure)) => (run, Some(failure)),
+        None => (active.first(), None),
+    };
     let obstacle = record.obstacle.as_ref().or(active.obstacle.as_ref().map(|(obstacle, _)| obstacle));
     let (mut state, mut note) = match task.state() {
         _ if matches!(end, End::Complete) => (TaskState::Succeeded, None),
         _ if let End::Rejected(reason) = end => (TaskState::Failed, Some(reason)),
+        _ if let Some(reason) = &record.interruption => (TaskState::Failed, Some(reason.clone())),
         TaskState::Cancelling if record.is_timed_out => {
             let timeout = Duration::from_millis(timeout_ms(task, run.job()).unwrap_or(0));
             let step = failure
@@ -54,8 +79,9 @@ pub(crate) fn finish_run(engine: &mut Control<'_>, now: Now, id: TaskId, active:
         TaskState::Cancelling => (TaskState::Cancelled, None),
         _ => (TaskState::Failed, failure.map(|failure| failure_note(run, failure))),
     };
-    let cleanup_failure = first_failure(engine, run, run.pending_cleanups());
-    if let Some(pending) = cleanup_note(engine, run) {
+    let cleanup_failure = earliest_failure(engine, &active, |run| run.pending_cleanups().collect());
+    let cleanup_failure = cleanup_failure.map(|(_, failure)| failure);
+    if let Some(pending) = cleanup_note(engine, &active) {
         let was_requested =
             record.skips_cleanup && cleanup_failure.is_none_or(|it| !it.first_outcome().is_failure());
         if state == TaskState::Cancelled && !was_requested {
@@ -89,23 +115,22 @@ fn node_notes(
     record: &RunRecord,
     state: TaskState,
 ) -> impl Iterator<Item = String> + use<> {
-    let (job, (succeeded, _, all)) = (active.run.job(), active.visits.counts());
+    let (job, (succeeded, _, all)) = (active.job(), active.visits.counts());
     let progress =
         (all > 0 && state != TaskState::Succeeded).then(|| format!("{succeeded} of {all} nodes succeeded"));
+    let failed: Vec<_> = active.runs().filter(|run| run.has_failed()).filter_map(Run::for_node).collect();
+    let failed =
+        (failed.len() > 1 && state == TaskState::Failed).then(|| format!("{} have failed", names(failed)));
     let is_lost = |node: &&NodeId| engine.node_problem(now, node, &[], false).is_some();
     let lost = record.node.as_ref().filter(|_| !job.node_by_node && state.is_failure()).filter(is_lost).map(|node| {
         format!("the workspace is on {node}: resume the run when that node is available, or use taskd job resume --start-over")
     });
-    [progress, active.visits.skip_note(record), lost].into_iter().flatten()
+    [progress, failed, active.visits.skip_note(record), lost].into_iter().flatten()
 }
 
 /// Returns the result of a successful run, or `None` if a part of it is not available or it is too large.
-fn final_result(
-    engine: &Engine,
-    task: &Task,
-    Active { run, visits, .. }: &Active,
-    record: &RunRecord,
-) -> Option<String> {
+fn final_result(engine: &Engine, task: &Task, active: &Active, record: &RunRecord) -> Option<String> {
+    let (run, visits) = (active.first(), &active.visits);
     let results = |id| engine.step_result(id);
     let result = if run.job().node_by_node {
         let mut children: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -135,6 +160,16 @@ fn final_result(
         run.final_result(&results).ok()?
     };
     Some(jobs::with_skipped_nodes(result, &visits.skipped(record)))
+}
+
+/// Returns the earliest [`first_failure`] among the `steps` of all nodes, with the steps of its node.
+fn earliest_failure<'a>(
+    engine: &'a Engine,
+    active: &'a Active,
+    steps: impl Fn(&Run) -> Vec<StepId>,
+) -> Option<(&'a Run, &'a Task)> {
+    let failures = active.runs().filter_map(|run| Some((run, first_failure(engine, run, steps(run))?)));
+    failures.min_by_key(|(_, task)| (!task.first_outcome().is_failure(), task.finished_ms))
 }
 
 /// Returns the task whose failure came first, or else the first cancelled one. Within its step, a task that ran takes
@@ -185,8 +220,29 @@ fn failure_note(run: &Run, failure: &Task) -> String {
 }
 
 /// Names the setups that remain in effect, and the reasons. Returns `None` if there are none.
-fn cleanup_note(engine: &Engine, run: &Run) -> Option<String> {
-    let describe = |id: StepId| {
+fn cleanup_note(engine: &Engine, active: &Active) -> Option<String> {
+    describe_pending(active, |run, id, setup, place| {
+        let cause = match first_failure(engine, run, [id]) {
+            Some(task) if task.first_outcome().is_failure() => format!("failed: {}", step_failure(task)),
+            Some(_) => "was cancelled".to_owned(),
+            None => "was skipped".to_owned(),
+        };
+        format!("step {setup} was not undone{place}, because cleanup {} {cause}", run.job().steps[id].name)
+    })
+}
+
+/// Like [`cleanup_note`], without the reasons, which not every reader of the status may see.
+fn left_in_effect(active: &Active) -> Option<String> {
+    describe_pending(active, |_, _, setup, place| format!("step {setup} in effect{place}"))
+}
+
+/// Joins the descriptions of the pending cleanups. `describe` receives each with the name and the place of its setup.
+fn describe_pending(
+    active: &Active,
+    describe: impl Fn(&Run, StepId, &str, &str) -> String,
+) -> Option<String> {
+    let mut pending = active.runs().flat_map(|run| run.pending_cleanups().map(move |id| (run, id)));
+    let named = pending.by_ref().take(CLEANUPS_NAMED).map(|(run, id)| {
         let step = &run.job().steps[id];
         let nodes: BTreeSet<_> = run.not_undone(id).flatten().collect();
         let place = match (step.for_each.is_some(), nodes.is_empty()) {
@@ -194,16 +250,10 @@ fn cleanup_note(engine: &Engine, run: &Run) -> Option<String> {
             (false, false) => format!(" on {}", names(nodes)),
             (false, true) => String::new(),
         };
-        let cause = match first_failure(engine, run, [id]) {
-            Some(task) if task.first_outcome().is_failure() => format!("failed: {}", step_failure(task)),
-            Some(_) => "was cancelled".to_owned(),
-            None => "was skipped".to_owned(),
-        };
-        let setup = step.undoes.as_deref().unwrap_or_default();
-        format!("step {setup} was not undone{place}, because cleanup {} {cause}", step.name)
-    };
-    let mut parts: Vec<_> = run.pending_cleanups().take(CLEANUPS_NAMED).map(describe).collect();
-    let more = run.pending_cleanups().count() - parts.len();
+        describe(run, id, step.undoes.as_deref().unwrap_or_default(), &place)
+    });
+    let mut parts: Vec<_> = named.collect();
+    let more = pending.count();
     parts.extend((more > 0).then(|| format!("{more} more cleanups are pending")));
     (!parts.is_empty()).then(|| parts.join("; "))
 }

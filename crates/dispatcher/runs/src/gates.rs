@@ -12,6 +12,7 @@ use proto::task::TaskState;
 use task_engine::{Control, Engine, Explanation, Now, invalid, span};
 use task_store::Task;
 
+use crate::Active;
 use crate::workflows::{is_replaced, signal_without_gate};
 
 /// Stores a signal. `prefix` selects a run, or one of its gates.
@@ -197,9 +198,10 @@ pub fn why_gate(now: Now, task: &Task) -> Option<Explanation> {
 }
 
 /// Adds the first signal that a run waits for to its progress, so that approvers find the run in lists.
-pub(crate) fn with_open_gate(run: &jobs::Run, progress: Progress) -> Progress {
-    let steps = &run.job().steps;
-    let has_open_tasks = |step: &usize| steps[*step].gate.is_some() && run.counts(*step).running > 0;
+pub(crate) fn with_open_gate(active: &Active, progress: Progress) -> Progress {
+    let steps = &active.job().steps;
+    let has_open_tasks =
+        |step: &usize| steps[*step].gate.is_some() && active.runs().any(|run| run.counts(*step).running > 0);
     let mut open = (0..steps.len()).filter(has_open_tasks);
     match open.find_map(|step| steps[step].gate.as_ref()?.signal.as_ref()) {
         Some(name) => {

@@ -18,15 +18,19 @@
 //! **Invariant:** a run that has started finishes only after its cleanups, unless an operator skips them. A resumed run completes
 //! the remaining cleanups in a round of their own, so no other round begins with a setup in effect.
 
+mod active;
 mod configure;
 mod context;
 mod finish;
 mod gates;
+mod leftovers;
 mod load;
 mod node_selection;
 mod nodes;
+mod reboots;
 mod resume;
 mod rounds;
+mod setups;
 mod steps;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -42,17 +46,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use clock::Instant;
 use placement::{BackfillUsage, Place};
 use proto::TaskId;
-use task_engine::{Engine, RunClaim};
 use task_store::EventCursor;
 
+use self::active::Active;
 use self::nodes::Roster;
-use self::visits::Visits;
 use self::workflows::Workflows;
-use self::workspaces::Exits;
 
 pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
 pub use self::gates::{signal, wake, why_gate};
 pub use self::nodes::{Health, NodeLoss};
+pub use self::reboots::why_reboot;
 pub use self::views::{archived_run, job_list};
 pub use self::workflows::{ExceededLimit, workflow_problems};
 pub use self::workspaces::workspace_states;
@@ -78,25 +81,9 @@ pub struct Runs {
     released: BTreeSet<String>,
     roster: Roster,
     backfills: BackfillUsage,
+    /// Runs that may have left setups in effect.
+    leftovers: BTreeSet<TaskId>,
+    /// The value of [`Fleet::boots_seen`](placement::Fleet::boots_seen) when the setups were last reviewed.
+    boots_seen: u64,
     next_scan: Instant,
-}
-
-/// A run that has started and not finished, other than a workflow.
-#[derive(Debug)]
-struct Active {
-    run: jobs::Run,
-    claim: RunClaim,
-    visits: Visits,
-    /// The users of the steps that share the run's workspace.
-    users: Vec<Option<String>>,
-    exits: Exits,
-    /// The reason why the run cannot create its next task, and the time at which that began.
-    obstacle: Option<(String, Instant)>,
-}
-
-impl Active {
-    /// Replaces the state of the run when it begins a round or moves to another node.
-    fn set_run(&mut self, engine: &Engine, run: jobs::Run) {
-        (self.exits, self.run) = (Exits::load(engine, &run), run);
-    }
 }

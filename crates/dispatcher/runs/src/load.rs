@@ -10,30 +10,39 @@ use proto::{NodeId, TaskId};
 use task_engine::{Definition, Engine};
 use task_store::{Owner, RunRecord, Task};
 
+use crate::active::NodeRun;
 use crate::nodes::nodes_entry;
 
 /// The stored list of nodes of each step, if it has one.
 pub(crate) type NodeLists = Vec<Option<Vec<NodeId>>>;
 
-/// Returns the steps that a run may start in its current state.
-pub(crate) fn mode(task: &Task) -> Mode {
-    let record = task.run.as_deref();
-    if task.state().is_final() || record.is_some_and(|it| it.skips_cleanup) {
+/// Returns the steps that a run may start in its current state. `record` is the [part](RunRecord::split) for one node.
+pub(crate) fn mode(task: &Task, record: &RunRecord) -> Mode {
+    if task.state().is_final() || record.skips_cleanup {
         Mode::Abandoned
-    } else if task.state() == TaskState::Cancelling || record.is_some_and(|it| it.cleans_up.is_some()) {
+    } else if task.state() == TaskState::Cancelling || record.cleans_up.is_some() || record.rolls_back {
         Mode::Cleanup
     } else {
         Mode::Normal
     }
 }
 
-/// Returns the current state of a run.
-pub(crate) fn load_run(engine: &Engine, task: &Task) -> Run {
-    load_as(engine, task, mode(task))
+pub(crate) fn record_of(task: &Task) -> RunRecord {
+    task.run.as_deref().cloned().unwrap_or_default()
 }
 
-/// Like [`load_run`], with another mode.
-pub(crate) fn load_as(engine: &Engine, task: &Task, mode: Mode) -> Run {
+/// Returns the current state of a run for each of its [nodes](RunRecord::nodes).
+pub(crate) fn load_runs(engine: &Engine, task: &Task) -> Vec<Run> {
+    record_of(task).split().iter().map(|part| load_as(engine, task, part, mode(task, part))).collect()
+}
+
+/// Like [`load_runs`], with the state that only an active run needs.
+pub(crate) fn load_nodes(engine: &Engine, task: &Task) -> Vec<NodeRun> {
+    load_runs(engine, task).into_iter().map(|run| NodeRun::new(engine, run)).collect()
+}
+
+/// Returns the state of a run for the only node of `record`.
+pub(crate) fn load_as(engine: &Engine, task: &Task, record: &RunRecord, mode: Mode) -> Run {
     let run = if task.spec.rules().job.is_some() {
         // A run has no definition only if it has failed for that reason.
         let Definition { job, params } = engine.definition(task.id()).unwrap_or_default();
@@ -41,9 +50,8 @@ pub(crate) fn load_as(engine: &Engine, task: &Task, mode: Mode) -> Run {
     } else {
         Run::on_all_nodes(&task.spec)
     };
-    let record = task.run.as_deref().cloned().unwrap_or_default();
-    let lists = node_lists(engine, task.id(), &record, run.job().steps.len());
-    restore(engine, engine.db().steps_of(task), run, (&record, &lists), mode)
+    let lists = node_lists(engine, task.id(), record, run.job().steps.len());
+    restore(engine, engine.db().steps_of(task), run, (record, &lists), mode)
 }
 
 pub(crate) fn node_lists(engine: &Engine, run: TaskId, record: &RunRecord, steps: usize) -> NodeLists {
@@ -58,7 +66,7 @@ pub(crate) fn restore<'a>(
     (record, lists): (&RunRecord, &NodeLists),
     mode: Mode,
 ) -> Run {
-    let mut run = run.on_node(record.node.clone());
+    let mut run = run.on_node(record.node.clone()).rolling_back(record.rolls_back);
     let steps = &run.job().steps;
     let consumers = steps.iter().filter(|step| step.undoes.is_none());
     let needed: BTreeSet<_> = consumers.flat_map(|step| &step.after).map(|it| &it.step).collect();

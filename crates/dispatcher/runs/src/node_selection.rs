@@ -1,20 +1,22 @@
 //! The decisions that precede the steps of a round: the availability of its nodes, the node of its workspace, and the next node of a
 //! run that proceeds node by node.
 //!
-//! **Invariant:** these decisions are made only while the run has no unfinished task and no setup in effect, and they are in the
-//! run's record before a step follows from them.
+//! **Invariant:** these decisions concern only nodes on which the run has no unfinished task and no setup in effect, and they are in
+//! the run's record before a step follows from them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobs::{Mode, Run, StepId};
+use jobs::{Run, StepId};
 use placement::Need;
-use proto::job::UnavailableNodes;
+use proto::job::{Job, UnavailableNodes};
+use proto::task::TaskState;
 use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Engine, Now};
-use task_store::{Owner, RunRecord, Task};
+use task_store::{NodeRecord, Owner, RunRecord, Task};
 
-use crate::load::{is_on_all_nodes, load_run, mode};
+use crate::active::{NodeRun, selects_nodes};
+use crate::load::{is_on_all_nodes, load_nodes};
 use crate::nodes::{Hold, UNAVAILABLE_MS, needs, nodes_entry};
 use crate::steps::has_open_attempts;
 use crate::visits::{Visits, describe};
@@ -29,11 +31,28 @@ pub(crate) enum Placed {
 }
 
 /// Returns true if the run has to be [placed](Runs::place) before it creates further steps or finishes.
-pub(crate) fn needs_placement(task: &Task, run: &Run) -> bool {
-    let job = run.job();
-    let selects_nodes = job.node_by_node || job.workspace_bytes.is_some() || job.unavailable_nodes.is_some();
-    let is_new_round = selects_nodes && task.run.as_ref().is_some_and(|record| !record.is_placed);
-    mode(task) == Mode::Normal && (is_new_round || job.node_by_node && run.outcome() == Some(true))
+pub(crate) fn needs_placement(task: &Task, active: &Active) -> bool {
+    let Some(record) = task.run.as_deref().filter(|_| selects_nodes(active.job())) else { return false };
+    if task.state() != TaskState::Running || record.cleans_up.is_some() {
+        return false;
+    }
+    if !record.is_placed || !active.job().node_by_node {
+        return !record.is_placed;
+    }
+    let parts = record.split();
+    let has_next =
+        || parts.iter().any(|it| it.is_waiting) || active.visits.remaining(record).next().is_some();
+    !active.begun(&parts).any(|(it, part)| it.needs_rollback(part))
+        && (active.runs().any(|run| run.outcome() == Some(true))
+            || may_begin_node(active, &parts) && has_next())
+}
+
+/// Returns true if `parallel` and `max_failures` allow a run to begin with a further node.
+fn may_begin_node(active: &Active, parts: &[RunRecord]) -> bool {
+    let (job, begun) = (active.job(), || active.begun(parts).map(|(it, _)| &it.run));
+    let unfinished = begun().filter(|run| run.outcome().is_none()).count();
+    let failed = begun().filter(|run| run.has_failed()).count();
+    unfinished < job.parallel.unwrap_or(1) as usize && failed <= job.max_failures.unwrap_or(0) as usize
 }
 
 impl Runs {
@@ -49,37 +68,39 @@ impl Runs {
         active: &mut Active,
         mut record: RunRecord,
     ) -> Result<Placed, Hold> {
-        let job = active.run.job();
-        let (is_by_node, has_workspace, previous) =
-            (job.node_by_node, job.workspace_bytes.is_some(), record.node.clone());
+        let is_by_node = active.job().node_by_node;
+        let is_busy = active.begun(&record.split()).any(|(it, _)| it.run.outcome().is_none());
         let selected = if is_by_node {
             self.select_next_node(engine, now, id, active, &mut record)
         } else {
             self.check_nodes(engine, now, id, active, &record).and_then(|()| {
-                if has_workspace && record.node.is_none() {
-                    record.node = Some(self.select_workspace_node(engine, now, &active.run)?);
+                if active.job().workspace_bytes.is_some() && record.node.is_none() {
+                    record.node = Some(self.select_workspace_node(engine, now, active.first())?);
+                    record.workspace = Some(engine.random_id() as u64);
                 }
                 Ok(Placed::Ready)
             })
         };
-        if matches!(selected, Err(Hold::Wait(_))) {
-            return selected;
+        match selected {
+            Err(Hold::Wait(_)) => return selected,
+            // The run first completes its other nodes.
+            Err(Hold::Reject(reason)) if is_busy => return Err(Hold::Wait(reason)),
+            _ => {}
         }
-        let (node, has_moved) = (record.node.clone(), record.node != previous);
-        if has_moved {
-            record.workspace = (has_workspace && node.is_some()).then(|| engine.random_id() as u64);
-        }
-        if has_moved && is_by_node && record.round > 0 {
-            // A node that was skipped halfway begins again.
-            record.valid_from = vec![record.round; active.run.job().steps.len()];
-        }
+        let nodes = record.nodes();
         engine.annotate(id, Annotation::Round(Box::new(RunRecord { is_placed: true, ..record })));
-        if has_moved && is_by_node {
-            // The node has no tasks that count, and a search would visit those of all earlier nodes.
-            let run = Run::new(active.run.job().clone(), active.run.params().clone()).on_node(node);
-            active.set_run(engine, run);
+        if is_by_node {
+            let (job, params) = (active.job().clone(), active.first().params().clone());
+            let mut known = std::mem::take(&mut active.nodes);
+            // A new node has no tasks that count, and a search would visit those of all earlier nodes.
+            let state_of =
+                |NodeRecord { node, .. }| match known.iter().position(|it| it.run.node() == node.as_ref()) {
+                    Some(position) => known.swap_remove(position),
+                    None => NodeRun::new(engine, Run::new(job.clone(), params.clone()).on_node(node)),
+                };
+            active.nodes = nodes.into_iter().map(state_of).collect();
         } else if let Some(task) = engine.db().get(id) {
-            active.set_run(engine, load_run(engine, task));
+            active.nodes = load_nodes(engine, task);
         }
         selected
     }
@@ -101,7 +122,7 @@ impl Runs {
             return Err(Hold::Wait(format!("node {node} is joining the cluster or has just been removed")));
         }
         // The run may have drained its current node itself.
-        let ignores_drain = active.run.job().node_by_node && active.run.node() == Some(node);
+        let ignores_drain = active.runs().any(|run| run.for_node() == Some(node));
         let Some((problem, since_ms)) = engine.node_problem(now, node, needs, ignores_drain) else {
             return Ok(None);
         };
@@ -117,7 +138,7 @@ impl Runs {
         }
     }
 
-    /// Leaves the current node if it is finished, and sets the next one in `record`.
+    /// Removes the successful nodes from `record`, and begins with one further node if the job allows that.
     fn select_next_node(
         &self,
         engine: &mut Control<'_>,
@@ -126,27 +147,23 @@ impl Runs {
         active: &mut Active,
         record: &mut RunRecord,
     ) -> Result<Placed, Hold> {
-        let (steps, round) = (bound_steps(&active.run), record.round);
-        let needs = needs(&active.run, &steps);
-        let skips = active.run.job().unavailable_nodes == Some(UnavailableNodes::Skip);
-        if has_open_attempts(engine, &active.run) {
-            return Err(Hold::Wait("an attempt of an earlier step is being terminated".to_owned()));
-        }
-        if let Some(node) = record.node.as_ref().filter(|_| active.run.outcome() == Some(true))
-            && !active.visits.is_settled(node, round)
-        {
-            active.visits.record(engine, id, round, node, None);
-        }
-        record.node.take_if(|node| active.visits.is_settled(node, round));
+        let (steps, round) = (bound_steps(active.first()), record.round);
+        let needs = needs(active.first(), &steps);
+        let skips = active.job().unavailable_nodes == Some(UnavailableNodes::Skip);
+        let may_begin = may_begin_node(active, &record.split());
+        leave_successful_nodes(engine, id, active, record)?;
         let mut selected = Vec::new();
         if active.visits.nodes().is_empty() {
-            selected = self.matching_nodes(engine, now, &active.run, &steps)?;
+            selected = self.matching_nodes(engine, now, active.first(), &steps)?;
             let limits = engine.db().get(id).map_or(&[][..], |task| &task.spec.rules().limits[..]);
-            active.run.check_locks_on(&selected, limits).map_err(|error| Hold::Reject(error.to_string()))?;
+            active
+                .first()
+                .check_locks_on(&selected, limits)
+                .map_err(|error| Hold::Reject(error.to_string()))?;
         }
         if !record.is_placed && !skips {
             let mut unavailable = Vec::new();
-            for node in selected.iter().chain(&record.node).chain(active.visits.remaining(record)) {
+            for node in selected.iter().chain(record.node_ids()).chain(active.visits.remaining(record)) {
                 if !self.is_removal_confirmed(engine, now.wall_ms, node) {
                     unavailable
                         .extend(self.absence(engine, now, active, node, &needs)?.map(|why| (node, why)));
@@ -157,7 +174,8 @@ impl Runs {
         if !selected.is_empty() {
             active.visits.set_nodes(engine, id, record, selected);
         }
-        while let Some(node) = record.node.clone().or_else(|| active.visits.next(round)) {
+        let waiting = |record: &RunRecord| record.nodes().into_iter().find(|it| it.is_waiting)?.node;
+        while may_begin && let Some(node) = waiting(record).or_else(|| active.visits.next(record)) {
             let problem = if self.is_removal_confirmed(engine, now.wall_ms, &node) {
                 "is no longer in the cluster"
             } else if let Some(problem) = self.absence(engine, now, active, &node, &needs)? {
@@ -166,13 +184,16 @@ impl Runs {
                 }
                 problem
             } else {
-                record.node = Some(node);
+                begin_node(engine, active.job(), record, node);
                 return Ok(Placed::Ready);
             };
             active.visits.record(engine, id, round, &node, Some(problem));
-            (record.node, active.obstacle) = (None, None);
+            active.obstacle = None;
+            *record =
+                record.with_nodes(record.nodes().into_iter().filter(|it| it.node.as_ref() != Some(&node)));
         }
         match active.visits.counts() {
+            _ if record.node.is_some() => Ok(Placed::Ready),
             (0, ..) => Err(Hold::Reject("no node is available".to_owned())),
             _ => Ok(Placed::Complete),
         }
@@ -188,7 +209,7 @@ impl Runs {
         active: &mut Active,
         record: &RunRecord,
     ) -> Result<(), Hold> {
-        let run = &active.run;
+        let run = &active.nodes[0].run;
         let Some(treatment) = run.job().unavailable_nodes else { return Ok(()) };
         let is_open =
             |step: &StepId| is_on_all_nodes(run, *step) && !run.is_cleanup(*step) && !run.is_finished(*step);
@@ -276,6 +297,47 @@ impl Runs {
             Hold::Wait(format!("no node is available for the workspace: {}", describe(&unavailable)))
         })
     }
+}
+
+/// Records the nodes on which all steps have succeeded, and removes them from `record`. In a new round, the others have to wait
+/// for their turn.
+fn leave_successful_nodes(
+    engine: &mut Control<'_>,
+    id: TaskId,
+    active: &mut Active,
+    record: &mut RunRecord,
+) -> Result<(), Hold> {
+    if active.runs().any(|run| run.open().len() == 0 && has_open_attempts(engine, run)) {
+        return Err(Hold::Wait("an attempt of an earlier step is being terminated".to_owned()));
+    }
+    let successful = active.nodes.iter().filter(|it| it.run.outcome() == Some(true));
+    for node in successful.filter_map(|it| it.run.node()) {
+        if !active.visits.is_settled(node, record.round) {
+            active.visits.record(engine, id, record.round, node, None);
+        }
+    }
+    let is_open =
+        |it: &NodeRecord| it.node.as_ref().is_some_and(|node| !active.visits.is_settled(node, record.round));
+    let open = record.nodes().into_iter().filter(is_open);
+    *record =
+        record.with_nodes(open.map(|it| NodeRecord { is_waiting: it.is_waiting || !record.is_placed, ..it }));
+    Ok(())
+}
+
+/// Continues with a node that has waited, or adds a new one to `record`.
+fn begin_node(engine: &mut Control<'_>, job: &Job, record: &mut RunRecord, node: NodeId) {
+    let mut nodes: Vec<_> = record.nodes().into_iter().filter(|it| it.node.is_some()).collect();
+    match nodes.iter_mut().find(|it| it.node.as_ref() == Some(&node)) {
+        Some(waiting) => waiting.is_waiting = false,
+        None => nodes.push(NodeRecord {
+            node: Some(node),
+            workspace: job.workspace_bytes.map(|_| engine.random_id() as u64),
+            // A node that was skipped halfway begins again.
+            valid_from: if record.round > 0 { vec![record.round; job.steps.len()] } else { Vec::new() },
+            ..NodeRecord::default()
+        }),
+    }
+    *record = record.with_nodes(nodes);
 }
 
 fn bound_steps(run: &Run) -> Vec<StepId> {

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use task_engine::{Control, Engine, Now};
 use task_store::{Database, Owner, RunRecord, Task};
 
-use crate::Runs;
 use crate::load::place_of_start;
+use crate::{Runs, reboots};
 
 /// Time for which a task without a queue timeout waits for its node, in milliseconds. It covers a restart of the daemon.
 pub(crate) const UNAVAILABLE_MS: u64 = 30_000;
@@ -95,9 +95,9 @@ impl Roster {
         self.missing_since_ms.get(node).copied()
     }
 
-    /// Makes a task fail if it must run on one node and that node remains unavailable.
+    /// Makes a task fail if it must run on one node and that node remains unavailable, and finishes a reboot.
     pub(crate) fn watch(&mut self, task: &Task) {
-        if task.step_of().is_some_and(|step| step.node.is_some() || step.has_cleanup) {
+        if task.step_of().is_some_and(|step| step.node.is_some() || step.has_cleanup) || task.reboots() {
             self.pinned.insert(task.id(), None);
         }
     }
@@ -111,7 +111,7 @@ impl Runs {
             move |id| engine.db().get(id).and_then(place_of_start).flatten().as_ref() == Some(node);
         let is_here =
             move |run: &Run| run.for_node() == Some(node) || run.setups_in_effect().any(has_run_here);
-        self.active.iter().filter(move |(_, active)| is_here(&active.run)).map(|(id, _)| *id)
+        self.active.iter().filter(move |(_, active)| active.runs().any(is_here)).map(|(id, _)| *id)
     }
 
     /// Returns the nodes that match all of these steps, by name or in the order in which a parameter lists them.
@@ -277,9 +277,12 @@ impl Runs {
 
     fn scan_pinned(&mut self, engine: &mut Control<'_>, now: Now, id: TaskId, since_ms: Option<u64>) {
         let Some(task) = engine.db().get(id).filter(|task| !task.state().is_final()) else { return };
+        if let Some((state, note)) = reboots::outcome(engine, now, task) {
+            return engine.abort(now, id, state, &note);
+        }
         let Some((reason, known_ms)) = engine.unavailability(now, task) else {
             self.roster.pinned.insert(id, None);
-            return engine.assign_despite_drain(now, id);
+            return engine.assign_pinned(now, id);
         };
         let node = task.step_of().and_then(|of| of.node.as_ref()).filter(|_| task.is_cleanup());
         if let Some(node) = node.filter(|node| self.is_removal_confirmed(engine, now.wall_ms, node)) {

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use jobs::{Mode, Run, StepId};
-use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::job::{Job, JobStep, PlannedStep, Resume, ResumePlan, StepAction};
 use proto::level::Feature;
 use proto::task::TaskState;
+use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Definition, Engine, Now, Unmet, invalid};
-use task_store::{Owner, RunRecord, Task};
+use task_store::{NodeRecord, Owner, RunRecord, Task};
 
 use crate::Runs;
-use crate::load::{NodeLists, find_step, first_outcome, load_as, node_lists, restore};
+use crate::load::{NodeLists, find_step, first_outcome, load_as, node_lists, record_of, restore};
 use crate::nodes::{NODES_PREFIX, nodes_entry};
 use crate::visits::Visits;
 
@@ -53,30 +53,41 @@ impl Repetition {
 /// Returns the record of the round that follows a stopped one, and whether that round repeats any step. Pending cleanups get a
 /// round of their own, so that no setup is repeated before it has been undone.
 pub(crate) fn next_record(engine: &Engine, task: &Task) -> (RunRecord, bool) {
-    let last = task.run.as_deref().cloned().unwrap_or_default();
-    let run = load_as(engine, task, Mode::Abandoned);
-    let Repetition { failed, restart, repeated } = Repetition::of(engine, task, &run, &last);
+    let last = record_of(task);
+    let load = |part: RunRecord| (load_as(engine, task, &part, Mode::Abandoned), part);
+    let parts: Vec<_> = last.split().into_iter().map(load).collect();
+    let cleans_up = parts.iter().any(|(run, _)| run.pending_cleanups().next().is_some());
     let mut next = RunRecord {
         round: last.round + 1,
         started_ms: last.started_ms,
-        valid_from: last.valid_from,
         definition: last.definition,
         locks: last.locks,
-        node: last.node,
-        workspace: last.workspace,
         start_round: last.start_round,
         ..RunRecord::default()
     };
-    if run.pending_cleanups().next().is_some() {
-        (next.cleans_up, next.restart) = (last.cleans_up.or(Some(last.round)), restart);
-        (next.starts_over, next.waives_cleanup) = (last.starts_over, last.waives_cleanup);
-    } else if last.starts_over {
-        (next.start_round, next.node, next.workspace) = (next.round, None, None);
-    } else if task.spec.rules().job.is_some() {
-        next.valid_from.resize(run.job().steps.len(), 0);
-        repeated.iter().for_each(|step| next.valid_from[*step] = next.round);
+    let (mut nodes, mut repeats) = (Vec::new(), false);
+    for (run, part) in parts {
+        let Repetition { failed, restart, repeated } = Repetition::of(engine, task, &run, &part);
+        repeats |= !(failed.is_empty() && repeated.is_empty());
+        let RunRecord { node, workspace, mut valid_from, rolls_back, .. } = part;
+        if !cleans_up && task.spec.rules().job.is_some() {
+            valid_from.resize(run.job().steps.len(), 0);
+            repeated.iter().for_each(|step| valid_from[*step] = next.round);
+        }
+        let restart = if cleans_up { restart } else { Vec::new() };
+        let rolls_back = cleans_up && rolls_back;
+        nodes.push(NodeRecord { node, workspace, valid_from, restart, rolls_back, is_waiting: false });
     }
-    (next, !(failed.is_empty() && repeated.is_empty()))
+    if cleans_up {
+        next.cleans_up = last.cleans_up.or(Some(last.round));
+        next.starts_over = last.starts_over;
+        next.waives_cleanup = last.waives_cleanup;
+        next.left_in_effect = last.left_in_effect;
+    } else if last.starts_over {
+        next.start_round = next.round;
+        nodes.clear();
+    }
+    (next.with_nodes(nodes), repeats)
 }
 
 impl Runs {
@@ -160,26 +171,25 @@ fn plan_resume(
         )));
     }
     engine.check_retry(task, Unmet::Reject)?;
-    let old = load_as(engine, task, Mode::Abandoned);
-    let mut record = task.run.as_deref().cloned().unwrap_or_default();
-    (record.starts_over, record.waives_cleanup) =
-        (record.starts_over || options.start_over, options.skip_cleanup);
-    // A run that has failed before it received a definition gets the current one in any case.
-    let replacement = (options.current_definition || old.job().steps.is_empty())
-        .then(|| replace_definition(engine, task, &old, &mut record))
-        .transpose()?;
-    let new = replacement.as_ref().map(|(Definition { job, params }, lists)| {
-        let run = Run::new(job.clone(), params.clone());
-        restore(engine, engine.db().steps_of(task), run, (&record, lists), Mode::Abandoned)
-    });
+    let mut record = record_of(task);
+    record.starts_over |= options.start_over;
+    record.waives_cleanup = options.skip_cleanup;
+    let mut parts = record.split();
+    let plans = parts.iter_mut().map(|part| plan_node(engine, task, options, part));
+    let mut plans = plans.collect::<Result<Vec<_>, _>>()?;
+    let record = RunRecord::join(&parts);
+    let mut cleanups: Vec<_> = plans.iter().flat_map(|plan| plan.run().pending_cleanups()).collect();
+    cleanups.sort_unstable();
+    cleanups.dedup();
+    let NodePlan { old, new, replacement, actions } = plans.swap_remove(0);
     let run = new.as_ref().unwrap_or(&old);
-    check_pending_cleanups(&old, run)?;
     let visits = Visits::load(engine, id, &record);
     let remaining: Vec<_> = visits.remaining(&record).collect();
-    let has_more_nodes =
-        !remaining.is_empty() || !visits.nodes().is_empty() && !visits.skipped(&record).is_empty();
+    let has_more_nodes = !remaining.is_empty()
+        || !record.other_nodes.is_empty()
+        || !visits.nodes().is_empty() && !visits.skipped(&record).is_empty();
     let skipped = visits.nodes().iter().filter(|node| visits.is_skipped(node));
-    let nodes: Vec<_> = record.node.iter().chain(remaining).chain(skipped).collect();
+    let nodes: Vec<_> = record.node_ids().chain(remaining).chain(skipped).collect();
     if let Some((step, node)) =
         new.as_ref().filter(|_| !record.starts_over).and_then(|it| it.excluded_node(&nodes))
     {
@@ -190,31 +200,64 @@ fn plan_resume(
         return Err(ApiError::new(ApiErrorKind::Conflict, message));
     }
     // Unlike `remaining`, the list includes the nodes that this round has skipped.
-    let others =
-        visits.nodes().iter().filter(|it| !visits.has_succeeded(it) && Some(*it) != record.node.as_ref());
-    let pending_nodes = record.node.iter().chain(others).cloned().collect();
-    for step in &options.from {
-        record.restart.push(find_step(run, id, step)?);
-    }
-    let Repetition { failed, restart, repeated } = Repetition::of(engine, task, run, &record);
-    record.restart = restart;
-    let steps = run.job().steps.iter().zip(run.actions(&failed, &repeated)).map(|(step, action)| {
+    let is_other = |node: &&NodeId| !visits.has_succeeded(node) && record.node_ids().all(|it| it != *node);
+    let pending_nodes = record.node_ids().chain(visits.nodes().iter().filter(is_other)).cloned().collect();
+    let steps = run.job().steps.iter().zip(actions).map(|(step, action)| {
         let action = if has_more_nodes && action == StepAction::Keep { StepAction::Continue } else { action };
         PlannedStep { name: step.name.clone(), action, changed: step_in(&old, &step.name) != Some(step) }
     });
+    let cleanups = cleanups.into_iter().filter(|_| !options.skip_cleanup);
     let plan = ResumePlan {
         run: id,
-        cleanups: run
-            .pending_cleanups()
-            .filter(|_| !options.skip_cleanup)
-            .map(|step| run.job().steps[step].name.clone())
-            .collect(),
+        cleanups: cleanups.map(|step| run.job().steps[step].name.clone()).collect(),
         steps: steps.collect(),
         nodes: if run.job().node_by_node && !record.starts_over { pending_nodes } else { Vec::new() },
         outdated: engine.job(name).is_ok_and(|job| job != run.job()),
         risk: None,
     };
     Ok((plan, Resumption { id, record, replacement }))
+}
+
+/// The effect of resuming a run on one of its [nodes](RunRecord::nodes).
+struct NodePlan {
+    old: Run,
+    /// The steps under the job's current definition, if that replaces the run's.
+    new: Option<Run>,
+    replacement: Option<(Definition, NodeLists)>,
+    actions: Vec<StepAction>,
+}
+
+impl NodePlan {
+    fn run(&self) -> &Run {
+        self.new.as_ref().unwrap_or(&self.old)
+    }
+}
+
+/// Applies the options to the part of a run's record for one node.
+fn plan_node(
+    engine: &Engine,
+    task: &Task,
+    options: &Resume,
+    record: &mut RunRecord,
+) -> Result<NodePlan, ApiError> {
+    let old = load_as(engine, task, record, Mode::Abandoned);
+    // A run that has failed before it received a definition gets the current one in any case.
+    let replacement = (options.current_definition || old.job().steps.is_empty())
+        .then(|| replace_definition(engine, task, &old, record))
+        .transpose()?;
+    let new = replacement.as_ref().map(|(Definition { job, params }, lists)| {
+        let run = Run::new(job.clone(), params.clone());
+        restore(engine, engine.db().steps_of(task), run, (record, lists), Mode::Abandoned)
+    });
+    let run = new.as_ref().unwrap_or(&old);
+    check_pending_cleanups(&old, run)?;
+    for step in &options.from {
+        record.restart.push(find_step(run, task.id(), step)?);
+    }
+    let Repetition { failed, restart, repeated } = Repetition::of(engine, task, run, record);
+    record.restart = restart;
+    let actions = run.actions(&failed, &repeated);
+    Ok(NodePlan { old, new, replacement, actions })
 }
 
 fn step_in<'a>(run: &'a Run, name: &str) -> Option<&'a JobStep> {
@@ -279,6 +322,7 @@ fn has_same_role(old: &JobStep, new: &JobStep) -> bool {
         && approval(old) == approval(new)
         && has_same_items(old, new)
         && old.undoes == new.undoes
+        && old.is_rollback == new.is_rollback
         && old.capture == new.capture
 }
 

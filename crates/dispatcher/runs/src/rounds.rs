@@ -8,7 +8,7 @@ use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Engine, Now};
 use task_store::{EventCursor, Moved, Task, TaskEvent};
 
-use crate::load::{load_run, timeout_ms};
+use crate::load::{load_nodes, timeout_ms};
 use crate::nodes::Health;
 use crate::resume::next_record;
 use crate::visits::Visits;
@@ -26,6 +26,7 @@ impl Runs {
     pub fn recover(engine: &mut Control<'_>, now: Now, progress: &lifecycle::Progress) -> Self {
         let mut runs = Self::default();
         runs.roster.recover(engine.db());
+        runs.recover_leftovers(engine);
         let started = [TaskState::Running, TaskState::Cancelling].map(|it| engine.db().in_state_from(it, 0));
         let ids = started.into_iter().flatten().filter(|task| task.run.is_some()).map(Task::id);
         for id in ids.collect::<BTreeSet<_>>() {
@@ -72,6 +73,7 @@ impl Runs {
         };
         !(self.due.is_empty() && self.ended.is_empty() && self.released.is_empty())
             || self.next_scan <= now.at
+            || self.boots_seen != engine.fleet().boots_seen()
             || engine.db().peek_events(self.cursor).iter().any(is_relevant)
     }
 
@@ -81,6 +83,8 @@ impl Runs {
             self.next_scan = now.at + SCAN_PAUSE;
             self.due.append(&mut self.postponed);
             self.due.extend(self.workflows.waiting());
+            self.retain_leftovers(engine);
+            self.review_setups(engine, now);
             self.scan_nodes(engine, now)
         })
     }
@@ -89,6 +93,9 @@ impl Runs {
     /// `room` is the number of bytes that new tasks may still occupy in the log, and is reduced accordingly.
     pub fn advance(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
         self.backfills = placement::BackfillUsage::default();
+        if self.boots_seen != engine.fleet().boots_seen() {
+            self.review_setups(engine, now);
+        }
         self.observe(engine);
         self.apply_outcomes(engine, now);
         for key in std::mem::take(&mut self.released) {
@@ -182,15 +189,16 @@ impl Runs {
             workflows::recover_events(engine, id);
             return self.workflows.activate(position, account, engine.claim_run(now, id, deadline));
         }
-        let run = load_run(engine, task);
-        let deadline = timeout_ms(task, run.job()).map(deadline);
-        for step in run.open().filter_map(|(step, _)| engine.db().get(step)) {
+        let nodes = load_nodes(engine, task);
+        let Some(first) = nodes.first().map(|it| &it.run) else { return };
+        let deadline = timeout_ms(task, first.job()).map(deadline);
+        for step in nodes.iter().flat_map(|it| it.run.open()).filter_map(|(step, _)| engine.db().get(step)) {
             self.roster.watch(step);
         }
         let visits = task.run.as_deref().map(|record| Visits::load(engine, id, record)).unwrap_or_default();
-        let (users, exits) = (workspaces::users(&run), workspaces::Exits::load(engine, &run));
+        let users = workspaces::users(first);
         let claim = engine.claim_run(now, id, deadline);
-        self.active.insert(id, Box::new(Active { run, claim, visits, users, exits, obstacle: None }));
+        self.active.insert(id, Box::new(Active { nodes, claim, visits, users, obstacle: None }));
         self.stop_steps(engine, now, id);
     }
 

@@ -11,12 +11,14 @@ use proto::task::{TaskSpec, TaskState};
 use task_engine::{Annotation, Control, Engine, Now, check_record_size};
 use task_store::{Owner, RunRecord, Task, record_bytes};
 
-use crate::finish::{End, finish_run};
+use crate::active::NodeRun;
+use crate::finish::End;
 use crate::gates::with_open_gate;
-use crate::load::{first_outcome, is_on_all_nodes, load_run, mode, prepare_stored};
+use crate::load::{first_outcome, is_on_all_nodes, load_as, load_nodes, mode, prepare_stored, record_of};
 use crate::node_selection::{Placed, needs_placement};
 use crate::nodes::{Hold, nodes_entry};
 use crate::resume::next_record;
+use crate::setups::{continue_on_drained_nodes, stop_if_invalid};
 use crate::visits::Visits;
 use crate::{Active, Position, Runs};
 
@@ -39,10 +41,12 @@ enum Obstacle {
 }
 
 /// The parts of a run's own task that its steps derive from.
-struct Parent {
+struct Parent<'a> {
     id: TaskId,
-    spec: TaskSpec,
-    record: RunRecord,
+    spec: &'a TaskSpec,
+    /// The [part](RunRecord::split) of the record for the node of the steps.
+    record: &'a RunRecord,
+    visits: &'a Visits,
 }
 
 impl Runs {
@@ -55,12 +59,13 @@ impl Runs {
             }
             let Some(task) = engine.db().get(id) else { continue };
             let (Some(of), Some(parent)) = (task.step_of(), engine.db().run_of(task)) else { continue };
-            let Some(Active { run, exits, .. }) = self.active.get_mut(&of.run).map(Box::as_mut) else {
-                continue;
-            };
+            let Some(active) = self.active.get_mut(&of.run) else { continue };
+            let Some(position) = active.position(of) else { continue };
+            let NodeRun { run, exits, setups } = &mut active.nodes[position];
             let outcome = first_outcome(task);
             let Some(step) = run.finished(of.index, id, outcome) else { continue };
             exits.add(run, task);
+            setups.add(run, task);
             let halts =
                 outcome.state != TaskState::Succeeded && run.is_halted(step) && run.failures(step) == 1;
             let id = parent.id();
@@ -73,8 +78,8 @@ impl Runs {
 
     /// Cancels the waiting tasks of the steps that have stopped because of a failure.
     pub(crate) fn stop_steps(&self, engine: &mut Control<'_>, now: Now, id: TaskId) {
-        let Some(Active { run, .. }) = self.active.get(&id).map(Box::as_ref) else { return };
-        let halted = run.open().filter(|(_, step)| run.is_halted(*step));
+        let Some(active) = self.active.get(&id) else { return };
+        let halted = active.runs().flat_map(|run| run.open().filter(|(_, step)| run.is_halted(*step)));
         let is_unstarted = |task: &Task| {
             matches!(task.state(), TaskState::Queued | TaskState::Scheduled) && task.has_not_run()
         };
@@ -100,24 +105,39 @@ impl Runs {
         work: &mut usize,
     ) {
         let id = position.1;
+        // A stop must be in the log before a cleanup is.
+        if self.active.get(&id).is_some_and(|active| stop_if_invalid(engine, now, id, active)) {
+            self.due.insert(position);
+            return;
+        }
         let Some(task) = engine.db().get(id) else { return };
         let Some(mut active) = self.active.remove(&id) else { return };
-        let is_running = task.state() == TaskState::Running;
-        active.run.restrict(mode(task));
-        let parent =
-            Parent { id, spec: task.spec.clone(), record: task.run.as_deref().cloned().unwrap_or_default() };
-        let is_in_placement = needs_placement(task, &active.run);
-        let obstacle =
-            match is_in_placement.then(|| self.place(engine, now, id, &mut active, parent.record.clone())) {
-                None => self.create_steps(engine, now, &parent, &mut active, room, work).err(),
-                Some(Ok(Placed::Ready)) => None,
-                Some(Ok(Placed::Complete)) => return finish_run(engine, now, id, *active, End::Complete),
-                Some(Err(Hold::Wait(reason))) => Some(Obstacle::Other(reason)),
-                Some(Err(Hold::Reject(reason))) => {
-                    return finish_run(engine, now, id, *active, End::Rejected(reason));
-                }
-            };
-        let is_idle = active.run.open().len() == 0;
+        let (spec, record) = (task.spec.clone(), record_of(task));
+        let parts = record.split();
+        active.nodes.iter_mut().zip(&parts).for_each(|(it, part)| it.run.restrict(mode(task, part)));
+        let placed =
+            needs_placement(task, &active).then(|| self.place(engine, now, id, &mut active, record.clone()));
+        let mut obstacle = None;
+        match placed {
+            Some(Ok(Placed::Complete)) => return self.finish_run(engine, now, id, *active, End::Complete),
+            Some(Err(Hold::Reject(reason))) => {
+                return self.finish_run(engine, now, id, *active, End::Rejected(reason));
+            }
+            Some(Ok(Placed::Ready)) => {
+                active.obstacle = None;
+                self.due.insert(position);
+                return self.keep_active(engine, id, active);
+            }
+            Some(Err(Hold::Wait(reason))) => obstacle = Some(Obstacle::Other(reason)),
+            None => {}
+        }
+        let waits_for_node = obstacle.is_some();
+        for (it, record) in active.nodes.iter_mut().zip(&parts).filter(|(it, part)| it.has_begun(part)) {
+            let parent = Parent { id, spec: &spec, record, visits: &active.visits };
+            obstacle = self.create_steps(engine, now, &parent, &mut it.run, room, work).err().or(obstacle);
+        }
+        continue_on_drained_nodes(engine, now, &active);
+        let is_idle = active.is_idle();
         let since = active.obstacle.take().filter(|_| is_idle).map_or(now.at, |(_, since)| since);
         active.obstacle = obstacle.map(|obstacle| match obstacle {
             Obstacle::LogFull => ("the task log budget is exhausted".to_owned(), now.at),
@@ -127,34 +147,21 @@ impl Runs {
 
         let has_timed_out = is_idle
             && active.obstacle.as_ref().is_some_and(|(_, since)| now.at.since(*since) >= OBSTACLE_TIMEOUT);
-        if has_timed_out && (0..active.run.job().steps.len()).any(|step| active.run.is_cleanup(step)) {
+        if begin_rollbacks(engine, id, &mut active, &parts) {
+            self.due.insert(position);
+        } else if has_timed_out && active.job().steps.iter().any(|step| step.undoes.is_some()) {
             // The stop must be in the log before a cleanup is, or the next leader could start the step after the cleanup.
             let obstacle = active.obstacle.take().map(|(obstacle, _)| obstacle);
-            engine.annotate(id, Annotation::Round(Box::new(RunRecord { obstacle, ..parent.record })));
+            engine.annotate(id, Annotation::Round(Box::new(RunRecord { obstacle, ..record })));
             _ = engine.cancel(now, id);
         } else if has_timed_out {
-            return finish_run(engine, now, id, *active, End::Incomplete);
-        } else if is_in_placement
-            || engine.db().get(id).is_some_and(|task| needs_placement(task, &active.run))
-        {
+            return self.finish_run(engine, now, id, *active, End::Incomplete);
+        } else if waits_for_node || engine.db().get(id).is_some_and(|task| needs_placement(task, &active)) {
             self.due.extend(active.obstacle.is_none().then_some(position));
-        } else if is_idle && let Some(has_succeeded) = active.run.outcome() {
-            // A run that proceeds node by node succeeds only when it finds no further node.
-            let has_succeeded = has_succeeded && !active.run.job().node_by_node;
-            let is_clean =
-                parent.record.cleans_up.is_some() && active.run.pending_cleanups().next().is_none();
-            let next = engine.db().get(id).filter(|_| is_clean).map(|task| next_record(engine, task));
-            match next.filter(|(_, repeats)| *repeats || !has_succeeded) {
-                Some((record, _)) if is_running => {
-                    active.visits = Visits::load(engine, id, &record);
-                    engine.annotate(id, Annotation::Round(Box::new(record)));
-                    if let Some(task) = engine.db().get(id) {
-                        active.set_run(engine, load_run(engine, task));
-                    }
-                    self.due.insert(position);
-                }
-                None if has_succeeded => return finish_run(engine, now, id, *active, End::Complete),
-                _ => return finish_run(engine, now, id, *active, End::Incomplete),
+        } else if is_idle && let Some(has_succeeded) = outcome(&active, &parts) {
+            match end_round(engine, id, &mut active, has_succeeded) {
+                Some(end) => return self.finish_run(engine, now, id, *active, end),
+                None => _ = self.due.insert(position),
             }
         }
         if active.obstacle.is_some() {
@@ -162,7 +169,11 @@ impl Runs {
         } else if *work == 0 {
             self.due.insert(position);
         }
-        engine.annotate(id, Annotation::Progress(with_open_gate(&active.run, progress(&active))));
+        self.keep_active(engine, id, active);
+    }
+
+    fn keep_active(&mut self, engine: &mut Control<'_>, id: TaskId, active: Box<Active>) {
+        engine.annotate(id, Annotation::Progress(with_open_gate(&active, progress(&active))));
         self.active.insert(id, active);
     }
 
@@ -172,15 +183,15 @@ impl Runs {
         &mut self,
         engine: &mut Control<'_>,
         now: Now,
-        parent: &Parent,
-        Active { run, visits, .. }: &mut Active,
+        parent: &Parent<'_>,
+        run: &mut Run,
         room: &mut u64,
         work: &mut usize,
     ) -> Result<(), Obstacle> {
         // Once a step has been rejected, only cleanups are created, because they must not wait for room.
         let (mut from, mut awaited, mut rejected) = (0, None, None);
         while *work > 0 && run.open().len() < OPEN_MAX {
-            let own = (parent.id, &parent.spec);
+            let own = (parent.id, parent.spec);
             let (step, index, problem) = if let Some((step, index)) = run.next_start(rejected.is_some()) {
                 // The inputs are the same for all tasks of a step.
                 let is_first = run.tasks(step, 0).next().is_none();
@@ -203,7 +214,7 @@ impl Runs {
                 }
                 let selected = run.select(step, &|id| engine.step_result(id));
                 let nodes = (selected == Ok(true) && is_on_all_nodes(run, step))
-                    .then(|| self.step_nodes(engine, now, run, step, visits));
+                    .then(|| self.step_nodes(engine, now, run, step, parent.visits));
                 let prepared = match nodes.transpose() {
                     _ if selected != Ok(true) => selected.map(drop).map_err(|error| error.to_string()),
                     Err(Hold::Wait(reason)) => {
@@ -215,7 +226,7 @@ impl Runs {
                         if let Some(nodes) = &nodes {
                             engine.put_entry(
                                 Owner::Task(parent.id),
-                                &nodes_entry(&parent.record, step),
+                                &nodes_entry(parent.record, step),
                                 nodes,
                             );
                         }
@@ -278,7 +289,49 @@ impl Runs {
             engine.abort(now, id, state, &note);
         } else if let Some(task) = engine.db().get(id) {
             self.roster.watch(task);
+            engine.assign_pinned(now, id);
         }
+    }
+}
+
+/// Returns whether a round has succeeded, once the steps of all nodes that it has begun have finished.
+fn outcome(active: &Active, parts: &[RunRecord]) -> Option<bool> {
+    let has_succeeded =
+        active.begun(parts).try_fold(true, |all, (it, part)| Some(it.outcome(part)? && all))?;
+    // A run that proceeds node by node succeeds only when it finds no further node.
+    Some(has_succeeded && !active.job().node_by_node)
+}
+
+/// Makes the deferred rollbacks of the unsuccessful nodes apply. Returns true if there are any; they start in a later turn.
+fn begin_rollbacks(engine: &mut Control<'_>, id: TaskId, active: &mut Active, parts: &[RunRecord]) -> bool {
+    let is_due = |(it, part): (&NodeRun, _)| it.needs_rollback(part);
+    let Some(index) = active.nodes.iter().zip(parts).position(is_due) else { return false };
+    let mut parts = parts.to_vec();
+    parts[index].rolls_back = true;
+    engine.annotate(id, Annotation::Round(Box::new(RunRecord::join(&parts))));
+    if let Some(task) = engine.db().get(id) {
+        let run = load_as(engine, task, &parts[index], mode(task, &parts[index]));
+        active.nodes[index] = NodeRun::new(engine, run);
+    }
+    true
+}
+
+/// Returns the end of a run whose round has finished, or begins the next round if this one has only completed cleanups.
+fn end_round(engine: &mut Control<'_>, id: TaskId, active: &mut Active, has_succeeded: bool) -> Option<End> {
+    let is_clean = |task: &&Task| {
+        task.run.as_ref().is_some_and(|record| record.cleans_up.is_some())
+            && active.runs().all(|run| run.pending_cleanups().next().is_none())
+    };
+    let next = engine.db().get(id).filter(is_clean).map(|task| next_record(engine, task));
+    match next.filter(|(_, repeats)| *repeats || !has_succeeded) {
+        Some((record, _)) if engine.db().state_of(id) == Some(TaskState::Running) => {
+            active.visits = Visits::load(engine, id, &record);
+            engine.annotate(id, Annotation::Round(Box::new(record)));
+            active.nodes = load_nodes(engine, engine.db().get(id)?);
+            None
+        }
+        None if has_succeeded => Some(End::Complete),
+        _ => Some(End::Incomplete),
     }
 }
 
@@ -295,7 +348,7 @@ pub(crate) fn create_task(engine: &mut Control<'_>, now: Now, spec: TaskSpec) ->
 /// Returns the space that is left in the log after the new task of a step. `is_idle` is true if its run has no unfinished task.
 fn admit(
     engine: &Engine,
-    parent: &Parent,
+    parent: &Parent<'_>,
     spec: &TaskSpec,
     is_idle: bool,
     room: u64,
@@ -330,10 +383,11 @@ pub(crate) fn has_open_attempts(engine: &Engine, run: &Run) -> bool {
 }
 
 /// Returns the number of finished steps, of finished items if the run has a single step, or of nodes if it proceeds node by node.
-pub(crate) fn progress(Active { run, visits, .. }: &Active) -> Progress {
+pub(crate) fn progress(active: &Active) -> Progress {
+    let run = active.first();
     let (done, all, unit) = match &run.job().steps[..] {
         _ if run.job().node_by_node => {
-            let (succeeded, skipped, all) = visits.counts();
+            let (succeeded, skipped, all) = active.visits.counts();
             (succeeded + skipped, all, "nodes")
         }
         [step] if run.total(0) > Some(1) => {

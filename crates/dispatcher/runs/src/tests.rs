@@ -6,6 +6,9 @@ mod fixture;
 mod node_by_node;
 mod nodes;
 mod resume;
+mod rollbacks;
+mod rolling;
+mod setups;
 mod steps;
 mod workspaces;
 

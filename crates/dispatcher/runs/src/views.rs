@@ -4,7 +4,7 @@ mod listing;
 
 use std::collections::BTreeMap;
 
-use jobs::StepId;
+use jobs::{Run, StepId};
 use proto::api::{ApiError, ApiErrorKind};
 use proto::hint::Hint;
 use proto::job::{
@@ -20,7 +20,7 @@ use self::listing::{Listed, Listing};
 use crate::Runs;
 use crate::finish::step_failure;
 use crate::gates::why_gate;
-use crate::load::{find_step, load_run};
+use crate::load::{find_step, load_runs};
 use crate::steps::progress;
 use crate::workflows::{self, workflow_view};
 
@@ -70,14 +70,15 @@ impl Runs {
             };
         }
         let loaded;
-        let run = match self.active.get(&task.id()) {
-            Some(active) => &active.run,
+        let runs: Vec<_> = match self.active.get(&task.id()) {
+            Some(active) => active.runs().collect(),
             None => {
-                loaded = load_run(engine, task);
-                &loaded
+                loaded = load_runs(engine, task);
+                loaded.iter().collect()
             }
         };
-        let (steps, listing) = (&run.job().steps, Listing::new(engine, task, run));
+        let listing = Listing::new(engine, task, runs);
+        let (run, steps) = (listing.run, &listing.run.job().steps);
         let selected = query.step.as_deref().map(|name| find_step(run, task.id(), name)).transpose()?;
         let steps = (0..steps.len()).map(|step| {
             let tasks = match selected {
@@ -125,7 +126,7 @@ impl Runs {
             let why = workflows::why(&self.workflows, engine, now, task, why_step);
             return why.unwrap_or_else(|| engine.why_run_waits(now, task));
         };
-        let open = || active.run.open().filter_map(|(id, _)| engine.db().get(id));
+        let open = || active.runs().flat_map(Run::open).filter_map(|(id, _)| engine.db().get(id));
         let needs_signal = |step: &Task| step.gate().is_some_and(|gate| gate.signal.is_some());
         let Some(step) = open().min_by_key(|step| (!needs_signal(step), step.order())) else {
             return match &active.obstacle {
@@ -139,6 +140,9 @@ impl Runs {
         let why = why_open_step(step, why_step);
         let record = task.run.as_deref().cloned().unwrap_or_default();
         let lead = match record.obstacle {
+            _ if let Some(reason) = &record.interruption => {
+                format!("the run is being stopped because {reason}")
+            }
             _ if record.is_timed_out => "the run exceeded its timeout and is being stopped".to_owned(),
             Some(obstacle) => {
                 format!("the run is being stopped because it cannot create the next step ({obstacle})")
@@ -229,8 +233,10 @@ pub fn archived_run(engine: &Engine, task: &Task) -> RunView {
     if let Some(Ok(view)) = task.spec.rules().workflow.then(|| workflow_view(engine, task, None)) {
         return view;
     }
-    let (run, round) = (load_run(engine, task), task.run.as_ref().map_or(0, |record| record.round));
-    let (count, listing) = (run.job().steps.len(), Listing::new(engine, task, &run));
+    let runs = load_runs(engine, task);
+    let listing = Listing::new(engine, task, runs.iter().collect());
+    let (run, round) = (listing.run, listing.round);
+    let count = run.job().steps.len();
     let mut left = ARCHIVED_TASKS_MAX;
     let steps = (0..count).map(|step| {
         let mut tasks: Vec<_> = listing.tasks(step, 0).take(left + 1).collect();
@@ -274,7 +280,7 @@ fn step_view(engine: &Engine, listing: &Listing<'_>, step: StepId, listed: Vec<L
         running: counts.running,
         succeeded: counts.succeeded,
         failed: counts.failed,
-        failure_allowed: state == StepState::Failed && run.failures(step) == 0,
+        failure_allowed: state == StepState::Failed && listing.runs().all(|run| run.failures(step) == 0),
         started_ms: all.clone().filter_map(first_start_ms).min(),
         finished_ms: all.filter_map(|task| task.finished_ms).max().filter(|_| state != StepState::Running),
         tasks: tasks.collect(),

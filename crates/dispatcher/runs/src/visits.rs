@@ -99,19 +99,21 @@ impl Visits {
         !self.has_succeeded(node) && !self.is_settled(node, round)
     }
 
-    /// Returns the nodes that follow the current one.
+    /// Returns the nodes that follow the current ones.
     pub(crate) fn remaining<'a>(&'a self, record: &'a RunRecord) -> impl Iterator<Item = &'a NodeId> {
+        let is_current = |node: &NodeId| record.node_ids().any(|it| it == node);
         self.nodes
             .iter()
-            .filter(|node| Some(*node) != record.node.as_ref() && self.remains(node, record.round))
+            .skip(self.next)
+            .filter(move |node| self.remains(node, record.round) && !is_current(node))
     }
 
-    /// Returns the first node that remains.
-    pub(crate) fn next(&mut self, round: u32) -> Option<NodeId> {
-        while !self.remains(self.nodes.get(self.next)?, round) {
+    /// Returns the first of the [`remaining`](Self::remaining) nodes.
+    pub(crate) fn next(&mut self, record: &RunRecord) -> Option<NodeId> {
+        while !self.remains(self.nodes.get(self.next)?, record.round) {
             self.next += 1;
         }
-        self.nodes.get(self.next).cloned()
+        self.remaining(record).next().cloned()
     }
 
     /// Returns the numbers of the successful nodes, of the skipped ones, and of all nodes.
@@ -119,12 +121,12 @@ impl Visits {
         (self.succeeded, self.outcomes.len() - self.succeeded, self.nodes.len())
     }
 
-    /// Returns the skipped nodes with their reasons, except for one that the run is currently retrying.
+    /// Returns the skipped nodes with their reasons, except for those that the run is currently retrying.
     pub(crate) fn skipped(&self, record: &RunRecord) -> Vec<(&NodeId, &str)> {
         let others = self
             .outcomes
             .iter()
-            .filter(|(node, _)| self.nodes.is_empty() || Some(*node) != record.node.as_ref());
+            .filter(|(node, _)| self.nodes.is_empty() || record.node_ids().all(|it| it != *node));
         others.filter_map(|(node, visit)| Some((node, visit.skipped.as_deref()?))).collect()
     }
 

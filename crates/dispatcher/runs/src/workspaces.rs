@@ -11,7 +11,8 @@ use proto::task::{AttemptEnd, TaskState};
 use task_engine::Engine;
 use task_store::Task;
 
-use crate::Active;
+use crate::active::{Active, NodeRun};
+use crate::load::record_of;
 
 /// Number of exits that a command expects in its workspace. The latest one would suffice, except that attempts which were running
 /// in a snapshot of a virtual machine can exit after the restore.
@@ -20,7 +21,7 @@ const EXITS_MAX: usize = 64;
 /// Returns the states of the workspaces that a node stores. An obsolete state must not be sent before the log has committed.
 pub fn workspace_states(engine: &Engine, ids: Vec<WorkspaceId>) -> Vec<(WorkspaceId, WorkspaceState)> {
     let state = |id: WorkspaceId| {
-        let has_key = |task: &&Task| task.run.as_ref().is_some_and(|record| record.workspace == Some(id.key));
+        let has_key = |task: &&Task| record_of(task).nodes().iter().any(|it| it.workspace == Some(id.key));
         match engine.db().get(id.run).filter(has_key) {
             Some(run) if !run.state().is_final() => WorkspaceState::Active,
             Some(run) if run.can_be_retried() => WorkspaceState::Resumable,
@@ -78,17 +79,18 @@ fn last_exit(run: &Run, task: &Task, matches: fn(&AttemptEnd) -> bool) -> Option
 
 /// Returns the workspace of a step's task, if it has one.
 pub(crate) fn workspace(engine: &Engine, active: &Active, task: &Task) -> Option<Workspace> {
-    let Active { run, users, exits, .. } = active;
-    let (bytes_max, of) = (run.job().workspace_bytes?, task.step_of()?);
+    let (bytes_max, of) = (active.job().workspace_bytes?, task.step_of()?);
+    let position = active.position(of)?;
+    let NodeRun { run, exits, .. } = &active.nodes[position];
     let step = run.step_of(of).filter(|step| run.is_bound(*step))?;
-    let key = engine.db().run_of(task)?.run.as_ref()?.workspace?;
+    let key = engine.db().run_of(task)?.run.as_ref()?.nodes().get(position)?.workspace?;
     // A checkpoint refers to the files of the task's earlier attempts, so even a failed one must be on record.
     let own = last_exit(run, task, |end| matches!(end, AttemptEnd::Exited { .. }))
         .filter(|_| task.checkpoint.is_some());
     Some(Workspace {
         id: WorkspaceId { run: of.run, key },
         bytes_max,
-        users: users.clone(),
+        users: active.users.clone(),
         must_exist: task.checkpoint.is_some() || has_files(engine, run),
         exited: exits.0.iter().copied().chain(own).collect(),
         is_for_cleanup: run.is_cleanup(step),

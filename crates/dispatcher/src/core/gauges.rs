@@ -97,7 +97,7 @@ impl Core {
         let nodes = self.engine.fleet().iter().map(|(node, runner)| {
             let attempts = self.engine.attempts().on_node(node).count() as u64;
             let drained = self.db().settings().drain(node).is_some();
-            let state = self.engine.node_state(now, node, Some(runner));
+            let state = self.node_state(now, node, Some(runner));
             let unhealthy = state == NodeState::Stopping && runner.fault().is_some();
             NodeGauge { node: node.clone(), state, drained, unhealthy, attempts }
         });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use placement::Runner;
 use proto::NodeId;
 use proto::api::ApiError;
-use proto::operate::{Annotation, NodeView, OperateDone, OperateOrder, Operations, QuotaView};
+use proto::operate::{Annotation, NodeState, NodeView, OperateDone, OperateOrder, Operations, QuotaView};
 use task_engine::Now;
 use task_store::Used;
 
@@ -59,12 +59,22 @@ impl Core {
         }
     }
 
+    /// Returns the state of a node. Its drain is not complete while a run still has steps or cleanups for it.
+    pub(super) fn node_state(&self, now: Now, node: &NodeId, runner: Option<&Runner>) -> NodeState {
+        match self.engine.node_state(now, node, runner) {
+            NodeState::Drained if self.runs.at_node(&self.engine, node).next().is_some() => {
+                NodeState::Draining
+            }
+            state => state,
+        }
+    }
+
     fn node_view(&self, now: Now, node: &NodeId, runner: Option<&Runner>) -> NodeView {
         let drain = self.db().settings().drain(node);
         let attempts = self.engine.attempts().on_node(node).count() as u64;
         let last_seen = runner.and_then(|runner| runner.acknowledged).map(|at| now.at.since(at));
         let fresh = last_seen.is_some_and(|last_seen| last_seen <= self.engine.fleet().fresh);
-        let state = self.engine.node_state(now, node, runner);
+        let state = self.node_state(now, node, runner);
         NodeView {
             node: node.clone(),
             state,

@@ -116,9 +116,10 @@ impl Outbox {
         match relay {
             Some(relay) if relay.is_readable() && relay.report.id.is_some() => relay.record(),
             Some(_) => Record { is_abandoned: false, ..known },
-            None => {
-                Record { is_abandoned: known.is_abandoned || now.at.since(self.seen) >= STALLED_AFTER, ..known }
-            }
+            None => Record {
+                is_abandoned: known.is_abandoned || now.at.since(self.seen) >= STALLED_AFTER,
+                ..known
+            },
         }
     }
 
@@ -135,7 +136,8 @@ impl Outbox {
 
 impl Outboxes {
     pub(super) fn recover(engine: &Engine, now: Now) -> Self {
-        let outbox = |(key, record): (&str, _)| (key.to_owned(), Outbox { record, is_stored: true, seen: now.at });
+        let outbox =
+            |(key, record): (&str, _)| (key.to_owned(), Outbox { record, is_stored: true, seen: now.at });
         Self { recorded: engine.db().entries(Owner::Outboxes).map(outbox).collect(), ..Self::default() }
     }
 
@@ -168,7 +170,8 @@ impl Outboxes {
     fn add(&mut self, record: Record, now: Now) {
         let records = || self.recorded.values().map(|outbox| &outbox.record);
         let own = records().filter(|it| it.principal.is_some() && it.principal == record.principal);
-        if own.count() >= RECORDS_PER_CALLER_MAX || records().any(|it| it.id.is_some() && it.id == record.id) {
+        if own.count() >= RECORDS_PER_CALLER_MAX || records().any(|it| it.id.is_some() && it.id == record.id)
+        {
             return;
         }
         let mut keys = (0..RECORDS_MAX).map(|number| number.to_string());
@@ -184,7 +187,8 @@ impl Outboxes {
     pub(super) fn remove(&mut self, engine: &mut Control<'_>, now: Now, name: &str) -> Result<(), ApiError> {
         let Relays { recorded, unrecorded } = self.relays(engine, now);
         let has_relay = recorded.values().chain(unrecorded.values()).any(|it| it.report.outbox == name);
-        let is_removed = |key: &String, it: &mut Outbox| it.record.name == name && !recorded.contains_key(key);
+        let is_removed =
+            |key: &String, it: &mut Outbox| it.record.name == name && !recorded.contains_key(key);
         let removed: Vec<_> = self.recorded.extract_if(.., is_removed).collect();
         for (key, _) in &removed {
             engine.remove_entry(Owner::Outboxes, key);
@@ -236,7 +240,8 @@ impl Outboxes {
         }
         let mut relays = Relays::default();
         for (_, session) in engine.sessions().iter() {
-            let is_connected = !session.is_leaving && now.at.since(session.seen) <= engine.worker_silence_max();
+            let is_connected =
+                !session.is_leaving && now.at.since(session.seen) <= engine.worker_silence_max();
             let Some(report) = session.relay.as_deref().filter(|_| is_connected) else { continue };
             let relay = Relay { session, report };
             let name = (session.principal.as_deref(), report.outbox.as_str());

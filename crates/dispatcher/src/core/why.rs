@@ -21,7 +21,9 @@ impl Core {
     pub(crate) fn why(&self, now: Now, task: &Task, suspended: bool) -> Why {
         let Explanation { mut reason, mut hint } = match task.state() {
             TaskState::Scheduled => self.why_scheduled(now, task),
-            TaskState::Blocked => runs::why_gate(now, task).unwrap_or_else(|| self.why_blocked(task)),
+            TaskState::Blocked => runs::why_gate(now, task)
+                .or_else(|| runs::why_reboot(now, task))
+                .unwrap_or_else(|| self.why_blocked(task)),
             TaskState::Queued
                 if task.spec.rules().workflow
                     && let Some(reason) = self.why_kind_paused(now, &task.spec.kind) =>
@@ -165,7 +167,10 @@ impl Core {
             Sent::Unsure => format!("checking whether node {node} received attempt {number}"),
             Sent::Accepted => format!("attempt {number} is running on node {node}"),
         };
-        match self.drain_clause(now, open).filter(|_| open.sent == Sent::Accepted && !task.ignores_drain()) {
+        match self
+            .drain_clause(now, open)
+            .filter(|_| open.sent == Sent::Accepted && !task.ignores_drain_of(&open.node))
+        {
             Some(clause) => Explanation::new(reason + &clause, Hint::Undrain(node.clone())),
             None => Explanation::new(reason, Hint::Cancel(task.id())),
         }

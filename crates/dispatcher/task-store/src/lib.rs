@@ -38,9 +38,10 @@
 
 mod record;
 pub use record::{
-    Account, BackfillRecord, EndCause, Fingerprint, Meta, Owner, Restarted, Returned, Revocation, RunRecord,
-    Schedule, ScheduleProgress, Spared, Task, Transition, Unreadable, backfill_task, boot_task, has_own_hook,
-    hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task, unique_key,
+    Account, BackfillRecord, EndCause, Fingerprint, Meta, NodeRecord, Owner, Restarted, Returned, Revocation,
+    RunRecord, Schedule, ScheduleProgress, Spared, Task, Transition, Unreadable, backfill_task, boot_task,
+    has_own_hook, hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task,
+    unique_key,
 };
 
 mod database;

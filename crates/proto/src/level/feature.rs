@@ -124,9 +124,11 @@ features! {
     LeavingTheRoster = 5, "nodes that leave the failsafe roster";
     Messages = 5, "messages for workflows";
     Outboxes = 5, "records of outboxes";
+    PipelineKeys = 5, "the keys max_failures, on, once, reboot and survives_reboot, and parallel nodes of jobs";
     PublishedValues = 5, "published values of workflows";
     Restarts = 5, "restarts of workflows";
     ServiceTrials = 5, "trials of proposed services";
+    SetupGuarantees = 5, "the protection of setups from drains, reboots and full nodes";
     StarvationReports = 5, "reports of starved nodes";
     TokenUsage = 5, "reports of token usage";
     Waking = 5, "requests to end a sleep";
@@ -178,8 +180,8 @@ mod tests {
         ]),
         (5, &[
             ChildWorkflows, ConnectionResets, ForcedRetries, IncrementalHistories, LargeWorkflowPayloads,
-            LeavingTheRoster, Messages, Outboxes, PublishedValues, Restarts, ServiceTrials, StarvationReports,
-            TokenUsage, Waking, WorkerTolerance,
+            LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues, Restarts, ServiceTrials,
+            SetupGuarantees, StarvationReports, TokenUsage, Waking, WorkerTolerance,
         ]),
     ];
 

@@ -3,6 +3,7 @@
 //! The leader decides which hooks get a hook slot. The runner enforces an upper bound that every such decision meets.
 
 use proto::hook;
+use proto::job::CLEANUP_SLOTS;
 use proto::task::TaskSpec;
 
 use super::Driver;
@@ -18,9 +19,10 @@ impl Driver {
     pub(super) fn has_room_for(&self, spec: &TaskSpec) -> bool {
         let (live, slots) = (self.live.len(), self.options.slots as usize);
         let hooks = || self.live.values().filter(|live| live.may_be_hook).count();
-        live < self.attempts_max() as usize
+        let is_cleanup = spec.rules().step.as_ref().is_some_and(|of| of.undoes.is_some());
+        live < self.attempts_max().saturating_add(if is_cleanup { CLEANUP_SLOTS } else { 0 }) as usize
             && !self.ledger.holds_too_many_results()
             && live + self.ledger.unacknowledged() < UNACKNOWLEDGED_MAX + slots
-            && (live < slots || hook::key(spec).is_some() || live - hooks() < slots)
+            && (live < slots || is_cleanup || hook::key(spec).is_some() || live - hooks() < slots)
     }
 }

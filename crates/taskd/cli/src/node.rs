@@ -151,7 +151,11 @@ pub(super) async fn drain(client: &Client, output: Output, args: &DrainArgs) -> 
     let text = || {
         let node = done.now.nodes.iter().find(|node| node.node == args.node);
         let running = node.map_or(0, |node| node.attempts);
+        let runs = node.map_or(&[][..], |node| &node.runs);
         let what = match (running, deadline) {
+            (0, _) if let Some(run) = runs.first() => {
+                format!("waiting for run {run} to complete its steps there")
+            }
             (0, _) => "no tasks are running".to_owned(),
             (count, None) => format!("waiting for {} to finish (see taskd node list)", tasks(count)),
             (count, Some(Duration::ZERO)) => format!("terminating and requeuing {}", tasks(count)),

@@ -51,8 +51,8 @@ pub struct ClusterConfig {
     pub targets: BTreeMap<String, notify::config::Target>,
     /// True if a schedule has a key or a spelling that release 0.2.0 rejects.
     has_new_spellings: bool,
-    /// True if the text has a key that release 0.3.0 rejects regardless of its value.
-    has_new_keys: bool,
+    /// The feature of a key in the text that earlier releases reject regardless of its value.
+    feature_of_keys: Option<Feature>,
     /// A feature that the services use, unless every release can read them.
     pub service_feature: Option<Feature>,
 }
@@ -73,7 +73,11 @@ impl ClusterConfig {
         let mut schedules = self.workload.schedules.values();
         let mut steps = self.workload.jobs.values().flat_map(|job| &job.steps);
         let tasks = schedules.clone().map(|it| &it.spec.task).chain(steps.clone().map(|step| &step.task));
-        if let Some(feature) = level::of_tasks(tasks).filter(|feature| feature.level() >= level::FOURTH) {
+        if let Some(feature) = self.feature_of_keys.filter(|feature| feature.level() > level::FOURTH) {
+            feature
+        } else if let Some(feature) =
+            level::of_tasks(tasks).filter(|feature| feature.level() >= level::FOURTH)
+        {
             feature
         } else if let Some(feature) = steps.find_map(level::of_step) {
             feature
@@ -85,8 +89,8 @@ impl ClusterConfig {
             Feature::ApprovalNotifications
         } else if self.targets.values().any(notify::config::Target::has_http_extensions) {
             Feature::HttpTargetOptions
-        } else if self.has_new_keys {
-            Feature::JobKeys
+        } else if let Some(feature) = self.feature_of_keys {
+            feature
         } else if !self.workload.jobs.is_empty() {
             Feature::Jobs
         } else if !self.targets.is_empty() {
@@ -127,7 +131,7 @@ pub fn parse(text: &str, now_ms: u64) -> Result<ClusterConfig, ConfigErrors> {
             workload: Workload { schedules, quotas, jobs, routes },
             targets,
             has_new_spellings,
-            has_new_keys: new_keys::are_present(root),
+            feature_of_keys: new_keys::required_feature(root),
             service_feature: vip::config::required_feature(root),
         }
     })

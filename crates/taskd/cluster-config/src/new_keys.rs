@@ -1,24 +1,47 @@
-//! Detects the keys that release 0.3.0 rejects even if they have their default values.
+//! Detects the keys that earlier releases reject even if they have their default values.
 
+use proto::level::Feature;
 use sections::Section;
 
-/// The new keys of each section type.
-const KEYS: [(&str, &[&str]); 2] =
-    [("job", &["lock", "node_by_node", "workspace"]), ("schedule", &["workflow"])];
+/// The keys that a release has added.
+struct NewKeys {
+    feature: Feature,
+    /// The keys of each section type.
+    of_sections: &'static [(&'static str, &'static [&'static str])],
+    /// The keys of a job's steps and defaults.
+    of_steps: &'static [&'static str],
+}
 
-/// The new keys of a job's steps and defaults.
-const STEP_KEYS: [&str; 2] = ["allow_failure", "workflow"];
+/// The latest release comes first.
+const RELEASES: [NewKeys; 2] = [
+    NewKeys {
+        feature: Feature::PipelineKeys,
+        of_sections: &[("job", &["max_failures", "parallel"])],
+        of_steps: &["on", "once", "reboot", "survives_reboot"],
+    },
+    NewKeys {
+        feature: Feature::JobKeys,
+        of_sections: &[("job", &["lock", "node_by_node", "workspace"]), ("schedule", &["workflow"])],
+        of_steps: &["allow_failure", "workflow"],
+    },
+];
 
-/// Returns true if the text has a new key. The parsed configuration cannot distinguish a default value from a missing key.
-pub(crate) fn are_present(root: &mut Section<'_, '_>) -> bool {
-    KEYS.into_iter().any(|(kind, keys)| {
-        let sections = root.take(kind).and_then(|field| field.value.get_ref().as_table());
-        sections.into_iter().flat_map(|sections| sections.values()).any(|section| {
-            let get = |key: &str| section.get_ref().get(key);
-            let steps = get("step").and_then(|steps| steps.get_ref().as_table());
-            let mut steps = steps.into_iter().flat_map(|steps| steps.values()).chain(get("defaults"));
-            keys.iter().any(|key| get(key).is_some())
-                || steps.any(|step| STEP_KEYS.iter().any(|key| step.get_ref().get(*key).is_some()))
+/// Returns the feature of the newest key in the text. The parsed configuration cannot distinguish a default value from a missing key.
+pub(crate) fn required_feature(root: &mut Section<'_, '_>) -> Option<Feature> {
+    RELEASES.iter().find(|release| release.are_present(root)).map(|release| release.feature)
+}
+
+impl NewKeys {
+    fn are_present(&self, root: &mut Section<'_, '_>) -> bool {
+        self.of_sections.iter().any(|(kind, keys)| {
+            let sections = root.take(kind).and_then(|field| field.value.get_ref().as_table());
+            sections.into_iter().flat_map(|sections| sections.values()).any(|section| {
+                let get = |key: &str| section.get_ref().get(key);
+                let steps = get("step").and_then(|steps| steps.get_ref().as_table());
+                let mut steps = steps.into_iter().flat_map(|steps| steps.values()).chain(get("defaults"));
+                keys.iter().any(|key| get(key).is_some())
+                    || steps.any(|step| self.of_steps.iter().any(|key| step.get_ref().get(*key).is_some()))
+            })
         })
-    })
+    }
 }

@@ -106,6 +106,8 @@ pub(crate) fn job_entries(job: &Job) -> Vec<Entry> {
     all.list("lock", &job.locks);
     all.size("workspace", job.workspace_bytes);
     all.some("node_by_node", job.node_by_node.then_some(true));
+    all.number("parallel", job.parallel.map(u64::from));
+    all.number("max_failures", job.max_failures.map(u64::from));
     let unavailable = crate::job::UNAVAILABLE.iter().find(|(_, it)| Some(*it) == job.unavailable_nodes);
     all.some("unavailable_nodes", unavailable.map(|(word, _)| *word));
     all.0
@@ -151,6 +153,10 @@ pub(crate) fn step_entries(step: &JobStep) -> Vec<Entry> {
         all.0.extend(value.map(|value| Entry { key, name: String::new(), value }));
     }
     all.some("undoes", step.undoes.as_deref());
+    all.some("on", step.is_rollback.then_some("failure"));
+    all.some("survives_reboot", step.survives_reboot);
+    all.ms("reboot", step.reboot_timeout_ms);
+    all.some("once", step.once.then_some(true));
     let codes = step.allow_failure.as_ref().map(|it| it.exit_codes.clone());
     all.some(
         "allow_failure",

@@ -132,7 +132,7 @@ export function stepPanel() {
       ${role(step) ? html`<span class="dim">${role(step)}</span>` : nothing}
       ${task && !fanOut(step) ? details(task) : nothing}
     </div>
-    ${view.tasks.length === 0 ? html`<p class="dim">${(step.undoes ? CLEANUP_WITHOUT_TASKS[view.state] : undefined) ?? WITHOUT_TASKS[view.state] ?? nothing}</p>` : fanOut(step) ? items(view) : nothing}
+    ${view.tasks.length === 0 ? html`<p class="dim">${(step.rollback && view.state === "skipped" ? "This rollback was not needed." : step.undoes ? CLEANUP_WITHOUT_TASKS[view.state] : undefined) ?? WITHOUT_TASKS[view.state] ?? nothing}</p>` : fanOut(step) ? items(view) : nothing}
     ${view.remaining_nodes?.length ? html`<p class="dim more">Not started on ${view.remaining_nodes.join(", ")}</p>` : nothing}
     ${task ? taskPanel(view, task) : nothing}
   </section>`;

@@ -118,6 +118,7 @@ interface StepOutline {
   for_each: boolean;
   all_nodes: boolean;
   undoes?: string;
+  rollback?: boolean;
   conditional?: boolean;
   allow_failure?: boolean;
 }

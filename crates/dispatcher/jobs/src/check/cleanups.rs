@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use proto::job::{Job, JobStep, StepDependency};
 use proto::task::{Condition, LostPolicy};
 
-use super::{Report, dependencies};
+use super::{Report, dependencies, rollbacks};
 use crate::run::descendants;
 use crate::{StepId, outline};
 
@@ -18,7 +18,7 @@ const CLEANUPS_MAX: usize = 64;
 const TIMEOUT_MS: u64 = 600_000;
 
 /// Returns each setup with its cleanup, without those whose `undoes` is invalid.
-fn pairs(job: &Job) -> Vec<(StepId, StepId)> {
+pub(super) fn pairs(job: &Job) -> Vec<(StepId, StepId)> {
     let setup = |name: &str| job.steps.iter().position(|it| it.name == name && it.undoes.is_none());
     let cleanups = job.steps.iter().enumerate().filter_map(|(id, step)| Some((id, step.undoes.as_ref()?)));
     let pairs = cleanups.take(CLEANUPS_MAX).filter_map(|(id, name)| Some((setup(name)?, id)));
@@ -26,14 +26,14 @@ fn pairs(job: &Job) -> Vec<(StepId, StepId)> {
     pairs.filter(|(setup, _)| undone.insert(*setup)).collect()
 }
 
-fn scope(job: &Job, (setup, cleanup): (StepId, StepId)) -> BTreeSet<StepId> {
+pub(super) fn scope(job: &Job, (setup, cleanup): (StepId, StepId)) -> BTreeSet<StepId> {
     let mut scope = &descendants(job, [setup]) - &descendants(job, [cleanup]);
     scope.remove(&cleanup);
     scope
 }
 
 /// Makes a cleanup wait for another step, whatever its outcome.
-fn add_dependency(job: &mut Job, cleanup: StepId, other: StepId) {
+pub(super) fn add_dependency(job: &mut Job, cleanup: StepId, other: StepId) {
     let step = job.steps[other].name.clone();
     let after = &mut job.steps[cleanup].after;
     if after.iter().all(|it| it.step != step) {
@@ -149,14 +149,25 @@ fn check_options(setup: &JobStep, step: &JobStep, report: &mut Report) {
     ]);
 }
 
-/// Returns the steps that may be intended as cleanups, each with a warning. The author of a job with cleanups needs none.
+/// Returns the steps whose `after` probably does not work as intended, each with a warning.
 pub fn warnings(job: &Job) -> Vec<(&str, &'static str)> {
-    let warning = "\"always\" does not run this step after a cancellation or a timeout of the run; if it undoes \
-                   another step, use undoes = \"STEP\" instead";
-    let has_cleanups = job.steps.iter().any(|step| step.undoes.is_some());
-    let steps = job
-        .steps
-        .iter()
-        .filter(|step| !has_cleanups && step.after.iter().any(|it| it.on == Condition::Always));
-    steps.map(|step| (step.name.as_str(), warning)).collect()
+    let always = "\"always\" does not run this step after a cancellation or a timeout of the run; if it undoes \
+                  another step, use undoes = \"STEP\" instead";
+    let after_cleanup = "this step depends only on a cleanup, which also runs after a failure; add the steps that must \
+                         have succeeded";
+    let cleanups: BTreeSet<_> =
+        job.steps.iter().filter(|it| it.undoes.is_some()).map(|it| &it.name).collect();
+    let warning = |step: &JobStep| {
+        let follows_cleanup =
+            |it: &StepDependency| it.on == Condition::Success && cleanups.contains(&it.step);
+        // The author of a job with cleanups needs no advice about them.
+        if cleanups.is_empty() && step.after.iter().any(|it| it.on == Condition::Always) {
+            Some(always)
+        } else if !step.after.is_empty() && step.after.iter().all(follows_cleanup) {
+            Some(after_cleanup)
+        } else {
+            rollbacks::warning(step)
+        }
+    };
+    job.steps.iter().filter_map(|step| Some((step.name.as_str(), warning(step)?))).collect()
 }

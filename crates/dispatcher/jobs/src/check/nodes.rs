@@ -16,6 +16,12 @@ use crate::selectors::{self, NODE_PARAM};
 /// The smallest limit on the size of a workspace, in bytes. A smaller number probably lacks its unit.
 const WORKSPACE_BYTES_MIN: u64 = 1024 * 1024;
 
+/// Upper bound on the steps of the nodes that are unfinished or have failed at any time. A run's record has an entry for each.
+const NODE_STEPS_MAX: u64 = 5_000;
+
+/// Upper bound on `parallel` and on `max_failures`.
+const NODES_MAX: u32 = 50;
+
 /// Returns a feature beyond [`Feature::Jobs`] that a job's own keys use. The keys of steps are not included.
 pub fn required_feature(job: &Job) -> Option<Feature> {
     let keys = [
@@ -70,6 +76,7 @@ pub(super) fn check(job: &Job, report: &mut Report) {
             "unavailable_nodes requires node_by_node, or a step with all_nodes",
         ),
     ]);
+    check_rolling(job, report);
     let locks = job.locks.iter().map(|key| Limit { key: key.clone(), max: 1 });
     let checked = selectors::check_limits(locks)
         .and_then(|()| job.locks.iter().try_for_each(|key| placeholders::check_run_lock(job, key)))
@@ -97,5 +104,24 @@ pub(super) fn check(job: &Job, report: &mut Report) {
                 );
             }
         }
+    }
+}
+
+fn check_rolling(job: &Job, report: &mut Report) {
+    for (key, value, min) in [("parallel", job.parallel, 1), ("max_failures", job.max_failures, 0)] {
+        match value {
+            Some(_) if !job.node_by_node => report.add(key, format!("{key} requires node_by_node in a job")),
+            Some(value) if !(min..=NODES_MAX).contains(&value) => {
+                report.add(key, format!("{key} is out of range: expected {min} to {NODES_MAX}"));
+            }
+            _ => {}
+        }
+    }
+    let nodes = u64::from(job.parallel.unwrap_or(1)) + u64::from(job.max_failures.unwrap_or(0));
+    if nodes <= 2 * u64::from(NODES_MAX) && nodes * job.steps.len() as u64 > NODE_STEPS_MAX {
+        let message = format!(
+            "the sum of parallel and max_failures, times the number of steps, exceeds {NODE_STEPS_MAX}"
+        );
+        report.add("parallel", message);
     }
 }

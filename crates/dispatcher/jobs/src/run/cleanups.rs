@@ -1,11 +1,44 @@
 //! Cleanups: steps that undo the started tasks of another step.
 
+use proto::job::{Job, JobStep};
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
 
 use super::{Phase, Run, StepId};
 
+/// Returns true if the effect of a setup outlasts a reboot of its node.
+pub(crate) fn survives_reboot(job: &Job, setup: &JobStep) -> bool {
+    setup.survives_reboot.unwrap_or(job.node_by_node)
+}
+
 impl Run {
+    /// Returns the step that a cleanup undoes.
+    pub fn setup_of(&self, cleanup: StepId) -> Option<StepId> {
+        self.steps[cleanup].setup
+    }
+
+    fn cleanup_of(&self, setup: StepId) -> Option<StepId> {
+        self.steps.iter().position(|step| step.setup == Some(setup))
+    }
+
+    /// Returns true if the effect of a setup outlasts a reboot of its node.
+    pub fn survives_reboot(&self, setup: StepId) -> bool {
+        survives_reboot(&self.job, &self.job.steps[setup])
+    }
+
+    /// Returns true if the cleanup of a setup runs on the node of that setup, and not on a worker.
+    pub fn is_undone_on_node(&self, setup: StepId) -> bool {
+        self.cleanup_of(setup).is_some_and(|cleanup| !self.job.steps[cleanup].task.rules().worker)
+    }
+
+    /// Returns true if steps that precede the cleanup of a setup have yet to finish.
+    pub fn is_relied_on(&self, setup: StepId) -> bool {
+        self.cleanup_of(setup).is_some_and(|cleanup| {
+            self.steps[cleanup].phase == Phase::Waiting
+                || self.is_deferred(cleanup) && self.outcome().is_none()
+        })
+    }
+
     /// Returns true if the step undoes another one.
     pub fn is_cleanup(&self, step: StepId) -> bool {
         self.steps[step].setup.is_some()
@@ -40,10 +73,10 @@ impl Run {
 
     /// Returns the tasks of setups for which a cleanup has yet to run on their node.
     pub fn setups_in_effect(&self) -> impl Iterator<Item = TaskId> {
-        let unfinished = self.steps.iter().zip(&self.job.steps).filter(|(step, definition)| {
-            matches!(step.phase, Phase::Waiting | Phase::Released) && !definition.task.rules().worker
+        let unfinished = (0..self.steps.len()).filter(|id| {
+            (!self.is_finished(*id) || self.is_deferred(*id)) && !self.job.steps[*id].task.rules().worker
         });
-        unfinished.flat_map(|(cleanup, _)| {
+        unfinished.map(|id| &self.steps[id]).flat_map(|cleanup| {
             let tasks = cleanup.setup.into_iter().flat_map(|setup| &self.steps[setup].tasks);
             tasks
                 .filter(|(index, _)| cleanup.tasks.get(index).is_none_or(|(_, end)| end.is_none()))

@@ -12,18 +12,21 @@ impl Run {
     /// unsuccessful items, and `restart` those that repeat everything.
     ///
     /// A step must not run after its setup was undone. Its cleanup is among its descendants, so the setup of each such cleanup
-    /// restarts too.
+    /// restarts too, as does one that was rolled back. The successes of a step with `once` count unless it is in `restart`.
     pub fn to_repeat(&self, failed: &BTreeSet<StepId>, restart: &[StepId]) -> BTreeSet<StepId> {
         let is_stopped = |id: &StepId| self.steps[*id].phase == Phase::Stopped && !self.is_cleanup(*id);
         let unfinished = (0..self.steps.len()).filter(is_stopped).chain(failed.iter().copied());
         let mut repeated = descendants(&self.job, unfinished);
         let mut roots: Vec<_> = restart.iter().copied().filter(|id| *id < self.steps.len()).collect();
+        roots.extend(self.rolled_back());
         loop {
             repeated.extend(descendants(&self.job, roots.iter().copied()));
             repeated.extend(roots);
             let setups = repeated.iter().filter_map(|id| self.steps[*id].setup);
             roots = setups.filter(|setup| !repeated.contains(setup)).collect();
             if roots.is_empty() {
+                let is_retained = |id: StepId| self.job.steps[id].once && self.steps[id].counts.succeeded > 0;
+                repeated.retain(|id| !is_retained(*id) || restart.contains(id));
                 return repeated;
             }
         }

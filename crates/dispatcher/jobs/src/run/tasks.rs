@@ -97,6 +97,7 @@ impl Run {
         if task.priority == 0 {
             task.priority = if self.is_cleanup(id) { CLEANUP_PRIORITY } else { of.priority };
         }
+        task.run_timeout_ms = task.run_timeout_ms.or(step.reboot_timeout_ms);
         let rules = task.rules.get_or_insert_default();
         rules.fan_out = None;
         // An allowed exit code is a valid result, which a retry would not change.
@@ -105,6 +106,7 @@ impl Run {
         (of.index, of.node, of.round) = (index, node, round);
         (of.undoes, of.has_cleanup) = (step.undoes.clone(), self.steps[id].has_cleanup);
         of.gate = step.gate.clone().map(Box::new);
+        of.reboot_timeout_ms = step.reboot_timeout_ms;
         of.for_node = self.for_node().cloned();
         rules.step = Some(Box::new(of));
         task

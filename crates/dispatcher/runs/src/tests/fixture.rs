@@ -1,13 +1,14 @@
 //! The engine with this controller alone.
 
 use lifecycle::Progress;
-use proto::TaskId;
 use proto::api::ApiError;
 use proto::config::Workload;
+use proto::finding::Finding;
 use proto::gate::{Signal, SignalReceipt};
 use proto::job::{Job, Resume, ResumePlan, RunQuery, RunView};
-use proto::runner::StartContext;
+use proto::runner::{Boot, StartContext};
 use proto::task::TaskView;
+use proto::{Incarnation, TaskId};
 use task_engine::testing::LeaderCore;
 use task_engine::{Engine, Now, Unmet};
 use task_store::Task;
@@ -29,7 +30,35 @@ pub(super) fn begin(job: Job) -> (Leader, TaskId) {
     (leader, run)
 }
 
+/// Starts a leader at the latest feature level with this job, whose nodes report their boots.
+pub(super) fn at_latest_level(nodes: usize, job: Job) -> Leader {
+    let mut leader = Leader::with_nodes(nodes, workload(job));
+    leader.cluster.set_level(proto::level::FIFTH);
+    (0..nodes).for_each(|node| reboot(&mut leader, node));
+    leader.pass(2_000);
+    leader
+}
+
+/// Like [`begin`], at the latest feature level.
+pub(super) fn begin_at_latest_level(job: Job) -> (Leader, TaskId) {
+    let mut leader = at_latest_level(3, job);
+    let run = leader.submit(call());
+    (leader, run)
+}
+
+/// Lets a node report another boot, without running a turn.
+pub(super) fn reboot(leader: &mut Leader, node: usize) {
+    let boot = &mut leader.cluster.nodes[node].capacity.boot;
+    let id = Incarnation::from_u128(boot.map_or(1, |boot| boot.id.as_u128() + 1));
+    *boot = Some(Boot { id, at_ms: 0 });
+    leader.cluster.beat(node);
+}
+
 impl EngineWithRuns {
+    pub(super) fn leftover_problems(&self) -> Vec<Finding> {
+        self.runs.leftover_problems(&self.engine)
+    }
+
     pub(super) fn command_context(&self, task: &Task) -> StartContext {
         self.runs.command_context(&self.engine, task)
     }

@@ -270,6 +270,7 @@ fn step_view(engine: &Engine, name: &str, kind: &str, task: Option<(&Task, Optio
     let task = task.map(|(task, outcome)| step_task(engine, task, outcome));
     StepView {
         step: StepOutline {
+            rollback: false,
             name: name.to_owned(),
             kind: kind.to_owned(),
             after: Vec::new(),

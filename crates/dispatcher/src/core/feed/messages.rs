@@ -126,6 +126,9 @@ fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&A
             }
         }
         (None, TaskState::Scheduled) => format!("{name} was submitted and is waiting for its start time"),
+        (_, TaskState::Blocked) if task.is_some_and(Task::reboots) => {
+            format!("{name} is waiting for its node to reboot")
+        }
         (None, TaskState::Blocked) => format!("{name} was submitted and is waiting for dependencies"),
         (None, TaskState::Cancelled) => format!("{name} was submitted and immediately cancelled"),
         (None, _) => format!("{name} was submitted"),

@@ -42,7 +42,7 @@ impl Core {
         let (mut states, mut events) = (BTreeMap::new(), Vec::new());
         for (node, runner) in self.engine.fleet().iter() {
             let was = before.get(node).copied();
-            let is = self.engine.node_state(now, node, Some(runner));
+            let is = self.node_state(now, node, Some(runner));
             let joins = !first && is == NodeState::Silent && matches!(was, None | Some(NodeState::Gone));
             // The first heartbeat of a node that has just joined is still in flight.
             let is = if joins { was } else { Some(is) };

@@ -1,5 +1,6 @@
 //! The operations through which controllers change the engine.
 
+mod pinned;
 pub(crate) mod runs;
 
 use std::ops::Deref;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use attempts::{Open, Sent, attempt_id};
 use placement::{Head, Next, Now, queue_limit};
+use proto::level::Feature;
 use proto::task::Attempt;
 use proto::{AttemptId, NodeId, TaskId};
 use rand::RngExt;
@@ -170,6 +171,7 @@ impl Engine {
         let Some(runner) = self.fleet.get(&node) else { return };
         let Some(incarnation) = runner.incarnation else { return };
         let grant = runner.grant;
+        let boot = runner.capacity.boot.filter(|_| self.has_feature(Feature::SetupGuarantees));
         let token = self.settings.token;
         let attempt = self.db.change(id, |task| {
             let attempt = Attempt {
@@ -191,6 +193,11 @@ impl Engine {
                 task.not_before_ms = None;
             }
             task.push_attempt(attempt.clone());
+            if let Some(of) = task.spec.rules.as_mut().and_then(|rules| rules.step.as_mut())
+                && (of.has_cleanup || of.undoes.is_some() || of.reboot_timeout_ms.is_some())
+            {
+                of.boot = boot.map(|boot| boot.id);
+            }
             (attempt, task.step_of().is_some())
         });
         let Some((attempt, is_step)) = attempt else { return };

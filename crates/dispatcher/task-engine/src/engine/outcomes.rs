@@ -58,8 +58,10 @@ impl Engine {
         let Some(task) = self.db.get(attempt.task) else { return };
         let present = task.attempt_count == attempt.number
             && matches!(task.state(), TaskState::Running | TaskState::Cancelling);
-        if present {
-            let overdue = open.as_ref().is_some_and(|open| open.overdue);
+        let overdue = open.as_ref().is_some_and(|open| open.overdue);
+        if present && task.reboots() && !overdue && may_have_rebooted(&end, budget) {
+            self.await_reboot(now, attempt, end);
+        } else if present {
             let retry_after_ms = open.as_ref().and_then(|open| open.retry_after_ms);
             let moved = open.filter(|open| budget == Budget::Counts && self.is_moved(open, &end));
             let (end, budget) = match moved {
@@ -67,11 +69,22 @@ impl Engine {
                 None => (end, budget),
             };
             self.finish_current_attempt(now, attempt, end, budget, overdue, retry_after_ms);
-        } else if end.is_success() && task.state() != TaskState::Succeeded {
+        } else if end.is_success() && task.state() != TaskState::Succeeded && !task.reboots() {
             self.record_late_success(now, attempt, end);
         } else if open.is_some() {
             self.db.change(attempt.task, |task| task.end_attempt(attempt.number, end, now.wall_ms));
         }
+    }
+
+    /// Blocks a step whose command may have begun a reboot. It never runs again, and its run finishes it.
+    fn await_reboot(&mut self, now: Now, attempt: AttemptId, end: AttemptEnd) {
+        self.db.change(attempt.task, |task| {
+            task.end_attempt(attempt.number, end, now.wall_ms);
+            match task.state() {
+                TaskState::Cancelling => task.finish(TaskState::Cancelled, now.wall_ms),
+                _ => task.transition(Transition::Block),
+            }
+        });
     }
 
     fn finish_current_attempt(
@@ -207,6 +220,15 @@ impl Engine {
             self.finish_attempt(now, attempt, AttemptEnd::Lost { reason }, Budget::Counts);
         }
     }
+}
+
+/// Returns true if a command has succeeded, or has ended as it would during a shutdown.
+fn may_have_rebooted(end: &AttemptEnd, budget: Budget) -> bool {
+    let has_begun = !matches!(budget, Budget::Free | Budget::NodeFailed { began: false });
+    // A shell reports a signal as an exit code above 127.
+    let is_plausible = matches!(end, AttemptEnd::Lost { .. } | AttemptEnd::Cancelled)
+        || end.exit_code().is_some_and(|code| !(1..=127).contains(&code));
+    has_begun && is_plausible
 }
 
 /// Restricts a step that has a cleanup to the node of an attempt, so that the cleanup undoes all attempts.

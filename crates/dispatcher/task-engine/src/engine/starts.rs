@@ -53,7 +53,8 @@ impl Engine {
             };
             let is_current =
                 |task: &Task| task.state() == TaskState::Running && task.attempt_count == attempt.number;
-            let drained = drained && !self.db.get(attempt.task).is_some_and(Task::ignores_drain);
+            let drained =
+                drained && !self.db.get(attempt.task).is_some_and(|task| task.ignores_drain_of(node));
             let why = if open.ending || !self.db.get(attempt.task).is_some_and(is_current) {
                 "the attempt was no longer needed"
             } else if is_responsive && !drained && Some(open.incarnation) == incarnation {

@@ -6,7 +6,7 @@ use proto::job::StepOf;
 use proto::task::TaskState;
 use serde::{Deserialize, Serialize};
 
-use super::{Task, compact};
+use super::{NodeRecord, Task, compact};
 
 /// Number of attempts after which a declined decision suspends its workflow. The SDKs' delays add up to about a minute.
 const DECLINED_MAX: u32 = 20;
@@ -62,6 +62,21 @@ pub struct RunRecord {
     /// True if an operator has declared that the pending cleanups need not run.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub waives_cleanup: bool,
+    /// True if the steps have finished unsuccessfully, so that all rollbacks apply.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub rolls_back: bool,
+    /// True if `node` is unfinished from an earlier round, and the current one has not continued with it yet.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub is_waiting: bool,
+    /// The unfinished and the failed nodes other than `node`, of a run that proceeds node by node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_nodes: Vec<NodeRecord>,
+    /// The reason why the current round was stopped, if that concerns the node of a setup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interruption: Option<String>,
+    /// The description of the setups that the last finished round has not undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_in_effect: Option<String>,
     /// The steps that retries have removed from a workflow's history, by [`Task::order`], ascending.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<u64>,
@@ -181,10 +196,18 @@ impl Task {
         }
     }
 
-    /// Returns true if a drain does not apply to the task, because it completes work that has begun on its node: a cleanup, or a
-    /// step of a run that proceeds node by node.
-    pub fn ignores_drain(&self) -> bool {
-        self.step_of().is_some_and(|of| of.node.is_some() && (of.undoes.is_some() || of.for_node.is_some()))
+    /// Returns true if the drain of a node does not apply to the task, because it completes work that has begun there: a cleanup, a
+    /// step that may rely on a setup, or a step of a run that proceeds node by node.
+    pub fn ignores_drain_of(&self, node: &NodeId) -> bool {
+        self.step_of().is_some_and(|of| {
+            of.node.is_some() && (of.undoes.is_some() || of.for_node.is_some())
+                || of.setup_node.as_ref() == Some(node)
+        })
+    }
+
+    /// Returns true if the task's command reboots its node.
+    pub fn reboots(&self) -> bool {
+        self.step_of().is_some_and(|of| of.reboot_timeout_ms.is_some())
     }
 
     /// Returns the first final state that the task has reached, or else its current state. A run acts on that outcome, even if a

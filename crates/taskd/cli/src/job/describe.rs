@@ -157,7 +157,9 @@ fn step(step: &StepOutline) -> Row {
         _ => "once",
     };
     let traits = [
-        step.undoes.as_ref().map(|setup| format!("undoes {setup}")),
+        step.undoes
+            .as_ref()
+            .map(|setup| format!("undoes {setup}{}", if step.rollback { " on failure" } else { "" })),
         step.conditional.then(|| "conditional".to_owned()),
         step.allow_failure.then(|| "may fail".to_owned()),
     ];

@@ -84,7 +84,8 @@ pub(crate) fn steps(run: &RunView, all_items: bool) -> String {
 fn step_row(step: &StepView) -> Row {
     let only = step.tasks.first().filter(|_| !fans_out(step));
     let done = if step.total == 0 { none() } else { format!("{}/{}", step.succeeded, step.total) };
-    let setup = step.step.undoes.as_ref().map(|setup| format!(" (undoes {setup})"));
+    let condition = if step.step.rollback { " on failure" } else { "" };
+    let setup = step.step.undoes.as_ref().map(|setup| format!(" (undoes {setup}{condition})"));
     let cells = vec![
         format!("{}{}", step.step.name, setup.unwrap_or_default()),
         state(step),

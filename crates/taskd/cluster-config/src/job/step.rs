@@ -30,8 +30,28 @@ const BUILT_IN_KINDS: [&str; 3] = [EXEC, "sleep", "noop"];
 const OF_RUNS: [&str; 4] = ["job", "param", "at", "idempotency_key"];
 
 /// The options that define the work of one step, and so cannot be defaults.
-const OF_ONE_STEP: [&str; 10] =
-    ["command", "kind", "payload", "name", "undoes", "when", "allow_failure", "capture", "sleep", "signal"];
+const OF_ONE_STEP: [&str; 14] = [
+    "command",
+    "kind",
+    "payload",
+    "name",
+    "undoes",
+    "on",
+    "survives_reboot",
+    "reboot",
+    "once",
+    "when",
+    "allow_failure",
+    "capture",
+    "sleep",
+    "signal",
+];
+
+/// The values of `on`, each with [`JobStep::is_rollback`].
+const ON: [(&str, bool); 2] = [("always", false), ("failure", true)];
+
+/// The time within which a node has to return from a reboot if the step specifies none, in milliseconds.
+const REBOOT_TIMEOUT_MS: u64 = 600_000;
 
 /// Reads the task options that apply to all steps of a job.
 pub(super) fn defaults<'a, 'i>(job: &mut Keys<'_, 'a, 'i, '_>) -> Vec<Setting<'a, 'i>> {
@@ -65,6 +85,11 @@ pub(super) fn read<'a, 'i>(
     step.for_each = list.map(|json| json.map_or_else(|| "[]".to_owned(), |json| json.to_string()));
     let undoes = keys.take("undoes").and_then(|field| field.text(keys.problems, "the name of a step"));
     step.undoes = undoes.map(str::to_owned);
+    step.is_rollback = keys.word("on", &ON).unwrap_or_default();
+    step.survives_reboot =
+        keys.has("survives_reboot").then(|| keys.section.flag(keys.problems, "survives_reboot", false));
+    step.reboot_timeout_ms = reboot_timeout_ms(&mut keys);
+    step.once = keys.section.flag(keys.problems, "once", false);
     step.when = keys.take("when").map(|field| branches::when(&field, keys.problems)).unwrap_or_default();
     step.allow_failure =
         keys.take("allow_failure").and_then(|field| branches::allow_failure(&field, keys.problems));
@@ -88,6 +113,14 @@ pub(super) fn read<'a, 'i>(
     let mut place = Place::of(&section, problems.count() > before);
     place.fields.extend(settings.into_iter().map(|setting| (setting.option.name, setting.field)));
     (step, place)
+}
+
+/// Reads a boolean, or the time within which the node has to return.
+fn reboot_timeout_ms(keys: &mut Keys<'_, '_, '_, '_>) -> Option<u64> {
+    match keys.take("reboot")?.value.get_ref().as_bool() {
+        Some(reboots) => reboots.then_some(REBOOT_TIMEOUT_MS),
+        None => keys.ms("reboot"),
+    }
 }
 
 /// Reads the task options of a step or of the defaults, except for those in `excluded`.

@@ -178,3 +178,61 @@ fn a_cleanup_follows_the_fan_out_of_its_setup_and_replaces_always() {
     let warnings = good(&text.replace("undoes = 'a'", "after = { a = 'always' }")).job_warnings();
     assert!(matches!(&warnings[..], [one] if one.starts_with("job.backup.step.b.after: ")), "{warnings:?}");
 }
+
+#[test]
+fn each_key_for_rollbacks_and_reboots_requires_the_fifth_level_and_appears_in_the_diff() {
+    let job = "[job.j]\nnode_by_node = true\nstep.a.command = ['a']\nstep.c.command = ['c']\n\
+               step.b = { command = ['b'], undoes = 'a' }\n";
+    for (from, to, shown) in [
+        ("true", "true\nparallel = 2", "parallel 2"),
+        ("true", "true\nmax_failures = 0", "max_failures 0"),
+        ("= 'a'", "= 'a', on = 'failure'", r#"on "failure""#),
+        ("= 'a'", "= 'a', on = 'always'", r#"undoes "a""#),
+        ("['a']", "['a']\nstep.a.survives_reboot = false", "survives_reboot false"),
+        ("['c']", "['c']\nstep.c.reboot = true", r#"reboot "10m""#),
+        ("['c']", "['c']\nstep.c.reboot = '1h'", r#"reboot "1h""#),
+        ("['c']", "['c']\nstep.c.once = true", "once true"),
+    ] {
+        let config = good(&job.replace(from, to));
+        assert_eq!(config.workload_feature().level(), level::FIFTH, "{to}");
+        let lines = diff(&Default::default(), &config.workload);
+        assert!(lines.concat().contains(shown), "{lines:#?}");
+    }
+}
+
+#[test]
+fn keys_for_rollbacks_and_reboots_that_cannot_work_are_rejected() {
+    let rollback = "step.b = { command = ['b'], undoes = 'a', on = 'failure' }";
+    let reboot = "step.r = { command = ['r'], reboot = true, label.node = 'n1', after = ['a'] }";
+    for (keys, message) in [
+        ("parallel = 2", "requires node_by_node"),
+        ("node_by_node = true\nmax_failures = 51", "expected 0 to 50"),
+        ("step.a.on = 'failure'", "on requires undoes"),
+        ("step.a.survives_reboot = true", "another one undoes"),
+        ("step.a.reboot = true", "could reboot any node"),
+        ("step.a.reboot = true\nstep.a.all_nodes = true", "all nodes together"),
+        ("step.b = { command = ['b'], for_each = '{steps.a}', once = true }", "the items can change"),
+        (&format!("step.a.once = true\n{rollback}"), "remove once"),
+        (&format!("{rollback}\nstep.c = {{ command = ['c'], after = ['b'] }}"), "only a cleanup can follow"),
+        (&format!("{rollback}\n{reboot}"), "would invalidate step a"),
+    ] {
+        let errors = parse(&format!("[job.j]\nstep.a.command = ['a']\n{keys}"), NOW_MS).expect_err(keys);
+        assert!(errors.0.len() == 1 && errors.0[0].what.contains(message), "{keys}: {errors}");
+    }
+}
+
+#[test]
+fn a_failure_step_as_a_rollback_and_a_step_after_only_a_cleanup_cause_warnings() {
+    let job = "[job.j]\nstep.a.command = ['a']\nstep.b = { command = ['b'], undoes = 'a' }\n";
+    for (name, after, expected) in [
+        ("rollback", "{ a = 'failure' }", Some(r#"on = "failure""#)),
+        ("alert", "{ a = 'failure' }", None),
+        ("upload", "['b']", Some("only on a cleanup")),
+        ("upload", "['a', 'b']", None),
+    ] {
+        let warnings =
+            good(&format!("{job}step.{name} = {{ command = ['c'], after = {after} }}")).job_warnings();
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{name}: {warnings:?}");
+        assert!(warnings.concat().contains(expected.unwrap_or_default()), "{warnings:?}");
+    }
+}

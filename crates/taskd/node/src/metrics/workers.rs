@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn outboxes_have_one_value_each_and_bounded_labels() {
-        let outbox = |n: u64| OutboxView { name: format!("db{}", n / 2), lag_ms: Some(n), ..OutboxView::default() };
+        let outbox =
+            |n: u64| OutboxView { name: format!("db{}", n / 2), lag_ms: Some(n), ..OutboxView::default() };
         let outboxes: Vec<_> = (0..300).map(outbox).collect();
         let lags: BTreeMap<_, _> = by_outbox(&outboxes, |outbox| outbox.lag_ms).collect();
         assert_eq!((lags.len(), lags["db0"], lags[OTHER]), (101, 1, 299));

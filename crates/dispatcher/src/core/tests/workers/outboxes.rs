@@ -119,7 +119,10 @@ fn a_relay_that_cannot_read_or_advance_stalls_its_outbox() {
     old.request.problems = vec!["no login".to_owned()];
     run_for(&mut leader, 1, &mut [&mut new, &mut old]);
     let found = problems(&leader);
-    assert!(found[0].contains("have not advanced") && found[0].ends_with("(the window is full)"), "{found:?}");
+    assert!(
+        found[0].contains("have not advanced") && found[0].ends_with("(the window is full)"),
+        "{found:?}"
+    );
     assert_eq!(found[1], "outbox b is stalled: its relay cannot read it");
     assert_eq!(lags(&leader), [("a".to_owned(), Some(0)), ("b".to_owned(), None)]);
 }
@@ -129,7 +132,9 @@ fn an_upgrade_a_new_address_and_a_typo_leave_no_outbox_behind() {
     let mut leader = Leader::new();
     let mut typo = relay("t", "bd", None);
     report(&mut typo).unreadable = true;
-    for mut relay in [relay("a", "db", None), relay("b", "db", Some("1")), typo, relay("c", "pool", Some("1"))] {
+    for mut relay in
+        [relay("a", "db", None), relay("b", "db", Some("1")), typo, relay("c", "pool", Some("1"))]
+    {
         run_for(&mut leader, 20, &mut [&mut relay]);
     }
     assert_eq!(lags(&leader), [("pool".to_owned(), Some(0))]);

@@ -1,10 +1,10 @@
 //! Operations on runs: tasks that a controller starts and finishes, and that have no attempts.
 
 use clock::Instant;
-use placement::{Need, Now, Timer};
+use placement::{Now, Timer};
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId};
-use task_store::{Account, TaskEvent, Transition};
+use task_store::{TaskEvent, Transition};
 
 use super::Control;
 
@@ -62,34 +62,6 @@ impl Control<'_> {
             self.0.cancel_steps(now, id);
         }
         RunClaim { id, keys, deadline }
-    }
-
-    /// Assigns a waiting step that [ignores drains](task_store::Task::ignores_drain) to its drained node, if that has room. The
-    /// queue offers no task to such a node.
-    pub fn assign_despite_drain(&mut self, now: Now, id: TaskId) {
-        let Some(task) = self.db.get(id).filter(|task| task.ignores_drain()) else { return };
-        let Some(node) = task.step_of().and_then(|of| of.node.clone()) else { return };
-        let Some(runner) = self.fleet.get(&node).filter(|runner| runner.drained()) else { return };
-        let (need, place) = (Need::of(&task.spec), self.place(task));
-        let may_start = runner.is_responsive(now.at, self.fleet.fresh)
-            && runner.hold_until.is_none()
-            && runner.suits(&need)
-            && runner.free() >= need.slots
-            && self.db.settings().paused().is_none()
-            && self.kind_exhausted(&need.kind).is_none()
-            && self.exhausted(&task.spec.rules().limits).is_none();
-        let engine = &mut *self.0;
-        let rate =
-            engine.db.get(id).filter(|_| may_start).and_then(|task| Some((Account::of(task), task.rate()?)));
-        let is_throttled = rate
-            .is_some_and(|(account, (key, rate))| engine.rates.wait(account, key, rate, now.at).is_some());
-        if may_start
-            && !is_throttled
-            && engine.hold_for_space(id).is_none()
-            && engine.queue.remove(place).is_some()
-        {
-            engine.assign(now, id, node);
-        }
     }
 
     /// Gives a running workflow whose steps have finished an empty history, and a new payload.

@@ -7,7 +7,7 @@ use super::Task;
 /// A change of a task's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transition {
-    /// Waits for dependencies.
+    /// Waits for dependencies, or for the reboot that the task has begun.
     Block,
     /// Waits for a start time.
     Delay,
@@ -42,7 +42,7 @@ impl Task {
         let from = self.state;
         let is_waiting = matches!(from, Blocked | Scheduled | Queued | Retrying);
         let (to, is_allowed) = match transition {
-            Transition::Block => (Blocked, is_waiting),
+            Transition::Block => (Blocked, is_waiting || from == Running),
             Transition::Delay => (Scheduled, is_waiting || from == Running),
             Transition::Queue => (Queued, is_waiting || from == Running),
             Transition::Start => (Running, matches!(from, Queued | Retrying)),

@@ -1,0 +1,61 @@
+//! Validation of `reboot` and `survives_reboot`.
+
+use proto::job::{Job, JobStep};
+use proto::placement::NODE_LABEL;
+use proto::task::Rules;
+
+use super::{EXEC, Report, cleanups};
+use crate::run::{is_bound, survives_reboot};
+
+/// Reports the reboots whose node is not determined, or that would invalidate a setup of their own run.
+pub(super) fn check(job: &Job, report: &mut Report) {
+    for (id, step) in job.steps.iter().enumerate() {
+        report.step = Some(id);
+        let is_setup = job.steps.iter().any(|it| it.undoes.as_ref() == Some(&step.name));
+        let message = "survives_reboot applies to a step that another one undoes";
+        report.add_all([(step.survives_reboot.is_some() && !is_setup, "survives_reboot", message)]);
+        if let Some(timeout_ms) = step.reboot_timeout_ms {
+            check_reboot(job, step, timeout_ms, report);
+        }
+    }
+    for pair @ (setup, _) in cleanups::pairs(job) {
+        let mut steps = cleanups::scope(job, pair).into_iter().chain([setup]);
+        let is_on_node = [pair.0, pair.1].iter().all(|id| !job.steps[*id].task.rules().worker);
+        if let Some(id) = steps.find(|id| job.steps[*id].reboot_timeout_ms.is_some())
+            && is_on_node
+            && !survives_reboot(job, &job.steps[setup])
+        {
+            let name = &job.steps[setup].name;
+            report.step = Some(id);
+            report.add(
+                "reboot",
+                format!(
+                    "the reboot would invalidate step {name}: reboot after its cleanup, or set survives_reboot = true in \
+                     that step"
+                ),
+            );
+        }
+    }
+}
+
+fn check_reboot(job: &Job, step: &JobStep, timeout_ms: u64, report: &mut Report) {
+    let fan_out = step.task.rules().fan_out.filter(|it| it.all_nodes);
+    let has_node = is_bound(job, step) || fan_out.is_some() || step.task.labels.contains_key(NODE_LABEL);
+    let problems = [
+        (step.task.kind != EXEC, "reboot requires a command"),
+        (step.undoes.is_some(), "a cleanup cannot reboot its node: add a step after it"),
+        (step.for_each.is_some(), "a step that reboots cannot have for_each"),
+        (!has_node, "the step could reboot any node: use node_by_node, or set the label node"),
+        (
+            fan_out.is_some_and(|it| it.parallel.is_none()),
+            "the step would reboot all nodes together: set parallel, or use node_by_node",
+        ),
+        (
+            !(1..=Rules::DELAY_MS_MAX).contains(&timeout_ms),
+            "the duration is out of range: expected 1ms to 10 years",
+        ),
+    ];
+    if let Some((_, message)) = problems.into_iter().find(|(applies, _)| *applies) {
+        report.add("reboot", message);
+    }
+}
