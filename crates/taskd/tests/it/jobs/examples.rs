@@ -1,7 +1,7 @@
 //! The pipelines in `examples/pipelines`, on three nodes.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 
 use harness::until;
 
@@ -13,6 +13,7 @@ const COLD_BACKUP: &str = include_str!("../../../../../examples/pipelines/cold-b
 const ROLLING_RESTART: &str = include_str!("../../../../../examples/pipelines/rolling-restart.toml");
 const ETL: &str = include_str!("../../../../../examples/pipelines/etl.toml");
 const BRANCH: &str = include_str!("../../../../../examples/pipelines/branch.toml");
+const UPGRADE: &str = include_str!("../../../../../examples/pipelines/upgrade.toml");
 
 /// A replacement for `systemctl` that records its calls, and that does not return from `stop` while the file `hang` exists.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -138,6 +139,54 @@ async fn a_rolling_restart_checks_its_nodes_first_and_resumes_at_the_failed_one(
             .map(|call| format!("{call} {node}"))
     };
     assert_eq!(lines(&dir.join("calls")), ["n3", "n1", "n1", "n2"].map(turn).concat());
+}
+
+/// A replacement for the upgrade's programs that records each action with the installed release, and fails while the file
+/// `broken-ACTION` exists.
+const SHOP_TOOL: &str = r#"#!/bin/sh
+echo "$1 $(basename "$(readlink current)")" >>calls
+[ ! -e "broken-$1" ]
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_upgrade_is_rolled_back_and_resuming_installs_it_again_without_another_dump() {
+    let cluster = Cluster::start(2).await;
+    let shop = cluster.dir.path().join("shop");
+    let [old, new] = ["1.0.0", "1.1.0"].map(|version| shop.join("releases").join(version));
+    [&old, &new].into_iter().for_each(|release| fs::create_dir_all(release).unwrap());
+    symlink(&old, shop.join("current")).unwrap();
+    let tool = new.join("manage").display().to_string();
+    fs::write(&tool, SHOP_TOOL).unwrap();
+    fs::set_permissions(&tool, fs::Permissions::from_mode(0o755)).unwrap();
+    let text = UPGRADE.replace("/srv/shop", shop.to_str().unwrap()).replace("systemctl", &tool);
+    apply(&cluster, &text.replace("pg_dump", &format!("{tool} dump"))).await;
+    let take_calls = || {
+        let calls = lines(&shop.join("calls"));
+        fs::remove_file(shop.join("calls")).unwrap();
+        calls
+    };
+
+    fs::write(shop.join("broken-migrate"), "").unwrap();
+    let ran = cluster.cli(&["job", "run", "upgrade", "--param", "version=1.1.0", "--wait"]).await;
+    let id = ran.stdout.trim();
+    ran.refused(1, &["step migrate failed"]);
+    assert_eq!(
+        take_calls(),
+        ["stop 1.0.0", "dump 1.0.0", "migrate 1.1.0", "try-restart 1.0.0", "start 1.0.0"]
+    );
+
+    // The check fails after the service has started, so the rollback comes last.
+    let upgraded = ["stop 1.0.0", "migrate 1.1.0", "start 1.1.0", "is-active 1.1.0"];
+    fs::rename(shop.join("broken-migrate"), shop.join("broken-is-active")).unwrap();
+    succeeds(&cluster, &["task", "retry", id]).await;
+    cluster.cli(&["job", "status", id, "--wait"]).await.refused(1, &["step check failed"]);
+    assert_eq!(take_calls(), [&upgraded[..], &["try-restart 1.0.0"]].concat());
+
+    fs::remove_file(shop.join("broken-is-active")).unwrap();
+    succeeds(&cluster, &["task", "retry", id]).await;
+    succeeds(&cluster, &["job", "status", id, "--wait"]).await;
+    assert_eq!(take_calls(), upgraded);
+    assert_eq!(fs::canonicalize(shop.join("current")).unwrap(), fs::canonicalize(new).unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
