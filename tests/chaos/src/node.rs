@@ -30,7 +30,7 @@ const UNAVAILABLE: i32 = 69;
 const GONE: Duration = Duration::from_secs(2);
 
 /// A user without rights, and what it is given.
-const NOBODY: u32 = 65_534;
+pub(crate) const NOBODY: u32 = 65_534;
 const RIGHTS: &str = "-all,+net_admin,+net_raw";
 
 /// End of a node that was told to stop.
@@ -148,6 +148,26 @@ impl Node {
         self.node.arguments.splice(..0, prefix.map(|argument| argument.display().to_string()));
     }
 
+    /// Gives the node a boot ID of its own from its next start on.
+    pub(crate) fn use_boot_id(&mut self) -> Result<()> {
+        self.bind(&self.boot_id_path(), Path::new("/proc/sys/kernel/random/boot_id"));
+        self.change_boot_id()
+    }
+
+    /// Replaces the ID from [`use_boot_id`](Self::use_boot_id), as a reboot does.
+    pub(crate) fn change_boot_id(&self) -> Result<()> {
+        Ok(fs::write(self.boot_id_path(), fs::read("/proc/sys/kernel/random/uuid")?)?)
+    }
+
+    fn boot_id_path(&self) -> PathBuf {
+        self.dir.join(format!("{}.boot", self.name))
+    }
+
+    /// Sets an environment variable for every start. The node's commands inherit it.
+    pub(crate) fn set_variable(&mut self, name: &str, value: String) {
+        self.node.environment.insert(name.to_owned(), value);
+    }
+
     /// Removes the variables that a production build rejects.
     pub(crate) fn disable_failpoints(&mut self) {
         self.records_history = false;
@@ -200,6 +220,9 @@ impl Node {
         config.set_quoted("node.socket", "");
         let mut twin = cluster::Node::new(config, &self.dir, &self.node.program, self.node.host.clone())?;
         twin.environment.clone_from(&self.node.environment);
+        // The copy has the same mounts.
+        let wrapper = &self.node.arguments[..self.node.arguments.len() - twin.arguments.len()];
+        twin.arguments.splice(..0, wrapper.iter().cloned());
         twin.start()?;
         let pid = twin.process.pid()?;
         let ended = interrupt.until(REFUSED, || twin.process.ended());

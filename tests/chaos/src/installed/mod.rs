@@ -33,7 +33,8 @@ use crate::vips::observer::Observer;
 pub(crate) const OLD_RELEASE: &str = "tests/released/4/taskd.lzma";
 /// The number of nodes at the start.
 const NODES: usize = 3;
-const COMMAND_LINE: &str = "programs/client";
+/// The operator's binary, relative to the run's directory.
+pub(crate) const COMMAND_LINE: &str = "programs/client";
 pub(crate) const HTTP_PORT: u16 = 10680;
 /// The address of the host [`PEOPLE`] in a [`Ground`].
 pub(crate) const PEOPLE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 96);

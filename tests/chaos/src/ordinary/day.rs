@@ -1,7 +1,8 @@
 //! The cluster, its application and its monitoring, with the actions and checks that the operations share.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use super::addresses::{self, Move, Window};
 use super::alerts::Prometheus;
 use super::application::Application;
 use super::notifications::Notifications;
-use super::{Tools, status};
+use super::{Tools, mocks, status};
 use crate::installed::Site;
 use crate::installed::journal::Journal;
 use crate::lateness::Lateness;
@@ -47,18 +48,11 @@ pub(super) struct Day<'a> {
     gap_max: Duration,
 }
 
-/// Gives a node the slots for all held commands, and a boot ID of its own.
+/// Gives a node the slots for all held commands, a boot ID of its own, and the mocks.
 pub(super) fn prepare(node: &mut Node, dir: &Path) -> Result<()> {
     node.configure(&|config| config.set("node.slots", "16"))?;
-    node.bind(&new_boot_id(dir, &node.name)?, Path::new("/proc/sys/kernel/random/boot_id"));
-    Ok(())
-}
-
-/// Changes the boot ID that a node reads, and returns its file.
-pub(super) fn new_boot_id(dir: &Path, node: &str) -> Result<PathBuf> {
-    let file = dir.join(format!("{node}.boot"));
-    fs::write(&file, fs::read("/proc/sys/kernel/random/uuid")?)?;
-    Ok(file)
+    node.use_boot_id()?;
+    mocks::prepare(node, dir)
 }
 
 impl<'a> Day<'a> {
@@ -130,6 +124,33 @@ impl<'a> Day<'a> {
 
     pub(super) fn status(&self) -> Result<Value> {
         self.query(&["cluster", "status"])
+    }
+
+    /// Starts a run of a job, and returns its ID. Each parameter is `NAME=VALUE`.
+    pub(super) fn start_run(&self, job: &str, params: &[&str]) -> Result<String> {
+        let mut args = vec!["job", "run", job];
+        args.extend(params.iter().flat_map(|param| ["--param", *param]));
+        Ok(self.run(&args)?.trim().to_owned())
+    }
+
+    /// Waits until a run is in `state`. Its note must then contain `reason`.
+    pub(super) fn await_run(&mut self, run: &str, state: &str, reason: &str) -> Result<()> {
+        let note = self.wait(|day| {
+            let task = day.query(&["task", "show", run])?;
+            let note = task["note"].as_str().unwrap_or_default();
+            ensure!(task["state"] == state, "run {run} is {} instead of {state}: {note}", task["state"]);
+            Ok(note.to_owned())
+        })?;
+        ensure!(note.contains(reason), "run {run} is {state}, but not because {reason}: {note}");
+        Ok(())
+    }
+
+    /// Creates a new directory to which commands can write.
+    pub(super) fn create_dir(&self, prefix: &str) -> Result<PathBuf> {
+        let dir = self.site.lab.dir.join(format!("{prefix}-{}", boot_ns()));
+        fs::create_dir(&dir)?;
+        fs::set_permissions(&dir, Permissions::from_mode(0o777))?;
+        Ok(dir)
     }
 
     pub(super) fn name(&self, node: usize) -> String {

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | [`day`] | The cluster and everything around it, as the operations use it |
 //! | [`application`] | The workers, the clients and the database, and the verdict on their work |
+//! | [`mocks`] | The system's programs, as the example pipelines find them |
 //! | [`addresses`], [`connections`] | The verdicts of the virtual IPs' clients |
 //! | [`status`], [`alerts`], [`notifications`] | The verdicts on what the cluster reports |
 
@@ -21,6 +22,7 @@ mod alerts;
 mod application;
 mod connections;
 mod day;
+mod mocks;
 mod notifications;
 mod operations;
 mod status;
@@ -81,7 +83,7 @@ struct Tools {
 /// An operation is unknown, the cluster cannot be started, or the suite is [interrupted](crate::Interrupted).
 pub fn run(workspace: &Workspace, options: &Options) -> Result<TaskResults> {
     let rounds = operations::select(&options.only, options.sample)?;
-    install::programs(&[("xz", "xz-utils"), ("python3", "python3")])?;
+    install::programs(&[("xz", "xz-utils"), ("python3", "python3"), ("jq", "jq")])?;
     let tools = Tools {
         root: workspace.root.clone(),
         python: install::virtual_env(workspace, "clients/python/requirements-dev.txt", "python-sdk")?,

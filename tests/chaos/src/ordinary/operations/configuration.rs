@@ -111,7 +111,7 @@ fn save(day: &Day<'_>, text: &str) -> Result<String> {
 }
 
 /// Reviews and applies a configuration.
-fn apply(day: &Day<'_>, text: &str) -> Result<()> {
+pub(super) fn apply(day: &Day<'_>, text: &str) -> Result<()> {
     let file = save(day, text)?;
     day.attempt(&["config", "diff", &file])?;
     day.run(&["config", "apply", &file, "--remove"]).map(drop)

@@ -47,11 +47,7 @@ pub(super) fn maintain(day: &mut Day<'_>) -> Result<()> {
 pub(super) fn reboot(day: &mut Day<'_>) -> Result<()> {
     let node = day.holder(1)?;
     take_out(day, node)?;
-    day.site.stop(node, Signal::SIGINT, day.journal)?;
-    if let Some(server) = day.site.lab.servers.get_mut(node) {
-        server.process.stop(WITHIN)?;
-    }
-    power_off(day, node)?;
+    shut_down(day, node)?;
     day.expect_healthy("during the reboot")?;
     power_on(day, node)?;
     bring_back(day, node)
@@ -140,6 +136,12 @@ fn take_out(day: &mut Day<'_>, node: usize) -> Result<()> {
     })?;
     day.journal.note(&format!("$ {} {name}\n{}", enter.name(), enter.last_words()));
     day.taken_out.insert(node);
+    check_vacated(day, node)
+}
+
+/// Checks that a node which is about to be switched off has neither a setup of the held work nor an address.
+pub(super) fn check_vacated(day: &Day<'_>, node: usize) -> Result<()> {
+    let name = day.name(node);
     if !day.application.is_cleaned_up(&name)? {
         day.violation(&format!("{name} is taken out, but a run has yet to undo its setup there"));
     }
@@ -149,10 +151,19 @@ fn take_out(day: &mut Day<'_>, node: usize) -> Result<()> {
     Ok(())
 }
 
-fn bring_back(day: &mut Day<'_>, node: usize) -> Result<()> {
+pub(super) fn bring_back(day: &mut Day<'_>, node: usize) -> Result<()> {
     day.run(&["maintenance", "exit", &day.name(node)])?;
     day.taken_out.remove(&node);
     run_on(day, node)
+}
+
+/// Stops a machine's node and its ZooKeeper server as systemd does, and switches it off.
+pub(super) fn shut_down(day: &mut Day<'_>, node: usize) -> Result<()> {
+    day.site.stop(node, Signal::SIGINT, day.journal)?;
+    if let Some(server) = day.site.lab.servers.get_mut(node) {
+        server.process.stop(WITHIN)?;
+    }
+    power_off(day, node)
 }
 
 /// Disconnects a machine, and kills its processes.
@@ -169,9 +180,9 @@ fn power_off(day: &mut Day<'_>, node: usize) -> Result<()> {
     Ok(())
 }
 
-fn power_on(day: &mut Day<'_>, node: usize) -> Result<()> {
+pub(super) fn power_on(day: &mut Day<'_>, node: usize) -> Result<()> {
     let site = &mut day.site;
-    day::new_boot_id(&site.lab.dir, &site.lab.nodes[node].name)?;
+    site.lab.nodes[node].change_boot_id()?;
     site.ground.isolate(node, false)?;
     site.lab.nodes[node].start()?;
     site.lab.client.addresses.push(site.lab.nodes[node].listen().to_owned());

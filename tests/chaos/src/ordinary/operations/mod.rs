@@ -3,7 +3,9 @@
 mod application;
 mod configuration;
 mod credentials;
+mod examples;
 mod machines;
+mod setups;
 
 use anyhow::{Result, bail};
 
@@ -13,7 +15,7 @@ use super::day::Day;
 /// The operation for which the cluster starts with the previous release.
 pub(super) const UPGRADE: &str = "upgrade";
 /// The operations of the sample. Those that end held work are last.
-const SAMPLE: [&str; 5] = ["typo", "second-address", "worker-outage", "repair", "rotate-token"];
+const SAMPLE: [&str; 6] = ["typo", "second-address", "rollback", "worker-outage", "repair", "rotate-token"];
 
 #[derive(Debug)]
 pub(super) struct Operation {
@@ -48,6 +50,10 @@ static OPERATIONS: &[Operation] = &[
     row("deploy", application::deploy, &[]),
     row("restart-database", application::restart_database, &[]),
     row("worker-outage", application::disconnect_worker, &[]),
+    row("drain", setups::drain, &["failed"]),
+    row("early-reboot", setups::reboot_early, &["failed", "degraded"]),
+    row("os-update", examples::update_os, &[]),
+    row("rollback", examples::roll_back, &["failed"]),
     row("add-node", machines::add_node, &[]),
 ];
 
