@@ -135,7 +135,7 @@ pub(crate) enum Part {
     Resets,
     /// Thousands of tasks with retries, graphs, locks, schedules and cancels, while everything is done to their cluster
     Tasks,
-    /// Scheduled pipelines with notifications, and maintenance jobs that are cancelled and resumed, under the same faults
+    /// Scheduled pipelines with notifications, and maintenance jobs that are cancelled and resumed, under the same faults, drains, reboots and full slots
     Jobs,
     /// The archive in SeaweedFS, while leaders are killed, the store is unavailable and a node is destroyed
     History,

@@ -21,7 +21,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use self::check::Evidence;
-use self::maintenance::Maintenance;
+use self::maintenance::{Maintenance, Shutdown};
 use self::receiver::Receiver;
 use super::fault::FaultSchedule;
 use super::{GIVE_UP, Options, PEACE_MS_MAX, STUCK, ScheduleView, TIMING, TaskResults, purged};
@@ -33,6 +33,8 @@ use crate::noise::Noise;
 
 /// The schedules of `cluster.toml`: the name, the period in seconds, and whether every tick must have a run.
 const SCHEDULES: [(&str, u64, bool); 2] = [("every-tick", 2, true), ("serial", 3, false)];
+/// The number of other faults before each reboot.
+const FAULTS_PER_REBOOT: usize = 4;
 
 /// Injects faults until [`Options::tasks`] runs have started, and checks the outcome.
 ///
@@ -64,10 +66,10 @@ fn play(
         scope.spawn(|| mail.serve(!options.seed, &stop_receiving));
         let resumer = scope.spawn(|| resume(&client, dir, &resumed, &stop_resuming));
         let join_operators = maintenance.spawn(scope, options.seed, [&stop_resuming, &stop_receiving]);
-        let faults = inject(&mut lab, options, lateness, &mut violations)?;
+        let faults = inject(&mut lab, &maintenance, options, lateness, &mut violations)?;
         if violations.is_empty() {
             maintenance.kill_worker(&mut worker, interrupt)?;
-            maintenance.await_coverage(interrupt)?;
+            maintenance.await_coverage(&mut lab)?;
         }
         stop_resuming.set();
         violations.extend(join_operators().err().map(|error| format!("{error:#}")));
@@ -132,16 +134,17 @@ impl<const N: usize> Drop for StopOnDrop<'_, N> {
     }
 }
 
-/// Injects one fault at a time until enough runs have started, and returns the number of faults.
+/// Injects one fault or reboot at a time until enough runs have started, and returns the number of faults.
 fn inject(
     lab: &mut Lab,
+    maintenance: &Maintenance,
     options: &Options,
     lateness: &mut Lateness,
     violations: &mut Vec<String>,
 ) -> Result<usize> {
     let (noise, mut random) = (Noise::start(), StdRng::seed_from_u64(options.seed));
     let mut schedule = FaultSchedule::new(&options.only);
-    let (mut faults, mut runs, mut progressed) = (0, 0, Instant::now());
+    let (mut faults, mut runs, mut progressed) = (0_usize, 0, Instant::now());
     while runs < options.tasks {
         let Some(leader) = super::leader(lab, &noise, lateness, violations)? else { break };
         if progressed.elapsed() >= GIVE_UP {
@@ -161,6 +164,12 @@ fn inject(
             // A node can exit after a long pause, and relies on its service manager to restart it.
             if node.runs() && node.ended()?.is_some() {
                 node.start()?;
+            }
+        }
+        if faults.is_multiple_of(FAULTS_PER_REBOOT) {
+            let shutdown = if random.random_ratio(1, 2) { Shutdown::Graceful } else { Shutdown::PowerCut };
+            if let Some(node) = maintenance.reboot(lab, shutdown)? {
+                println!("reboot: {node} ({shutdown:?})");
             }
         }
     }

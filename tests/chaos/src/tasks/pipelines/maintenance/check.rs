@@ -1,7 +1,8 @@
 //! Checks the history of the maintenance jobs, in which the order of the lines is the order of the events.
 //!
 //! A step writes `RUN JOB STEP NODE VERSION EVENT`, where the event is `start`, `done`, `failed` or `no-files`. An operator writes
-//! `RUN JOB ! EVENT`, and the state and the reason that the cluster has reported follow the event `end`.
+//! `RUN JOB ! EVENT`, and the state and the reason that the cluster has reported follow the event `end`. The event
+//! `reboot NODE` belongs to no run, and separates the records of two boots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,8 @@ pub(super) struct Job {
     pub(super) setups: &'static [Setup],
     /// The step that must have finished on each node that a successful run has not skipped. Not set if the run has only one node.
     last_on_all: Option<&'static str>,
+    /// True if the setups remain in effect when their node reboots.
+    survives_reboot: bool,
 }
 
 #[derive(Debug)]
@@ -31,6 +34,7 @@ pub(super) const JOBS: [Job; 3] = [
             Setup { name: "mount", cleanup: "unmount", scope: &["dump"] },
         ],
         last_on_all: None,
+        survives_reboot: false,
     },
     Job {
         name: "rolling",
@@ -39,18 +43,23 @@ pub(super) const JOBS: [Job; 3] = [
             Setup { name: "drain", cleanup: "undrain", scope: &["restart"] },
         ],
         last_on_all: Some("check"),
+        survives_reboot: true,
     },
     Job {
         name: "fleet",
         setups: &[Setup { name: "freeze", cleanup: "thaw", scope: &["migrate", "switch"] }],
         last_on_all: Some("switch"),
+        survives_reboot: false,
     },
 ];
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
+/// The category of the runs that have failed because a reboot ended their setup.
+pub(super) const REBOOT_FAILURES: &str = "failures after a reboot";
+
 /// The events that a suite must contain, in the order of its summary.
-const CATEGORIES: [&str; 20] = [
+const CATEGORIES: [&str; 24] = [
     "runs",
     "cleanups",
     "cancels with a cleanup",
@@ -70,6 +79,10 @@ const CATEGORIES: [&str; 20] = [
     "detected losses of a workspace",
     "approved steps",
     "drains",
+    "failures at a drain's deadline",
+    "setups ended by a reboot",
+    REBOOT_FAILURES,
+    "cleanups on a full node",
     "configuration changes",
 ];
 
@@ -109,6 +122,13 @@ struct Run<'a> {
     in_effect: BTreeSet<(&'a str, &'a str)>,
     /// The setups that have succeeded, and whose cleanups have not started since.
     established: BTreeSet<(&'a str, &'a str)>,
+    /// The established setups that a reboot has ended.
+    lost: BTreeSet<(&'a str, &'a str)>,
+    /// True if a step has relied on a lost setup of another node, and no setup has been repeated since. That is permitted until the
+    /// leader learns of the reboot, but the run must not succeed.
+    has_relied_on_lost: bool,
+    /// The node whose slots another task occupies.
+    full: Option<&'a str>,
     done: BTreeSet<(&'a str, &'a str)>,
     version: Option<&'a str>,
     may_change_version: bool,
@@ -131,6 +151,10 @@ pub(crate) fn check(history: &str, notices: &str) -> Report {
         let words: Vec<_> = line.splitn(6, ' ').collect();
         let job = JOBS.iter().find(|job| words.get(1) == Some(&job.name));
         let checked = match (job, &words[..]) {
+            (_, [_, _, "!", "reboot", node]) => {
+                runs.values_mut().for_each(|run| run.reboot(node, &mut report));
+                Ok(())
+            }
             (None, [.., event @ ("configured" | "killed")]) => {
                 report.count("configuration changes", *event == "configured");
                 report.count("killed workers", *event == "killed");
@@ -165,7 +189,17 @@ pub(crate) fn check(history: &str, notices: &str) -> Report {
 }
 
 impl<'a> Run<'a> {
-    fn operate(&mut self, event: &str, option: Option<&str>, report: &mut Report) {
+    fn reboot(&mut self, node: &str, report: &mut Report) {
+        for setup in JOBS.iter().filter(|job| !job.survives_reboot).flat_map(|job| job.setups) {
+            let lost = self.established.iter().find(|it| it.0 == setup.name && it.1 == node).copied();
+            report.count("setups ended by a reboot", lost.is_some_and(|lost| self.lost.insert(lost)));
+        }
+    }
+
+    fn operate(&mut self, event: &str, option: Option<&'a str>, report: &mut Report) {
+        if event == "full" {
+            self.full = option;
+        }
         self.is_approved |= event == "approve";
         self.is_forced |= event == "force";
         self.has_ended &= event != "resume";
@@ -189,11 +223,16 @@ impl<'a> Run<'a> {
         let undone = job.setups.iter().find(|setup| setup.cleanup == step);
         if let Some(setup) = undone {
             self.established.remove(&(setup.name, node));
+            self.lost.remove(&(setup.name, node));
             self.in_effect.retain(|effect| !is_done || *effect != (setup.name, node));
             self.has_cleaned_up |= is_done;
         } else if job.setups.iter().any(|setup| setup.name == step) {
             self.in_effect.insert((step, node));
-            self.established.extend(is_done.then_some((step, node)));
+            if is_done {
+                self.established.insert((step, node));
+                self.lost.remove(&(step, node));
+                self.has_relied_on_lost = false;
+            }
             // The approval follows the setup, so it is needed again.
             self.is_approved = false;
         }
@@ -202,6 +241,8 @@ impl<'a> Run<'a> {
         let may_change = if has_changed { std::mem::take(&mut self.may_change_version) } else { true };
         report.count("changes of a run's definition", has_changed);
         report.count("cleanups", is_done && undone.is_some());
+        let needs_slot = undone.is_some() && step != "unsilence";
+        report.count("cleanups on a full node", is_done && needs_slot && self.full == Some(node));
         report.count("worker steps", is_start && ["silence", "migrate"].contains(&step));
         report.count("worker cleanups", is_done && step == "unsilence");
         report.count("steps on all nodes", is_start && ["freeze", "switch"].contains(&step));
@@ -219,7 +260,12 @@ impl<'a> Run<'a> {
                 format!("{step} runs before {} or after it was undone", setup.name),
             ));
         }
+        let relies_on = |name: &str| job.setups.iter().any(|it| it.name == name && it.scope.contains(&step));
+        let lost: Vec<_> =
+            self.lost.iter().filter(|(setup, _)| relies_on(setup)).map(|(_, on)| *on).collect();
+        self.has_relied_on_lost |= !lost.is_empty();
         let rules = [
+            (lost.contains(&node), "AfterReboot", "the step relies on a setup from an earlier boot"),
             (event == "no-files", "WithoutFiles", "the step lacks the files of an earlier step"),
             (self.has_ended, "AfterEnd", "the step runs after its run has finished"),
             (is_elsewhere, "WrongNode", "a setup is in effect on another node"),
@@ -243,11 +289,17 @@ impl<'a> Run<'a> {
     ) -> Result<(), Violation> {
         let is_undone = std::mem::take(&mut self.has_cleaned_up) && self.in_effect.is_empty();
         self.has_ended = true;
+        self.full = None;
+        report.count("failures at a drain's deadline", note.contains("was drained while step"));
+        report.count(REBOOT_FAILURES, note.contains("rebooted while step"));
         report.count("cancels with a cleanup", state == "cancelled" && is_undone);
         report.count("timeouts with a cleanup", state == "timed_out" && is_undone);
         report.count("forced cancels", state == "cancelled" && !self.in_effect.is_empty());
         report.count("reported setups", !self.in_effect.is_empty());
         report.count("detected losses of a workspace", note.contains("workspace no longer exists"));
+        if state == "succeeded" && self.has_relied_on_lost {
+            return Err(("FalseSuccess", "a step has relied on a setup that a reboot had ended".to_owned()));
+        }
         for (setup, node) in &self.in_effect {
             let is_named = note == "?" || note.contains(&format!("step {setup} was not undone"));
             let is_reported = match state {
@@ -304,6 +356,26 @@ mod tests {
             .concat()
     }
 
+    /// Returns a history in which n1 reboots while the other nodes switch.
+    fn rebooted_fleet(end: &str) -> String {
+        let rest = format!("switch@n1 !reboot_n1 switch@n2 switch@n3 thaw@n1 thaw@n2 thaw@n3 {end}");
+        history("switch@n1+start !force !end_cancelled_step_freeze_was_not_undone", &rest)
+    }
+
+    #[test]
+    fn a_reboot_is_harmless_unless_a_run_continues_on_its_lost_setup() {
+        let repeated = "!end_failed_ !resume freeze@n1 freeze@n2 freeze@n3 !approve switch@n2 thaw@n1 thaw@n2 thaw@n3 \
+            !end_succeeded_";
+        for history in [
+            history("drain@n1 restart@n1", "drain@n1 !reboot_n1 restart@n1"),
+            history("mount@n1 dump@n1 ", "mount@n1 !reboot_n2 dump@n1 "),
+            history("dump@n1+start", "dump@n1+start !reboot_n1"),
+            rebooted_fleet(repeated),
+        ] {
+            assert_eq!(check(&history, "B").violations, [""; 0]);
+        }
+    }
+
     #[test]
     fn planted_violations_are_detected() {
         let valid = history("?", "?");
@@ -326,6 +398,10 @@ mod tests {
                 "B",
             ),
             ("WithoutSetup", history("freeze@n3 migrate", "freeze@n3 thaw@n2+start migrate"), "B"),
+            ("AfterReboot", history("mount@n1 dump@n1 ", "mount@n1 !reboot_n1 dump@n1 "), "B"),
+            ("AfterReboot", history("!approve", "!approve !reboot_n1"), "B"),
+            ("FalseSuccess", rebooted_fleet("!end_succeeded_"), "B"),
+            ("FalseSuccess", rebooted_fleet("!end_failed_ !resume !end_succeeded_"), "B"),
             ("WithoutFiles", history("upload@n1", "upload@n1+no-files"), "B"),
             ("WrongNode", history("unsilence@n1 check@n1", "check@n1"), "B"),
             ("WrongNode", history("dump@n1 unmount@n1", "dump@n1 unmount@n2"), "B"),

@@ -1,17 +1,18 @@
 //! Maintenance jobs with cleanups, workspaces, worker steps and gates, which operators disturb and resume during the faults.
 //!
-//! `jobs.toml` defines the jobs. Their commands and handlers write one history together with the [operators](operator), and
-//! [`check`] evaluates it.
+//! `jobs.toml` defines the jobs. Their commands and handlers write one history together with the [operators](operator) and
+//! the [`reboots`], and [`check`] evaluates it.
 
 pub(crate) mod check;
 mod operator;
+mod reboots;
 
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::Scope;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use harness::cluster::Host;
@@ -20,12 +21,15 @@ use tooling::workspace::Workspace;
 
 pub(super) use self::check::Report;
 use self::operator::Operator;
+pub(super) use self::reboots::Shutdown;
 use super::query;
 use crate::lab::{HEALTHY, Lab, PEOPLE};
 use crate::tasks::{GIVE_UP, STUCK};
 
 /// Pause between two changes of the configuration.
 const CHANGE_EVERY: Duration = Duration::from_secs(5);
+/// Pause between two reboots after the other faults, in which the affected runs finish.
+const REBOOT_EVERY: Duration = Duration::from_secs(20);
 
 /// The files and the configuration of the maintenance jobs.
 #[derive(Debug)]
@@ -59,6 +63,7 @@ impl Maintenance {
         for node in &mut lab.nodes {
             let socket = lab.dir.join(format!("{}.sock", node.name));
             node.configure(&|config| config.set_quoted("node.socket", &socket))?;
+            node.use_boot_id()?;
             node.stop()?;
             node.start()?;
             urls.push(format!("unix:{}", socket.display()));
@@ -149,11 +154,17 @@ impl Maintenance {
         Some(Path::new(path.trim())).filter(is_in_lab).filter(|path| path.exists()).map(Path::to_owned)
     }
 
-    /// Waits until every category has occurred, because a short suite may end its faults before that.
-    pub(super) fn await_coverage(&self, interrupt: &Interrupt) -> Result<()> {
+    /// Waits until every category has occurred, because a short suite may end its faults before that. Reboots nodes if necessary.
+    pub(super) fn await_coverage(&self, lab: &mut Lab) -> Result<()> {
+        let (interrupt, mut rebooted) = (lab.interrupt.clone(), Instant::now());
         let is_covered = || {
             interrupt.sleep(Duration::from_secs(1))?;
-            Ok(check::check(&self.history()?, "").missing().next().is_none().then_some(()))
+            let missing: Vec<_> = check::check(&self.history()?, "").missing().collect();
+            if missing.contains(&check::REBOOT_FAILURES) && rebooted.elapsed() >= REBOOT_EVERY {
+                self.reboot(lab, Shutdown::PowerCut)?;
+                rebooted = Instant::now();
+            }
+            Ok(missing.is_empty().then_some(()))
         };
         interrupt.until(2 * GIVE_UP, is_covered).map(drop)
     }

@@ -11,12 +11,14 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::Maintenance;
 use super::check::JOBS;
 use crate::tasks::pipelines::query;
-use crate::tasks::{GIVE_UP, STUCK, purged};
+use crate::tasks::{GIVE_UP, STUCK, View, purged};
 
 /// Pause between two queries of a run.
 const POLL_EVERY: Duration = Duration::from_millis(600);
 /// The duration of a drain.
 const DRAIN_FOR: Duration = Duration::from_secs(4);
+/// The value of `node.slots` in the lab.
+const SLOTS: &str = "8";
 /// Number of times that one run is resumed.
 const RESUMES_MAX: u64 = 3;
 
@@ -32,15 +34,21 @@ enum Disturbance {
     Wipe,
     /// A drain of the setup's node.
     Drain,
+    /// A drain of that node whose deadline passes immediately.
+    Deadline,
+    /// A cancellation while another task occupies all slots of that node.
+    FullSlots,
     None,
 }
 
-const DISTURBANCES: [Disturbance; 6] = [
+const DISTURBANCES: [Disturbance; 8] = [
     Disturbance::Cancel,
     Disturbance::Timeout,
     Disturbance::ForcedCancel,
     Disturbance::Wipe,
     Disturbance::Drain,
+    Disturbance::FullSlots,
+    Disturbance::Deadline,
     Disturbance::None,
 ];
 
@@ -106,12 +114,17 @@ impl<'a> Operator<'a> {
     /// Waits for the end of a round and records it. Disturbs and approves the run meanwhile.
     fn follow(&mut self, id: &str, mut disturbance: Disturbance) -> Result<Status> {
         let delay = Duration::from_millis(self.random.random_range(0..400));
+        let mut blocker = None;
         let status = self.until(&format!("the end of run {id}"), || {
             if !matches!(disturbance, Disturbance::None | Disturbance::Timeout)
                 && let Some(node) = self.node_of_setup(id)?
             {
                 self.abort.sleep(delay)?;
-                self.disturb(id, std::mem::replace(&mut disturbance, Disturbance::None), &node)?;
+                blocker = self.disturb(id, std::mem::replace(&mut disturbance, Disturbance::None), &node)?;
+            }
+            // Only cleanups can start on the full node, so a lost request would leave the run waiting.
+            if blocker.is_some() {
+                self.ask(&["task", "cancel", id]);
             }
             let Some(status) = self.status(id) else { return Ok(None) };
             if status.awaits_approval {
@@ -122,6 +135,12 @@ impl<'a> Operator<'a> {
                 .filter(|it| ["succeeded", "failed", "cancelled", "timed_out"].contains(&&*it.state)))
         })?;
         self.record(id, &format!("end {} {}", status.state, status.note))?;
+        if let Some(blocker) = &blocker {
+            self.until(&format!("the end of task {blocker}"), || {
+                self.ask(&["task", "cancel", blocker]);
+                Ok(self.has_finished(blocker).then_some(()))
+            })?;
+        }
         Ok(status)
     }
 
@@ -134,15 +153,19 @@ impl<'a> Operator<'a> {
         Ok(rest.and_then(|rest| rest.split(' ').next()).map(str::to_owned))
     }
 
-    fn disturb(&self, id: &str, disturbance: Disturbance, node: &str) -> Result<()> {
+    /// Disturbs a run, and returns the task that fills the node's slots, if there is one.
+    fn disturb(&self, id: &str, disturbance: Disturbance, node: &str) -> Result<Option<String>> {
         match disturbance {
             Disturbance::Cancel | Disturbance::Wipe => _ = self.ask(&["task", "cancel", id]),
             Disturbance::ForcedCancel => {
                 self.record(id, "force")?;
                 self.ask(&["task", "cancel", "--skip-cleanup", id]);
             }
-            Disturbance::Drain => {
-                if self.ask(&["node", "drain", node]).is_some() {
+            Disturbance::FullSlots => return self.fill_slots(id, node).map(Some),
+            Disturbance::Drain | Disturbance::Deadline => {
+                let mut args = vec!["node", "drain", node];
+                args.extend((disturbance == Disturbance::Deadline).then_some("--deadline=100ms"));
+                if self.ask(&args).is_some() {
                     self.record(id, "drain")?;
                 }
                 self.abort.sleep(DRAIN_FOR)?;
@@ -152,7 +175,28 @@ impl<'a> Operator<'a> {
             }
             Disturbance::Timeout | Disturbance::None => {}
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Submits a task that occupies all slots of a node until it is cancelled, waits for its start, and returns its ID.
+    fn fill_slots(&self, id: &str, node: &str) -> Result<String> {
+        let line = format!(
+            "task submit --slots {SLOTS} --priority 100 --require node={node} --idempotency-key slots-{id}"
+        );
+        let args: Vec<_> = line.split(' ').collect();
+        let (record, history) = (format!("{id} {} ! full {node}", self.job), self.site.dir.join("history"));
+        let script = format!("echo '{record}' >>'{}'; exec sleep 600", history.display());
+        let task = self.until(&format!("the submission of a task for all slots of {node}"), || {
+            Ok(self.ask_with(&args, &["--", "sh", "-c", &script]))
+        })?;
+        self.until(&format!("the start of task {task}"), || {
+            Ok((self.site.history()?.contains(&record) || self.has_finished(&task)).then_some(()))
+        })?;
+        Ok(task)
+    }
+
+    fn has_finished(&self, id: &str) -> bool {
+        purged::final_states(&self.site.client, &[id]).is_ok_and(|views| views.iter().any(View::is_final))
     }
 
     /// Resumes a run whose round `round` has finished with `note`, and waits until the cluster shows that.
@@ -202,8 +246,13 @@ impl<'a> Operator<'a> {
 
     /// Returns the output of a command, or `None` if it fails, as it can during a fault.
     fn ask(&self, args: &[&str]) -> Option<String> {
+        self.ask_with(args, &[])
+    }
+
+    /// Like [`ask`](Self::ask), with arguments that follow all options.
+    fn ask_with(&self, args: &[&str], last: &[&str]) -> Option<String> {
         let client = &self.site.client;
-        let (code, text) = process::ask(&mut client.command(&client.addresses, args), STUCK)?;
+        let (code, text) = process::ask(client.command(&client.addresses, args).args(last), STUCK)?;
         (code == 0).then(|| text.trim().to_owned())
     }
 
