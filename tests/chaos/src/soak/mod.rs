@@ -35,7 +35,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{fs, thread};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use harness::{Interrupt, lock};
 use nix::sys::signal::Signal;
 use rand::SeedableRng as _;
@@ -162,6 +162,7 @@ fn play(
         }
         let schedules = journal.tolerate("pause the schedules", pause(&site, loads));
         journal.tolerate("finish the applications", applications.finish(interrupt));
+        journal.tolerate("remove the outbox", site.eventually(|| remove_outbox(loads)));
         journal.tolerate("finish and archive all work", drain(&site, loads));
         anyhow::Ok(schedules.unwrap_or_default())
     })?;
@@ -196,6 +197,15 @@ fn pause(site: &Site, loads: &Loads) -> Result<Schedules> {
         commands: loads.close_commands(site)?,
         jobs: site.eventually(|| pipelines::pause(&site.lab))?,
     })
+}
+
+/// Requests the removal of the applications' outbox, whose relays have exited. Succeeds once it is no longer listed.
+fn remove_outbox(loads: &Loads) -> Result<()> {
+    let page = pipelines::query(&loads.client, &["worker", "list"]).context("taskd worker list failed")?;
+    let Some(name) = page["outboxes"][0]["name"].as_str() else { return Ok(()) };
+    // The command fails until the sessions of the relays have expired.
+    pipelines::query(&loads.client, &["worker", "remove-outbox", name]);
+    bail!("the outbox {name} is still listed")
 }
 
 /// Waits until every task has finished and is archived, and every notification is delivered.
