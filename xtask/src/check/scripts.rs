@@ -36,6 +36,7 @@ const JAVASCRIPT: &[&str] = &[
     "tests/page",
     "tests/workers/apps",
     "tests/workers/frameworks/nest",
+    "tests/workers/libraries",
     "tests/workers/names",
     LINTERS,
 ];

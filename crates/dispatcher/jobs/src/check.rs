@@ -17,7 +17,7 @@ use proto::job::{self, Job, JobStep, PARAMS_MAX, PAYLOAD_BYTES_MAX, Param, Param
 use proto::task::{Rules, check_keys, check_run_options};
 
 pub use self::cleanups::warnings;
-pub use self::nodes::required_feature;
+pub use self::nodes::{NODES_MAX, required_feature};
 use crate::params;
 use crate::placeholder::{is_param_name, is_step_name};
 

@@ -39,7 +39,7 @@ impl Runs {
         end: End,
     ) {
         let Some(record) = engine.db().get(id).map(record_of) else { return };
-        let left_in_effect = left_in_effect(&active);
+        let left_in_effect = left_in_effect(active.runs());
         self.leftovers.extend(left_in_effect.is_some().then_some(id));
         if record.left_in_effect != left_in_effect {
             engine.annotate(id, Annotation::Round(Box::new(RunRecord { left_in_effect, ..record })));
@@ -221,7 +221,7 @@ fn failure_note(run: &Run, failure: &Task) -> String {
 
 /// Names the setups that remain in effect, and the reasons. Returns `None` if there are none.
 fn cleanup_note(engine: &Engine, active: &Active) -> Option<String> {
-    describe_pending(active, |run, id, setup, place| {
+    describe_pending(active.runs(), |run, id, setup, place| {
         let cause = match first_failure(engine, run, [id]) {
             Some(task) if task.first_outcome().is_failure() => format!("failed: {}", step_failure(task)),
             Some(_) => "was cancelled".to_owned(),
@@ -232,16 +232,16 @@ fn cleanup_note(engine: &Engine, active: &Active) -> Option<String> {
 }
 
 /// Like [`cleanup_note`], without the reasons, which not every reader of the status may see.
-fn left_in_effect(active: &Active) -> Option<String> {
-    describe_pending(active, |_, _, setup, place| format!("step {setup} in effect{place}"))
+pub(crate) fn left_in_effect<'a>(runs: impl Iterator<Item = &'a Run>) -> Option<String> {
+    describe_pending(runs, |_, _, setup, place| format!("step {setup} in effect{place}"))
 }
 
 /// Joins the descriptions of the pending cleanups. `describe` receives each with the name and the place of its setup.
-fn describe_pending(
-    active: &Active,
+fn describe_pending<'a>(
+    runs: impl Iterator<Item = &'a Run>,
     describe: impl Fn(&Run, StepId, &str, &str) -> String,
 ) -> Option<String> {
-    let mut pending = active.runs().flat_map(|run| run.pending_cleanups().map(move |id| (run, id)));
+    let mut pending = runs.flat_map(|run| run.pending_cleanups().map(move |id| (run, id)));
     let named = pending.by_ref().take(CLEANUPS_NAMED).map(|(run, id)| {
         let step = &run.job().steps[id];
         let nodes: BTreeSet<_> = run.not_undone(id).flatten().collect();

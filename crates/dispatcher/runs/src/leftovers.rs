@@ -1,4 +1,4 @@
-//! Finished runs that have left setups in effect. They are reported and retained until they are resumed or acknowledged.
+//! Runs that have left setups in effect. They are reported, and retained until they are resumed or acknowledged.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use proto::task::TaskState;
 use task_engine::{Annotation, Control, Engine};
 use task_store::Task;
 
-use crate::Runs;
+use crate::{Runs, finish};
 
 /// Time for which each scan protects a reported run from purging.
 const RETAINED_FOR: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ impl Runs {
         }
     }
 
-    /// Describes the setups that finished runs have left in effect.
+    /// Describes the setups that finished runs, and unfinished ones on their failed nodes, have left in effect.
     pub fn leftover_problems(&self, engine: &Engine) -> Vec<Finding> {
         let describe = |task: &Task| {
             let (id, job, setups) = (task.id(), task.spec.rules().job.as_ref()?, left_in_effect(task)?);
@@ -49,6 +49,13 @@ impl Runs {
             let problem = format!("further runs that have left steps in effect: {count}");
             problems.push(finding(problem, Some("run taskd job runs".to_owned()), None));
         }
+        let unfinished =
+            self.active.iter().filter(|(_, active)| active.nodes.len() > 1).filter_map(|(id, active)| {
+                let setups = finish::left_in_effect(active.runs().filter(|run| run.outcome().is_some()))?;
+                let hint = format!("the run continues with other nodes; see taskd job status {id}");
+                Some(finding(format!("run {id} has left {setups}"), Some(hint), None))
+            });
+        problems.extend(unfinished.take(DESCRIBED_MAX));
         problems
     }
 

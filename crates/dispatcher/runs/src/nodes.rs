@@ -109,8 +109,10 @@ impl Runs {
     pub fn at_node(&self, engine: &Engine, node: &NodeId) -> impl Iterator<Item = TaskId> {
         let has_run_here =
             move |id| engine.db().get(id).and_then(place_of_start).flatten().as_ref() == Some(node);
-        let is_here =
-            move |run: &Run| run.for_node() == Some(node) || run.setups_in_effect().any(has_run_here);
+        let is_here = move |run: &Run| {
+            run.for_node() == Some(node) && run.outcome().is_none()
+                || run.setups_in_effect().any(has_run_here)
+        };
         self.active.iter().filter(move |(_, active)| active.runs().any(is_here)).map(|(id, _)| *id)
     }
 
@@ -280,7 +282,9 @@ impl Runs {
         if let Some((state, note)) = reboots::outcome(engine, now, task) {
             return engine.abort(now, id, state, &note);
         }
-        let Some((reason, known_ms)) = engine.unavailability(now, task) else {
+        let unavailability =
+            engine.unavailability(now, task).filter(|_| !self.waits_for_setup_node(engine, now, task));
+        let Some((reason, known_ms)) = unavailability else {
             self.roster.pinned.insert(id, None);
             return engine.assign_pinned(now, id);
         };

@@ -1,4 +1,4 @@
-//! Steps that wait for their node to return from a reboot. The engine blocks such a step when its command has ended.
+//! Steps that wait for their node to return from a reboot. The engine blocks such a step when its command has exited.
 
 use std::time::Duration;
 

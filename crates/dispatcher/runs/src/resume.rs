@@ -315,8 +315,9 @@ fn replace_definition(
 
 /// Returns true if the outcome of the old step is valid for the new one, even if the command has changed.
 fn has_same_role(old: &JobStep, new: &JobStep) -> bool {
-    // The dependencies of a cleanup follow from the other steps.
-    let has_same_conditions = new.undoes.is_some() || old.after == new.after && old.when == new.when;
+    // The dependencies of a cleanup follow from the other steps, and those of a step with `once` do not repeat it.
+    let has_same_conditions =
+        new.undoes.is_some() || new.once || old.after == new.after && old.when == new.when;
     let approval = |step: &JobStep| step.gate.as_ref().map(|gate| (gate.signal.clone(), gate.excludes_owner));
     has_same_conditions
         && approval(old) == approval(new)

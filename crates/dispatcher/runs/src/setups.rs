@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use jobs::{Run, StepId};
+use placement::Need;
 use proto::level::Feature;
 use proto::task::TaskState;
 use proto::{Incarnation, NodeId, TaskId};
@@ -79,6 +80,19 @@ impl Setups {
 }
 
 impl Runs {
+    /// Returns true if a step waits for a node that is only drained, and on which it can start because of a setup.
+    pub(crate) fn waits_for_setup_node(&self, engine: &Engine, now: Now, task: &Task) -> bool {
+        let Some(of) = task.step_of().filter(|_| engine.has_feature(Feature::SetupGuarantees)) else {
+            return false;
+        };
+        let nodes = self.active.get(&of.run).into_iter().flat_map(|active| &active.nodes);
+        let mut drained = nodes.flat_map(|it| it.setups.drained(engine, &it.run));
+        drained.any(|(_, node, _)| {
+            of.node.as_ref() == Some(node)
+                && engine.node_problem(now, node, &[Need::of(&task.spec)], true).is_none()
+        })
+    }
+
     /// Applies drains and reboots to all runs.
     pub(crate) fn review_setups(&mut self, engine: &mut Control<'_>, now: Now) {
         self.boots_seen = engine.fleet().boots_seen();

@@ -62,7 +62,7 @@ pub(super) struct Outboxes {
     next_review: Instant,
 }
 
-/// The most informative relay of each outbox that has one.
+/// The first relay of each outbox that has one. A relay that can read the outbox takes precedence.
 #[derive(Debug, Default)]
 struct Relays<'a> {
     /// By the name of the outbox's entry.
@@ -74,10 +74,6 @@ struct Relays<'a> {
 impl Relay<'_> {
     fn is_readable(self) -> bool {
         self.report.knows_lag(!self.session.problems.is_empty())
-    }
-
-    fn is_better_than(self, other: Self) -> bool {
-        (self.is_readable(), self.session.seen) > (other.is_readable(), other.session.seen)
     }
 
     fn stall(self) -> Option<String> {
@@ -251,7 +247,7 @@ impl Outboxes {
                 Some(key) => relays.recorded.entry((*key).clone()).or_insert(relay),
                 None => relays.unrecorded.entry(name).or_insert(relay),
             };
-            if relay.is_better_than(*best) {
+            if relay.is_readable() && !best.is_readable() {
                 *best = relay;
             }
         }

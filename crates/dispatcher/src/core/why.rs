@@ -167,10 +167,7 @@ impl Core {
             Sent::Unsure => format!("checking whether node {node} received attempt {number}"),
             Sent::Accepted => format!("attempt {number} is running on node {node}"),
         };
-        match self
-            .drain_clause(now, open)
-            .filter(|_| open.sent == Sent::Accepted && !task.ignores_drain_of(&open.node))
-        {
+        match self.drain_clause(now, open).filter(|_| open.sent == Sent::Accepted && !task.ignores_drain()) {
             Some(clause) => Explanation::new(reason + &clause, Hint::Undrain(node.clone())),
             None => Explanation::new(reason, Hint::Cancel(task.id())),
         }

@@ -127,6 +127,7 @@ fn describe(now: &Operations, node: &NodeView) -> String {
         rows.push(("deadline", deadline));
         rows.push(("hint", format!("taskd node undrain {}", node.node)));
     }
+    rows.extend(node.runs.iter().map(|run| ("held by", format!("run {run}"))));
     if let Some(annotation) = &now.paused {
         rows.push(("paused", format!("{}; to resume, run taskd cluster resume", attribution(annotation))));
     }
@@ -153,9 +154,12 @@ pub(super) async fn drain(client: &Client, output: Output, args: &DrainArgs) -> 
         let running = node.map_or(0, |node| node.attempts);
         let runs = node.map_or(&[][..], |node| &node.runs);
         let what = match (running, deadline) {
-            (0, _) if let Some(run) = runs.first() => {
+            (0, None) if let Some(run) = runs.first() => {
                 format!("waiting for run {run} to complete its steps there")
             }
+            (0, Some(_)) if let Some(run) = runs.first() => format!(
+                "run {run} has steps there; at the deadline, it cleans up and fails unless it proceeds node by node"
+            ),
             (0, _) => "no tasks are running".to_owned(),
             (count, None) => format!("waiting for {} to finish (see taskd node list)", tasks(count)),
             (count, Some(Duration::ZERO)) => format!("terminating and requeuing {}", tasks(count)),

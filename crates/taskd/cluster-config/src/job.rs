@@ -103,8 +103,8 @@ fn job(keys: &mut Keys<'_, '_, '_, '_>, inherited_bytes: &mut usize) -> Job {
         workspace_bytes: keys.take("workspace").and_then(|field| workspace(&field, keys.problems)),
         node_by_node: keys.section.flag(keys.problems, "node_by_node", false),
         unavailable_nodes: keys.word("unavailable_nodes", &UNAVAILABLE),
-        parallel: keys.number("parallel", 1, u32::MAX),
-        max_failures: keys.number("max_failures", 0, u32::MAX),
+        parallel: keys.number("parallel", 1, jobs::NODES_MAX),
+        max_failures: keys.number("max_failures", 0, jobs::NODES_MAX),
         ..Job::default()
     };
     let (mut params, mut steps) = (Vec::new(), Vec::new());

@@ -87,7 +87,7 @@ pub(crate) fn word<T: Copy>(
 }
 
 /// Parses a duration as the flags do, into milliseconds.
-fn milliseconds(text: &str) -> Result<u64, String> {
+pub(crate) fn milliseconds(text: &str) -> Result<u64, String> {
     let duration = parse_duration(text).map_err(|error| error.to_string())?;
     months_warning(text).map_or(Ok(millis(duration)), Err)
 }

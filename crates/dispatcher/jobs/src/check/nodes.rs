@@ -19,8 +19,8 @@ const WORKSPACE_BYTES_MIN: u64 = 1024 * 1024;
 /// Upper bound on the steps of the nodes that are unfinished or have failed at any time. A run's record has an entry for each.
 const NODE_STEPS_MAX: u64 = 5_000;
 
-/// Upper bound on `parallel` and on `max_failures`.
-const NODES_MAX: u32 = 50;
+/// Upper bound on the `parallel` and the `max_failures` of a job.
+pub const NODES_MAX: u32 = 50;
 
 /// Returns a feature beyond [`Feature::Jobs`] that a job's own keys use. The keys of steps are not included.
 pub fn required_feature(job: &Job) -> Option<Feature> {
@@ -110,7 +110,9 @@ pub(super) fn check(job: &Job, report: &mut Report) {
 fn check_rolling(job: &Job, report: &mut Report) {
     for (key, value, min) in [("parallel", job.parallel, 1), ("max_failures", job.max_failures, 0)] {
         match value {
-            Some(_) if !job.node_by_node => report.add(key, format!("{key} requires node_by_node in a job")),
+            Some(_) if !job.node_by_node => {
+                report.add(key, format!("a job with {key} requires node_by_node = true"))
+            }
             Some(value) if !(min..=NODES_MAX).contains(&value) => {
                 report.add(key, format!("{key} is out of range: expected {min} to {NODES_MAX}"));
             }

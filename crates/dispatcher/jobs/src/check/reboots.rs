@@ -5,7 +5,7 @@ use proto::placement::NODE_LABEL;
 use proto::task::Rules;
 
 use super::{EXEC, Report, cleanups};
-use crate::run::{is_bound, survives_reboot};
+use crate::run::{descendants, is_bound, survives_reboot};
 
 /// Reports the reboots whose node is not determined, or that would invalidate a setup of their own run.
 pub(super) fn check(job: &Job, report: &mut Report) {
@@ -18,21 +18,23 @@ pub(super) fn check(job: &Job, report: &mut Report) {
             check_reboot(job, step, timeout_ms, report);
         }
     }
-    for pair @ (setup, _) in cleanups::pairs(job) {
-        let mut steps = cleanups::scope(job, pair).into_iter().chain([setup]);
-        let is_on_node = [pair.0, pair.1].iter().all(|id| !job.steps[*id].task.rules().worker);
-        if let Some(id) = steps.find(|id| job.steps[*id].reboot_timeout_ms.is_some())
-            && is_on_node
-            && !survives_reboot(job, &job.steps[setup])
-        {
+    let reboots =
+        Vec::from_iter((0..job.steps.len()).filter(|id| job.steps[*id].reboot_timeout_ms.is_some()));
+    for pair @ (setup, cleanup) in cleanups::pairs(job) {
+        let is_on_node = [setup, cleanup].iter().all(|id| !job.steps[*id].task.rules().worker);
+        if reboots.is_empty() || !is_on_node || survives_reboot(job, &job.steps[setup]) {
+            continue;
+        }
+        // The setup of a rollback is in effect until the run finishes.
+        let is_rollback = job.steps[cleanup].is_rollback;
+        let later = if is_rollback { descendants(job, [setup]) } else { cleanups::scope(job, pair) };
+        if let Some(id) = reboots.iter().find(|id| **id == setup || later.contains(id)) {
             let name = &job.steps[setup].name;
-            report.step = Some(id);
+            let alternative = if is_rollback { "" } else { ", or reboot after its cleanup" };
+            report.step = Some(*id);
             report.add(
                 "reboot",
-                format!(
-                    "the reboot would invalidate step {name}: reboot after its cleanup, or set survives_reboot = true in \
-                     that step"
-                ),
+                format!("the reboot would invalidate step {name}: set survives_reboot = true in that step{alternative}"),
             );
         }
     }

@@ -25,18 +25,25 @@ impl Run {
             let setups = repeated.iter().filter_map(|id| self.steps[*id].setup);
             roots = setups.filter(|setup| !repeated.contains(setup)).collect();
             if roots.is_empty() {
-                let is_retained = |id: StepId| self.job.steps[id].once && self.steps[id].counts.succeeded > 0;
-                repeated.retain(|id| !is_retained(*id) || restart.contains(id));
+                repeated.retain(|id| !self.is_retained(*id) || restart.contains(id));
                 return repeated;
             }
         }
     }
 
-    /// Returns the steps that depend directly on a pending cleanup, except for other cleanups.
+    /// Returns true if only an operator's request repeats the successful tasks of a step.
+    fn is_retained(&self, id: StepId) -> bool {
+        self.job.steps[id].once && self.steps[id].counts.succeeded > 0
+    }
+
+    /// Returns the steps that depend directly on a pending cleanup and have to be repeated after it.
     pub fn after_pending_cleanups(&self) -> Vec<StepId> {
         let pending: BTreeSet<_> = self.pending_cleanups().collect();
         let follows = |id: &StepId| self.steps[*id].after.iter().any(|(other, _)| pending.contains(other));
-        (0..self.steps.len()).filter(|id| !self.is_cleanup(*id)).filter(follows).collect()
+        (0..self.steps.len())
+            .filter(|id| !self.is_cleanup(*id) && !self.is_retained(*id))
+            .filter(follows)
+            .collect()
     }
 
     /// Returns the work of each step in the next round. `failed` and `repeated` are the argument and the result of
@@ -48,7 +55,8 @@ impl Run {
         let runs = |id: StepId| repeated.contains(&id) || is_unfinished(id);
         // A condition on a step that does not run again was evaluated before.
         let is_open = |id: StepId| {
-            self.steps[id].tasks.is_empty() && !self.job.steps[id].when.is_empty()
+            self.job.steps[id].is_rollback
+                || self.steps[id].tasks.is_empty() && !self.job.steps[id].when.is_empty()
                 || repeated.contains(&id)
                     && (!self.job.steps[id].when.is_empty()
                         || self.steps[id].after.iter().any(|(other, on)| {

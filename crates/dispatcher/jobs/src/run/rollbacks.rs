@@ -29,8 +29,11 @@ impl Run {
             return false;
         }
         // A run that is being restored can have failed after the rollback's turn.
-        let has_missed_turn =
-            || descendants(&self.job, [id]).iter().any(|it| !self.steps[*it].tasks.is_empty());
+        let has_missed_turn = || {
+            descendants(&self.job, [id])
+                .iter()
+                .any(|it| self.is_cleanup(*it) && !self.steps[*it].tasks.is_empty())
+        };
         !self.has_failed()
             || step.after.iter().any(|(inner, _)| self.is_deferred(*inner))
             || has_missed_turn()

@@ -1,7 +1,7 @@
 //! Cleanups that apply only after a failure, and steps that a resumed run does not repeat.
 
 use proto::job::{Job, JobStep, Resume};
-use proto::task::Condition::Success;
+use proto::task::Condition::{Always, Success};
 use proto::task::TaskState;
 
 use super::fixture::{Leader, begin_at_latest_level as begin};
@@ -102,6 +102,27 @@ fn a_failed_rollback_is_completed_before_the_run_resumes() {
     leader.retry(run);
     leader.succeed_in_turn("uninstall");
     assert_eq!(leader.names(), "install unrelated");
+}
+
+#[test]
+fn a_retained_step_after_the_outer_cleanup_is_not_repeated_and_does_not_defer_a_rollback() {
+    let (mut leader, run) = begin(valid_job(vec![
+        step("stop", &[]),
+        step("install", &[("stop", Success)]),
+        rollback("uninstall", "install"),
+        cleanup("start", "stop"),
+        JobStep { once: true, ..step("announce", &[("install", Success), ("start", Always)]) },
+    ]));
+    leader.succeed_in_turn("stop install");
+    leader.exit("start", 1, None);
+    leader.succeed_in_turn("announce uninstall");
+    leader.retry(run);
+    leader.succeed_in_turn("start stop");
+    leader.exit("install", 1, None);
+    leader.succeed_in_turn("uninstall start");
+    leader.retry(run);
+    leader.succeed_in_turn("stop install start");
+    assert_eq!(leader.task(run).state(), TaskState::Succeeded);
 }
 
 #[test]

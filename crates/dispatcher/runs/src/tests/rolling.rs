@@ -68,6 +68,41 @@ fn a_reboot_fails_if_its_command_does_or_the_node_does_not_return() {
 }
 
 #[test]
+fn a_cancelled_run_cleans_up_only_after_the_reboot_that_it_has_begun() {
+    for has_exited in [true, false] {
+        let mut job = rolling(None);
+        job.steps[1].reboot_timeout_ms = Some(60_000);
+        let (mut leader, run) = begin(job);
+        leader.succeed_in_turn(if has_exited { "stop@n0 copy@n0" } else { "stop@n0" });
+        leader.cancel(run);
+        if !has_exited {
+            leader.exit("copy@n0", 143, None);
+        }
+        leader.fail_over();
+        leader.pass(5_000);
+        assert_eq!(leader.names(), "");
+        reboot(&mut leader, 0);
+        leader.pass(2_000);
+        leader.succeed_in_turn("start@n0");
+        assert_eq!((leader.task(run).state(), leader.names()), (TaskState::Cancelled, String::new()));
+    }
+}
+
+#[test]
+fn an_overdue_reboot_that_is_lost_does_not_run_again() {
+    let mut job = update();
+    job.steps[0].task.run_timeout_ms = Some(1_000);
+    job.steps[0].reboot_timeout_ms = Some(600_000);
+    let (mut leader, _) = begin(job);
+    let attempt = leader.running()["reboot@n0"];
+    leader.pass(120_000);
+    assert!(leader.cluster.core.engine.attempts().get(attempt).unwrap().overdue);
+    leader.report(attempt, AttemptEnd::Lost { reason: "reset".to_owned() }, None);
+    leader.settle();
+    assert_eq!(leader.task(attempt.task).state(), TaskState::Blocked);
+}
+
+#[test]
 fn each_node_that_finishes_makes_room_for_the_next() {
     let (mut leader, run) = begin_on_five_nodes(2, 0);
     assert_eq!(leader.names(), "stop@n0 stop@n1");
@@ -112,6 +147,16 @@ fn tolerated_failures_fail_the_run_at_its_end_and_are_resumed_one_at_a_time() {
     leader.retry(run);
     leader.succeed_in_turn("stop@n0 copy@n0 start@n0 stop@n2 copy@n2 start@n2");
     assert_eq!(leader.task(run).state(), TaskState::Succeeded);
+}
+
+#[test]
+fn a_tolerated_node_reports_its_failed_cleanup_immediately() {
+    let (mut leader, run) = begin_on_five_nodes(1, 1);
+    leader.succeed_in_turn("stop@n0 copy@n0");
+    leader.exit("start@n0", 1, None);
+    assert_eq!(leader.names(), "stop@n1");
+    let problems = leader.cluster.core.leftover_problems();
+    assert_eq!(problems[0].problem, format!("run {run} has left step stop in effect on n0"));
 }
 
 #[test]

@@ -75,6 +75,17 @@ fn the_deadline_of_a_drain_stops_the_steps_of_a_setup_on_any_node() {
 }
 
 #[test]
+fn a_step_that_outlasts_the_cleanup_is_terminated_at_the_deadline_of_a_drain() {
+    let mut steps = backup_with_copy_on("n1");
+    steps.extend([on("n2", step("other", &[])), on("n1", step("long", &[("other", Success)]))]);
+    let (mut leader, _) = begin(valid_job(steps));
+    drain(&mut leader, Some(5_000));
+    ["stop", "other", "copy", "start"].into_iter().for_each(|name| leader.exit(name, 0, None));
+    leader.pass(6_000);
+    assert!(leader.cluster.core.engine.attempts().get(leader.running()["long"]).unwrap().evicted);
+}
+
+#[test]
 fn no_step_starts_on_a_setup_from_an_earlier_boot() {
     for changes_leader in [false, true] {
         let (mut leader, run) = begin(valid_job(backup_with_copy_on("n1")));

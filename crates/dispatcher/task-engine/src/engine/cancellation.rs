@@ -6,7 +6,7 @@ use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::level::Feature;
 use proto::task::{TaskState, TaskView};
-use task_store::{TaskEvent, Transition};
+use task_store::{Task, TaskEvent, Transition};
 
 use super::Engine;
 use crate::effect::Effect;
@@ -108,7 +108,10 @@ impl Engine {
         let skips_cleanup =
             self.db.get(run).and_then(|task| task.run.as_ref()).is_some_and(|it| it.skips_cleanup);
         for id in self.db.unfinished_steps(run).collect::<Vec<_>>() {
-            let Some(task) = self.db.get(id).filter(|task| skips_cleanup || !task.is_cleanup()) else {
+            // A reboot cannot be revoked, so the cleanups and the locks of its run have to outlast it.
+            let continues =
+                |task: &Task| task.is_cleanup() || task.reboots() && task.state() == TaskState::Blocked;
+            let Some(task) = self.db.get(id).filter(|task| skips_cleanup || !continues(task)) else {
                 continue;
             };
             // A second cancellation would declare that the task's processes have exited.

@@ -144,7 +144,7 @@ impl Engine {
     pub(super) fn deadline_passed(&mut self, key: u128) {
         let Some(node) = self.db.settings().node_at(key).cloned() else { return };
         let is_exempt =
-            |attempt: &AttemptId| self.db.get(attempt.task).is_some_and(|task| task.ignores_drain_of(&node));
+            |attempt: &AttemptId| self.db.get(attempt.task).is_some_and(|task| task.ignores_drain());
         let attempts: Vec<AttemptId> = self.attempts.on_node(&node).filter(|it| !is_exempt(it)).collect();
         if !attempts.is_empty() {
             tracing::info!(target: "dispatcher::operations", %node, attempts = attempts.len(), "drain deadline reached; terminating the attempts on the node");

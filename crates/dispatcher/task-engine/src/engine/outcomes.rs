@@ -58,10 +58,10 @@ impl Engine {
         let Some(task) = self.db.get(attempt.task) else { return };
         let present = task.attempt_count == attempt.number
             && matches!(task.state(), TaskState::Running | TaskState::Cancelling);
-        let overdue = open.as_ref().is_some_and(|open| open.overdue);
-        if present && task.reboots() && !overdue && may_have_rebooted(&end, budget) {
+        if present && task.reboots() && may_have_rebooted(&end, budget) {
             self.await_reboot(now, attempt, end);
         } else if present {
+            let overdue = open.as_ref().is_some_and(|open| open.overdue);
             let retry_after_ms = open.as_ref().and_then(|open| open.retry_after_ms);
             let moved = open.filter(|open| budget == Budget::Counts && self.is_moved(open, &end));
             let (end, budget) = match moved {
@@ -76,13 +76,16 @@ impl Engine {
         }
     }
 
-    /// Blocks a step whose command may have begun a reboot. It never runs again, and its run finishes it.
+    /// Blocks a step whose command may have begun a reboot, even if it is being cancelled. It never runs again, and its run
+    /// finishes it.
     fn await_reboot(&mut self, now: Now, attempt: AttemptId, end: AttemptEnd) {
+        let run = self.db.get(attempt.task).and_then(|task| self.db.run_of(task)?.run.as_deref());
+        let is_abandoned = run.is_some_and(|record| record.skips_cleanup);
         self.db.change(attempt.task, |task| {
             task.end_attempt(attempt.number, end, now.wall_ms);
-            match task.state() {
-                TaskState::Cancelling => task.finish(TaskState::Cancelled, now.wall_ms),
-                _ => task.transition(Transition::Block),
+            match is_abandoned {
+                true => task.finish(TaskState::Cancelled, now.wall_ms),
+                false => task.transition(Transition::Block),
             }
         });
     }
@@ -222,13 +225,18 @@ impl Engine {
     }
 }
 
-/// Returns true if a command has succeeded, or has ended as it would during a shutdown.
+/// Returns true unless a command has certainly not started, or has reported a failure.
 fn may_have_rebooted(end: &AttemptEnd, budget: Budget) -> bool {
-    let has_begun = !matches!(budget, Budget::Free | Budget::NodeFailed { began: false });
-    // A shell reports a signal as an exit code above 127.
-    let is_plausible = matches!(end, AttemptEnd::Lost { .. } | AttemptEnd::Cancelled)
-        || end.exit_code().is_some_and(|code| !(1..=127).contains(&code));
-    has_begun && is_plausible
+    match (budget, end) {
+        (Budget::Free | Budget::NodeFailed { began: false }, _) => false,
+        (Budget::NodeFailed { began: true }, _) => true,
+        // A shell reports a signal as an exit code above 127.
+        (
+            _,
+            AttemptEnd::Exited { code: 1..=127 } | AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. },
+        ) => false,
+        _ => true,
+    }
 }
 
 /// Restricts a step that has a cleanup to the node of an attempt, so that the cleanup undoes all attempts.

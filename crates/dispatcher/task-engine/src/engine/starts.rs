@@ -54,7 +54,7 @@ impl Engine {
             let is_current =
                 |task: &Task| task.state() == TaskState::Running && task.attempt_count == attempt.number;
             let drained =
-                drained && !self.db.get(attempt.task).is_some_and(|task| task.ignores_drain_of(node));
+                drained && !self.db.get(attempt.task).is_some_and(|task| task.starts_on_drained(node));
             let why = if open.ending || !self.db.get(attempt.task).is_some_and(is_current) {
                 "the attempt was no longer needed"
             } else if is_responsive && !drained && Some(open.incarnation) == incarnation {

@@ -100,7 +100,7 @@ impl Engine {
             .as_ref()
             .filter(|_| matches!(task.state(), TaskState::Queued | TaskState::Retrying))?;
         let (problem, since_ms) =
-            self.node_problem(now, node, &[Need::of(&task.spec)], task.ignores_drain_of(node))?;
+            self.node_problem(now, node, &[Need::of(&task.spec)], task.ignores_drain())?;
         Some((format!("node {node} {problem}"), since_ms))
     }
 

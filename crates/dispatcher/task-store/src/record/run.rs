@@ -196,13 +196,15 @@ impl Task {
         }
     }
 
-    /// Returns true if the drain of a node does not apply to the task, because it completes work that has begun there: a cleanup, a
-    /// step that may rely on a setup, or a step of a run that proceeds node by node.
-    pub fn ignores_drain_of(&self, node: &NodeId) -> bool {
-        self.step_of().is_some_and(|of| {
-            of.node.is_some() && (of.undoes.is_some() || of.for_node.is_some())
-                || of.setup_node.as_ref() == Some(node)
-        })
+    /// Returns true if a drain does not apply to the task, because it completes work that has begun on its node: a cleanup, or a
+    /// step of a run that proceeds node by node.
+    pub fn ignores_drain(&self) -> bool {
+        self.step_of().is_some_and(|of| of.node.is_some() && (of.undoes.is_some() || of.for_node.is_some()))
+    }
+
+    /// Returns true if an attempt that was assigned to a node starts there even if that is drained.
+    pub fn starts_on_drained(&self, node: &NodeId) -> bool {
+        self.ignores_drain() || self.step_of().is_some_and(|of| of.setup_node.as_ref() == Some(node))
     }
 
     /// Returns true if the task's command reboots its node.

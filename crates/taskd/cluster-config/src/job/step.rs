@@ -9,7 +9,7 @@ use sections::{Field, Problems};
 use task_spec::{EXEC, Scope, Shape};
 
 use super::{Place, branches, entries, gates};
-use crate::keys::Keys;
+use crate::keys::{Keys, milliseconds};
 use crate::task::{self, Setting};
 
 /// The conditions of dependencies, each with its [`StepDependency::or_skipped`].
@@ -117,9 +117,12 @@ pub(super) fn read<'a, 'i>(
 
 /// Reads a boolean, or the time within which the node has to return.
 fn reboot_timeout_ms(keys: &mut Keys<'_, '_, '_, '_>) -> Option<u64> {
+    let wanted = "true without quotes, or a duration such as \"30m\"";
     match keys.take("reboot")?.value.get_ref().as_bool() {
         Some(reboots) => reboots.then_some(REBOOT_TIMEOUT_MS),
-        None => keys.ms("reboot"),
+        None => {
+            keys.parsed("reboot", wanted, |text| milliseconds(text).map_err(|_| format!("expected {wanted}")))
+        }
     }
 }
 

@@ -206,7 +206,7 @@ fn keys_for_rollbacks_and_reboots_that_cannot_work_are_rejected() {
     let reboot = "step.r = { command = ['r'], reboot = true, label.node = 'n1', after = ['a'] }";
     for (keys, message) in [
         ("parallel = 2", "requires node_by_node"),
-        ("node_by_node = true\nmax_failures = 51", "expected 0 to 50"),
+        ("node_by_node = true\nmax_failures = 51", "0 to 50"),
         ("step.a.on = 'failure'", "on requires undoes"),
         ("step.a.survives_reboot = true", "another one undoes"),
         ("step.a.reboot = true", "could reboot any node"),

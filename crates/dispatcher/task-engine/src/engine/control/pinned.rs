@@ -10,45 +10,41 @@ use task_store::{Account, Task};
 use super::Control;
 
 impl Control<'_> {
-    /// Assigns a waiting step to the node on which it must run, if the step [ignores](Task::ignores_drain_of) that node's drain, or
+    /// Assigns a waiting step to the node on which it must run, if the step [ignores](Task::ignores_drain) that node's drain, or
     /// is a cleanup and the node is full.
     pub fn assign_pinned(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };
         let Some(node) = task.step_of().and_then(|of| of.node.clone()) else { return };
-        if task.ignores_drain_of(&node) {
-            self.assign_directly(now, id, node);
+        if task.ignores_drain() && self.take_from_queue(now, id, &node) {
+            self.0.assign(now, id, node);
         }
     }
 
     /// Assigns a waiting step to a drained node on which its run has a setup in effect, if no other node can run it.
     pub fn assign_to_setup_node(&mut self, now: Now, id: TaskId, node: &NodeId) {
-        let is_waiting = |task: &&Task| matches!(task.state(), TaskState::Queued | TaskState::Retrying);
-        let Some(task) = self.db.get(id).filter(is_waiting) else { return };
-        let need = Need::of(&task.spec);
-        let suits = self.fleet.get(node).is_some_and(|runner| runner.suits(&need));
-        if !suits || self.fleet.available(&need, now.at).next().is_some() {
-            return;
-        }
-        if !task.ignores_drain_of(node) {
+        let Some(need) = self.db.get(id).map(|task| Need::of(&task.spec)) else { return };
+        if self.fleet.available(&need, now.at).next().is_none() && self.take_from_queue(now, id, node) {
             self.0.db.change(id, |task| {
                 let step = task.spec.rules.as_mut().and_then(|rules| rules.step.as_mut());
                 step.into_iter().for_each(|of| of.setup_node = Some(node.clone()));
             });
+            self.0.assign(now, id, node.clone());
         }
-        self.assign_directly(now, id, node.clone());
     }
 
-    fn assign_directly(&mut self, now: Now, id: TaskId, node: NodeId) {
-        let Some((task, runner)) = self.db.get(id).zip(self.fleet.get(&node)) else { return };
+    /// Removes a task from the queue if it can start on a node that is drained or full. Returns true if so.
+    fn take_from_queue(&mut self, now: Now, id: TaskId, node: &NodeId) -> bool {
+        let Some((task, runner)) = self.db.get(id).zip(self.fleet.get(node)) else { return false };
         let (need, place) = (Need::of(&task.spec), self.place(task));
         let has_room = match runner.free() >= need.slots {
             true => runner.drained(),
             false => {
                 runner.regular_slots_used() < runner.capacity.slots.saturating_add(CLEANUP_SLOTS)
-                    && self.may_exceed_slots(task, &node)
+                    && self.may_exceed_slots(task, node)
             }
         };
         let may_start = has_room
+            && matches!(task.state(), TaskState::Queued | TaskState::Retrying)
             && runner.is_responsive(now.at, self.fleet.fresh)
             && runner.hold_until.is_none()
             && runner.suits(&need)
@@ -60,13 +56,10 @@ impl Control<'_> {
             engine.db.get(id).filter(|_| may_start).and_then(|task| Some((Account::of(task), task.rate()?)));
         let is_throttled = rate
             .is_some_and(|(account, (key, rate))| engine.rates.wait(account, key, rate, now.at).is_some());
-        if may_start
+        may_start
             && !is_throttled
             && engine.hold_for_space(id).is_none()
             && engine.queue.remove(place).is_some()
-        {
-            engine.assign(now, id, node);
-        }
     }
 
     /// Returns true if the task is a cleanup, and no other one of its run occupies the node. One fan-out thus cannot take all the

@@ -42,7 +42,7 @@ impl Task {
         let from = self.state;
         let is_waiting = matches!(from, Blocked | Scheduled | Queued | Retrying);
         let (to, is_allowed) = match transition {
-            Transition::Block => (Blocked, is_waiting || from == Running),
+            Transition::Block => (Blocked, !from.is_final()),
             Transition::Delay => (Scheduled, is_waiting || from == Running),
             Transition::Queue => (Queued, is_waiting || from == Running),
             Transition::Start => (Running, matches!(from, Queued | Retrying)),
