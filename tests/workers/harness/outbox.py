@@ -99,7 +99,7 @@ class Ledger:
             FROM generate_series(1, {count}) AS n""")
 
     def states(self) -> dict[str, int]:
-        return dict(self.sql("SELECT state, count(*) FROM taskd_outbox GROUP BY 1"))
+        return dict(self.sql("SELECT state, count(*) FROM taskd_outbox WHERE state <> 'owner' GROUP BY 1"))
 
     def wait_for(self, **states: int) -> None:
         try:

@@ -4,13 +4,9 @@
 import { messageOf, RequestError } from "../errors.js";
 import { clip } from "../json.js";
 import { startTimer } from "../time.js";
+import * as sql from "./sql.js";
 
-export const TIMEOUT_MS = 10_000;
-
-/** The statistics of a queue are always outdated, and a plan without the intended index reads the whole backlog. */
-const USE_INDEXES = ["enable_seqscan", "enable_bitmapscan", "enable_sort", "enable_hashjoin", "jit"]
-  .map((name) => `SET LOCAL ${name} = off; `)
-  .join("");
+export const TIMEOUT_MS = sql.number("statement_ms");
 
 /** A client of node-postgres. */
 export interface DatabaseClient {
@@ -37,11 +33,6 @@ interface PooledClient extends DatabaseClient {
 
 /** A statement failed or timed out. It may have taken effect. */
 export class DatabaseError extends RequestError {}
-
-/** Quotes a string. The result does not depend on `standard_conforming_strings`. */
-export function literal(text: string | undefined): string {
-  return text === undefined ? "NULL" : `E'${text.replaceAll("\0", "").replace(/['\\]/g, "$&$&")}'`;
-}
 
 /** Without a listener, the loss of a connection would end the process. The next statement reports it. */
 const ignore = (): void => undefined;
@@ -83,11 +74,10 @@ export class Database {
     this.#held = undefined;
     try {
       client ??= await this.#connect(expired);
-      // The server must also give up, or statements that wait for a lock would accumulate there.
+      const timeout = Math.max(Math.round((deadline - performance.now()) * 0.9), 1);
       const settings =
-        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; " +
-        `SET LOCAL statement_timeout = ${Math.max(Math.round((deadline - performance.now()) * 0.9), 1)}; ` +
-        (timeoutMs <= TIMEOUT_MS ? USE_INDEXES : "");
+        sql.constant("settings").replace(":timeout", String(timeout)) +
+        (timeoutMs <= TIMEOUT_MS ? sql.constant("use_indexes") : "");
       const results = (await Promise.race([client.query(settings + statement), expired])) as { rows: T[] }[];
       if (this.#isOwner) this.#held = client;
       else {

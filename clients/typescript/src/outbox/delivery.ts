@@ -7,19 +7,13 @@ import { Waiter } from "../client/waiter.js";
 import { messageOf, RequestError } from "../errors.js";
 import { clip } from "../json.js";
 import type { Level } from "../worker/log.js";
+import * as sql from "./sql.js";
 import { type Cancelling, type Claimed, type Table, UNCANCELLED, UNKNOWN } from "./table.js";
 
-/** Half of the limit for the payloads of one request. Every valid document is smaller. */
-export const BATCH_BYTES_MAX = 2 * 1024 * 1024;
-const BATCH_BYTES_MIN = 16 * 1024;
-
-/**
- * By default, the cluster retains an ID for a day, or until 500,000 later tasks have been purged. A busy cluster can reach that
- * number within this time.
- */
-const DOUBT_MS = 5 * 60_000;
-/** Covers the time from a claim to its submission, and the drift between the database and the leader. */
-const MARGIN_MS = 60_000;
+export const BATCH_BYTES_MAX = sql.number("batch_max_bytes");
+const BATCH_BYTES_MIN = sql.number("batch_min_bytes");
+const DOUBT_MS = sql.number("doubt_ms");
+const MARGIN_MS = sql.number("doubt_margin_ms");
 
 const UNCONFIRMED = "an earlier submission was not confirmed";
 const PURGED = `${UNCONFIRMED}, and the cluster may have purged its task since then`;
@@ -80,6 +74,7 @@ export class Delivery {
   #bytesMax = BATCH_BYTES_MAX;
   /** The claims of the current rows that the cluster cannot have stored. */
   readonly #absent = new Map<string, string>();
+  #completed = new Set<string>();
 
   constructor(table: Table, connection: Connection, log: Log, hooks?: Hooks) {
     this.#table = table;
@@ -90,17 +85,23 @@ export class Delivery {
 
   /** Returns the number of rows that were pending, and the rejections by kind. Rejects with `RequestError`. */
   async deliver(ids: string[]): Promise<{ count: number; rejections: Map<string, Rejection> }> {
-    const rows = ids.length > 0 ? await this.#table.claim(ids, BATCH_BYTES_MAX) : [];
+    const rows = ids.length > 0 ? await this.#table.claim(ids) : [];
     const rejections = new Map<string, Rejection>();
     this.#absent.clear();
     for (const row of rows) this.#noteAbsent(row);
     try {
-      const tasks = await this.#tasks(rows);
-      if (tasks.length > 0) await this.#submit(tasks, rejections);
+      await this.#submit(await this.#tasks(rows), rejections);
     } finally {
       await this.#table.unclaim(Object.fromEntries(this.#absent));
     }
     return { count: rows.length, rejections };
+  }
+
+  /** Returns the kinds of the pending rows that have become sent or invalid since the previous call. */
+  takeCompleted(): Set<string> {
+    const completed = this.#completed;
+    this.#completed = new Set();
+    return completed;
   }
 
   /** Returns the states of finished and unknown tasks, and whether all others are unfinished. */
@@ -195,6 +196,11 @@ export class Delivery {
     if (doubt_ms === 0) this.#absent.set(id, claim);
   }
 
+  #noteCompleted(rows: Claimed[], ids: string[]): void {
+    const completed = new Set(ids);
+    for (const { id, kind } of rows) if (completed.has(id)) this.#completed.add(kind);
+  }
+
   /** Returns the submissions of the rows that need one, and marks the others. */
   async #tasks(rows: Claimed[]): Promise<Task[]> {
     const repeated = rows.filter(({ doubt_ms }) => doubt_ms !== 0);
@@ -219,6 +225,7 @@ export class Delivery {
       }
     }
     await this.#markInvalid(errors);
+    this.#noteCompleted(rows, [...finished, ...errors.map(([id]) => id)]);
     return tasks;
   }
 
@@ -236,7 +243,10 @@ export class Delivery {
     return { row, body: JSON.stringify({ ...task, id }) };
   }
 
-  async #submit(tasks: Task[], rejections: Map<string, Rejection>): Promise<void> {
+  async #submit(all: Task[], rejections: Map<string, Rejection>): Promise<void> {
+    // A row must not overtake one of its kind that an earlier request could not submit.
+    const tasks = all.filter(({ row }) => !rejections.has(row.kind));
+    if (tasks.length === 0) return;
     const size = tasks.reduce((sum, { body }) => sum + Buffer.byteLength(body), 0);
     const results = tasks.length === 1 || size <= this.#bytesMax ? await this.#send(tasks, size) : undefined;
     if (results) return this.#record(tasks, results, rejections);
@@ -287,6 +297,8 @@ export class Delivery {
     }
     await this.#table.markSent(sent);
     await this.#markInvalid(invalid);
+    const rows = tasks.map(({ row }) => row);
+    this.#noteCompleted(rows, [...Object.keys(sent), ...invalid.map(([id]) => id)]);
   }
 
   async #markInvalid(errors: [string, string][], isCancelling = false): Promise<void> {

@@ -1,7 +1,7 @@
 // Moves due rows to the cluster. One relay of a table holds a lease and polls. The others check the lease occasionally, and keep
 // no connection. The lease only limits the load and the repeated submissions: correctness does not depend on it.
 
-import { randomUUID } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Connection } from "../client/connection.js";
@@ -9,159 +9,170 @@ import type { Settings } from "../client/settings.js";
 import { RequestError } from "../errors.js";
 import { clip } from "../json.js";
 import { backoffMs } from "../time.js";
+import { Cancellations } from "./cancellation.js";
 import { DatabaseError } from "./database.js";
-import { BATCH_BYTES_MAX, Delivery, type Log, type Rejection } from "./delivery.js";
-import { type Cancelling, CHUNK_ROWS, KEEP_MS, type State, type Table } from "./table.js";
+import { Delivery, type Log, type Rejection } from "./delivery.js";
+import { checkOwner, ForeignError, isForeign, Ownership } from "./ownership.js";
+import { Progress } from "./progress.js";
+import { Selector } from "./selection.js";
+import { type Load, Session } from "./session.js";
+import * as sql from "./sql.js";
+import { CHUNK_ROWS, KEEP_MS, type Queue, type State, type Survey, type Table } from "./table.js";
 
-const LEASE_MS = 10_000;
-const RENEW_MS = 2000;
-const REQUEST_MS = 5000;
+const REPORT_MS = sql.number("report_ms");
+const STANDBY_MS_MIN = sql.number("standby_min_ms");
+const STANDBY_MS_MAX = sql.number("standby_max_ms");
 
-/** The pauses after a round without and with rows. */
-const IDLE_MS = 100;
-const BUSY_MS = 20;
-
-/** The interval of reports to the cluster, and of retries after an error or a full log. */
-const REPORT_MS = 1000;
-const DENIED_MS = 5000;
-const ARCHIVE_MS = 30_000;
-const LOG_MS = 60_000;
-
-/** Standby relays adapt their interval, so that together they check the lease about twice per second. */
-const CHECK_MS = 500;
-const STANDBY_MS_MIN = 1000;
-const STANDBY_MS_MAX = 30_000;
-
-const ROUND_ROWS = 1000;
-const ROUND_KINDS = 50;
-
-/** Rows are submitted this early, unless they would take the room of rows that are due. */
-const AHEAD_MS = 60_000;
-
-/** A submission of a relay that has died can arrive for this long. */
-const IN_FLIGHT_MS = 15_000;
+const NO_GRANT = { message: "permission denied: the relay's token needs a submit grant", isDenied: true };
 
 /** Another relay holds the lease. */
 class Standby extends Error {}
 
-/** The state of a kind that has ready rows. */
-interface Queue {
-  /** The earliest time of the next turn. */
-  turnAt: number;
-  /** For each priority, the lane that was served last. */
-  lanes: Map<number, string>;
-  rejection?: Rejection | undefined;
-}
-
-interface RelayResponse {
-  backlog?: Record<string, number>;
-  retained_ms?: number;
-}
-
 export class Relay {
   readonly #table: Table;
-  readonly #connection: Connection;
+  readonly #session: Session;
+  readonly #ownership: Ownership;
+  readonly #progress: Progress;
+  readonly #selector: Selector;
   readonly #delivery: Delivery;
-  readonly #window: number;
-  readonly #name: string;
+  readonly #cancellations: Cancellations;
   readonly #holder: string;
   readonly #write: Log;
-  #session = randomUUID().replaceAll("-", "");
-  #seq = 0;
   #isActive = false;
-  /** The number of consecutive steps that could not reach the cluster. */
-  #isolatedSteps = 0;
   #hasConnected = false;
-  /** The cancelling rows for which the cluster named no task, each with the reason if it may have one. */
-  #missing = new Map<string, string | null>();
-  #cancelAt = 0;
-  #pruneAt = 0;
+  /** An isolated relay leaves the table alone until it has reached the cluster. */
+  #isIsolated = true;
   #renewAt = 0;
-  #reportAt = 0;
-  #countAt = 0;
-  /** The time until which each kind is not submitted early. */
-  readonly #crowded = new Map<string, number>();
+  #pruneAt = 0;
   #checks: number | undefined;
+  /** The number of steps that have failed since the last complete round. */
+  #failures = 0;
   #standbyMs = STANDBY_MS_MIN;
-  readonly #report = { lag_ms: 0, invalid: 0 };
   #error: string | undefined;
-  readonly #queues = new Map<string, Queue>();
+  /** The kinds that the cluster has rejected, each with the time of its next turn. */
+  readonly #paused = new Map<string, Rejection & { turnAt: number }>();
   readonly #logged = new Map<string, number>();
 
-  constructor(table: Table, settings: Settings, window: number, name: string, log: Log) {
+  constructor(table: Table, settings: Settings, window: number, name: string, isDev: boolean, log: Log) {
+    const connection = new Connection({ ...settings, requestTimeoutMs: sql.number("request_ms") });
+    const check = (): Promise<void> => this.#holdLease();
+    const warn = (message: string): void => this.#log("warning", message);
     this.#table = table;
-    this.#connection = new Connection({ ...settings, requestTimeoutMs: REQUEST_MS });
-    this.#delivery = new Delivery(table, this.#connection, log, {
-      check: () => this.#holdLease(),
-      isGranted: async (kind) => (await this.#sync([kind]))?.has(kind) ?? false,
-      retainedMs: async () => (await this.#exchange([]))?.retained_ms ?? 0,
+    this.#session = new Session(connection, name, () => ({
+      relay: this.#progress.report(),
+      problems: this.#problems(),
+    }));
+    this.#ownership = new Ownership(table, isDev, warn);
+    this.#progress = new Progress(table);
+    this.#selector = new Selector(table, window);
+    this.#delivery = new Delivery(table, connection, log, {
+      check,
+      isGranted: (kind) => this.#session.isGranted(kind),
+      retainedMs: () => this.#session.retainedMs(),
     });
-    this.#window = window;
-    this.#name = name;
-    this.#holder = `${name}-${this.#session.slice(0, 8)}`;
+    this.#cancellations = new Cancellations(table, connection, this.#delivery, { check, warn });
+    this.#holder = `${name}-${randomBytes(4).toString("hex")}`;
     this.#write = log;
   }
 
   async run(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) await sleep(await this.#step(), undefined, { signal }).catch(() => undefined);
     if (this.#isActive) await this.#release();
-    await this.#leave();
+    await this.#session.leave();
   }
 
   /** Returns the pause before the next step. */
   async #step(): Promise<number> {
     let pauseMs: number;
     try {
-      if (this.#isolatedSteps > 0) await this.#sync([]);
-      this.#isolatedSteps = 0;
+      if (this.#isIsolated) await this.#session.identify();
+      this.#isIsolated = false;
+      const survey = await this.#survey();
+      // After an error, only a complete round shows that the table can be used again.
+      this.#progress.isReadable ||= this.#error === undefined;
       await this.#holdLease();
-      pauseMs = await this.#round();
-      if (this.#error) this.#write("info", "the outbox relay has recovered");
-      this.#error = undefined;
+      pauseMs = await this.#round(survey);
     } catch (error) {
-      if (error instanceof Standby) {
-        this.#isActive = false;
-        this.#error = undefined;
-        this.#table.database.disconnect();
-        await this.#leave();
-        return this.#standbyMs * (0.5 + Math.random());
-      }
-      if (!(error instanceof RequestError)) throw error;
-      this.#error = error.message;
-      this.#log("warning", `the outbox relay will retry: ${error.message}`);
-      if (error instanceof DatabaseError) {
-        this.#renewAt = 0;
-        // A standby relay leaves the report to the holder, or a whole fleet would register.
-        if (this.#isActive || !this.#hasConnected) await this.#sync([]).catch(() => undefined);
-        return (this.#isActive ? REPORT_MS : this.#standbyMs) * (1 + Math.random());
-      }
-      // Another relay may be able to reach the cluster.
-      if (this.#isActive) await this.#release();
-      this.#isActive = false;
-      this.#table.database.disconnect();
-      // During an outage, every relay of a fleet becomes isolated in turn.
-      return backoffMs(++this.#isolatedSteps, REPORT_MS, 2 * REPORT_MS);
+      if (error instanceof RequestError) return this.#fail(error);
+      if (!(error instanceof Standby)) throw error;
+      this.#error = undefined;
+      this.#progress.reset();
+      this.#standBy();
+      await this.#session.leave();
+      return this.#standbyMs * (0.5 + Math.random());
     }
+    if (this.#error) {
+      this.#write("info", "the outbox relay has recovered");
+      this.#session.reportAt = 0;
+    }
+    this.#error = undefined;
+    this.#progress.isReadable = true;
+    this.#failures = 0;
     // Another relay may have the missing grant.
-    if ([...this.#queues.values()].some(({ rejection }) => rejection?.isDenied)) await this.#release();
+    if (this.#isDenied()) await this.#release();
     return pauseMs;
+  }
+
+  /** Returns the pause before the next step. */
+  async #fail(error: RequestError): Promise<number> {
+    const isStopped = error instanceof ForeignError;
+    const hasFailed = error instanceof DatabaseError;
+    this.#error = error.message;
+    this.#log("warning", `the outbox relay ${isStopped ? "has stopped" : "will retry"}: ${this.#error}`);
+    if (isStopped || hasFailed) {
+      this.#progress.isReadable = false;
+      // A standby relay leaves the report to the holder, or a whole fleet would register.
+      if (isStopped || this.#isActive || !this.#hasConnected)
+        await this.#session.sync([]).catch(() => undefined);
+    }
+    if (hasFailed) {
+      this.#renewAt = 0;
+      return (this.#isActive ? REPORT_MS : this.#standbyMs) * (1 + Math.random());
+    }
+    // Another relay may be able to reach the right cluster.
+    if (this.#isActive) await this.#release();
+    this.#standBy();
+    if (isStopped) {
+      this.#progress.reset();
+      return backoffMs(++this.#failures, REPORT_MS, sql.number("foreign_ms"));
+    }
+    this.#isIsolated = true;
+    // During an outage, every relay of a fleet becomes isolated in turn.
+    return backoffMs(++this.#failures, REPORT_MS, 2 * REPORT_MS);
+  }
+
+  #standBy(): void {
+    this.#isActive = false;
+    this.#table.database.disconnect();
+  }
+
+  /** Reads the state of the table, and checks its owner. */
+  async #survey(): Promise<Survey> {
+    const survey = await this.#ownership.establish(await this.#table.survey(), this.#session.cluster);
+    this.#progress.id = survey.outbox_id ?? this.#progress.id;
+    if (isForeign(survey, this.#session.cluster)) {
+      // The cluster may have been restored, which changes its ID.
+      await this.#session.identify();
+      checkOwner(this.#table, survey, this.#session.cluster);
+    }
+    return survey;
   }
 
   async #holdLease(): Promise<void> {
     const now = performance.now();
     if (now < this.#renewAt) return;
-    const { holder, checks } = await this.#table.lease(this.#holder, LEASE_MS, this.#problems()[0]);
+    const { holder, checks } = await this.#table.lease(this.#holder, this.#problems()[0]);
     this.#hasConnected = true;
     if (holder !== this.#holder) {
       const others = checks - (this.#checks ?? checks);
-      this.#standbyMs = Math.min(Math.max(others * CHECK_MS, STANDBY_MS_MIN), STANDBY_MS_MAX);
+      this.#standbyMs = Math.min(Math.max(others * sql.number("check_ms"), STANDBY_MS_MIN), STANDBY_MS_MAX);
       this.#checks = checks;
       throw new Standby();
     }
-    if (!this.#isActive) this.#log("info", `relaying the outbox in ${this.#table.database.name}`);
+    if (!this.#isActive) this.#log("info", `relaying the outbox in ${this.#table.name}`);
     this.#isActive = true;
     this.#checks = undefined;
-    this.#renewAt = now + RENEW_MS;
+    this.#renewAt = now + sql.number("renew_ms");
   }
 
   async #release(): Promise<void> {
@@ -169,59 +180,62 @@ export class Relay {
     await this.#table.release(this.#holder, this.#problems()[0]).catch(() => undefined);
   }
 
-  async #round(): Promise<number> {
-    const [table, now] = [this.#table, performance.now()];
-    const ages = await table.ages();
-    for (const [kind, until] of this.#crowded) if (until <= now) this.#crowded.delete(kind);
-    const isDue = ages.scheduled !== null && ages.scheduled >= -AHEAD_MS;
-    const promoted = isDue ? await table.promote(AHEAD_MS, [...this.#crowded.keys()]) : 0;
-    const ready = promoted > 0 || ages.ready !== null ? await table.queues() : new Map<string, number[]>();
-    this.#report.lag_ms = Math.round(Math.max(ages.ready ?? 0, ages.scheduled ?? 0, 0));
-    if (now >= this.#countAt) {
-      this.#report.invalid = await table.countInvalid();
-      this.#countAt = now + 5 * REPORT_MS;
-    }
-    for (const kind of this.#queues.keys()) if (!ready.has(kind)) this.#queues.delete(kind);
-    for (const kind of ready.keys())
-      this.#queues.set(kind, this.#queues.get(kind) ?? { turnAt: 0, lanes: new Map() });
-    const due = [...this.#queues]
-      .filter(([, { turnAt }]) => turnAt <= now)
-      .sort(([, a], [, b]) => a.turnAt - b.turnAt);
-    const turns = due.slice(0, ROUND_KINDS);
-    const kinds = turns.map(([kind]) => kind);
-    const backlogs =
-      kinds.length > 0 || now >= this.#reportAt
-        ? ((await this.#sync(kinds)) ?? (await this.#backlogsOfOldCluster(kinds)))
-        : undefined;
-    const ids: string[] = [];
-    let hasMore = due.length > turns.length;
-    for (const [kind, queue] of turns) {
-      queue.turnAt = now;
-      queue.rejection = undefined;
-      const backlog = backlogs?.get(kind);
-      if (backlog === undefined) {
-        this.#pause(kind, {
-          message: "permission denied: the relay's token needs a submit grant",
-          isDenied: true,
-        });
-        continue;
-      }
-      const [room, share] = [this.#window - backlog, Math.floor(ROUND_ROWS / turns.length)];
-      const limits = { count: Math.min(room, share), bytes: BATCH_BYTES_MAX / turns.length };
-      const [picked, isCut] = await this.#pick(kind, ready.get(kind) ?? [], queue.lanes, limits);
-      ids.push(...picked);
-      hasMore ||= isCut && room > share;
-      if (picked.length + backlog > this.#window / 2) this.#crowded.set(kind, now + AHEAD_MS);
-    }
-    const { count, rejections } = await this.#delivery.deliver(ids);
-    for (const [kind, rejection] of rejections) this.#pause(kind, rejection);
-    if (ages.cancelling !== null && now >= this.#cancelAt) await this.#forwardCancellations();
+  async #round(survey: Survey): Promise<number> {
+    await this.#progress.observe(survey);
+    const scheduledMs = survey.scheduled ?? -Infinity;
+    const promoted = scheduledMs >= 0 ? await this.#table.promote() : 0;
+    const isNear = scheduledMs >= -sql.number("ahead_ms");
+    const queues = isNear || survey.ready !== null ? await this.#table.queues() : [];
+    const loads = await this.#loads(new Set(queues.map(({ kind }) => kind)));
+    if (performance.now() >= this.#session.reportAt) await this.#session.sync([]);
+    checkOwner(this.#table, survey, this.#session.cluster);
+    const { count, hasMore } = await this.#submit(survey, queues, loads);
+    if (survey.cancelling !== null) await this.#cancellations.forward();
     for (const state of ["sent", "cancelled"] as const) {
-      // The margin collects rows for a minute.
-      if ((ages[state] ?? 0) > KEEP_MS + 60_000 && now >= this.#pruneAt) await this.#prune(state);
+      if ((survey[state] ?? 0) > KEEP_MS + sql.number("prune_ms") && performance.now() >= this.#pruneAt)
+        await this.#prune(state);
     }
     if (promoted >= CHUNK_ROWS / 2 || (hasMore && count > 0)) return 0;
-    return count > 0 ? BUSY_MS : IDLE_MS;
+    return sql.number(count > 0 || hasMore ? "busy_ms" : "idle_ms");
+  }
+
+  /** Returns the loads of the kinds that may be submitted now. */
+  async #loads(kinds: Set<string>): Promise<Map<string, Load>> {
+    const now = performance.now();
+    const turns = [...kinds].filter((kind) => (this.#paused.get(kind)?.turnAt ?? 0) <= now).sort();
+    const known = await this.#session.loads(turns);
+    for (const [kind, { turnAt }] of this.#paused)
+      if (!kinds.has(kind) || turnAt <= now) this.#paused.delete(kind);
+    const loads = new Map<string, Load>();
+    for (const kind of turns) {
+      const load = known.get(kind);
+      if (load) loads.set(kind, load);
+      else this.#pause(kind, NO_GRANT);
+    }
+    return loads;
+  }
+
+  /** Returns the number of rows that were tried, and whether more have room. */
+  async #submit(
+    survey: Survey,
+    queues: Queue[],
+    loads: Map<string, Load>,
+  ): Promise<{ count: number; hasMore: boolean }> {
+    let isFinal = true;
+    try {
+      const { ids, hasMore } = await this.#selector.choose(queues, loads);
+      const { count, rejections } = await this.#delivery.deliver(ids);
+      for (const [kind, rejection] of rejections) this.#pause(kind, rejection);
+      isFinal = this.#isDenied();
+      return { count, hasMore };
+    } finally {
+      const due = queues.flatMap(({ kind, is_due }) => (is_due ? kind : []));
+      const reasons = this.#rejections();
+      for (const [kind, load] of loads)
+        if (this.#selector.room(load) === 0) reasons.set(kind, `the window of kind ${kind} is full`);
+      const completed = this.#delivery.takeCompleted();
+      await this.#progress.record(survey, { due, completed, reasons, isFinal });
+    }
   }
 
   async #prune(state: State): Promise<void> {
@@ -234,148 +248,27 @@ export class Relay {
       rows.map(({ id }) => id),
       kept,
     );
-    if (!isComplete) this.#pruneAt = performance.now() + ARCHIVE_MS;
-  }
-
-  /** Returns the next rows of a kind, and whether it may have more. */
-  async #pick(
-    kind: string,
-    priorities: number[],
-    lanes: Queue["lanes"],
-    { count, bytes }: { count: number; bytes: number },
-  ): Promise<[string[], boolean]> {
-    const ids: string[] = [];
-    for (const priority of priorities) {
-      if (ids.length >= count) break;
-      const rows = await this.#table.pick(kind, priority, lanes.get(priority) ?? "", count - ids.length);
-      for (const row of rows) {
-        ids.push(row.id);
-        lanes.set(priority, row.lane);
-        if ((bytes -= row.bytes) <= 0) return [ids, true];
-      }
-      // Lower priorities wait while a lane has more rows.
-      if (rows.some((row) => row.fills_quota)) return [ids, true];
-    }
-    return [ids, ids.length >= count];
+    if (!isComplete) this.#pruneAt = performance.now() + sql.number("archive_ms");
   }
 
   #pause(kind: string, rejection: Rejection): void {
-    const turnAt = performance.now() + (rejection.isDenied ? DENIED_MS : REPORT_MS);
-    Object.assign(this.#queues.get(kind) ?? {}, { rejection, turnAt });
-    this.#log("warning", `the outbox cannot submit ${kind}: ${rejection.message}`);
+    const turnAt = performance.now() + (rejection.isDenied ? sql.number("denied_ms") : REPORT_MS);
+    this.#paused.set(kind, { ...rejection, turnAt });
+    this.#log("warning", describe(kind, rejection));
   }
 
-  async #forwardCancellations(): Promise<void> {
-    const rows = await this.#table.cancelling();
-    const [states, isComplete] = await this.#delivery.outcomes(rows.map(({ id, task_id }) => task_id ?? id));
-    const isUnknown = (id: string): boolean => (states.has(id) ? states.get(id) === "unknown" : !isComplete);
-    await this.#recover(rows.filter(({ id, task_id }) => !task_id && isUnknown(id)));
-    const tasks: Record<string, string> = {};
-    const missing: Cancelling[] = [];
-    const start = performance.now();
-    for (const row of rows.sort((a, b) => Number(!a.task_id) - Number(!b.task_id))) {
-      const { id, task_id, age_ms } = row;
-      const task = task_id ?? id;
-      if (!states.has(task)) {
-        await this.#holdLease();
-        try {
-          await this.#connection.send({ method: "POST", path: `/v1/tasks/${task}/cancel`, body: "{}" });
-        } catch (error) {
-          const { status = 0, message } = error as RequestError;
-          if (![403, 404, 409, 504].includes(status)) throw error;
-          if (status === 403) {
-            this.#log("warning", `the outbox cannot cancel a task: ${message}`);
-            this.#cancelAt = performance.now() + DENIED_MS;
-            continue;
-          }
-          if (status === 504 || (status === 404 && !isComplete)) {
-            // Only the archive can tell whether the task has existed.
-            this.#cancelAt = performance.now() + ARCHIVE_MS;
-            if (performance.now() > start + REQUEST_MS) break;
-            continue;
-          }
-        }
-      }
-      if (task_id || states.get(task) !== "unknown") tasks[id] = task;
-      else if (age_ms > IN_FLIGHT_MS && this.#missing.has(id)) missing.push(row);
-    }
-    await this.#table.markCancelled(tasks);
-    await this.#delivery.settle(missing, this.#missing);
+  #isDenied(): boolean {
+    return [...this.#paused.values()].some(({ isDenied }) => isDenied);
   }
 
-  /** Checks whether rows were merged: immediately, and again when no submission can arrive any more. */
-  async #recover(rows: Cancelling[]): Promise<void> {
-    const [missing, kinds] = [new Map<string, string | null>(), new Map<string, string[]>()];
-    for (const { id, kind, age_ms } of rows) {
-      const reason = this.#missing.get(id);
-      if (age_ms <= IN_FLIGHT_MS && reason !== undefined) missing.set(id, reason);
-      else if (!kinds.get(kind)?.push(id)) kinds.set(kind, [id]);
-    }
-    this.#missing = missing;
-    for (const [kind, ids] of kinds) {
-      try {
-        for (const [id, reason] of await this.#delivery.recover(kind, ids)) missing.set(id, reason);
-      } catch (error) {
-        const { status, message } = error as RequestError;
-        if (status !== 403) throw error;
-        this.#log("warning", `the outbox cannot cancel a task: ${message}`);
-        this.#cancelAt = performance.now() + DENIED_MS;
-      }
-    }
-  }
-
-  /** Reports to the cluster. Returns the backlog of the permitted `kinds`, if the cluster provides it. */
-  async #sync(kinds: string[]): Promise<Map<string, number> | undefined> {
-    const response = await this.#exchange(kinds);
-    return response?.backlog && new Map(Object.entries(response.backlog));
-  }
-
-  #exchange(kinds: string[]): Promise<RelayResponse | undefined> {
-    this.#reportAt = performance.now() + REPORT_MS;
-    // Release 0.3 rejects a session without a work grant.
-    return this.#connection.call<RelayResponse>(this.#syncRequest(kinds, false)).catch(ignoring(400, 403));
-  }
-
-  async #backlogsOfOldCluster(kinds: string[]): Promise<Map<string, number>> {
-    const backlogs = new Map(kinds.map((kind) => [kind, 0]));
-    if (kinds.length === 0) return backlogs;
-    const views = await this.#connection
-      .call<{ kinds?: { kind: string; queued: number; deferred: number }[] }>({
-        method: "GET",
-        path: "/v1/workers",
-      })
-      .catch(ignoring(403));
-    for (const { kind, queued, deferred } of views?.kinds ?? []) backlogs.set(kind, queued + deferred);
-    return backlogs;
-  }
-
-  #syncRequest(kinds: string[], leaving: boolean): { method: "POST"; path: string; body: string } {
-    const relay = { ...this.#report, outbox: clip(this.#table.database.name, 128), kinds };
-    const problems = leaving ? [] : this.#problems();
-    const body = JSON.stringify({
-      seq: ++this.#seq,
-      name: this.#name,
-      kinds: [],
-      slots: 0,
-      leaving,
-      problems,
-      relay,
-    });
-    return { method: "POST", path: `/v1/workers/${this.#session}/sync`, body };
-  }
-
-  async #leave(): Promise<void> {
-    if (this.#seq === 0) return;
-    await this.#connection.send(this.#syncRequest([], true), 1000).catch(() => undefined);
-    this.#session = randomUUID().replaceAll("-", "");
-    this.#seq = 0;
+  #rejections(): Map<string, string> {
+    const paused = [...this.#paused].sort(([a], [b]) => (a < b ? -1 : 1));
+    return new Map(paused.map(([kind, rejection]) => [kind, describe(kind, rejection)]));
   }
 
   #problems(): string[] {
-    const problems = [...this.#queues].flatMap(([kind, { rejection }]) =>
-      rejection ? `the outbox cannot submit ${kind}: ${rejection.message}` : [],
-    );
-    return [this.#error ?? [], problems.slice(0, 7)].flat().map((problem) => clip(problem, 512));
+    const problems = [this.#error ?? [], [...this.#rejections().values()].slice(0, 7)];
+    return problems.flat().map((problem) => clip(problem, 512));
   }
 
   /** Logs a message, unless a similar one was logged recently. */
@@ -383,14 +276,11 @@ export class Relay {
     const [now, key] = [performance.now(), message.replace(/\P{L}/gu, "")];
     for (const [other, until] of this.#logged) if (until <= now) this.#logged.delete(other);
     if (this.#logged.has(key)) return;
-    this.#logged.set(key, now + LOG_MS);
+    this.#logged.set(key, now + sql.number("log_ms"));
     this.#write(level, message);
   }
 }
 
-function ignoring(...statuses: number[]): (error: RequestError) => undefined {
-  return (error) => {
-    if (!statuses.includes(error.status ?? 0)) throw error;
-    return undefined;
-  };
+function describe(kind: string, { message }: Rejection): string {
+  return `the outbox cannot submit ${kind}: ${message}`;
 }

@@ -8,16 +8,18 @@ import type { Settings } from "../client/settings.js";
 import { RequestError } from "../errors.js";
 import type { TaskResult } from "../protocol.js";
 import { backoffMs } from "../time.js";
+import { TIMEOUT_MS } from "./database.js";
 import { Delivery } from "./delivery.js";
+import { checkOwner } from "./ownership.js";
+import { clusterOf } from "./session.js";
+import * as sql from "./sql.js";
 import { type Found, isOutcomeUnknown, isPending, type Table } from "./table.js";
 
 const TASK_PATH = /^\/v1\/(?:tasks|runs)\/([0-9a-f]{32})(\/cancel|\/(?:signals|messages|published)\/.+)?$/;
 
-/** The time for which the cluster is tried before the table is consulted. */
-const QUICK_MS = 1000;
-
-const POLL_MS_MIN = 30;
-const POLL_MS_MAX = 2000;
+const QUICK_MS = sql.number("quick_ms");
+const POLL_MS_MIN = sql.number("poll_min_ms");
+const POLL_MS_MAX = sql.number("poll_max_ms");
 
 interface Waited {
   tasks: TaskResult[];
@@ -28,6 +30,7 @@ export class Router {
   readonly #table: Table;
   readonly #cluster: Connection;
   readonly #timeoutMs: number;
+  #clusterId: string | undefined;
 
   constructor(table: Table, settings: Settings) {
     this.#table = table;
@@ -72,13 +75,16 @@ export class Router {
       if (level !== "info") console.warn(message);
     });
     for (let failures = 1; ; failures++) {
-      const { message, isDenied } = await delivery.deliver([id]).then(
-        ({ rejections }) => [...rejections.values()][0] ?? { message: "its row is locked", isDenied: false },
-        (error: unknown) => {
-          if (!(error instanceof RequestError && isTransient(error))) throw error;
-          return { message: error.message, isDenied: false };
-        },
-      );
+      const { message, isDenied } = await this.#checkOwner()
+        .then(() => delivery.deliver([id]))
+        .then(
+          ({ rejections }) =>
+            [...rejections.values()][0] ?? { message: "its row is locked", isDenied: false },
+          (error: unknown) => {
+            if (!(error instanceof RequestError && isTransient(error))) throw error;
+            return { message: error.message, isDenied: false };
+          },
+        );
       const [row] = await this.#find([id], true);
       if (row && !isPending(row)) return row;
       const pauseMs = backoffMs(failures, POLL_MS_MIN, QUICK_MS);
@@ -88,6 +94,13 @@ export class Router {
       }
       await sleep(pauseMs);
     }
+  }
+
+  async #checkOwner(): Promise<void> {
+    const survey = await this.#table.survey();
+    if (survey.cluster === null || survey.cluster === this.#clusterId) return;
+    this.#clusterId = await clusterOf(this.#cluster);
+    checkOwner(this.#table, survey, this.#clusterId);
   }
 
   async #wait(request: Request): Promise<Waited> {
@@ -138,8 +151,9 @@ export class Router {
   async #find(ids: string[], isRequired: boolean, signal?: AbortSignal): Promise<Found[]> {
     const deadline = performance.now() + this.#timeoutMs;
     for (;;) {
+      const timeoutMs = Math.min(Math.max(deadline - performance.now(), QUICK_MS), TIMEOUT_MS);
       try {
-        return await this.#table.find(ids);
+        return await this.#table.find(ids, timeoutMs);
       } catch (error) {
         if (!isRequired) return [];
         if (performance.now() >= deadline) throw error;

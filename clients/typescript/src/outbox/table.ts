@@ -1,55 +1,49 @@
-// The statements that move rows between their states.
+// Runs the statements that move rows between their states.
 //
 //   scheduled --> ready --> sent <--- cancelling    A row has `attempted_at` if the cluster may have received it.
 //       |          | `----> invalid     ^   |       Only a relay can complete the cancellation of such a row.
 //       `----------+--------------------'   v       If it cannot determine the outcome, the row becomes invalid.
 //                  `--------------------> cancelled
 //
-// Only ready rows are indexed by lane, so future rows add nothing to the cost of choosing the next ones.
+// A scheduled row becomes ready when it is due, unless it has been submitted early.
 
-import { createHash } from "node:crypto";
-
-import type { TaskDocument } from "../protocol.js";
-import { type Database, type DatabaseClient, literal } from "./database.js";
-import { SCHEMA } from "./schema.js";
+import type { Database } from "./database.js";
+import * as sql from "./sql.js";
 
 export const STATES = ["scheduled", "ready", "sent", "cancelling", "cancelled", "invalid"] as const;
 export type State = (typeof STATES)[number];
 
-/** The number of rows that one statement promotes or deletes. */
-export const CHUNK_ROWS = 1000;
+export const CHUNK_ROWS = sql.number("chunk_rows");
+export const KEEP_MS = sql.number("keep_ms");
 
-export const KEEP_MS = 24 * 3_600_000;
-const SWEEP_ROWS = 5000;
-const SCAN_MS = 600_000;
+export const UNKNOWN = sql.constant("unknown");
+export const UNCANCELLED = sql.constant("uncancelled");
 
-const NOW = "statement_timestamp()";
-const EPOCH = "timestamptz 'epoch'";
-const MS = "interval '1 millisecond'";
-/** Matches the index `taskd_outbox_states`. */
-const TIME = "coalesce(done_at, due_at)";
-/** `state || ''` leaves the primary key as the only usable index. */
-const STATE = "state || ''";
-const IS_PENDING = `${STATE} IN ('scheduled', 'ready')`;
-const IS_EXPIRED = `${TIME} <= ${NOW} - ${KEEP_MS} * ${MS}`;
-const SKIP_LOCKED = "FOR UPDATE OF taskd_outbox SKIP LOCKED";
+/** The owner, and the age of the oldest row in each state, in milliseconds. A future row's age is negative. */
+export interface Survey extends Record<Exclude<State, "invalid">, number | null> {
+  now_ms: number;
+  latest_sent: number | null;
+  latest_invalid: number | null;
+  cluster: string | null;
+  token: string | null;
+  stalls: string | null;
+  outbox_id: string | null;
+  was_served: boolean;
+  may_insert: boolean;
+}
 
-const CANCEL = `UPDATE taskd_outbox
-  SET state = CASE WHEN attempted_at IS NULL THEN 'cancelled' ELSE 'cancelling' END, done_at = ${NOW}`;
+export interface Queue {
+  kind: string;
+  priority: number;
+  is_due: boolean;
+}
 
-// In both SDKs, these start the errors of rows whose tasks may run.
-export const UNKNOWN = "the outcome is unknown";
-export const UNCANCELLED = "the outcome of the cancellation is unknown";
-const IS_UNKNOWN = `starts_with(error, '${UNKNOWN}')`;
-const IS_UNCANCELLED = `starts_with(error, '${UNCANCELLED}')`;
-/** A cancelled row is never submitted again, and a row that the cluster may have received keeps that time. */
-const RESEND = `UPDATE taskd_outbox SET task_id = NULL, error = NULL,
-  state = CASE WHEN ${IS_UNCANCELLED} THEN 'cancelling' ELSE 'scheduled' END,
-  done_at = CASE WHEN ${IS_UNCANCELLED} THEN ${NOW} END,
-  attempted_at = CASE WHEN state = 'sent' OR ${IS_UNKNOWN} OR ${IS_UNCANCELLED} THEN attempted_at END`;
-
-/** The age of the oldest row in each state, in milliseconds. It is negative for a future row. */
-export type Ages = Record<State, number | null>;
+export interface Oldest {
+  id: string;
+  kind: string;
+  bytes: number;
+  fits: boolean;
+}
 
 export interface Found {
   id: string;
@@ -88,281 +82,198 @@ export interface Claimed {
 
 type Values = Record<string, string | null>;
 
-/** Inserts a row on the application's connection. A delay counts from the database's time. */
-export async function insert(client: DatabaseClient, id: string, task: TaskDocument): Promise<void> {
-  const { kind, priority = 0, fair, at, delay } = task;
-  await client.query(
-    `INSERT INTO taskd_outbox (id, kind, priority, lane, state, due_at, document)
-     VALUES ($1, $2, $3, $4, $5, greatest(${NOW} + $6::float8 * ${MS}, ${EPOCH} + $7::float8 * ${MS}), $8)`,
-    [
-      id,
-      kind,
-      priority,
-      // Unlike the key, its hash always fits into the index.
-      fair ? createHash("sha256").update(fair).digest("hex").slice(0, 16) : "",
-      at || delay ? "scheduled" : "ready",
-      delay ? parseInt(delay) : 0,
-      at ? Date.parse(at) : 0,
-      JSON.stringify(task),
-    ],
-  );
-}
-
 /** All methods reject with `DatabaseError`. */
 export class Table {
-  constructor(readonly database: Database) {}
+  constructor(
+    readonly database: Database,
+    readonly statements: sql.Statements,
+  ) {}
 
-  /** Concurrent calls take turns. `CREATE INDEX IF NOT EXISTS` would wait for the application's transactions. */
-  async create(): Promise<void> {
-    await this.database.run(`SELECT pg_advisory_xact_lock(hashtext('taskd_outbox'));
-      DO $create$ BEGIN IF to_regclass('taskd_outbox') IS NULL THEN ${SCHEMA} END IF; END $create$`);
+  /** The address of the database and the schema. The address is known after the first statement. */
+  get name(): string {
+    const { schema } = this.statements;
+    return schema ? `${this.database.name}/${schema}` : this.database.name;
   }
 
-  find(ids: string[]): Promise<Found[]> {
-    return this.database.run(
-      `SELECT id, state, task_id, error, ${msSince("due_at")} AS late_ms ${select(ids)}`,
-    );
+  /** The statement for the application's connection. It takes a batch of rows, and returns `inserted` for each. */
+  get insertion(): string {
+    return this.statements.text("insert_returning").replace(":rows", () => "$1");
+  }
+
+  async create(): Promise<void> {
+    await this.#run("create");
+  }
+
+  find(ids: string[], timeoutMs?: number): Promise<Found[]> {
+    return this.#run("find", { rows: keys(ids) }, timeoutMs);
+  }
+
+  survey(): Promise<Survey> {
+    return this.#one("survey");
+  }
+
+  /** Records the owner, unless the table has one. */
+  async own(cluster: string, token: string): Promise<void> {
+    await this.#run("own", { cluster, token });
+  }
+
+  /** Replaces the owner. The table keeps its `token`, if it has one. */
+  async adopt(cluster: string, token: string): Promise<void> {
+    await this.#run("adopt", { cluster, token });
+  }
+
+  async recordStalls(stalls: Map<string, number>): Promise<void> {
+    await this.#run("record_stalls", { stalls: json(stalls) });
   }
 
   /** Takes or renews the lease if possible. `checks` counts the failures of all relays. */
-  lease(holder: string, durationMs: number, problem?: string): Promise<{ holder: string; checks: number }> {
-    // An expiry beyond the lease's duration means that the database's clock was set back.
-    const isFree = `(lease.holder = excluded.holder OR
-      lease.expires_at NOT BETWEEN ${NOW} AND ${NOW} + ${2 * durationMs} * ${MS})`;
-    const taken = ["holder", "expires_at", "problem"].map(
-      (name) => `${name} = CASE WHEN ${isFree} THEN excluded.${name} ELSE lease.${name} END`,
-    );
-    return this.#one(`INSERT INTO taskd_outbox_lease AS lease
-      VALUES (1, ${literal(holder)}, ${NOW} + ${durationMs} * ${MS}, 0, ${literal(problem)})
-      ON CONFLICT (id) DO UPDATE SET ${taken.join()}, checks = lease.checks + CASE WHEN ${isFree} THEN 0 ELSE 1 END
-      RETURNING holder, checks::float8`);
+  lease(holder: string, problem?: string): Promise<{ holder: string; checks: number }> {
+    return this.#one("take_lease", { holder, problem });
   }
 
   async release(holder: string, problem?: string): Promise<void> {
-    await this.database.run(`UPDATE taskd_outbox_lease
-      SET expires_at = ${NOW} - ${MS}, problem = ${literal(problem)} WHERE holder = ${literal(holder)}`);
+    await this.#run("release_lease", { holder, problem });
   }
 
   holder(): Promise<{ holder: string; problem: string | null; expired_ms: number } | undefined> {
-    return this.#one(
-      `SELECT holder, problem, ${msSince("expires_at")} AS expired_ms FROM taskd_outbox_lease`,
-    );
+    return this.#one("holder");
   }
 
-  ages(): Promise<Ages> {
-    const oldest = (state: State): string =>
-      `(SELECT ${msSince(TIME)} FROM taskd_outbox WHERE state = '${state}' ORDER BY ${TIME} LIMIT 1) AS ${state}`;
-    return this.#one(`SELECT ${STATES.map(oldest).join()}`);
-  }
-
-  /** Makes scheduled rows ready, and returns their number. Rows of `crowded` kinds must be due. */
-  async promote(aheadMs: number, crowded: string[]): Promise<number> {
-    const horizon = `${NOW} + CASE WHEN kind IN (SELECT key FROM ${given(keys(crowded))}) THEN 0 ELSE ${aheadMs} END * ${MS}`;
-    // Each kind and priority gets an equal share, so that none waits for the backlog of another.
-    const rows = await this.database.run(`${withQueues("scheduled", "kind, priority, due_at")}, due AS (
-        SELECT kind, priority, ${horizon} AS horizon, ${CHUNK_ROWS - 1} / count(*) OVER () + 1 AS quota
-        FROM queues WHERE due_at <= ${horizon}
-      )
-      UPDATE taskd_outbox SET state = 'ready' WHERE id = ANY (ARRAY(SELECT id FROM due, LATERAL (
-        SELECT id FROM taskd_outbox
-        WHERE state = 'scheduled' AND kind = due.kind AND priority = due.priority AND due_at <= horizon
-        ORDER BY due_at LIMIT due.quota ${SKIP_LOCKED}
-      ) AS oldest)) RETURNING 1`);
-    return rows.length;
+  /** Makes due rows ready, and returns their number. */
+  async promote(): Promise<number> {
+    return (await this.#run("promote")).length;
   }
 
   /** Returns the oldest rows that have been in a final state for a day. */
   expired(state: State): Promise<Pick<Found, "id" | "task_id">[]> {
-    return this.database.run(`SELECT id, task_id FROM taskd_outbox WHERE state = '${state}' AND ${IS_EXPIRED}
-      ORDER BY ${TIME} LIMIT ${CHUNK_ROWS}`);
+    return this.#run("expired", { state });
   }
 
   /** Retains the expired rows `kept` for another day, and deletes the others among `ids`. */
   async prune(ids: string[], kept: string[]): Promise<void> {
-    const condition = `${STATE} IN ('sent', 'cancelled') AND ${IS_EXPIRED}`;
-    await this.#update(`UPDATE taskd_outbox SET done_at = ${NOW}`, keys(kept), condition);
-    await this.database.run(
-      `DELETE FROM taskd_outbox WHERE id IN (SELECT id ${select(ids)} AND ${condition} ${SKIP_LOCKED})`,
-    );
+    if (kept.length > 0) await this.#run("retain", { rows: keys(kept) });
+    await this.#run("prune", { rows: keys(ids) });
   }
 
-  /** Returns the priorities of the ready rows of each kind, in descending order. */
-  async queues(): Promise<Map<string, number[]>> {
-    const statement = `${withQueues("ready", "kind, priority")} SELECT * FROM queues`;
-    const rows = await this.database.run<{ kind: string; priority: number }>(statement);
-    const queues = new Map<string, number[]>();
-    for (const { kind, priority } of rows.sort((a, b) => b.priority - a.priority))
-      queues.set(kind, [...(queues.get(kind) ?? []), priority]);
-    return queues;
+  /** Returns each kind and priority with rows that may be submitted. */
+  queues(): Promise<Queue[]> {
+    return this.#run("queues");
+  }
+
+  /** Returns a row of each kind that exceeds its room, and the oldest rows of each kind that fits. */
+  oldest(rooms: Map<string, number>, spares: Map<string, number>): Promise<Oldest[]> {
+    return this.#run("oldest", { rooms: json(rooms), spares: json(spares) });
   }
 
   /** Returns the oldest ready rows of the lanes in turn, starting with the lane that follows `after`. */
   pick(kind: string, priority: number, after: string, count: number): Promise<Picked[]> {
-    const queue = `FROM taskd_outbox WHERE state = 'ready' AND kind = ${literal(kind)} AND priority = ${priority}`;
-    const next = (lane: string): string => `coalesce(
-      (SELECT lane ${queue} AND lane > ${lane} ORDER BY lane LIMIT 1), (SELECT lane ${queue} ORDER BY lane LIMIT 1))`;
-    // The recursion visits one index entry per lane, and UNION ends it when the lanes repeat.
-    return this.database.run(`WITH RECURSIVE cycle (lane) AS (
-        SELECT ${next(literal(after))} UNION SELECT ${next("cycle.lane")} FROM cycle
-      ), lanes AS (
-        SELECT lane, row_number() OVER () AS place, ${count - 1} / count(*) OVER () + 1 AS quota
-        FROM (SELECT lane FROM cycle LIMIT ${count}) AS visited
-      )
-      SELECT id, lane, bytes, turn = quota AS fills_quota FROM lanes, LATERAL (
-        SELECT id, bytes, row_number() OVER () AS turn FROM (
-          SELECT id, octet_length(document) AS bytes ${queue} AND lane = lanes.lane ORDER BY due_at LIMIT lanes.quota
-        ) AS oldest
-      ) AS numbered ORDER BY turn, place LIMIT ${count}`);
+    return this.#run("pick", { kind, priority, after, count });
   }
 
-  /** Records that pending rows are about to be submitted, and returns them in order. */
-  async claim(ids: string[], bytesMax: number): Promise<Claimed[]> {
-    // The documents are read separately, because rows stay locked until the response has been sent.
-    const claimed = await this.database.run<Claimed>(`
-      UPDATE taskd_outbox SET attempted_at = coalesce(attempted_at - ${MS}, ${NOW})
-      WHERE id IN (SELECT id ${select(ids)} AND ${IS_PENDING} ${SKIP_LOCKED})
-      RETURNING id, attempted_at::text AS claim, ${msSince("attempted_at")} AS doubt_ms`);
+  /** Records that pending rows are about to be submitted, and returns them in the order of insertion. */
+  async claim(ids: string[]): Promise<Claimed[]> {
+    const claimed = await this.#run<Claimed>("claim", { rows: keys(ids) });
     const claims = new Map(claimed.map((row) => [row.id, row]));
-    const rows = await this.database.run<Claimed>(`
-      SELECT id, kind, ${msSince("due_at")} AS late_ms,
-        CASE WHEN octet_length(document) <= ${bytesMax} THEN document END AS document ${select([...claims.keys()])}`);
-    const found = new Map(rows.map((row) => [row.id, { ...claims.get(row.id), ...row }]));
-    return ids.flatMap((id) => found.get(id) ?? []);
+    const rows = await this.#run<Claimed>("documents", { rows: keys([...claims.keys()]) });
+    return rows.map((row) => ({ ...claims.get(row.id), ...row }));
   }
 
   /** Records that the cluster has not stored the rows, unless they have been claimed again. */
   unclaim(claims: Values): Promise<void> {
-    const update = `UPDATE taskd_outbox
-      SET attempted_at = NULL, state = CASE state WHEN 'cancelling' THEN 'cancelled' ELSE state END`;
-    return this.#update(update, claims, "task_id IS NULL AND attempted_at::text = given.value");
+    return this.#update("unclaim", claims);
   }
 
   /** Records the task of each row. A cancellation in the meantime remains to be forwarded. */
   markSent(tasks: Values): Promise<void> {
-    const update = `UPDATE taskd_outbox SET task_id = given.value, done_at = ${NOW}, error = NULL,
-      state = CASE WHEN state IN ('cancelling', 'cancelled') OR ${IS_UNCANCELLED} THEN 'cancelling' ELSE 'sent' END`;
-    return this.#update(update, tasks, "task_id IS NULL");
+    return this.#update("mark_sent", tasks);
   }
 
   /** Returns the rows whose documents have one of the fields. */
   async withFields(ids: string[], fields: string[]): Promise<string[]> {
     if (ids.length === 0) return [];
-    // Within a JSON string, the quotation marks would be escaped.
-    const hasField = fields.map((field) => `strpos(document, '"${field}":') > 0`).join(" OR ");
-    const rows = await this.database.run<{ id: string }>(`SELECT id ${select(ids)} AND (${hasField})`);
+    const rows = await this.#run<{ id: string }>("with_fields", { rows: keys(ids), fields: keys(fields) });
     return rows.map(({ id }) => id);
   }
 
   markInvalid(errors: Values, isCancelling: boolean): Promise<void> {
-    const update = `UPDATE taskd_outbox SET state = 'invalid', error = given.value, done_at = ${NOW}`;
-    const condition = isCancelling ? `${STATE} = 'cancelling' AND task_id IS NULL` : IS_PENDING;
-    return this.#update(update, errors, condition);
+    return this.#update(isCancelling ? "mark_uncancelled" : "mark_invalid", errors);
   }
 
   cancel(id: string): Promise<void> {
-    return this.#update(CANCEL, keys([id]), IS_PENDING);
+    return this.#update("cancel", { [id]: null });
   }
 
   /** Returns cancelled rows that the cluster may have received. */
   cancelling(): Promise<Cancelling[]> {
-    return this.database.run(`
-      SELECT id, kind, task_id, ${msSince("done_at")} AS age_ms, ${msSince("attempted_at")} AS doubt_ms
-      FROM taskd_outbox WHERE state = 'cancelling' ORDER BY ${TIME} LIMIT ${CHUNK_ROWS}`);
+    return this.#run("cancelling");
   }
 
   /** Completes cancellations. The value is the row's task, if the cluster knows one. */
   markCancelled(tasks: Values): Promise<void> {
-    const update = `UPDATE taskd_outbox
-      SET task_id = given.value, state = CASE WHEN given.value IS NULL THEN 'cancelled' ELSE 'sent' END`;
-    return this.#update(
-      update,
-      tasks,
-      `${STATE} = 'cancelling' AND (task_id IS NULL OR given.value IS NOT NULL)`,
-    );
+    return this.#update("mark_cancelled", tasks);
   }
 
   /** Returns the latest invalid rows. */
-  invalid(count: number): Promise<{ id: string; kind: string; error: string | null }[]> {
-    return this.database.run(
-      `SELECT id, kind, error FROM taskd_outbox WHERE state = 'invalid' ORDER BY ${TIME} DESC LIMIT ${count}`,
-    );
+  invalid(): Promise<{ id: string; kind: string; error: string | null }[]> {
+    return this.#run("invalid");
   }
 
   /** Returns the number of invalid rows, up to 100,000. */
   async countInvalid(): Promise<number> {
-    const rows = `SELECT 1 FROM taskd_outbox WHERE state = 'invalid' ORDER BY ${TIME} LIMIT 100000`;
-    return (await this.#one<{ count: number }>(`SELECT count(*)::float8 AS count FROM (${rows}) AS invalid`))
-      .count;
+    return (await this.#one<{ count: number }>("count_invalid")).count;
   }
 
   /** Counts the rows of each kind and state, by reading the whole table. */
   counts(): Promise<{ kind: string; state: State; count: number }[]> {
-    const statement =
-      "SELECT kind, state, count(*)::float8 AS count FROM taskd_outbox GROUP BY 1, 2 ORDER BY 1, 2";
-    return this.database.run(statement, SCAN_MS);
+    return this.#run("counts", {}, sql.number("scan_ms"));
   }
 
   /** Cancels the pending or the invalid rows, and returns their number. */
   cancelAll(kind: string | undefined, invalid: boolean): Promise<number> {
-    if (!invalid) return this.#sweep(CANCEL, IS_PENDING, kind);
-    return this.#sweepInvalid("UPDATE taskd_outbox SET state = 'cancelled'", kind);
+    return invalid ? this.#sweepInvalid("cancel_invalid", kind) : this.#sweep("cancel_pending", { kind });
   }
 
   /** Makes the invalid rows, or those sent within `sinceMs`, pending again. Returns their number. */
   async resend(kind: string | undefined, sinceMs: number | undefined): Promise<number> {
-    if (sinceMs === undefined) return this.#sweepInvalid(RESEND, kind);
-    const end = await this.#now();
-    return this.#sweep(
-      RESEND,
-      `${STATE} = 'sent' AND done_at BETWEEN ${end} - ${sinceMs} * ${MS} AND ${end}`,
-      kind,
-    );
-  }
-
-  /** Returns a fixed end for a sweep, which must not update a row twice. */
-  async #now(): Promise<string> {
-    const { ms } = await this.#one<{ ms: number }>(`SELECT ${msSince(EPOCH)} AS ms`);
-    return `${EPOCH} + ${ms + 1} * ${MS}`;
+    if (sinceMs === undefined) return this.#sweepInvalid("resend_invalid", kind);
+    const { ms: end } = await this.#one<{ ms: number }>("sweep_end");
+    return this.#sweep("resend_sent", { kind, start: end - sinceMs, end });
   }
 
   /** Updates the invalid rows in short transactions, without reading other rows. */
-  async #sweepInvalid(update: string, kind: string | undefined): Promise<number> {
-    const statement = `${update} WHERE ${STATE} = 'invalid' AND id IN (
-      SELECT id FROM taskd_outbox WHERE state = 'invalid' AND ${TIME} <= ${await this.#now()}
-      AND kind || '' = coalesce(${literal(kind)}, kind) ORDER BY ${TIME} LIMIT ${SWEEP_ROWS}) RETURNING 1`;
+  async #sweepInvalid(name: string, kind: string | undefined): Promise<number> {
+    const { ms: end } = await this.#one<{ ms: number }>("sweep_end");
     for (let count = 0; ;) {
-      const { length } = await this.database.run(statement);
+      const { length } = await this.#run(name, { kind, end });
       if (length === 0) return count;
       count += length;
     }
   }
 
   /** Updates the matching rows in short transactions. */
-  async #sweep(update: string, condition: string, kind: string | undefined): Promise<number> {
+  async #sweep(name: string, parameters: sql.Parameters): Promise<number> {
     for (let after = "", count = 0; ;) {
-      const ids = `SELECT id FROM taskd_outbox WHERE id > ${literal(after)} ORDER BY id LIMIT ${SWEEP_ROWS}`;
-      const { last } = await this.#one<{ last: string | null }>(
-        `SELECT max(id) AS last FROM (${ids}) AS ids`,
-      );
+      const { id: last } = await this.#one<{ id: string | null }>("next_range", { after });
       if (last === null) return count;
-      const rows = await this.database.run(`${update} WHERE id > ${literal(after)} AND id <= ${literal(last)}
-        AND kind || '' = coalesce(${literal(kind)}, kind) AND ${condition} RETURNING 1`);
-      count += rows.length;
+      count += (await this.#run(name, { ...parameters, after, last })).length;
       after = last;
     }
   }
 
-  async #update(update: string, values: Values, condition: string): Promise<void> {
-    if (Object.keys(values).length > 0)
-      await this.database.run(`${update} FROM ${given(values)} WHERE id = given.key AND ${condition}`);
+  async #update(name: string, rows: Values): Promise<void> {
+    if (Object.keys(rows).length > 0) await this.#run(name, { rows: JSON.stringify(rows) });
   }
 
-  async #one<T>(statement: string): Promise<T> {
-    return (await this.database.run<T>(statement))[0] as T;
+  async #one<T>(name: string, parameters?: sql.Parameters): Promise<T> {
+    return (await this.#run<T>(name, parameters))[0] as T;
+  }
+
+  #run<T>(name: string, parameters: sql.Parameters = {}, timeoutMs?: number): Promise<T[]> {
+    return this.database.run(sql.bind(this.statements.text(name), parameters), timeoutMs);
   }
 }
 
-export function isPending({ state }: Found): boolean {
+export function isPending({ state }: { state: State }): boolean {
   return state === "scheduled" || state === "ready";
 }
 
@@ -371,26 +282,15 @@ export function isOutcomeUnknown(error: string): boolean {
   return error.startsWith(UNKNOWN) || error.startsWith(UNCANCELLED);
 }
 
-function msSince(time: string): string {
-  return `(1000 * extract(epoch FROM ${NOW} - ${time}))::float8`;
+/** Returns the time for which the oldest due row has waited. */
+export function lagMs({ ready, scheduled }: Survey): number {
+  return Math.max(ready ?? 0, scheduled ?? 0, 0);
 }
 
-/** Returns the query `queues`, which reads one index entry for each kind and priority in a state. */
-function withQueues(state: State, columns: string): string {
-  const first = (condition: string): string =>
-    `(SELECT ${columns} FROM taskd_outbox WHERE state = '${state}' ${condition} ORDER BY ${columns} LIMIT 1)`;
-  return `WITH RECURSIVE queues AS (${first("")} UNION ALL
-    SELECT next.* FROM queues, LATERAL ${first("AND (kind, priority) > (queues.kind, queues.priority)")} AS next)`;
+function keys(ids: string[]): string {
+  return json(ids.map((id) => [id, null]));
 }
 
-function keys(ids: string[]): Values {
-  return Object.fromEntries(ids.map((id) => [id, null]));
-}
-
-function given(values: Values): string {
-  return `json_each_text(${literal(JSON.stringify(values))}) AS given`;
-}
-
-function select(ids: string[]): string {
-  return `FROM ${given(keys(ids))}, taskd_outbox WHERE id = given.key`;
+function json(entries: Iterable<readonly [string, unknown]>): string {
+  return JSON.stringify(Object.fromEntries(entries));
 }

@@ -1,6 +1,7 @@
 import { hostname } from "node:os";
 import { parseArgs } from "node:util";
 
+import { Statements } from "../outbox/sql.js";
 import { SLOTS_MAX } from "../protocol.js";
 import { milliseconds } from "../time.js";
 import { cacheBytesMax } from "./histories.js";
@@ -12,12 +13,14 @@ export const USAGE = `Usage: taskd-worker run FILE[:EXPORT] [OPTIONS]   Run a wo
        taskd-worker dev FILE[:EXPORT] [OPTIONS]   Also start a private node, with its state in .taskd
        taskd-worker relay FILE[:EXPORT] [--name NAME]
                                                   Run only the relay of the app's outbox
-       taskd-worker outbox schema                 Print the SQL that creates the outbox's tables
+       taskd-worker outbox schema [--schema NAME]
+                                                  Print the SQL that creates the outbox's tables
        taskd-worker outbox status FILE[:EXPORT]   Show the relay, its lag and the number of rows
        taskd-worker outbox cancel FILE[:EXPORT] [--kind KIND] [--all | --invalid]
                                                   Cancel the pending or the invalid rows
        taskd-worker outbox resend FILE[:EXPORT] [--kind KIND] (--since DURATION | --invalid)
                                                   Submit recently sent or invalid rows again
+       taskd-worker outbox adopt FILE[:EXPORT]    Move the outbox and its pending rows to this cluster
 
 Options:
   --processes N                Number of handler processes [default: 1]
@@ -66,6 +69,7 @@ export function parseArguments(args: string[]): Invocation {
       "log-level": { type: "string", default: "info" },
       port: { type: "string" },
       "no-relay": { type: "boolean", default: false },
+      schema: { type: "string" },
       kind: { type: "string" },
       since: { type: "string" },
       all: { type: "boolean" },
@@ -77,6 +81,8 @@ export function parseArguments(args: string[]): Invocation {
   if (values.help) return { command: "help" };
   if (values.version) return { command: "version" };
   const [command, target, extra] = positionals;
+  if (values.schema !== undefined && (command !== "outbox" || target !== "schema"))
+    throw new Error("--schema applies only to outbox schema");
   if (command === "outbox")
     return { command, outbox: outboxCommand(positionals.slice(1), values), imports: values.import };
   if (command !== "run" && command !== "dev" && command !== "relay")
@@ -120,21 +126,25 @@ export function parseArguments(args: string[]): Invocation {
 
 function outboxCommand(
   [word, target = "", extra]: string[],
-  { kind, since, all, invalid = false }: { kind?: string; since?: string; all?: boolean; invalid?: boolean },
+  flags: { schema?: string; kind?: string; since?: string; all?: boolean; invalid?: boolean },
 ): OutboxCommand {
-  const action = (["schema", "status", "cancel", "resend"] as const).find((name) => name === word);
-  if (!action) throw new Error("expected outbox schema, status, cancel or resend");
+  const { schema, kind, since, all, invalid = false } = flags;
+  const action = (["schema", "status", "cancel", "resend", "adopt"] as const).find((name) => name === word);
+  if (!action) throw new Error("expected outbox schema, status, cancel, resend or adopt");
   if ((action === "schema") !== (target === "") || extra !== undefined)
     throw new Error(
       action === "schema" ? "outbox schema takes no file" : `expected one file after outbox ${action}`,
     );
   if (action === "cancel" && (since !== undefined || (all && invalid) || !(kind || all || invalid)))
     throw new Error("select the rows with --kind, --invalid or --all");
+  if (action === "adopt" && (kind ?? since ?? all ?? flags.invalid) !== undefined)
+    throw new Error("outbox adopt moves all rows");
   if (action === "resend" && (all || invalid === (since !== undefined)))
     throw new Error("select the rows with either --since or --invalid");
   return {
     action,
     target,
+    statements: new Statements(schema),
     kind,
     invalid,
     sinceMs: since === undefined ? undefined : milliseconds(since, "--since"),

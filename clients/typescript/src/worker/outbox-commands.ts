@@ -1,15 +1,21 @@
 // The commands `taskd-worker relay` and `taskd-worker outbox`.
 
+import { Connection } from "../client/connection.js";
+import type { Settings } from "../client/settings.js";
+import { RequestError } from "../errors.js";
 import type { Outbox } from "../outbox/outbox.js";
-import { SCHEMA } from "../outbox/schema.js";
-import { KEEP_MS, type State, STATES, type Table } from "../outbox/table.js";
+import { newToken } from "../outbox/ownership.js";
+import { clusterOf } from "../outbox/session.js";
+import * as sql from "../outbox/sql.js";
+import { isPending, KEEP_MS, lagMs, type State, STATES, type Table } from "../outbox/table.js";
 import type { Runtime } from "../runtime.js";
 import { loadApp, LoadError } from "./load.js";
 import { log } from "./log.js";
 
 export interface OutboxCommand {
-  action: "schema" | "status" | "cancel" | "resend";
+  action: "schema" | "status" | "cancel" | "resend" | "adopt";
   target: string;
+  statements: sql.Statements;
   kind: string | undefined;
   invalid: boolean;
   sinceMs: number | undefined;
@@ -23,20 +29,22 @@ export async function relay(
 ): Promise<void> {
   const [runtime, outbox] = await loadOutbox(target);
   if (devUrl) runtime.redirect(devUrl);
-  await outbox.relay(runtime.describe().settings, name, log, signal);
+  await outbox.relay(runtime.describe().settings, name, Boolean(devUrl), log, signal);
 }
 
 /** Returns the output of the command. */
 export async function runOutboxCommand({
   action,
   target,
+  statements,
   kind,
   invalid,
   sinceMs,
 }: OutboxCommand): Promise<string> {
-  if (action === "schema") return SCHEMA.trimEnd();
-  const [, { table }] = await loadOutbox(target);
+  if (action === "schema") return statements.script();
+  const [runtime, { table }] = await loadOutbox(target);
   table.database.takeOver();
+  if (action === "adopt") return adopt(table, runtime.describe().settings);
   if (action === "cancel") return `cancelled ${await table.cancelAll(kind, invalid)} rows`;
   if (sinceMs && sinceMs > KEEP_MS)
     console.error("warning: rows that were sent more than a day ago have been deleted");
@@ -50,13 +58,36 @@ async function loadOutbox(target: string): Promise<[Runtime, Outbox]> {
   return [runtime, runtime.outbox];
 }
 
+async function adopt(table: Table, settings: Settings): Promise<string> {
+  const connection = new Connection({ ...settings, requestTimeoutMs: sql.number("request_ms") });
+  const cluster = await clusterOf(connection);
+  if (cluster === undefined) {
+    throw new RequestError(
+      "cannot read the ID of the cluster: the token needs a submit grant, " +
+        "or the reader role if the leader runs an older release",
+    );
+  }
+  const { cluster: owner } = await table.survey();
+  if (owner === cluster) return `the outbox in ${table.name} already belongs to cluster ${cluster}`;
+  const pending = (await table.counts()).filter(isPending).reduce((sum, { count }) => sum + count, 0);
+  await table.adopt(cluster, newToken());
+  return (
+    `the outbox in ${table.name} now belongs to cluster ${cluster} (previously ${owner ?? "none"})\n` +
+    `${pending} pending rows will be submitted to this cluster; ` +
+    "sent rows are repeated only by `taskd-worker outbox resend`"
+  );
+}
+
 async function status(table: Table): Promise<string> {
   const counts = new Map<string, Partial<Record<State, number>>>();
   for (const { kind, state, count } of await table.counts())
     counts.set(kind, { ...counts.get(kind), [state]: count });
-  const ages = await table.ages();
-  const lagMs = Math.max(ages.ready ?? 0, ages.scheduled ?? 0, 0);
-  const lines = [`outbox:  ${table.database.name}`, `lag:     ${(lagMs / 1000).toFixed(1)} s`];
+  const survey = await table.survey();
+  const lines = [
+    `outbox:  ${table.name}`,
+    `cluster: ${survey.cluster ?? "none"}`,
+    `lag:     ${(lagMs(survey) / 1000).toFixed(1)} s`,
+  ];
   const lease = await table.holder();
   const until = lease && lease.expired_ms > 0 ? ` (until ${Math.round(lease.expired_ms / 1000)} s ago)` : "";
   lines.push(`relay:   ${lease?.holder ?? "none"}${until}`);
@@ -69,7 +100,7 @@ async function status(table: Table): Promise<string> {
     line("KIND", (state) => state.toUpperCase()),
   );
   for (const [kind, states] of counts) lines.push(line(kind, (state) => states[state] ?? 0));
-  const invalid = await table.invalid(10);
+  const invalid = await table.invalid();
   if (invalid.length > 0) lines.push("", "Latest invalid rows:");
   for (const { id, kind, error } of invalid) lines.push(`${id} ${kind} ${error?.replace(/\s+/g, " ")}`);
   return lines.join("\n");

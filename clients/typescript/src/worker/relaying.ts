@@ -4,16 +4,14 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
+import * as sql from "../outbox/sql.js";
 import { backoffMs } from "../time.js";
 import { level, log } from "./log.js";
 import type { WorkerOptions } from "./supervisor.js";
 
-/** The delay before a restart doubles between these bounds, unless the process has run for longer. */
-const RESTART_MS_MIN = 1000;
-const RESTART_MS_MAX = 30_000;
-
-/** The time that a relay has to finish its round and release its lease. Killing it loses nothing. */
-export const STOP_MS = 2000;
+const RESTART_MS_MIN = sql.number("restart_min_ms");
+const RESTART_MS_MAX = sql.number("restart_max_ms");
+export const STOP_MS = sql.number("stop_ms");
 
 /** Keeps a relay process running until `signal` is aborted. Resolves when it has exited. */
 export async function superviseRelay(options: WorkerOptions, signal: AbortSignal): Promise<void> {

@@ -12,6 +12,7 @@ from .._transport import Request, reject_in_workflow
 from . import insertion
 from .database import Database, connector
 from .routing import Router
+from .sql import Statements
 from .table import Table
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ class Outbox:
             raise ValueError(f"the app {app.name} already has an outbox")
         self._app = app
         self._window = window
-        self._table = Table(Database(connector(connect) if isinstance(connect, str) else connect))
+        self._table = Table(Database(connector(connect) if isinstance(connect, str) else connect), Statements())
         app._outbox = self
         app._client.router = Router(self._table, app._client)
 
@@ -75,7 +76,7 @@ class Outbox:
         reject_in_workflow()
         row, transport = insertion.row_of(call), self._app._transport
         if transport is self._app._client:
-            return Handle(transport, row["id"], False, call.decode_result), insertion.insert(connection, row)
+            return Handle(transport, row["id"], False, call.decode_result), insertion.insert(self._table.statements, connection, row)
         # In test mode, the task must not run yet, because the caller's transaction is still open.
         id = transport.defer(Request("PUT", f"/v1/tasks/{row['id']}", row["document"].encode()))["id"]
         return Handle(transport, id, id != row["id"], call.decode_result), None

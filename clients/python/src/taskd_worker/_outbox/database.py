@@ -20,27 +20,20 @@ from typing import Any
 
 from .. import _json
 from .._errors import RequestError
-from .insertion import pyformat, render
-from .schema import Dialect
+from . import sql
 
 Row = dict[str, Any]
-Statement = str | Mapping[Dialect, str]
+Statement = Mapping[sql.Dialect, str]
 
-TIMEOUT_SECONDS = 10.0
+TIMEOUT_SECONDS = sql.seconds("statement_ms")
 
 # Bounds the connections of a process, including those that hang.
 _CONNECTIONS_MAX = 4
 
-# The server must also give up, or statements that wait for a lock would accumulate there.
-_SETTINGS = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {:.0f}; "
+_SETTINGS = sql.constant("settings")
+_USE_INDEXES = sql.constant("use_indexes")
 
-# The statistics of a queue are always outdated, and a plan without the intended index reads the backlog.
-_USE_INDEXES = "".join(
-    f"SET LOCAL {name} = off; "
-    for name in ("enable_seqscan", "enable_bitmapscan", "enable_sort", "enable_hashjoin", "jit")
-)
-
-_MISSING_TABLE = re.compile(r'no such table: taskd_outbox|relation "taskd_outbox\w*" does not exist')
+_MISSING_TABLE = re.compile(r'no such table: taskd_outbox|relation "[\w.-]*taskd_outbox\w*" does not exist')
 
 
 class DatabaseError(RequestError):
@@ -135,12 +128,9 @@ class Database:
         deadline: float,
         sockets: list[socket.socket],
     ) -> list[Row]:
-        def text(dialect: Dialect) -> str:
-            return render(statement if isinstance(statement, str) else statement[dialect], dialect)
-
         if connection := self._take():
             try:
-                return self._execute(connection, text("postgresql"), values, deadline, sockets)
+                return self._execute(connection, statement["postgresql"], values, deadline, sockets)
             except _psycopg().Error as error:
                 # The connection may have been closed while it was idle.
                 if error.sqlstate and not error.sqlstate.startswith(("08", "57P")):
@@ -152,10 +142,10 @@ class Database:
                 connection.isolation_level, connection.row_factory = None, sqlite3.Row
                 self.is_shared = False
                 self.name = os.path.basename(connection.execute("PRAGMA database_list").fetchone()["file"])
-                if (sql := text("sqlite")).startswith("BEGIN"):
-                    connection.executescript(sql)
+                if (text := statement["sqlite"]).startswith("BEGIN"):
+                    connection.executescript(text)
                     return []
-                return [dict(row) for row in connection.execute(sql, values)]
+                return [dict(row) for row in connection.execute(text, values)]
         if "psycopg" not in sys.modules or not isinstance(connection, _psycopg().Connection):
             with suppress(AttributeError):
                 connection.close()
@@ -164,12 +154,12 @@ class Database:
         # This keeps the settings that the application's function has made.
         connection.commit()
         connection.autocommit, connection.prepare_threshold = True, None
-        return self._execute(connection, text("postgresql"), values, deadline, sockets)
+        return self._execute(connection, statement["postgresql"], values, deadline, sockets)
 
     def _execute(
         self,
         connection: Any,
-        sql: str,
+        text: str,
         values: Mapping[str, object],
         deadline: float,
         sockets: list[socket.socket],
@@ -178,7 +168,7 @@ class Database:
         try:
             if remaining <= 0:
                 raise TimeoutError
-            settings = _SETTINGS.format(max(remaining * 900, 1))
+            settings = _SETTINGS.replace(":timeout", str(max(round(remaining * 900), 1)))
             settings += _USE_INDEXES if remaining <= TIMEOUT_SECONDS else ""
             # The duplicate cannot refer to another socket after the driver has closed its own descriptor.
             with (
@@ -187,7 +177,7 @@ class Database:
             ):
                 sock.setblocking(False)
                 sockets.append(sock)
-                cursor.execute(settings + pyformat(sql), values)
+                cursor.execute(settings + sql.pyformat(text), values)
                 while cursor.nextset():
                     pass
                 rows: list[Row] = cursor.fetchall() if cursor.description else []

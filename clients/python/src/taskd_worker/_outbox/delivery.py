@@ -12,19 +12,14 @@ from .._client import Client
 from .._errors import RequestError
 from .._log import logger
 from .._transport import Request
+from . import sql
 from .database import Row
 from .table import UNCANCELLED, UNKNOWN, Table
 
-# Half of the limit for the payloads of one request. Every valid document is smaller.
-BATCH_BYTES_MAX = 2 * 1024 * 1024
-_BATCH_BYTES_MIN = 16 * 1024
-
-# By default, the cluster retains an ID for a day, or until 500,000 later tasks have been purged. A busy
-# cluster can reach that number within this time.
-_DOUBT_MS = 5 * 60 * 1000
-
-# Covers the time from a claim to its submission, and the drift between the database and the leader.
-_MARGIN_MS = 60_000
+BATCH_BYTES_MAX = sql.number("batch_max_bytes")
+_BATCH_BYTES_MIN = sql.number("batch_min_bytes")
+_DOUBT_MS = sql.number("doubt_ms")
+_MARGIN_MS = sql.number("doubt_margin_ms")
 
 _UNCONFIRMED = "an earlier submission was not confirmed"
 _PURGED = f"{_UNCONFIRMED}, and the cluster may have purged its task since then"
@@ -68,10 +63,11 @@ class Delivery:
         self._bytes_max = BATCH_BYTES_MAX
         # The claims of the current rows that the cluster cannot have stored.
         self._absent: dict[str, str] = {}
+        self._completed: set[str] = set()
 
     def deliver(self, ids: list[str]) -> tuple[int, dict[str, Rejection]]:
         """Returns the number of rows that were pending, and the rejections by kind. Raises `RequestError`."""
-        rows = self._table.claim(ids, BATCH_BYTES_MAX) if ids else []
+        rows = self._table.claim(ids) if ids else []
         rejections: dict[str, Rejection] = {}
         self._absent = _first_claims(rows)
         try:
@@ -79,6 +75,11 @@ class Delivery:
         finally:
             self._table.unclaim(self._absent)
         return len(rows), rejections
+
+    def take_completed(self) -> set[str]:
+        """Returns the kinds of the pending rows that have become sent or invalid since the previous call."""
+        completed, self._completed = self._completed, set()
+        return completed
 
     def outcomes(self, ids: Iterable[str]) -> tuple[dict[str, _waiting.Outcome], bool]:
         """Returns the outcomes of finished and unknown tasks, and whether all others are unfinished."""
@@ -164,9 +165,12 @@ class Delivery:
             except (ValueError, RecursionError) as error:
                 errors[row["id"]] = str(error)
         self._mark_invalid(errors)
+        self._completed |= {row["kind"] for row in rows if row["id"] in finished or row["id"] in errors}
         return tasks
 
     def _submit(self, tasks: list[_Task], rejections: dict[str, Rejection]) -> None:
+        # A row must not overtake one of its kind that an earlier request could not submit.
+        tasks = [task for task in tasks if task.row["kind"] not in rejections]
         size = sum(len(task.body) for task in tasks)
         fits = len(tasks) == 1 or (tasks and size <= self._bytes_max)
         if fits and (results := self._send(tasks, size)):
@@ -217,6 +221,7 @@ class Delivery:
                 self._absent |= _first_claims([row])
         self._table.mark_sent(sent)
         self._mark_invalid(invalid)
+        self._completed |= {row["kind"] for row, *_ in tasks if row["id"] in sent or row["id"] in invalid}
 
     def _mark_invalid(self, errors: dict[str, str], is_cancelling: bool = False) -> None:
         errors = {id: _json.truncated(error.replace("\0", ""), 1024) for id, error in errors.items()}

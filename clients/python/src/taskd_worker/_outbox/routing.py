@@ -17,8 +17,10 @@ from .. import _json
 from .._backoff import Backoff
 from .._errors import RequestError
 from .._transport import Request, Transport, adrive, drive
+from . import ownership, sql
 from .database import TIMEOUT_SECONDS, Row
 from .delivery import Delivery
+from .session import cluster_of
 from .table import PENDING, Table, is_outcome_unknown
 
 if TYPE_CHECKING:
@@ -32,11 +34,9 @@ _Route = Generator[_Step, Any, T]
 
 _TASK_PATH = re.compile(r"/v1/(?:tasks|runs)/([0-9a-f]{32})(/cancel|/(?:signals|messages|published)/.+)?")
 
-# The time for which the cluster is tried before the table is consulted.
-_QUICK_SECONDS = 1.0
-
-_POLL_SECONDS_MIN = 0.03
-_POLL_SECONDS_MAX = 2.0
+_QUICK_SECONDS = sql.seconds("quick_ms")
+_POLL_SECONDS_MIN = sql.seconds("poll_min_ms")
+_POLL_SECONDS_MAX = sql.seconds("poll_max_ms")
 
 # The task state that represents each state of a row that has no task.
 _STATES = {"ready": "queued", "invalid": "failed"}
@@ -59,6 +59,7 @@ class Router(Transport):
     def __init__(self, table: Table, client: Client) -> None:
         self._table = table
         self._client = client
+        self._cluster: str | None = None
 
     def request(self, request: Request) -> dict[str, Any]:
         return dict(drive(self._route(request), self._perform))
@@ -114,6 +115,7 @@ class Router(Transport):
         backoff = Backoff(_POLL_SECONDS_MIN, _QUICK_SECONDS)
         while True:
             try:
+                yield self._check_owner
                 _, rejections = yield partial(delivery.deliver, [id])
                 reason, is_denied = next(iter(rejections.values()), ("its row is locked", False))
             except RequestError as error:
@@ -128,6 +130,12 @@ class Router(Transport):
                 message = f"cannot reach task {id}, which is still in the outbox: {reason}"
                 raise RequestError(message, 403 if is_denied else 503)
             yield pause
+
+    def _check_owner(self) -> None:
+        survey = self._table.survey()
+        if survey["cluster"] not in (None, self._cluster):
+            self._cluster = cluster_of(self._client)
+            ownership.check(self._table, survey, self._cluster)
 
     def _wait(self, request: Request) -> _Route[Any]:
         ids = json.loads(request.body)["ids"]

@@ -14,6 +14,7 @@ from typing import Any
 
 from .. import __version__, _json
 from .._duration import seconds
+from .._outbox.sql import Statements
 from . import histories, logs, outbox_commands, output
 from .supervisor import Config, Supervisor
 
@@ -196,7 +197,9 @@ def _outbox_parsers(commands: Any) -> list[argparse.ArgumentParser]:
     outbox = commands.add_parser("outbox", help="inspect or change the rows of the app's outbox")
     actions = outbox.add_subparsers(dest="action", required=True)
     schema = actions.add_parser("schema", help="print the SQL that creates the tables")
-    schema.add_argument("--sqlite", action="store_true", help="for SQLite instead of PostgreSQL")
+    database = schema.add_mutually_exclusive_group()
+    database.add_argument("--sqlite", action="store_true", help="for SQLite instead of PostgreSQL")
+    database.add_argument("--schema", metavar="NAME", type=_schema, help="the PostgreSQL schema of the tables")
     status = actions.add_parser("status", help="show the relay, its lag and the number of rows")
     cancel = actions.add_parser("cancel", help="cancel rows that have not been submitted")
     rows = cancel.add_mutually_exclusive_group()
@@ -208,7 +211,16 @@ def _outbox_parsers(commands: Any) -> list[argparse.ArgumentParser]:
     rows.add_argument("--invalid", action="store_true", help="the invalid rows")
     for action in (cancel, resend):
         action.add_argument("--kind", help="only the rows of this kind")
-    return [status, cancel, resend]
+    adopt = actions.add_parser("adopt", help="move the outbox and its pending rows to this cluster")
+    return [status, cancel, resend, adopt]
+
+
+def _schema(text: str) -> str:
+    try:
+        Statements(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return text
 
 
 def _target(text: str) -> str:

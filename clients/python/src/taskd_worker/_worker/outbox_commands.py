@@ -6,9 +6,12 @@ import argparse
 import sys
 from collections.abc import Iterator
 
+from .._client import Client
+from .._endpoints import Settings
 from .._errors import RequestError
-from .._outbox import schema
-from .._outbox.table import KEEP_MS, Table
+from .._outbox import ownership, sql
+from .._outbox.session import cluster_of
+from .._outbox.table import KEEP_MS, PENDING, Table, lag_ms
 from . import loading, output, relaying
 
 _COLUMNS = ("scheduled", "ready", "sent", "cancelling", "cancelled", "invalid")
@@ -16,7 +19,8 @@ _COLUMNS = ("scheduled", "ready", "sent", "cancelling", "cancelled", "invalid")
 
 def run(args: argparse.Namespace, name: str) -> int:
     if args.command == "outbox" and args.action == "schema":
-        output.write(schema.script("sqlite" if args.sqlite else "postgresql"))
+        statements = sql.Statements(args.schema).ddl("sqlite" if args.sqlite else "postgresql")
+        output.write("".join(f"{statement};\n" for statement in statements))
         return 0
     config = {
         "target": args.target,
@@ -29,9 +33,12 @@ def run(args: argparse.Namespace, name: str) -> int:
         if args.command == "relay":
             relaying.run(config, name, [])
             return 0
-        table = loading.load_outbox(config)[0]._table
+        outbox, settings = loading.load_outbox(config)
+        table = outbox._table
         if args.action == "status":
             output.write("".join(f"{line}\n" for line in _status(table)))
+        elif args.action == "adopt":
+            output.write(f"{_adopt(table, settings)}\n")
         elif args.action == "cancel":
             output.write(f"cancelled {table.cancel_all(args.kind, args.invalid)} rows\n")
         else:
@@ -45,13 +52,33 @@ def run(args: argparse.Namespace, name: str) -> int:
     return 0
 
 
+def _adopt(table: Table, settings: Settings) -> str:
+    cluster = cluster_of(Client(settings, sql.seconds("request_ms")))
+    if cluster is None:
+        raise RequestError(
+            "cannot read the ID of the cluster: the token needs a submit grant, "
+            "or the reader role if the leader runs an older release"
+        )
+    owner = table.survey()["cluster"]
+    if owner == cluster:
+        return f"the outbox in {table.name} already belongs to cluster {cluster}"
+    pending = sum(row["count"] for row in table.counts() if row["state"] in PENDING)
+    table.adopt(cluster, ownership.new_token())
+    return (
+        f"the outbox in {table.name} now belongs to cluster {cluster} (previously {owner or 'none'})\n"
+        f"{pending} pending rows will be submitted to this cluster; "
+        "sent rows are repeated only by `taskd-worker outbox resend`"
+    )
+
+
 def _status(table: Table) -> Iterator[str]:
     counts: dict[str, dict[str, int]] = {}
     for row in table.counts():
         counts.setdefault(row["kind"], {})[row["state"]] = row["count"]
-    ages = table.ages()
-    yield f"outbox:  {table.database.name}"
-    yield f"lag:     {max(ages['ready'] or 0, ages['scheduled'] or 0, 0) / 1000:.1f} s"
+    survey = table.survey()
+    yield f"outbox:  {table.name}"
+    yield f"cluster: {survey['cluster'] or 'none'}"
+    yield f"lag:     {lag_ms(survey) / 1000:.1f} s"
     if lease := table.holder():
         expired = lease["expired_ms"] / 1000
         yield f"relay:   {lease['holder']}" + (f" (until {expired:.0f} s ago)" if expired > 0 else "")
@@ -63,7 +90,7 @@ def _status(table: Table) -> Iterator[str]:
     yield f"\n{'KIND':{width}}" + "".join(f" {state.upper():>10}" for state in _COLUMNS)
     for kind, states in counts.items():
         yield f"{kind:{width}}" + "".join(f" {states.get(state, 0):>10}" for state in _COLUMNS)
-    if invalid := table.invalid(10):
+    if invalid := table.invalid():
         yield "\nLatest invalid rows:"
         for row in invalid:
             yield " ".join([row["id"], row["kind"], *str(row["error"]).split()])

@@ -14,18 +14,16 @@ from contextlib import suppress
 from typing import Any
 
 from .._backoff import Backoff
+from .._outbox import sql
 from .._outbox.relay import Relay
 from . import loading
 from .guard import clock
 from .logs import log
 from .process import describe_exit
 
-# The delay before a restart doubles between these bounds, unless the process has run for longer.
-_RESTART_SECONDS_MIN = 1.0
-_RESTART_SECONDS_MAX = 30.0
-
-# The time that a relay has to finish its round and release its lease. Killing it loses nothing.
-_STOP_SECONDS = 2.0
+_RESTART_SECONDS_MIN = sql.seconds("restart_min_ms")
+_RESTART_SECONDS_MAX = sql.seconds("restart_max_ms")
+_STOP_SECONDS = sql.seconds("stop_ms")
 
 
 class RelayProcess:
@@ -86,7 +84,8 @@ def run(config: dict[str, Any], name: str, stops: list[object]) -> None:
     outbox, settings = loading.load_outbox(config)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda number, _: stops.append(number))
-    Relay(outbox._table, settings, outbox._window, name).run(lambda: bool(stops))
+    relay = Relay(outbox._table, settings, outbox._window, name, is_dev=bool(config["dev_url"]))
+    relay.run(lambda: bool(stops))
 
 
 def _main(config: dict[str, Any], name: str) -> None:

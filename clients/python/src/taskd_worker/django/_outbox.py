@@ -11,7 +11,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from .._outbox import insertion, routing, table
+from .._outbox import insertion, routing, rows, sql
 
 
 def connect(alias: str) -> Any:
@@ -38,16 +38,16 @@ def check(alias: object) -> None:
 def unsent(alias: str, id: str) -> dict[str, Any] | None:
     """Describes a row that has no task. Django's own connection also finds a row of the open transaction."""
     connection = connections[alias]
-    statement = f"{table.FIND}, document FROM taskd_outbox WHERE id = %s"
+    statement = sql.Statements().text("find_document", insertion.dialect_of(connection.vendor))
     with connection.cursor() as cursor:
-        cursor.execute(insertion.render(statement, insertion.dialect_of(connection.vendor)), [id])
+        cursor.execute(sql.pyformat(statement), {"id": id})
         names = [column[0] for column in cursor.description]
         row = dict(zip(names, cursor.fetchone() or (), strict=False))
     if row.get("state", "sent") == "sent":
         return None
     spec, due_ms = json.loads(row["document"]), round(time.time() * 1000 - row["late_ms"])
     if "at" in spec:
-        spec["rules"] = {"start_at_ms": round(insertion.time_ms(spec["at"]))}
+        spec["rules"] = {"start_at_ms": round(rows.time_ms(spec["at"]))}
     view = routing.view_of(row)
     # A row that is being cancelled has not started.
     state = "queued" if view["state"] == "cancelling" else view["state"]

@@ -1,0 +1,62 @@
+"""Encodes tasks as the parameter `rows` of the statement `insert`."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import itertools
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
+from typing import Any
+
+from .. import _json
+from . import sql
+
+_ROWS_MAX = sql.number("chunk_rows")
+_CHARACTERS_MAX = sql.number("insert_characters")
+
+# The number of recent start times for which the order of rows is retained.
+_TIMES_MAX = 1024
+
+
+def encode(id: str, kind: str, options: Mapping[str, Any], document: str) -> str:
+    """Returns a row. `options` are fields of the task's document. Call this in the order of insertion."""
+    at, delay, fair = options.get("at"), options.get("delay"), options.get("fair")
+    # Unlike the key, its hash always fits into the index.
+    lane = hashlib.sha256(fair.encode()).hexdigest()[:16] if fair else ""
+    row = {
+        "id": id,
+        "kind": kind,
+        "priority": options.get("priority", 0),
+        "lane": sql.constant("debounced") + lane if options.get("debounce") else lane,
+        "state": "scheduled" if at or delay else "ready",
+        "delay_ms": int(delay.removesuffix("ms")) if delay else 0,
+        # Rows with the same start time are due a microsecond apart, which retains their order.
+        "at_ms": time_ms(at) + next(_positions(at)) / 1000 if at else 0,
+        "document": document,
+    }
+    return _json.dumps(row)
+
+
+def batches(rows: Iterable[str]) -> Iterator[str]:
+    """Joins encoded rows, and yields the parameter of each insertion."""
+    batch: list[str] = []
+    characters = 0
+    for row in rows:
+        batch.append(row)
+        characters += len(row)
+        if len(batch) == _ROWS_MAX or characters >= _CHARACTERS_MAX:
+            yield f"[{','.join(batch)}]"
+            batch, characters = [], 0
+    if batch:
+        yield f"[{','.join(batch)}]"
+
+
+def time_ms(text: str) -> int:
+    return round(datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp() * 1000)
+
+
+@functools.lru_cache(_TIMES_MAX)
+def _positions(at: str) -> Iterator[int]:
+    """Returns the counter of the rows with a start time."""
+    return itertools.count()
