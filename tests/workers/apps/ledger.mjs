@@ -1,31 +1,53 @@
 // An app with an outbox. ledger.py is equivalent. Run as a script, it serves the requests of the suite.
+// The relays of release 0.4 also load it.
 
 import console from "node:console";
-import { appendFileSync } from "node:fs";
+import { appendFileSync, existsSync } from "node:fs";
 import process from "node:process";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import pg from "pg";
-import { App, context, Outbox } from "taskd-worker";
+import { App, context, Outbox, Retry } from "taskd-worker";
 
 const { SUITE_APP, SUITE_DATABASE, SUITE_RECORDS, SUITE_WINDOW } = process.env;
 
 export const app = new App(SUITE_APP, { requestTimeout: process.env.SUITE_REQUEST_TIMEOUT ?? "60s" });
 const pool = new pg.Pool({ connectionString: SUITE_DATABASE });
-const outbox = new Outbox(app, pool, { window: Number(SUITE_WINDOW) });
+const outbox = new Outbox(app, pool, { window: Number(SUITE_WINDOW), schema: process.env.SUITE_SCHEMA });
+
+function note(value) {
+  const record = [
+    context().id,
+    context().attempt,
+    String(value).slice(0, 40),
+    Number(process.hrtime.bigint()) / 1e9,
+  ];
+  appendFileSync(SUITE_RECORDS, `${JSON.stringify(record)}\n`);
+  return value;
+}
+
+/** Runs until the file exists. */
+async function gate(file) {
+  note(file);
+  while (!existsSync(file)) await sleep(20);
+}
+
+function defineAction(name) {
+  return app.task(name, (label, failures) => {
+    note(`${name} ${label}`);
+    if (context().attempt <= failures) throw new Retry("the receiver is down");
+    return label;
+  });
+}
+
+const actions = Object.fromEntries(
+  ["create", "charge", "announce"].map((name) => [name, defineAction(name)]),
+);
 
 const tasks = {
-  note: app.task("note", (value) => {
-    const record = [
-      context().id,
-      context().attempt,
-      String(value).slice(0, 40),
-      Number(process.hrtime.bigint()) / 1e9,
-    ];
-    appendFileSync(SUITE_RECORDS, `${JSON.stringify(record)}\n`);
-    return value;
-  }),
+  note: app.task("note", note),
+  gate: app.task("gate", gate),
   trace: app.task("trace", () => [context().traceparent, context().headers]),
   approval: app.workflow("approval", (flow) => flow.signal("approved")),
 };
@@ -90,10 +112,38 @@ async function transact(start, count, seed) {
   }
 }
 
+function stepOf([action, args, { at, retry_backoff: backoff, retry_backoff_max: backoffMax, ...options }]) {
+  const renamed = { at: at && new Date(at), retryBackoff: backoff, retryBackoffMax: backoffMax };
+  return actions[action].using({ ...options, ...renamed }).step(...args);
+}
+
+/** Submits actions directly, or adds them in one transaction. Returns the IDs of their handles. */
+async function play(calls, mode) {
+  const steps = calls.map(stepOf);
+  const each = async (submit) => {
+    const handles = [];
+    for (const step of steps) handles.push(await submit(step));
+    return handles;
+  };
+  if (mode === "direct") return (await each((step) => step.submit())).map(({ id }) => id);
+  const client = await connect();
+  try {
+    await client.query("BEGIN");
+    const handles =
+      mode === "bulk" ? await outbox.addMany(client, steps) : await each((step) => outbox.add(client, step));
+    await client.query(mode === "rollback" ? "ROLLBACK" : "COMMIT");
+    return handles.map(({ id }) => id);
+  } finally {
+    await client.end();
+  }
+}
+
 const calls = {
   create: () => outbox.createTable(),
   add,
   transact,
+  play,
+  gate: async (file, lock) => (await tasks.gate.using({ lock }).submit(file)).id,
   result: (id, timeout) => app.handle(id).result({ timeout: timeout * 1000 }),
   results: (ids, timeout) =>
     app.results(

@@ -1,4 +1,7 @@
-"""An app with an outbox. ledger.mjs is equivalent. Run as a script, it serves the requests of the suite."""
+"""An app with an outbox. ledger.mjs is equivalent. Run as a script, it serves the requests of the suite.
+
+The relays of release 0.4 also load it.
+"""
 
 import contextlib
 import json
@@ -6,15 +9,17 @@ import os
 import random
 import sys
 import time
+from datetime import datetime, timezone
 from typing import Any
 
 import psycopg
-from taskd_worker import App, Flow, Outbox, ResultExpired, TaskFailed, context
+from taskd_worker import App, Flow, Outbox, ResultExpired, Retry, Step, Task, TaskFailed, context
 
 URL = os.environ["SUITE_DATABASE"]
 
 app = App(os.environ["SUITE_APP"], request_timeout=os.environ.get("SUITE_REQUEST_TIMEOUT", "60s"))
-outbox = Outbox(app, URL, window=int(os.environ["SUITE_WINDOW"]))
+schema = {"schema": os.environ["SUITE_SCHEMA"]} if "SUITE_SCHEMA" in os.environ else {}
+outbox = Outbox(app, URL, window=int(os.environ["SUITE_WINDOW"]), **schema)
 
 
 @app.task
@@ -22,6 +27,28 @@ def note(value: Any) -> Any:
     with open(os.environ["SUITE_RECORDS"], "a") as file:
         file.write(json.dumps([context().id, context().attempt, str(value)[:40], time.monotonic()]) + "\n")
     return value
+
+
+@app.task
+def gate(file: str) -> None:
+    """Runs until the file exists."""
+    note(file)
+    while not os.path.exists(file):
+        time.sleep(0.02)
+
+
+def define_action(name: str) -> Task[[str, int], str]:
+    @app.task(name=name)
+    def action(label: str, failures: int) -> str:
+        note(f"{name} {label}")
+        if context().attempt <= failures:
+            raise Retry("the receiver is down")
+        return label
+
+    return action
+
+
+ACTIONS = {name: define_action(name) for name in ("create", "charge", "announce")}
 
 
 @app.task
@@ -83,10 +110,32 @@ def transact(start: int, count: int, seed: int) -> None:
             connection.execute("ROLLBACK" if rng.random() < 0.25 else "COMMIT")
 
 
+def step_of(action: str, args: list[Any], options: dict[str, Any]) -> Step[str]:
+    if "at" in options:
+        options["at"] = datetime.fromtimestamp(options["at"] / 1000, timezone.utc)
+    return ACTIONS[action].using(**options).step(*args)
+
+
+def play(calls: list[Any], mode: str) -> list[str]:
+    """Submits actions directly, or adds them in one transaction. Returns the IDs of their handles."""
+    steps = [step_of(*call) for call in calls]
+    if mode == "direct":
+        return [step.submit().id for step in steps]
+    with contextlib.closing(psycopg.connect(URL)) as connection:
+        if mode == "bulk":
+            handles = outbox.add_many(connection, steps)
+        else:
+            handles = [outbox.add(connection, step) for step in steps]
+        connection.execute("ROLLBACK" if mode == "rollback" else "COMMIT")
+    return [handle.id for handle in handles]
+
+
 CALLS: dict[str, Any] = {
     "create": outbox.create_table,
     "add": add,
     "transact": transact,
+    "play": play,
+    "gate": lambda file, lock: gate.using(lock=lock).submit(file).id,
     "result": lambda id, timeout: app.handle(id).result(timeout),
     "results": lambda ids, timeout: app.results(map(app.handle, ids), timeout),
     "state": lambda id: app.handle(id).status().state,

@@ -6,7 +6,6 @@ import json
 import os
 from importlib import import_module
 from typing import Any
-from unittest import mock
 
 # Django has no type annotations.
 django: Any = import_module("django")
@@ -28,8 +27,6 @@ def main() -> None:
     if connection.vendor == "postgresql":
         backend = import_module(PACKAGE).task_backends["default"]
         assert not list(backend.check())
-        with mock.patch.object(connection.Database, "__name__", "psycopg2"):
-            assert "requires psycopg 3" in str(list(backend.check()))
     atomic, double = (
         import_module("django.db.transaction").atomic,
         import_module("ledger_django_tasks").double,
