@@ -3,10 +3,8 @@
 import asyncio
 import contextlib
 import json
-import lzma
 import multiprocessing
 import os
-import platform
 import shutil
 import signal
 import sqlite3
@@ -21,9 +19,9 @@ import psycopg
 import pytest
 from conftest import provided
 from harness.cluster import Node, single_node
-from harness.outbox import COMMANDS, TARGETS, Ledger
+from harness.outbox import COMMANDS, TARGETS, Ledger, released_binary
 from harness.postgres import Postgres, start_pgbouncer
-from harness.processes import DEADLINE_S, ROOT, Process, free_port, is_running, poll, run
+from harness.processes import DEADLINE_S, Process, free_port, is_running, poll, run
 from harness.proxy import Proxy
 from harness.sdks import NPM_PACKAGE, SDKS, ClientError, Project, releases_with, unpack
 from sqlalchemy import create_engine
@@ -98,16 +96,6 @@ def older(stack: contextlib.ExitStack, node: Node) -> Proxy:
     proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
     proxy.rewrite = retain_an_hour
     return proxy
-
-
-def release_3(stack: contextlib.ExitStack, directory: Path) -> Path:
-    if platform.machine() != "x86_64":
-        pytest.skip("the released binary is for x86_64")
-    binary = directory / "taskd"
-    binary.write_bytes(lzma.decompress((ROOT / "tests/released/3/taskd.lzma").read_bytes()))
-    binary.chmod(0o755)
-    stack.callback(binary.unlink)
-    return binary
 
 
 def relays(node: Node, ledger: Ledger) -> list[Any]:
@@ -216,12 +204,13 @@ def test_invalid_rows_block_nothing(stack: contextlib.ExitStack, ledger: Ledger,
         "single worker task": f"""'{{"kind": "{ledger.app}.note", "command": ["true"]}}'""",
         "larger than": "repeat('x', 3000000)",
         "colour": """'{"colour": 1,' || substr(document, 2)""",
+        "fairness key": """'{"fair": "' || repeat('k', 5000) || '",' || substr(document, 2)""",
     }
     invalid = {reason: ledger.add("no") for reason in documents}
     for reason, document in documents.items():
         ledger.sql(f"UPDATE taskd_outbox SET document = {document} WHERE id = %s", invalid[reason])
     invalid[""] = invalid.pop("not JSON")
-    invalid |= {"fairness key": ledger.add("no", fair="k" * 5000), "413": ledger.add("x" * 30_000)}
+    invalid["413"] = ledger.add("x" * 30_000)
     ledger.insert(300)
     relay = ledger.start("relay", TASKD_URL=proxy.url)
     ledger.wait_for(sent=300, invalid=6)
@@ -333,9 +322,9 @@ def test_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger: Ledger, no
     assert ledger.result(row) == "newer"
 
     # A repetition after the task has finished queues nothing.
-    ledger.sql("UPDATE taskd_outbox SET state = 'ready', task_id = NULL, done_at = NULL")
+    ledger.sql("UPDATE taskd_outbox SET state = 'ready', task_id = NULL, done_at = NULL WHERE id = %s", row)
     ledger.wait_for(sent=1)
-    assert ledger.sql("SELECT task_id FROM taskd_outbox") == [(first,)]
+    assert ledger.sql("SELECT task_id FROM taskd_outbox WHERE id = %s", row) == [(first,)]
     assert (ledger.result(row), [task["id"] for task in tasks(node, kind)]) == ("newer", [first])
     assert "repeating 1 unconfirmed" in relay.output() and "twice" not in relay.output() + worker.output()
 
@@ -372,7 +361,7 @@ def test_unconfirmed_merged_rows_without_aliases(
     if loss == "eviction":
         node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.state_retention_count": 0})
     else:
-        node = single_node(release_3(stack, tmp_path), tmp_path, SETTINGS)
+        node = single_node(released_binary(stack, tmp_path, 3), tmp_path, SETTINGS)
     stack.callback(node.close)
     ledger.env["TASKD_URL"], kind = node.url, f"{ledger.app}.note"
     options: list[dict[str, Any]] = [{"unique": "a"}, {"key": "b"}, {"unique": "c"}, {"unique": "d"}]
@@ -446,7 +435,7 @@ def test_unconfirmed_merged_rows_of_another_owner(
     assert ledger.states() == {"sent": 1, "scheduled": 1, "cancelling": 1}
     ledger.start("relay")
     ledger.wait_for(sent=3)
-    assert ledger.sql("SELECT DISTINCT task_id FROM taskd_outbox") == [(shared,)]
+    assert ledger.sql("SELECT DISTINCT task_id FROM taskd_outbox WHERE state = 'sent'") == [(shared,)]
     assert ledger.call("state", shared) == "cancelled"
 
 
@@ -498,7 +487,7 @@ def test_unconfirmed_row_whose_task_is_only_in_the_archive(
     assert worker.wait() == 0
 
     lost = "state = 'ready', task_id = NULL, done_at = NULL, attempted_at = now() - interval '2 days'"
-    ledger.sql(f"UPDATE taskd_outbox SET {lost}")
+    ledger.sql(f"UPDATE taskd_outbox SET {lost} WHERE id = %s", id)
     ledger.start("relay")
     ledger.wait_for(sent=1)
     assert (tasks(node, kind), ledger.result(id)) == ([], "once")
@@ -693,7 +682,7 @@ def test_django(
 
 
 def test_cluster_of_release_3(stack: contextlib.ExitStack, tmp_path: Path, ledger: Ledger) -> None:
-    node = single_node(release_3(stack, tmp_path), tmp_path, SETTINGS)
+    node = single_node(released_binary(stack, tmp_path, 3), tmp_path, SETTINGS)
     stack.callback(node.close)
     ledger.env |= {"TASKD_URL": node.url, "SUITE_WINDOW": "10"}
     workflow = ledger.add(task="approval")
@@ -814,12 +803,14 @@ def test_rejected_rows_are_not_in_doubt(
 
     proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
     proxy.rewrite = reject
-    ledger.add("no")
+    id = ledger.add("no")
     relay = ledger.start("relay", TASKD_URL=proxy.url)
     relay.until("a rejection", lambda: "no leader" in relay.output())
     relay.signal(signal.SIGTERM)
     assert relay.wait() == 0
-    assert ledger.sql("SELECT attempted_at IS NOT NULL FROM taskd_outbox") == [(is_contended,)]
+    assert ledger.sql("SELECT attempted_at IS NOT NULL FROM taskd_outbox WHERE id = %s", id) == [
+        (is_contended,)
+    ]
 
 
 def test_unavailable_archive(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:

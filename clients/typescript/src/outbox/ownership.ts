@@ -48,14 +48,14 @@ export class Ownership {
   }
 }
 
-export function isForeign(survey: Survey, cluster: string | undefined): boolean {
-  return cluster !== undefined && survey.cluster !== null && survey.cluster !== cluster;
+export function isForeign(owner: string | null, cluster: string | undefined): boolean {
+  return cluster !== undefined && owner !== null && owner !== cluster;
 }
 
 /** Throws `ForeignError` unless the rows may be submitted to `cluster`. */
-export function checkOwner(table: Table, survey: Survey, cluster: string | undefined): void {
-  if (!isForeign(survey, cluster)) return;
-  const message = `the outbox in ${table.name} belongs to cluster ${survey.cluster}, but this is cluster ${cluster}`;
+export function checkOwner(table: Table, owner: string | null, cluster: string | undefined): void {
+  if (!isForeign(owner, cluster)) return;
+  const message = `the outbox in ${table.name} belongs to cluster ${owner}, but this is cluster ${cluster}`;
   throw new ForeignError(`${message}; ${HINT}`, 409);
 }
 

@@ -150,10 +150,10 @@ export class Relay {
   async #survey(): Promise<Survey> {
     const survey = await this.#ownership.establish(await this.#table.survey(), this.#session.cluster);
     this.#progress.id = survey.outbox_id ?? this.#progress.id;
-    if (isForeign(survey, this.#session.cluster)) {
+    if (isForeign(survey.cluster, this.#session.cluster)) {
       // The cluster may have been restored, which changes its ID.
       await this.#session.identify();
-      checkOwner(this.#table, survey, this.#session.cluster);
+      checkOwner(this.#table, survey.cluster, this.#session.cluster);
     }
     return survey;
   }
@@ -188,7 +188,7 @@ export class Relay {
     const queues = isNear || survey.ready !== null ? await this.#table.queues() : [];
     const loads = await this.#loads(new Set(queues.map(({ kind }) => kind)));
     if (performance.now() >= this.#session.reportAt) await this.#session.sync([]);
-    checkOwner(this.#table, survey, this.#session.cluster);
+    checkOwner(this.#table, survey.cluster, this.#session.cluster);
     const { count, hasMore } = await this.#submit(survey, queues, loads);
     if (survey.cancelling !== null) await this.#cancellations.forward();
     for (const state of ["sent", "cancelled"] as const) {

@@ -97,10 +97,10 @@ export class Router {
   }
 
   async #checkOwner(): Promise<void> {
-    const survey = await this.#table.survey();
-    if (survey.cluster === null || survey.cluster === this.#clusterId) return;
+    const owner = await this.#table.owner();
+    if (owner === null || owner === this.#clusterId) return;
     this.#clusterId = await clusterOf(this.#cluster);
-    checkOwner(this.#table, survey, this.#clusterId);
+    checkOwner(this.#table, owner, this.#clusterId);
   }
 
   async #wait(request: Request): Promise<Waited> {

@@ -112,6 +112,12 @@ export class Table {
     return this.#one("survey");
   }
 
+  /** Returns the ID of the cluster that the table belongs to. */
+  async owner(): Promise<string | null> {
+    const [row] = await this.#run<Pick<Survey, "cluster">>("owner");
+    return row?.cluster ?? null;
+  }
+
   /** Records the owner, unless the table has one. */
   async own(cluster: string, token: string): Promise<void> {
     await this.#run("own", { cluster, token });

@@ -67,7 +67,7 @@ async function adopt(table: Table, settings: Settings): Promise<string> {
         "or the reader role if the leader runs an older release",
     );
   }
-  const { cluster: owner } = await table.survey();
+  const owner = await table.owner();
   if (owner === cluster) return `the outbox in ${table.name} already belongs to cluster ${cluster}`;
   const pending = (await table.counts()).filter(isPending).reduce((sum, { count }) => sum + count, 0);
   await table.adopt(cluster, newToken());

@@ -222,8 +222,8 @@ insert_returning: {insert} RETURNING 1 AS inserted
 
 -- OWNER
 --
--- The owner row is no task. It has the cluster in task_id, a random ID of the outbox in document, and the
--- times since which kinds have been stalled in error. Older relays ignore its state.
+-- The owner row is not a task. It has the cluster in task_id, a random ID of the outbox in document, and
+-- the times since which kinds have been stalled in error. Older relays ignore its state.
 
 owner_id: '00000000000000000000000000000000'
 insert_owner:
@@ -232,6 +232,7 @@ insert_owner:
 own: {insert_owner} ON CONFLICT (id) DO NOTHING
 adopt: {insert_owner} ON CONFLICT (id) DO UPDATE SET task_id = excluded.task_id, error = NULL
 record_stalls: UPDATE {outbox} SET error = :stalls WHERE id = {owner_id}
+owner: SELECT task_id AS cluster FROM {outbox} WHERE id = {owner_id}
 
 age: (SELECT {ms_since coalesce(done_at, due_at)} FROM {outbox} WHERE state = '@' ORDER BY {time} LIMIT 1)
 latest: (SELECT {ms_since done_at} FROM {outbox} WHERE state = '@' ORDER BY {time} DESC LIMIT 1)

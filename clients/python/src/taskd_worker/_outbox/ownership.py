@@ -50,14 +50,13 @@ class Ownership:
         return survey
 
 
-def is_foreign(survey: Row, cluster: str | None) -> bool:
-    return cluster is not None and survey["cluster"] not in (None, cluster)
+def is_foreign(owner: str | None, cluster: str | None) -> bool:
+    return cluster is not None and owner not in (None, cluster)
 
 
-def check(table: Table, survey: Row, cluster: str | None) -> None:
+def check(table: Table, owner: str | None, cluster: str | None) -> None:
     """Raises `ForeignError` unless the rows may be submitted to `cluster`."""
-    if is_foreign(survey, cluster):
-        owner = survey["cluster"]
+    if is_foreign(owner, cluster):
         message = f"the outbox in {table.name} belongs to cluster {owner}, but this is cluster {cluster}"
         raise ForeignError(f"{message}; {_HINT}", 409)
 

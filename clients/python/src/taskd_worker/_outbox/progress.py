@@ -57,7 +57,9 @@ class Progress:
         self._stalls = {kind: known.get(kind, since) for kind in due - completed}
         self._reasons = reasons
         lasting = {
-            kind: start for kind, start in self._stalls.items() if is_final or self._now_ms - start >= _STALL_MS
+            kind: start
+            for kind, start in self._stalls.items()
+            if is_final or self._now_ms - start >= _STALL_MS
         }
         if survey["cluster"] and lasting != _recorded_stalls(survey):
             # The next round repeats the attempt, and reports a database that has failed.

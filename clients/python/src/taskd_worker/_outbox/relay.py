@@ -138,10 +138,10 @@ class Relay:
         """Reads the state of the table, and checks its owner."""
         survey = self._ownership.establish(self._table.survey(), self._session.cluster)
         self._progress.id = survey["outbox_id"] or self._progress.id
-        if ownership.is_foreign(survey, self._session.cluster):
+        if ownership.is_foreign(survey["cluster"], self._session.cluster):
             # The cluster may have been restored, which changes its ID.
             self._session.identify()
-            ownership.check(self._table, survey, self._session.cluster)
+            ownership.check(self._table, survey["cluster"], self._session.cluster)
         return survey
 
     def _hold_lease(self) -> None:
@@ -177,7 +177,7 @@ class Relay:
         loads = self._loads({queue["kind"] for queue in queues})
         if time.monotonic() >= self._session.report_at:
             self._session.sync([])
-        ownership.check(self._table, survey, self._session.cluster)
+        ownership.check(self._table, survey["cluster"], self._session.cluster)
         count, has_more = self._submit(survey, queues, loads)
         if survey["cancelling"] is not None:
             self._cancellations.forward()

@@ -132,10 +132,10 @@ class Router(Transport):
             yield pause
 
     def _check_owner(self) -> None:
-        survey = self._table.survey()
-        if survey["cluster"] not in (None, self._cluster):
+        owner = self._table.owner()
+        if owner not in (None, self._cluster):
             self._cluster = cluster_of(self._client)
-            ownership.check(self._table, survey, self._cluster)
+            ownership.check(self._table, owner, self._cluster)
 
     def _wait(self, request: Request) -> _Route[Any]:
         ids = json.loads(request.body)["ids"]

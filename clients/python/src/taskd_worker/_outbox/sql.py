@@ -53,7 +53,9 @@ class Statements:
             return self._expand(match[1], dialect, match[2]) if match[2] else self.text(match[1], dialect)
 
         variant = f"{name}.{dialect}"
-        return _REFERENCE.sub(referenced, _ENTRIES[variant if variant in _ENTRIES else name].replace("@", argument))
+        return _REFERENCE.sub(
+            referenced, _ENTRIES[variant if variant in _ENTRIES else name].replace("@", argument)
+        )
 
 
 def constant(name: str) -> str:

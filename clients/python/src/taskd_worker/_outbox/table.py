@@ -63,6 +63,10 @@ class Table:
         """Returns the owner, and the age of the oldest row in each state. A future row's age is negative."""
         return self._run("survey")[0]
 
+    def owner(self) -> str | None:
+        """Returns the ID of the cluster that the table belongs to."""
+        return next((row["cluster"] for row in self._run("owner")), None)
+
     def own(self, cluster: str, token: str) -> None:
         """Records the owner, unless the table has one."""
         self._run("own", cluster=cluster, token=token)

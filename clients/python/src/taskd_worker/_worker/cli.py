@@ -199,7 +199,9 @@ def _outbox_parsers(commands: Any) -> list[argparse.ArgumentParser]:
     schema = actions.add_parser("schema", help="print the SQL that creates the tables")
     database = schema.add_mutually_exclusive_group()
     database.add_argument("--sqlite", action="store_true", help="for SQLite instead of PostgreSQL")
-    database.add_argument("--schema", metavar="NAME", type=_schema, help="the PostgreSQL schema of the tables")
+    database.add_argument(
+        "--schema", metavar="NAME", type=_schema, help="the PostgreSQL schema of the tables"
+    )
     status = actions.add_parser("status", help="show the relay, its lag and the number of rows")
     cancel = actions.add_parser("cancel", help="cancel rows that have not been submitted")
     rows = cancel.add_mutually_exclusive_group()

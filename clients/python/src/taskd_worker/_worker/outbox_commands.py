@@ -59,7 +59,7 @@ def _adopt(table: Table, settings: Settings) -> str:
             "cannot read the ID of the cluster: the token needs a submit grant, "
             "or the reader role if the leader runs an older release"
         )
-    owner = table.survey()["cluster"]
+    owner = table.owner()
     if owner == cluster:
         return f"the outbox in {table.name} already belongs to cluster {cluster}"
     pending = sum(row["count"] for row in table.counts() if row["state"] in PENDING)
