@@ -20,6 +20,7 @@ export type { Job } from "./job.js";
 export type { Json } from "./json.js";
 export type { Duration } from "./time.js";
 export type { TaskOptions } from "./options.js";
+export type { OutboxExecutor } from "./outbox/insertion.js";
 export { Outbox, type OutboxOptions } from "./outbox/outbox.js";
 export { chain, group, type Group, type Step } from "./steps.js";
 export type { Task } from "./task.js";

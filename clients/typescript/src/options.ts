@@ -119,23 +119,12 @@ const OPTIONS: Record<keyof TaskOptions, [field: string, convert: Convert, compu
 };
 
 /**
- * Checks the ranges that are otherwise left to the cluster. A row of an outbox reaches the cluster only after its commit.
+ * Returns the name of the option that sets a field of the task schema.
  *
  * @internal
  */
-export function checkRanges(kind: string, fields: Record<string, unknown>): void {
-  const range = (name: string, value: unknown, low: number, high = 2 ** 32 - 1): void =>
-    expect(Number(value) >= low && Number(value) <= high, `${kind}: ${name}`, `from ${low} to ${high}`);
-  const { priority = 0, retries = 0, limit = {}, rate = "1/s", on_lost: onLost = "fail" } = fields;
-  range("priority", priority, -100, 100);
-  range("retries", retries, 0);
-  for (const [id, count] of Object.entries(limit as object)) range(`limit.${id}`, count, 1);
-  expect(/^[1-9]\d*\/\S/.test(rate as string), `${kind}: rate`, 'a rate such as "100/m"');
-  const actions = ["requeue", "requeue-now", "fail"];
-  expect(actions.includes(onLost as string), `${kind}: onLost`, `one of ${actions.join(", ")}`);
-  expect(!fields.debounce || "unique" in fields, `${kind}: debounce`, "used with unique");
-  for (const [name, [field]] of Object.entries(OPTIONS))
-    expect(![fields[field]].flat().includes(""), `${kind}: ${name}`, "nonempty");
+export function optionOf(field: string): string {
+  return Object.entries(OPTIONS).find(([, [name]]) => name === field)?.[0] ?? field;
 }
 
 /**
