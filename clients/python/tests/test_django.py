@@ -232,6 +232,8 @@ def test_an_edition_enqueues_on_commit(
                 raise KeyError
             with pytest.raises(ValueError, match="too large"):
                 enqueue("x" * 262144)
+            with pytest.raises(ValueError, match="lock or limit has 129 bytes"):
+                using(tasks.send, lock="x" * 129).enqueue("ada")
             assert [task.id for task in testing.submitted] == announced == ids[:1]
         assert [task.id for task in testing.submitted] == announced == ids
 
@@ -246,6 +248,41 @@ def test_a_commit_resolves_a_key_to_the_existing_task(
         assert [result.id for result in results] == [task.id for task in testing.submitted] * 2
 
 
+def test_a_result_is_ready_until_its_transaction_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with edition() as testing:
+        with transaction.atomic():
+            kept = tasks.send.enqueue("ada")
+            with transaction.atomic():
+                dropped = tasks.send.enqueue("bob")
+                async_to_sync(dropped.arefresh)()
+                transaction.set_rollback(True)
+            with pytest.raises(exceptions.TaskResultDoesNotExist):
+                dropped.refresh()
+            kept.refresh()
+            assert (kept.status, tasks.send.get_result(kept.id).args) == ("READY", ["ada"])
+        testing.run()
+        kept.refresh()
+        assert kept.status == "SUCCESSFUL"
+
+
+@pytest.mark.parametrize("rolled_back", [None, "default", "other"])
+def test_a_task_waits_for_all_databases(
+    rolled_back: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with edition() as testing:
+        with transaction.atomic("other"):
+            with transaction.atomic():
+                tasks.send.enqueue("ada")
+                if rolled_back:
+                    transaction.set_rollback(True, rolled_back)
+            assert not testing.submitted
+        assert len(testing.submitted) == (0 if rolled_back else 1)
+
+
 def test_the_option_and_a_test_case_enqueue_immediately(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -256,5 +293,22 @@ def test_the_option_and_a_test_case_enqueue_immediately(
         blocks = TestCase._enter_atomics()
         try:
             assert tasks.send.enqueue("ada").id == testing.submitted[0].id
+            with TestCase.captureOnCommitCallbacks(execute=True), transaction.atomic():
+                later = tasks.send.enqueue("bob")
+                assert len(testing.submitted) == 1
+            assert later.id == testing.submitted[1].id
         finally:
             TestCase._rollback_atomics(blocks)
+
+
+def test_a_database_without_autocommit_delays_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setitem(connection.settings_dict, "AUTOCOMMIT", False)
+    connection.close()
+    with edition() as testing:
+        with transaction.atomic():
+            result = tasks.send.enqueue("ada")
+        transaction.commit()
+        assert [task.id for task in testing.submitted] == [result.id]

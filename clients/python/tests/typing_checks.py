@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 from datetime import datetime
 
-from taskd_worker import App, Context, Flow, Handle, chain, group
+from sqlalchemy import make_url
+from taskd_worker import App, Context, Flow, Handle, Outbox, chain, group
 from typing_extensions import assert_type
 
 app = App("shop")
@@ -50,6 +51,10 @@ async def main() -> None:
     assert_type(add.handle("id"), Handle[int])
     assert_type(app.results(add.submit_many([(1, 2)])), list[int])
     assert_type(chain(group([add.step(1, 2)]), describe.pipe("kg")).submit(), Handle[str])
+
+    outbox = Outbox(app, make_url("sqlite:///shop.db"), schema="taskd")
+    assert_type(outbox.add_many(None, [add.step(1, 2)]), list[Handle[int]])
+    assert_type(await outbox.aadd(None, add.step(1, 2)), Handle[int])
 
     assert_type(total.using(key="7").submit(count=3), Handle[int])
 

@@ -3,7 +3,10 @@ import django
 SECRET_KEY = "test"
 USE_TZ = True
 INSTALLED_APPS = ["mailer", *(["django_tasks"] if django.VERSION < (6,) else [])]
-DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "mailer.db"}}
+DATABASES = {
+    "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "mailer.db"},
+    "other": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
+}
 TASKS = {
     "default": {
         "BACKEND": "taskd_worker.django.TaskdBackend",

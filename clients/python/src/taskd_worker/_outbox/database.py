@@ -6,7 +6,6 @@ PgBouncer, and a frozen process cannot hold a lock.
 
 from __future__ import annotations
 
-import importlib
 import os
 import re
 import socket
@@ -20,7 +19,7 @@ from typing import Any
 
 from .. import _json
 from .._errors import RequestError
-from . import sql
+from . import drivers, sql
 
 Row = dict[str, Any]
 Statement = Mapping[sql.Dialect, str]
@@ -38,27 +37,6 @@ _MISSING_TABLE = re.compile(r'no such table: taskd_outbox|relation "[\w.-]*taskd
 
 class DatabaseError(RequestError):
     """A statement failed or timed out. It may have taken effect."""
-
-
-def connector(url: str) -> Callable[[], Any]:
-    """Returns a function that opens a connection. The driver in a URL of SQLAlchemy is ignored."""
-    scheme, _, rest = url.partition("://")
-    name = scheme.partition("+")[0]
-    if name == "sqlite" and rest.startswith("/") and rest[1:] not in ("", ":memory:"):
-        path = os.path.abspath(rest[1:])
-        return lambda: importlib.import_module("sqlite3").connect(path)
-    if name not in ("postgresql", "postgres"):
-        raise ValueError("invalid database URL: expected postgresql://... or sqlite:///FILE")
-
-    def connect() -> Any:
-        # The driver's messages would quote a part of the password, and relays report errors to the cluster.
-        with suppress(_psycopg().ProgrammingError):
-            options = _psycopg().conninfo.conninfo_to_dict(f"postgresql://{rest}")
-            if "@" not in options.get("host", "") + options.get("dbname", ""):
-                return _psycopg().connect(**{"connect_timeout": int(TIMEOUT_SECONDS), **options})
-        raise ValueError("invalid database URL: check its parameters, and percent-encode its password")
-
-    return connect
 
 
 class Database:
@@ -112,7 +90,7 @@ class Database:
             connection.close()
 
     def _reset(self) -> None:
-        # psycopg does not close a connection that another process has opened.
+        # The drivers do not close a connection that another process has opened.
         self._idle: list[Any] = []
         self._slots = threading.Semaphore(_CONNECTIONS_MAX)
         self._pid = os.getpid()
@@ -131,9 +109,9 @@ class Database:
         if connection := self._take():
             try:
                 return self._execute(connection, statement["postgresql"], values, deadline, sockets)
-            except _psycopg().Error as error:
+            except Exception as error:
                 # The connection may have been closed while it was idle.
-                if error.sqlstate and not error.sqlstate.startswith(("08", "57P")):
+                if not drivers.is_disconnection(error):
                     raise
         connection = self._connect()
         # Python can be built without SQLite.
@@ -146,14 +124,8 @@ class Database:
                     connection.executescript(text)
                     return []
                 return [dict(row) for row in connection.execute(text, values)]
-        if "psycopg" not in sys.modules or not isinstance(connection, _psycopg().Connection):
-            with suppress(AttributeError):
-                connection.close()
-            raise TypeError(f"expected a new psycopg 3 or sqlite3 connection, but got {type(connection)}")
+        drivers.prepare(connection)
         self.name = f"{connection.info.host}:{connection.info.port}/{connection.info.dbname}"
-        # This keeps the settings that the application's function has made.
-        connection.commit()
-        connection.autocommit, connection.prepare_threshold = True, None
         return self._execute(connection, statement["postgresql"], values, deadline, sockets)
 
     def _execute(
@@ -164,23 +136,17 @@ class Database:
         deadline: float,
         sockets: list[socket.socket],
     ) -> list[Row]:
-        psycopg, remaining = _psycopg(), deadline - time.monotonic()
+        remaining = deadline - time.monotonic()
         try:
             if remaining <= 0:
                 raise TimeoutError
             settings = _SETTINGS.replace(":timeout", str(max(round(remaining * 900), 1)))
             settings += _USE_INDEXES if remaining <= TIMEOUT_SECONDS else ""
             # The duplicate cannot refer to another socket after the driver has closed its own descriptor.
-            with (
-                socket.socket(fileno=os.dup(connection.fileno())) as sock,
-                psycopg.ClientCursor(connection, row_factory=psycopg.rows.dict_row) as cursor,
-            ):
+            with socket.socket(fileno=os.dup(connection.fileno())) as sock:
                 sock.setblocking(False)
                 sockets.append(sock)
-                cursor.execute(settings + sql.pyformat(text), values)
-                while cursor.nextset():
-                    pass
-                rows: list[Row] = cursor.fetchall() if cursor.description else []
+                rows = drivers.query(connection, settings + sql.pyformat(text), values)
         except BaseException:
             connection.close()
             raise
@@ -189,10 +155,3 @@ class Database:
         else:
             self._idle.append(connection)
         return rows
-
-
-def _psycopg() -> Any:
-    try:
-        return importlib.import_module("psycopg")
-    except ImportError as error:
-        raise ImportError(f"{error}: install taskd-worker[postgresql]") from None

@@ -13,11 +13,9 @@ import json
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import datetime, timezone
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -29,11 +27,12 @@ from .._app import TASK_ID, App
 from .._errors import RequestError
 from .._kinds import KIND
 from .._options import Spec
-from .._outbox import WINDOW, Outbox
-from .._transport import Operation, Request, Transport
+from .._outbox import WINDOW, Outbox, admission
+from .._transport import Operation, Request
 from . import _commit, _outbox
 from ._compat import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
 from ._definition import definition_of, overrides_of, signature_of
+from ._fields import from_ms
 from ._result import TaskResult, set_return_value
 
 _OPTIONS = (
@@ -205,17 +204,20 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         payload = _json.dumps({"args": [path, *args], "kwargs": kwargs, "enqueued_ms": now_ms})[1:-1]
         call = _submit.Call(app, spec, fields, payload, False)
         if app._outbox and self._uses_outbox():
-            id = app._outbox._add(connections[self.options["OUTBOX"]], call)[0].id
+            id = app._outbox._add(connections[self.options["OUTBOX"]], [call])[0].id
         elif transactions:
             id, request = _submit.request_of(call)
+            admission.check(json.loads(request.body))
         else:
             id = (yield from _submit.one(app._transport, call)).id
         result = self._result(task, id, "READY", args, kwargs, enqueued_at=from_ms(now_ms))
         if transactions:
-            _commit.after(transactions, functools.partial(_submit_committed, app._transport, request, result))
+            _commit.submit_after(transactions, app._transport, request, result)
         return result
 
     def _get_result(self, id: object, unsent: dict[str, Any] | None) -> Operation[Any]:
+        if delayed := _commit.delayed_result(id):
+            return delayed
         missing = exceptions.TaskResultDoesNotExist(id)
         if not isinstance(id, str) or not TASK_ID.fullmatch(id):
             raise missing
@@ -294,18 +296,6 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         if issubclass(type(task), base.Task):
             return task
         raise LookupError(f"{path!r:.200} is not a function that is decorated with @task")
-
-
-def _submit_committed(transport: Transport, request: Request, result: Any) -> None:
-    # With `key` or `unique`, the submission can return another task.
-    object.__setattr__(result, "id", transport.request(request)["id"])
-
-
-def from_ms(time_ms: int | None) -> datetime | None:
-    if time_ms is None:
-        return None
-    moment = datetime.fromtimestamp(time_ms / 1000, timezone.utc)
-    return moment if settings.USE_TZ else django_timezone.make_naive(moment)
 
 
 def _argument(value: object, subject: str) -> object:

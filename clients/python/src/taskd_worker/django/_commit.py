@@ -1,21 +1,54 @@
-"""Delays an action until the open transactions have committed."""
+"""Delays a submission until the open transactions have committed."""
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Sequence
 from typing import Any
+from weakref import WeakValueDictionary
 
 from django.db import connections
+
+from .._transport import Request, Transport
+
+
+class _Submission:
+    def __init__(self, transport: Transport, request: Request, result: Any) -> None:
+        self.result = result
+        self._transport = transport
+        self._request = request
+
+    def __call__(self) -> None:
+        _delayed.pop(self.result.id, None)
+        # With `key` or `unique`, the submission can return another task.
+        object.__setattr__(self.result, "id", self._transport.request(self._request)["id"])
+
+
+# By task ID. Django has no hook for a rollback, but it drops the callbacks, which removes their entries.
+_delayed: WeakValueDictionary[str, _Submission] = WeakValueDictionary()
 
 
 def open_transactions() -> list[Any]:
     """Returns the connections of this thread that are in an atomic block."""
-    # The block that `TestCase` wraps around each test never commits.
+    # The block that `TestCase` wraps around each test never commits, and Django runs no callbacks on a
+    # connection without `AUTOCOMMIT`.
     return [
         connection
         for connection in connections.all(initialized_only=True)
-        if any(not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+        if connection.settings_dict["AUTOCOMMIT"]
+        and any(not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
     ]
+
+
+def submit_after(transactions: Sequence[Any], transport: Transport, request: Request, result: Any) -> None:
+    submission = _delayed[result.id] = _Submission(transport, request, result)
+    after(transactions, submission)
+
+
+def delayed_result(id: object) -> Any:
+    """Returns the result of a task that waits for a commit in this process, or None."""
+    submission = _delayed.get(id) if isinstance(id, str) else None
+    return copy.copy(submission.result) if submission else None
 
 
 def after(transactions: Sequence[Any], action: Callable[[], object]) -> None:

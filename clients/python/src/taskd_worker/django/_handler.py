@@ -22,9 +22,10 @@ from .._errors import Fail, Snooze
 from .._handler import Declined, Handler, Invocation, failure_in
 from .._options import Spec
 from .._payload import Payload
-from ._backend import TaskdBackend, from_ms
+from ._backend import TaskdBackend
 from ._compat import base, signals, tasks
 from ._definition import definition_of, has_callbacks, signature_of
+from ._fields import from_ms
 from ._result import set_return_value
 
 

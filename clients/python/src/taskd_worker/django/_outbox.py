@@ -28,9 +28,7 @@ def check(alias: object) -> None:
     """Raises `ImproperlyConfigured` or `ValueError`."""
     if not isinstance(alias, str) or alias not in settings.DATABASES:
         raise ImproperlyConfigured(f"OUTBOX must be a key of DATABASES, but is {alias!r}")
-    connection = connections[alias]
-    if insertion.dialect_of(connection.vendor) == "postgresql" and connection.Database.__name__ != "psycopg":
-        raise ImproperlyConfigured("OUTBOX requires psycopg 3: install taskd-worker[postgresql]")
+    insertion.dialect_of(connections[alias].vendor)
     if not apps.is_installed("taskd_worker.django"):
         raise ImproperlyConfigured('OUTBOX requires "taskd_worker.django" in INSTALLED_APPS')
 

@@ -1,0 +1,83 @@
+"""Converts the URL of a database, which can be one of SQLAlchemy, for the outbox's own connections."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from typing import Any, NamedTuple
+from urllib.parse import quote, unquote
+
+# As in libpq, a password can contain a question mark.
+_PARTS = re.compile(r"((?:[^@/]*@)?[^?]*)\??(.*)", re.DOTALL)
+
+_HOST_WITH_PORT = re.compile(r"([^:,]*):(\d+)")
+
+# Parameters of SQLAlchemy and its drivers that affect neither the choice of the database nor security.
+_IGNORED = {
+    "async_fallback",
+    "command_timeout",
+    "max_cacheable_statement_size",
+    "max_cached_statement_lifetime",
+    "plugin",
+    "prepare_threshold",
+    "prepared_statement_cache_size",
+    "statement_cache_size",
+    "timeout",
+}
+
+
+class SqliteFile(NamedTuple):
+    path: str
+
+
+class LibpqUrl(NamedTuple):
+    text: str
+
+
+def is_url(value: object) -> bool:
+    return isinstance(value, (str, getattr(sys.modules.get("sqlalchemy.engine"), "URL", str)))
+
+
+def parse(url: Any) -> SqliteFile | LibpqUrl:
+    """Converts a string or a `URL` of SQLAlchemy. Raises `ValueError`."""
+    is_text = isinstance(url, str)
+    scheme, _, rest = (url if is_text else url.render_as_string(hide_password=False)).partition("://")
+    name, _, driver = scheme.partition("+")
+    if name == "sqlite" and rest.startswith("/"):
+        path = rest[1:].partition("?")[0] if is_text else url.database
+        if path not in ("", ":memory:"):
+            return SqliteFile(os.path.abspath(path))
+    if name not in ("postgresql", "postgres") or not (parts := _PARTS.fullmatch(rest)):
+        raise ValueError("invalid database URL: expected postgresql://... or sqlite:///FILE")
+    address, query = parts.groups()
+    if driver or not is_text:
+        # SQLAlchemy writes a space in these ways, which libpq does not read.
+        address, query = address.replace(" ", "%20"), query.replace("+", "%20")
+    return LibpqUrl(f"postgresql://{address}?{_libpq_query(query)}".removesuffix("?"))
+
+
+def _libpq_query(query: str) -> str:
+    parameters, hosts = [], []
+    for parameter in filter(None, query.split("&")):
+        name, _, value = parameter.partition("=")
+        if name == "host":
+            hosts.append(unquote(value))
+        elif name == "ssl" and value != "true":
+            # asyncpg's name for the mode. libpq itself reads `ssl=true`.
+            parameters.append(f"sslmode={value.replace('_', '-')}")
+        elif name == "database":
+            parameters.append(f"dbname={value}")
+        elif name not in _IGNORED:
+            parameters.append(parameter)
+    return "&".join([*parameters, *_host_parameters(hosts)])
+
+
+def _host_parameters(hosts: list[str]) -> list[str]:
+    """Converts SQLAlchemy's `host=a:5432&host=b:5433` to libpq's `host=a,b&port=5432,5433`."""
+    matches = [_HOST_WITH_PORT.fullmatch(host) for host in hosts]
+    names = [match[1] if match else host for host, match in zip(hosts, matches, strict=True)]
+    parameters = [f"host={quote(','.join(names), safe=',/')}"] if hosts else []
+    if any(matches):
+        parameters.append(f"port={','.join(match[2] if match else '' for match in matches)}")
+    return parameters
