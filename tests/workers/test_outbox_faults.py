@@ -1,20 +1,24 @@
 """Transactions commit out of order or roll back while relays, leaders and PostgreSQL are killed."""
 
 import contextlib
+import functools
+import itertools
 import random
 import signal
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from conftest import provided
-from harness.cluster import Cluster, single_node
+from harness.cluster import Cluster, Node, single_node
 from harness.outbox import Ledger
 from harness.postgres import Postgres
 from harness.processes import DEADLINE_S, Process, poll
 from harness.proxy import Proxy
+from harness.released import ReleasedRelays
 from harness.sdks import SDKS, ClientError
 
 pytestmark = pytest.mark.usefixtures("npm_package")
@@ -29,7 +33,10 @@ SETTINGS = {
 class Run:
     """Relays with a submit grant, and workers whose own relays lack it."""
 
-    def __init__(self, stack: contextlib.ExitStack, directory: Path, taskd: Path, seed: int) -> None:
+    def __init__(
+        self, stack: contextlib.ExitStack, directory: Path, taskd: Path, seed: int, is_mixed: bool
+    ) -> None:
+        """With `is_mixed`, one relay of each pair is of release 0.4, and the releases lead in turn."""
         self.random = random.Random(seed)
         self.postgres = Postgres(stack, provided("TASKD_POSTGRES"), directory / "postgres.log")
         self.ledger = ledger = Ledger(stack, directory, self.postgres, "", "python")
@@ -44,6 +51,11 @@ class Run:
         ledger.env |= {"TASKD_URL": urls, "TASKD_BEARER": self.cluster.submit_token}
         ledger.call("create")
         ledger.sql("CREATE TABLE orders (name text PRIMARY KEY, task text)")
+        current = functools.partial(ledger.start, "relay")
+        other = ReleasedRelays(stack, ledger).start if is_mixed else current
+        pair: list[Callable[..., Process]] = self.random.sample([current, other], 2)
+        # The functions that start the next holder and its standby.
+        self._starters = itertools.cycle([pair, pair[::-1]])
         self.relays: list[Process] = []
         self._start_relays()
         for sdk in SDKS:
@@ -52,9 +64,10 @@ class Run:
     def _start_relays(self) -> None:
         """Starts a relay of each SDK, and lets a random one take the lease."""
         first, second = SDKS if self.random.random() < 0.5 else reversed(SDKS)
-        self.relays = [self.ledger.start("relay", sdk=first, TASKD_URL=self._proxies)]
+        start_holder, start_standby = next(self._starters)
+        self.relays = [start_holder(sdk=first, TASKD_URL=self._proxies)]
         poll("a new holder", lambda: self._takes_over(self.relays[0]))
-        self.relays.append(self.ledger.start("relay", sdk=second, TASKD_URL=self._proxies))
+        self.relays.append(start_standby(sdk=second, TASKD_URL=self._proxies))
 
     def _takes_over(self, relay: Process) -> bool:
         self.ledger.expire_lease()
@@ -109,6 +122,10 @@ FAULTS = [
 ]
 
 
+def stalls(node: Node) -> list[str | None]:
+    return [view["stalled"] for view in node.get("/v1/workers")["outboxes"]]
+
+
 def check(run: Run, transactions: int, rounds: int) -> None:
     ledger, done = run.ledger, threading.Event()
     # The producers keep pace with the faults, and continue slowly until all have been injected.
@@ -150,6 +167,8 @@ def check(run: Run, transactions: int, rounds: int) -> None:
     calls = [(task, attempt, name) for task, attempt, name, _ in ledger.notes()]
     assert len(calls) == len(set(calls))
     assert {task: name for task, _, name in calls} == orders
+    # All relays have reported the same outbox, and no fault has left it stalled.
+    poll("a healthy outbox", lambda: stalls(run.cluster.leader()) == [None])
     print(
         f"{started:,} transactions committed {len(orders):,} rows, which became {len(listed):,} tasks with "
         f"{len(calls):,} calls; {len(faults)} faults, {run.unconfirmed} after an unconfirmed submission"
@@ -157,17 +176,17 @@ def check(run: Run, transactions: int, rounds: int) -> None:
 
 
 @pytest.fixture
-def run(request: pytest.FixtureRequest, stack: contextlib.ExitStack, tmp_path: Path, taskd: Path) -> Run:
-    seed = request.config.getoption("--seed") or random.SystemRandom().randrange(2**32)
-    print(f"--seed {seed}")
-    return Run(stack, tmp_path, taskd, seed)
+def run(stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, seed: int, relays: str) -> Run:
+    return Run(stack, tmp_path, taskd, seed, is_mixed=relays == "mixed")
 
 
+@pytest.mark.parametrize("relays", ["mixed"])
 def test_each_fault_once(run: Run) -> None:
     check(run, 400, 1)
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("relays", ["current", "mixed"])
 def test_many_faults(run: Run, request: pytest.FixtureRequest) -> None:
     check(run, request.config.getoption("--transactions"), 8)
 

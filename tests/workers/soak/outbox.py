@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import itertools
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import Any
 
 from harness.outbox import Ledger
 from harness.postgres import Postgres
+from harness.released import ReleasedRelays
 from harness.sdks import SDKS
 
 from .load import Report, Service, Task
@@ -34,7 +36,10 @@ def check(orders: Mapping[str, str], tasks: Mapping[str, Task], notes: Sequence[
 
 
 class Outbox:
-    """A database, and a producer and a worker of each SDK. Each worker includes a relay."""
+    """A database, a producer and a worker of each SDK, and a relay of release 0.4.
+
+    Each worker includes a relay.
+    """
 
     def __init__(
         self, stack: contextlib.ExitStack, directory: Path, url: str, token: str, package: Path, seed: int
@@ -46,8 +51,10 @@ class Outbox:
         ledger.env["TASKD_BEARER"] = token
         ledger.call("create")
         ledger.sql("CREATE TABLE orders (name text PRIMARY KEY, task text)")
+        released, sdks = ReleasedRelays(stack, ledger), itertools.cycle(SDKS)
         self.services: Sequence[Service] = [
-            Service(functools.partial(ledger.start, "run", "--processes", "1", sdk=sdk)) for sdk in SDKS
+            *(Service(functools.partial(ledger.start, "run", "--processes", "1", sdk=sdk)) for sdk in SDKS),
+            Service(lambda: released.start(next(sdks))),
         ]
         self.faults: Sequence[Callable[[], None]] = [*(each.crash for each in self.services), self._crash]
         self.actions: Sequence[tuple[float, Callable[[int], None]]] = [(6, self._transact)]

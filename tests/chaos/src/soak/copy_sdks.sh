@@ -3,7 +3,8 @@
 # The directories `current` and `released` each receive their SDKs in `clients`, and the programs in `apps`.
 set -e
 mkdir -p current released/clients
-(cd "$1" && cp -r --parents tests/workers clients/python/src clients/typescript/dist clients/typescript/package.json "$OLDPWD/current")
+(cd "$1" && cp -r --parents tests/workers clients/python/src clients/typescript/dist clients/typescript/package.json \
+    tests/released/4/sdks.tar.gz "$OLDPWD/current")
 ln -s "$1/clients/typescript/node_modules" current/clients/typescript/
 tar -xzf "$1/tests/released/4/sdks.tar.gz" --no-same-owner -C released/clients
 for release in current released; do
