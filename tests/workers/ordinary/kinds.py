@@ -194,9 +194,10 @@ def finish_suspended(subject: str, id: str) -> None:
     finishes("first", "last")(subject, id)
 
 
-def add_row(step: Step[Any]) -> str:
+def add_rows(*steps: Step[Any]) -> list[str]:
+    """Adds the steps to the outbox in one transaction."""
     with psycopg.connect(shop.DATABASE) as connection:
-        return shop.outbox.add(connection, step).id
+        return [shop.outbox.add(connection, step).id for step in steps]
 
 
 def keyed(subject: str) -> Step[Any]:
@@ -207,7 +208,7 @@ def finish_key(subject: str, id: str) -> None:
     """Repeats the submission, directly and through the outbox."""
     repeated = keyed(subject).submit()
     repeated.result(WITHIN_S)
-    shop.app.handle(add_row(keyed(subject))).result(WITHIN_S)
+    shop.app.handle(*add_rows(keyed(subject))).result(WITHIN_S)
     expect("effects", ledger.events(subject), ["charged"])
     expect("task of the key", repeated.id, id)
 
@@ -215,7 +216,7 @@ def finish_key(subject: str, id: str) -> None:
 def begin_future_rows(subject: str) -> list[str]:
     """Adds a row that becomes due during the operation, and one that stays in the table."""
     due = [(shop.remind.using(delay=delay), time.time() + delay) for delay in (4, 86_400)]
-    return [add_row(task.step(subject, at)) for task, at in due]
+    return add_rows(*(task.step(subject, at) for task, at in due))
 
 
 def finish_future_rows(subject: str, ids: list[str]) -> None:
@@ -223,6 +224,45 @@ def finish_future_rows(subject: str, ids: list[str]) -> None:
     distant = shop.app.handle(ids[1])
     expect("state of the distant row", distant.status().state, "scheduled")
     distant.cancel()
+
+
+def begin_ordered_rows(subject: str) -> str:
+    """Adds tasks of three kinds that share a lock. The second one holds it during the operation."""
+    lock = f"shop.account/{subject}"
+    ids = add_rows(
+        shop.perform.using(lock=lock).step(subject, "first"),
+        shop.hold.using(lock=lock).step(subject),
+        shop.announce.using(lock=lock).step(subject, "announced"),
+        shop.perform.using(lock=lock).step(subject, "last"),
+    )
+    wait_for(subject, "start")
+    return ids[-1]
+
+
+def expect_due_row_to_run(subject: str, event: str) -> None:
+    (id,) = add_rows(shop.call_back.step(subject, event, False))
+    expect("result", shop.app.handle(id).result(WITHIN_S), event)
+
+
+def states(ids: list[str]) -> set[str]:
+    return {shop.app.handle(id).status().state for id in ids}
+
+
+def begin_rows_behind_retries(subject: str) -> list[str]:
+    """Adds as many tasks as the window holds, which then wait for a retry, and a due row of their kind."""
+    ids = add_rows(*(shop.call_back.step(f"{subject}.{n}", "tried", True) for n in range(shop.WINDOW)))
+    wait_for(f"{subject}.{shop.WINDOW - 1}", "tried")
+    poll("the retries", lambda: states(ids) == {"retrying"}, WITHIN_S)
+    expect_due_row_to_run(subject, "before")
+    return ids
+
+
+def finish_rows_behind_retries(subject: str, ids: list[str]) -> None:
+    expect_due_row_to_run(subject, "after")
+    expect("effects", ledger.events(subject), ["before", "after"])
+    expect("states of the failed tasks", states(ids), {"retrying"})
+    for id in ids:
+        shop.app.handle(id).cancel()
 
 
 def count_orders(_: str) -> int:
@@ -262,5 +302,7 @@ KINDS = [
     Kind("conversation", begin_conversation, finish_conversation, 5),
     Kind("idempotency-key", reaches("charged", keyed), finish_key),
     Kind("future-rows", begin_future_rows, finish_future_rows),
+    Kind("ordered-rows", begin_ordered_rows, finishes("first", "start", "end", "announced", "last")),
+    Kind("rows-behind-retries", begin_rows_behind_retries, finish_rows_behind_retries, 5),
     Kind("orders", count_orders, finish_orders),
 ]

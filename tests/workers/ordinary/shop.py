@@ -11,10 +11,12 @@ from . import ledger
 DATABASE = os.environ["SUITE_DATABASE"]
 TICK_S = 2
 NAP_S = 2
+# A few tasks fill this window.
+WINDOW = 10
 
 # A request outlasts the longest planned outage of ZooKeeper.
 app = App("shop", request_timeout="90s")
-outbox = Outbox(app, DATABASE)
+outbox = Outbox(app, DATABASE, window=WINDOW)
 
 
 @app.task
@@ -45,6 +47,19 @@ def deliver(subject: str) -> str:
     if not ledger.is_released(subject):
         raise Retry("the carrier is closed")
     return perform(subject, "delivered")
+
+
+@app.task(retries=1, retry_backoff="1d", retry_backoff_max="1d")
+def call_back(subject: str, event: str, is_down: bool) -> str:
+    ledger.record(subject, event)
+    if is_down:
+        raise Retry("the receiver is down")
+    return event
+
+
+@app.task
+def announce(subject: str, event: str) -> str:
+    return perform(subject, event)
 
 
 @app.task
