@@ -327,8 +327,15 @@ oldest:
     SELECT id, kind, bytes, fits FROM numbered
     WHERE CASE WHEN fits THEN is_due OR number <= spare ELSE number = 1 END
     ORDER BY fits, due_at, position LIMIT {chunk_rows} + (SELECT count(*) FROM kinds)
+-- If the ready rows alone exceed the room, a room of 0 has the same result and saves sorting them. OFFSET 0
+-- makes PostgreSQL check this only once.
 candidates:
-    (SELECT * FROM kinds WHERE room > 0) AS kinds, LATERAL (
+    (
+        SELECT kind, spare, coalesce((
+            SELECT 0 FROM {outbox} WHERE state = 'ready' AND kind = kinds.kind
+            ORDER BY {ready_index} OFFSET room LIMIT 1
+        ), room) AS room FROM kinds WHERE room > 0 OFFSET 0
+    ) AS kinds, LATERAL (
         (
             SELECT id, {bytes} AS bytes, due_at, 0 AS position, true AS is_due FROM {outbox}
             WHERE state = 'ready' AND kind = kinds.kind ORDER BY {ready_index} LIMIT room + 1
