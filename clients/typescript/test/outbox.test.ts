@@ -25,13 +25,16 @@ function recorder(statements: string[][]): OutboxExecutor {
 
 it("accepts and rejects the same options as the cluster", () => {
   const text = readFileSync(pathOf("../../../tests/workers/admission.json"), "utf8");
-  const expanded = text.replace(/\{(.)\*(\d+)\}/g, (_, letter: string, count) => letter.repeat(Number(count)));
+  const expanded = text.replace(/\{(.)\*(\d+)\}/g, (_, letter: string, count) =>
+    letter.repeat(Number(count)),
+  );
   const { valid, invalid } = JSON.parse(expanded) as Record<"valid" | "invalid", object[]>;
   const check = (fields: object) => () =>
     checkAdmission({ kind: "admission.task", worker: true, payload: "{}", ...fields });
   assert.ok(valid.length > 0 && invalid.length > 0);
   for (const fields of valid) assert.doesNotThrow(check(fields), JSON.stringify(fields));
-  for (const fields of invalid) assert.throws(check(fields), /^TypeError: admission.task: /, JSON.stringify(fields));
+  for (const fields of invalid)
+    assert.throws(check(fields), /^TypeError: admission.task: /, JSON.stringify(fields));
 });
 
 it("returns no handle unless the insertion is confirmed", async () => {
@@ -72,6 +75,18 @@ it("inserts many rows in order with bounded statements, after validating all", a
     handles.map(({ id }) => id),
     statements.flat(),
   );
+});
+
+it("defers steps of different kinds in test mode", async (t) => {
+  const shop = new App("shop");
+  const length = shop.task("length", (text: string) => text.length);
+  const upper = shop.task("upper", (text: string) => text.toUpperCase());
+  const deferring = new Outbox(shop, new pg.Pool({ host: "/absent" }));
+  const tasks = shop.testing();
+  t.after(() => tasks.close());
+  const handles = await deferring.addMany(async () => assert.fail(), [length.step("a"), upper.step("a")]);
+  const results: (number | string)[] = await shop.results(handles);
+  assert.deepEqual(results, [1, "A"]);
 });
 
 it("rejects a schema that is not a plain name", () => {

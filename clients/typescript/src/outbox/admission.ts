@@ -101,7 +101,8 @@ function* combinations(task: Task): Problems {
     if (first in task && second in task) yield `${first} cannot be combined with ${second}`;
   if (task.debounce && task.debounce_max && parseInt(task.debounce_max) < parseInt(task.debounce))
     yield "debounceMax must not be shorter than debounce";
-  if (!LOSS_ACTIONS.includes(task.on_lost ?? "fail")) yield `onLost must be one of ${LOSS_ACTIONS.join(", ")}`;
+  if (!LOSS_ACTIONS.includes(task.on_lost ?? "fail"))
+    yield `onLost must be one of ${LOSS_ACTIONS.join(", ")}`;
   if ("disconnect_tolerance" in task && task.on_lost === "requeue-now")
     yield 'disconnectTolerance cannot be combined with onLost: "requeue-now"';
   if (task.on_failure_kind === task.kind) yield "the failure callback must have another kind";
@@ -154,7 +155,8 @@ function* terms({ require: terms = [] }: Task): Problems {
 /** Repeats the task store's estimate of a record's size. Only conditions can make it too large. */
 function* record(task: Task): Problems {
   if (!task.require?.length) return;
-  let size = 160 + bytes(task.on_failure_kind ?? "") + Math.min(bytes(task.payload), INLINE_PAYLOAD_BYTES_MAX);
+  let size =
+    160 + bytes(task.on_failure_kind ?? "") + Math.min(bytes(task.payload), INLINE_PAYLOAD_BYTES_MAX);
   size += 64;
   for (const term of task.require) size += 8 + bytes(term);
   for (const key of lockKeys(task)) size += 32 + bytes(key);

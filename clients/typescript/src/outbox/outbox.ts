@@ -26,6 +26,9 @@ export interface OutboxOptions {
   schema?: string | undefined;
 }
 
+/** The result type of a step. Steps of different kinds give a union. */
+type ResultOf<S> = S extends Step<infer R> ? R : never;
+
 /** A table of tasks that exist only if the transaction that added them commits. */
 export class Outbox {
   /** @internal */
@@ -54,7 +57,10 @@ export class Outbox {
   }
 
   /** Validates all steps, inserts them with few statements, and returns their handles in order. */
-  async addMany<R>(connection: DatabaseClient | OutboxExecutor, steps: Iterable<Step<R>>): Promise<Handle<R>[]> {
+  async addMany<S extends Step>(
+    connection: DatabaseClient | OutboxExecutor,
+    steps: Iterable<S>,
+  ): Promise<Handle<ResultOf<S>>[]> {
     const execute = executorOf(connection);
     // `Array.from` would convert a step or a group, which is not iterable, to an empty array.
     const rows = [...steps].map(prepare);
