@@ -31,6 +31,16 @@ STALLED_AFTER_S = 60
 WINDOW = 2
 
 
+def poll_slowly(what: str, probe: Callable[[], object]) -> object:
+    """Polls once per second, for something that takes about as long as a stall."""
+
+    def paced() -> object:
+        time.sleep(1)
+        return probe()
+
+    return poll(what, paced, STALLED_AFTER_S + DEADLINE_S)
+
+
 def start_webhook(stack: contextlib.ExitStack, events: list[Any]) -> str:
     """Starts a receiver that appends to `events`, and returns its URL."""
 
@@ -70,7 +80,8 @@ class Site:
         self.name = self.ledger.database.partition("@")[2]
         self.ledger.call("create")
         self.ledger.env["SUITE_WINDOW"] = str(WINDOW)
-        self.ledger.start("run", "--no-relay", "--processes", "1")
+        worker = self.ledger.start("run", "--no-relay", "--processes", "1")
+        worker.until("the worker is connected", lambda: "connected" in worker.output())
 
     def start_relay(self, **env: str) -> Process:
         relay = self.ledger.start("relay", **env)
@@ -108,7 +119,7 @@ class Site:
 
     def expect_stall(self) -> str:
         """Waits until all observers report a stall, and returns its reason."""
-        reason = poll("the stall", lambda: self.outbox()["stalled"], STALLED_AFTER_S + DEADLINE_S)
+        reason = poll_slowly("the stall", lambda: self.outbox()["stalled"])
         poll("the metric", lambda: self.metric("taskd_outbox_stalled") == 1)
         poll("the finding", lambda: any(self.name in it["problem"] for it in self.status()["findings"]))
         assert self.status()["health"] == "degraded"
@@ -185,10 +196,10 @@ def no_progress_of_one_kind(site: Site) -> None:
     rows = [ledger.add(number) for number in range(WINDOW + 1)]
 
     def is_stalled() -> bool:
-        ledger.result(ledger.add(task="trace", delay="2s"))
+        ledger.result(ledger.add(task="trace"))
         return site.outbox()["stalled"] is not None
 
-    poll("the stall", is_stalled, STALLED_AFTER_S + DEADLINE_S)
+    poll_slowly("the stall", is_stalled)
     assert kind in site.expect_stall()
     assert site.outbox()["lag_ms"] >= 1000 * STALLED_AFTER_S
     site.node.cli("kind", "resume", kind)
@@ -209,7 +220,7 @@ def no_stall_while_release_4_relays(site: Site) -> None:
         assert site.outbox()["stalled"] is None
         return time.monotonic() > end
 
-    poll("the end of the observation", has_lasted, 2 * STALLED_AFTER_S)
+    poll_slowly("the end of the observation", has_lasted)
     stop(released)
     site.expect_relayed(site.ledger.add("current"))
     assert site.notifications() == []
@@ -235,8 +246,12 @@ def runs(
     def play(case: Case, directory: Path) -> None:
         scenario, sdk = case
         with contextlib.ExitStack() as stack:
-            scenario(Site(stack, directory, taskd, postgres, sdk))
+            with starting:
+                site = Site(stack, directory, taskd, postgres, sdk)
+            scenario(site)
 
+    # Starting all processes at the same time would starve the nodes.
+    starting = threading.Lock()
     items = [item for item in request.session.items if item.path == request.path]
     cases = [case for case in CASES if any(name_of(case) in item.name for item in items)]
     with contextlib.ExitStack() as stack:
