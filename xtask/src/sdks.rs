@@ -16,9 +16,12 @@ const PYTHON: &str = "clients/python";
 const TYPESCRIPT: &str = "clients/typescript";
 const SUITES: &str = "tests/workers";
 const FRAMEWORKS: &str = "tests/workers/frameworks";
+const LIBRARIES: &str = "tests/workers/libraries";
 
 const OTHER_SUITES: &str =
     "pytest --ignore test_conformance.py --ignore-glob *test_outbox* --ignore-glob *test_workflow*";
+const OTHER_OUTBOX_SUITES: &str =
+    "pytest test_outbox_relay.py test_outbox_python.py test_outbox_libraries.py";
 const OTHER_WORKFLOW_SUITES: &str = "pytest test_workflow_messages.py test_workflow_children.py test_workflow_repairs.py \
     test_workflow_examples.py test_workflow_properties.py test_workflow_traffic.py";
 
@@ -27,7 +30,11 @@ const OTHER_WORKFLOW_SUITES: &str = "pytest test_workflow_messages.py test_workf
 const STAGES: &[&[(&str, &str, &str)]] = &[
     &[
         ("outbox", SUITES, "pytest test_outbox.py"),
-        ("outbox under faults", SUITES, "pytest test_outbox_faults.py"),
+        (
+            "outbox under faults, and compared with direct submission",
+            SUITES,
+            "pytest test_outbox_faults.py test_outbox_differential.py",
+        ),
         ("workflows", SUITES, "pytest test_workflows.py"),
         (
             "workflows under faults, and with snapshots, the archive and hooks",
@@ -43,6 +50,7 @@ const STAGES: &[&[(&str, &str, &str)]] = &[
         ("npm package and quick start", TYPESCRIPT, "npm run test:package"),
         ("SDK conformance", SUITES, "pytest test_conformance.py"),
         ("workers under faults, and released SDKs", SUITES, OTHER_SUITES),
+        ("relays and database libraries of the outbox", SUITES, OTHER_OUTBOX_SUITES),
     ],
 ];
 
@@ -133,8 +141,12 @@ impl Suites {
         let line = if long { "pytest -m long --capture no" } else { "pytest" };
         let mut command = self.command(workspace, &taskd, SUITES, line);
         let mentions = |text: &str| args.iter().any(|arg| arg.contains(text));
-        if long && (mentions("test_frameworks.py") || !mentions(".py")) {
+        let runs_long = |file: &str| long && (mentions(file) || !mentions(".py"));
+        if runs_long("test_frameworks.py") {
             command.envs(install_frameworks(workspace)?);
+        }
+        if runs_long("test_outbox_libraries.py") {
+            command.env("TASKD_LIBRARIES", install::npm_project(workspace, LIBRARIES, "libraries")?);
         }
         shell::run("pytest", command.args(args))
     }
