@@ -11,7 +11,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from .._outbox import insertion, routing, table
+from .._outbox import insertion, routing, rows, sql
 
 
 def connect(alias: str) -> Any:
@@ -28,9 +28,7 @@ def check(alias: object) -> None:
     """Raises `ImproperlyConfigured` or `ValueError`."""
     if not isinstance(alias, str) or alias not in settings.DATABASES:
         raise ImproperlyConfigured(f"OUTBOX must be a key of DATABASES, but is {alias!r}")
-    connection = connections[alias]
-    if insertion.dialect_of(connection.vendor) == "postgresql" and connection.Database.__name__ != "psycopg":
-        raise ImproperlyConfigured("OUTBOX requires psycopg 3: install taskd-worker[postgresql]")
+    insertion.dialect_of(connections[alias].vendor)
     if not apps.is_installed("taskd_worker.django"):
         raise ImproperlyConfigured('OUTBOX requires "taskd_worker.django" in INSTALLED_APPS')
 
@@ -38,16 +36,16 @@ def check(alias: object) -> None:
 def unsent(alias: str, id: str) -> dict[str, Any] | None:
     """Describes a row that has no task. Django's own connection also finds a row of the open transaction."""
     connection = connections[alias]
-    statement = f"{table.FIND}, document FROM taskd_outbox WHERE id = %s"
+    statement = sql.Statements().text("find_document", insertion.dialect_of(connection.vendor))
     with connection.cursor() as cursor:
-        cursor.execute(insertion.render(statement, insertion.dialect_of(connection.vendor)), [id])
+        cursor.execute(sql.pyformat(statement), {"id": id})
         names = [column[0] for column in cursor.description]
         row = dict(zip(names, cursor.fetchone() or (), strict=False))
     if row.get("state", "sent") == "sent":
         return None
     spec, due_ms = json.loads(row["document"]), round(time.time() * 1000 - row["late_ms"])
     if "at" in spec:
-        spec["rules"] = {"start_at_ms": round(insertion.time_ms(spec["at"]))}
+        spec["rules"] = {"start_at_ms": round(rows.time_ms(spec["at"]))}
     view = routing.view_of(row)
     # A row that is being cancelled has not started.
     state = "queued" if view["state"] == "cancelling" else view["state"]
