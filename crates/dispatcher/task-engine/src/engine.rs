@@ -16,6 +16,7 @@ pub(crate) mod hook_environment;
 mod idempotency;
 pub(crate) mod job_definitions;
 mod kind_pause;
+mod lock_order;
 pub(crate) mod locks;
 pub(crate) mod log_space;
 mod node_shutdown;
@@ -64,6 +65,7 @@ use rand::rngs::StdRng;
 use task_store::{ArchiveGrace, Database, EventCursor, Retention, Tally, Task, Transition};
 
 use self::backpressure::Backpressure;
+use self::lock_order::LockOrder;
 use crate::effect::Effect;
 use crate::errors::Rejection;
 use crate::settings::Settings;
@@ -77,6 +79,7 @@ pub struct Engine {
     settings: Settings,
     db: Database,
     queue: Queue,
+    lock_order: LockOrder,
     fleet: Fleet,
     sessions: Box<Sessions>,
     attempts: Attempts,
@@ -129,6 +132,7 @@ impl Engine {
             settings,
             db,
             queue: Queue::default(),
+            lock_order: LockOrder::default(),
             fleet: Fleet::new(epoch, fresh, now.at + fresh / FRESH_HEARTBEATS),
             sessions: Box::default(),
             attempts: Attempts::new(fence),

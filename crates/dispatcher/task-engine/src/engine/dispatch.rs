@@ -141,7 +141,11 @@ impl Engine {
             self.fleet.reserve(&node, place, class);
             return self.queue.gather(class);
         }
-        let placement = rules.and_then(|rules| rules.placing.as_deref());
+        if rules.is_some_and(|rules| !rules.limits.is_empty()) && self.yield_to_older(now, task) {
+            return;
+        }
+        let stored = self.db.get(task);
+        let placement = stored.and_then(|task| task.spec.rules().placing.as_deref());
         let preferences =
             placement.filter(|placement| placement.spread.is_some() || !placement.prefer.is_empty());
         let declined = stored.filter(|it| it.is_for_worker() && it.never_started(it.attempt_count));
@@ -205,6 +209,7 @@ impl Engine {
             // The next assignment has to see the space that is expected for this result.
             self.db.charge(id);
         }
+        self.db.get(id).into_iter().for_each(|task| self.lock_order.remove(task));
         self.waiting.clear_queue_deadline(id);
         self.count_rate(now, id);
         let attempt_id = attempt_id(id, attempt.number);

@@ -48,6 +48,7 @@ impl Engine {
                 None => self.queue.insert(need, place, id),
             }
             self.hook_slots.enqueue(task);
+            self.lock_order.insert(task);
             self.dispatch_due = true;
             self.set_queue_deadline(now, id);
             self.check_placement(now, id);
@@ -59,6 +60,7 @@ impl Engine {
         self.waiting.clear_queue_deadline(id);
         self.unblock(id);
         self.hook_slots.dequeue(id);
+        self.db.get(id).into_iter().for_each(|task| self.lock_order.remove(task));
         if self.waiting.end_delay(id) {
             return;
         }

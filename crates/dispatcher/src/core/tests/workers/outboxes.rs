@@ -91,6 +91,19 @@ fn all_waiting_tasks_count_in_a_cluster_that_is_half_full() {
 }
 
 #[test]
+fn tasks_of_several_kinds_that_share_a_lock_start_in_their_order_unless_one_cannot_start() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 4));
+    worker.request.kinds = ["a", "b", "c"].map(str::to_owned).into();
+    let mut submit = |kind: &str| leader.submit(TaskSpec { kind: kind.to_owned(), ..locked() });
+    let ids = ["a", "a", "a", "b", "c", "a", "b", "absent", "c"].map(&mut submit);
+    for (index, id) in ids.into_iter().enumerate().filter(|(index, _)| *index != 7) {
+        let starts = leader.starts(&mut worker);
+        assert_eq!(Vec::from_iter(starts.iter().map(|it| it.task)), [id], "{index}");
+        worker.succeed(starts[0], "null");
+    }
+}
+
+#[test]
 fn an_outbox_without_a_relay_is_reported_across_leaders_until_it_is_removed() {
     let (mut leader, mut relay) = (Leader::new(), relay("r", "db", Some("1")));
     run_for(&mut leader, 2, &mut [&mut relay]);
