@@ -37,7 +37,9 @@ export class Selector {
     for (const kind of this.#lanes.keys()) if (!rooms.has(kind)) this.#lanes.delete(kind);
     if (![...rooms.values()].some(Boolean)) return { ids: [], hasMore: false };
     const half = Math.floor(this.#window / 2);
-    const spares = new Map(Array.from(loads, ([kind, { backlog }]) => [kind, half - backlog]));
+    const spares = new Map(
+      Array.from(loads, ([kind, { backlog }]) => [kind, Math.min(half - backlog, ORDERED_ROWS)]),
+    );
     const rows = await this.#table.oldest(rooms, spares);
     const fitting = rows.filter(({ fits }) => fits);
     const selection = line(fitting, rooms);

@@ -45,7 +45,7 @@ class Selector:
         rooms = {kind: self.room(loads[kind]) if kind in loads else 0 for kind in priorities}
         if not any(rooms.values()):
             return Selection([], False)
-        spares = {kind: self._window // 2 - load.backlog for kind, load in loads.items()}
+        spares = {kind: min(self._window // 2 - load.backlog, _ORDERED_ROWS) for kind, load in loads.items()}
         rows = self._table.oldest(rooms, spares)
         ids, has_more = _line([row for row in rows if row["fits"]], rooms)
         crowded = [row["kind"] for row in rows if not row["fits"] and row["kind"] in rooms]
