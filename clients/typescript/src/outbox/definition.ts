@@ -148,7 +148,7 @@ create.sqlite: BEGIN IMMEDIATE; {tables} COMMIT
 
 -- SETTINGS
 
--- The server must also give up, or statements that wait for a lock would accumulate there.
+-- The server must also time out, or statements that wait for a lock would accumulate there.
 settings: SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = :timeout;
 -- The statistics of a queue are always outdated, and a plan without the intended index reads the backlog.
 use_indexes:
@@ -344,7 +344,8 @@ candidates:
     ) AS pending
 candidates.sqlite: kinds JOIN pending ON pending.kind = kinds.kind AND room > 0
 
-queue: FROM {outbox} WHERE state = 'ready' AND kind = :kind AND priority = :priority
+ready_of_kind: FROM {outbox} WHERE state = 'ready' AND kind = :kind
+queue: {ready_of_kind} AND priority = :priority
 next_lane:
     coalesce(
         (SELECT lane {queue} AND lane > @ ORDER BY lane LIMIT 1), (SELECT lane {queue} ORDER BY lane LIMIT 1)
@@ -353,8 +354,11 @@ next_lane:
 -- UNION ends it when the lanes repeat. A debounced lane includes its rows of all priorities, because an older
 -- payload must not follow a newer one.
 pick:
-    WITH RECURSIVE {queues_in ready}, priorities AS MATERIALIZED (
-        SELECT priority FROM ready_queues WHERE kind = :kind
+    WITH RECURSIVE priorities AS (
+        (SELECT priority {ready_of_kind} ORDER BY {ready_index} LIMIT 1)
+        UNION ALL SELECT next.priority FROM priorities AS previous, LATERAL (
+            SELECT priority {ready_of_kind} AND priority > previous.priority ORDER BY {ready_index} LIMIT 1
+        ) AS next
     ), cycle (lane) AS (
         SELECT {next_lane :after} UNION SELECT {next_lane cycle.lane} FROM cycle
     ), lanes AS (
