@@ -1,4 +1,4 @@
-// The insertion of an outbox's rows, without a database.
+// The parts of an outbox that need no database.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -8,6 +8,7 @@ import pg from "pg";
 import { App, Outbox, type OutboxExecutor } from "taskd-worker";
 
 import { checkAdmission } from "../dist/outbox/admission.js";
+import { Database } from "../dist/outbox/database.js";
 import { pathOf } from "./support.js";
 
 const app = new App("shop", { url: "unix:/absent" });
@@ -92,4 +93,29 @@ it("defers steps of different kinds in test mode", async (t) => {
 it("rejects a schema that is not a plain name", () => {
   for (const schema of ["", 'a"b', "a.b", "a$1", "a?", "x".repeat(64)])
     assert.throws(() => new Outbox(new App("shop"), new pg.Pool(), { schema }), /invalid schema/);
+});
+
+it("repeats a statement once if its idle connection was closed", async () => {
+  const errors: Error[] = [];
+  const ignore = (): void => undefined;
+  const query = async (): Promise<unknown> => {
+    const error = errors.shift();
+    if (error) throw error;
+    return [{ rows: [1] }];
+  };
+  const client = { query, escapeLiteral: String, on: ignore, release: ignore };
+  const database = new Database({ totalCount: 0, connect: async () => client });
+  database.takeOver();
+  const failure = (code: string): Error => Object.assign(new Error(code), { severity: "ERROR", code });
+  await database.run("");
+
+  for (const error of [new Error("closed"), failure("57P01")]) {
+    errors.push(error);
+    assert.deepEqual(await database.run(""), [1]);
+  }
+  errors.push(failure("42501"));
+  await assert.rejects(database.run(""), /42501/);
+  await database.run("");
+  errors.push(new Error("first"), new Error("second"));
+  await assert.rejects(database.run(""), /second/);
 });

@@ -37,6 +37,12 @@ export class DatabaseError extends RequestError {}
 /** Without a listener, the loss of a connection would end the process. The next statement reports it. */
 const ignore = (): void => undefined;
 
+/** Returns true for a driver's error other than the server's rejection of a statement. */
+function isDisconnection(error: unknown): boolean {
+  const { severity, code = "" } = (error ?? {}) as { severity?: string; code?: string };
+  return !(error instanceof DatabaseError) && (severity === undefined || /^(08|57P)/.test(code));
+}
+
 export class Database {
   /** The address of the database, without credentials. It is known after the first statement. */
   name = "?";
@@ -62,15 +68,18 @@ export class Database {
     this.#held = undefined;
   }
 
-  /** Returns the rows of a statement. With a longer timeout than the default, it can scan the table. */
+  /**
+   * Returns the rows of a statement, which must be safe to repeat. With a longer timeout than the default, it can scan the table.
+   */
   async run<T>(statement: string, timeoutMs = TIMEOUT_MS): Promise<T[]> {
     const deadline = performance.now() + timeoutMs;
     let cancelTimer = ignore;
     const expired = new Promise<never>((_, reject) => {
       const message = `no response from the database within ${(timeoutMs / 1000).toFixed(1)} s`;
-      cancelTimer = startTimer(timeoutMs, () => reject(new Error(message)));
+      cancelTimer = startTimer(timeoutMs, () => reject(new DatabaseError(message)));
     });
     let client = this.#held;
+    const wasIdle = client !== undefined;
     this.#held = undefined;
     try {
       client ??= await this.#connect(expired);
@@ -87,6 +96,9 @@ export class Database {
       return results.at(-1)?.rows ?? [];
     } catch (error) {
       client?.release(true);
+      const remainingMs = deadline - performance.now();
+      // The connection may have been closed while it was idle.
+      if (wasIdle && remainingMs > 0 && isDisconnection(error)) return this.run(statement, remainingMs);
       const isMissing = (error as { code?: string } | undefined)?.code === "42P01";
       const hint = isMissing ? "; create it with a migration or with createTable()" : "";
       throw new DatabaseError(`cannot use the outbox: ${clip(messageOf(error), 400)}${hint}`);
