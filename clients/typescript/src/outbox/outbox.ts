@@ -20,7 +20,7 @@ import { Table } from "./table.js";
 
 /** The settings of an outbox. */
 export interface OutboxOptions {
-  /** Rows stay in the table while this many tasks of their kind are waiting in the cluster. The default is 10,000. */
+  /** Rows stay in the table while this many tasks of their kind are waiting for a slot. The default is 10,000. */
   window?: number | undefined;
   /** The schema that contains the tables. By default, the `search_path` decides. */
   schema?: string | undefined;
