@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import psycopg
 import pytest
@@ -22,6 +23,8 @@ from harness.proxy import Proxy
 from harness.sdks import CLIENTS, SDKS, ClientError
 from taskd_worker import App, Outbox
 from taskd_worker._outbox import sql
+from taskd_worker._outbox.selection import Selector
+from taskd_worker._outbox.session import Load
 
 pytestmark = pytest.mark.usefixtures("npm_package")
 
@@ -205,6 +208,14 @@ def test_choosing_rows_reads_no_backlog(
             statement = sql.pyformat(statements.text(name, "postgresql"))
             assert connection.execute(statement, values | {"priority": priority}).rowcount == count
             assert connection.execute(reads).fetchall()[0][0] < 100, name
+
+
+@pytest.mark.parametrize(("kinds", "depth"), [(1, 10_000), (4, 10_000), (200, 200)])
+def test_the_rows_that_a_round_sorts_are_bounded_across_kinds(kinds: int, depth: int) -> None:
+    table = mock.Mock(**{"oldest.return_value": []})
+    queues = [{"kind": str(kind), "priority": 0, "is_due": True} for kind in range(kinds)]
+    Selector(table, 10_000).choose(queues, {str(kind): Load(backlog=0, runnable=0) for kind in range(kinds)})
+    assert set(table.oldest.call_args.args[0].values()) == {depth}
 
 
 def test_reports(ledger: Ledger, node: Node) -> None:

@@ -66,6 +66,8 @@ sweep_rows: 5000
 -- A kind with more due rows is treated as beyond its window. The limit bounds the rows that a round sorts,
 -- and the time for which a burst delays other kinds.
 ordered_rows: 10000
+-- The same limit for all kinds together, of which each kind with due rows has an equal share.
+ordered_rows_total: 40000
 -- The smallest share of a round for a kind that is beyond its window.
 share_rows: 20
 -- The limit of the worker protocol.

@@ -7,6 +7,7 @@ import * as sql from "./sql.js";
 import { CHUNK_ROWS, type Oldest, type Queue, type Table } from "./table.js";
 
 const ORDERED_ROWS = sql.number("ordered_rows");
+const ORDERED_ROWS_TOTAL = sql.number("ordered_rows_total");
 const SHARE_ROWS_MIN = sql.number("share_rows");
 
 export interface Selection {
@@ -36,11 +37,12 @@ export class Selector {
     const rooms = new Map(queues.map(({ kind }) => [kind, this.room(loads.get(kind))]));
     for (const kind of this.#lanes.keys()) if (!rooms.has(kind)) this.#lanes.delete(kind);
     if (![...rooms.values()].some(Boolean)) return { ids: [], hasMore: false };
+    const due = new Set(queues.flatMap(({ kind, is_due }) => (is_due && rooms.get(kind) ? kind : [])));
+    const depth = Math.min(Math.max(Math.floor(ORDERED_ROWS_TOTAL / due.size), SHARE_ROWS_MIN), ORDERED_ROWS);
     const half = Math.floor(this.#window / 2);
-    const spares = new Map(
-      Array.from(loads, ([kind, { backlog }]) => [kind, Math.min(half - backlog, ORDERED_ROWS)]),
-    );
-    const rows = await this.#table.oldest(rooms, spares);
+    const spares = new Map(Array.from(loads, ([kind, { backlog }]) => [kind, Math.min(half - backlog, depth)]));
+    const depths = new Map(Array.from(rooms, ([kind, room]) => [kind, Math.min(room, depth)]));
+    const rows = await this.#table.oldest(depths, spares);
     const fitting = rows.filter(({ fits }) => fits);
     const selection = line(fitting, rooms);
     const crowded = rows.filter(({ kind, fits }) => !fits && rooms.has(kind));

@@ -16,6 +16,7 @@ from .session import Load
 from .table import CHUNK_ROWS, Table
 
 _ORDERED_ROWS = sql.number("ordered_rows")
+_ORDERED_ROWS_TOTAL = sql.number("ordered_rows_total")
 _SHARE_ROWS_MIN = sql.number("share_rows")
 
 
@@ -45,8 +46,10 @@ class Selector:
         rooms = {kind: self.room(loads[kind]) if kind in loads else 0 for kind in priorities}
         if not any(rooms.values()):
             return Selection([], False)
-        spares = {kind: min(self._window // 2 - load.backlog, _ORDERED_ROWS) for kind, load in loads.items()}
-        rows = self._table.oldest(rooms, spares)
+        due = {queue["kind"] for queue in queues if queue["is_due"] and rooms[queue["kind"]]}
+        depth = min(max(_ORDERED_ROWS_TOTAL // max(len(due), 1), _SHARE_ROWS_MIN), _ORDERED_ROWS)
+        spares = {kind: min(self._window // 2 - load.backlog, depth) for kind, load in loads.items()}
+        rows = self._table.oldest({kind: min(room, depth) for kind, room in rooms.items()}, spares)
         ids, has_more = _line([row for row in rows if row["fits"]], rooms)
         crowded = [row["kind"] for row in rows if not row["fits"] and row["kind"] in rooms]
         for kind in crowded:

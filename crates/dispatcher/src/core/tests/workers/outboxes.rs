@@ -1,14 +1,17 @@
 //! The window of a relay, and the reports of stalled outboxes.
 
 use proto::api::ApiErrorKind;
+use proto::level;
 use proto::task::{Limit, TaskSpec};
 use proto::worker::{RelayReport, WorkerOutcome};
+use task_engine::testing::levels;
 use task_engine::testing::workers::{KIND, Worker, retried, task};
+use task_engine::{LogState, WorkerSync};
 
 use super::fixture::Leader;
 
 fn relay(name: &str, outbox: &str, id: Option<&str>) -> Worker {
-    let mut relay = Worker::of("token:shop", name, 0);
+    let mut relay = Worker::new(name, 0);
     relay.request.kinds.clear();
     relay.request.relay = Some(Box::new(RelayReport {
         outbox: outbox.to_owned(),
@@ -105,7 +108,8 @@ fn tasks_of_several_kinds_that_share_a_lock_start_in_their_order_unless_one_cann
 
 #[test]
 fn an_outbox_without_a_relay_is_reported_across_leaders_until_it_is_removed() {
-    let (mut leader, mut relay) = (Leader::new(), relay("r", "db", Some("1")));
+    let mut leader = Leader::with(|settings| settings.levels = levels(level::FIFTH));
+    let mut relay = relay("r", "db", Some("1"));
     run_for(&mut leader, 2, &mut [&mut relay]);
     assert_eq!(leader.core.remove_outbox(leader.now(), "db").unwrap_err().kind, ApiErrorKind::Conflict);
     run_for(&mut leader, 50, &mut []);
@@ -157,9 +161,11 @@ fn an_upgrade_a_new_address_and_a_typo_leave_no_outbox_behind() {
 fn a_namesake_does_not_hide_an_outbox_without_a_relay() {
     let mut leader = Leader::new();
     run_for(&mut leader, 2, &mut [&mut relay("a", "db", Some("1"))]);
-    let mut foreign = Worker::of("token:other", "c", 0);
-    foreign.request = relay("c", "db", None).request;
-    run_for(&mut leader, 65, &mut [&mut relay("b", "db", Some("2")), &mut foreign]);
+    run_for(&mut leader, 65, &mut [&mut relay("b", "db", Some("2"))]);
+    let Worker { id, request } = relay("c", "db", None);
+    let principal = Some("token:other".into());
+    let foreign = WorkerSync { id, principal, request, bodies: [].into(), rejected: [].into() };
+    leader.core.begin_sync(leader.now(), foreign, LogState::Writable).unwrap();
     assert_eq!(problems(&leader), ["outbox db is stalled: no relay is connected"]);
     leader.core.remove_outbox(leader.now(), "db").unwrap();
     assert_eq!((problems(&leader).len(), lags(&leader).len()), (0, 2));
