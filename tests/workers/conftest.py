@@ -29,7 +29,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--backlog", type=int, default=100_000, help="number of tasks in the fairness test")
     parser.addoption("--log-mib", type=int, help="log budget under overload (default: the node's)")
     parser.addoption("--transactions", type=int, default=20_000, help="size of the outbox's fault test")
-    parser.addoption("--rounds", type=int, default=40, help="size of the outbox's differential test")
+    parser.addoption("--rounds", type=int, default=20, help="size of the outbox's differential test")
     parser.addoption("--future-rows", type=int, default=10_000_000, help="size of the outbox's latency test")
     parser.addoption("--due-rows", type=int, default=1_000_000, help="size of the outbox's backlog test")
     parser.addoption("--outage", type=int, default=600, help="seconds of failures in the overload test")

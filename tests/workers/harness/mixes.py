@@ -115,8 +115,7 @@ class Generator:
         return calls
 
     def _sequence(self, name: str) -> list[Call]:
-        # In the cluster, kinds take turns within a priority, so other tasks could reorder these.
-        options = {"priority": 20, "lock": name}
+        options = self._place() | {"lock": name}
         return [Call(action, f"{name}.{index}", options) for index, action in enumerate(self._actions(3))]
 
     def _timed_sequence(self, name: str) -> list[Call]:
@@ -125,9 +124,8 @@ class Generator:
 
     def _gated(self, name: str) -> list[Call]:
         """Returns calls with different priorities, which decide the order because all of them wait."""
-        priorities = self._random.sample([-50, 0, 50], 3)
         return [
-            Call(action, f"{name}.{index}", {"priority": priorities[index], "lock": GATE}, fate="gated")
+            Call(action, f"{name}.{index}", self._priority() | {"lock": GATE}, fate="gated")
             for index, action in enumerate(self._actions(3))
         ]
 

@@ -157,7 +157,7 @@ pub(super) const SUITES: &[Suite] = &[
         "20,000 transactions while relays, leaders and PostgreSQL are killed, with and without relays of 0.4"),
     suite("outbox-scale", 25, ALONE, Production, "test --workers --long test_outbox_scale.py",
         "Latency with ten million future rows, and leader memory with a million due rows"),
-    suite("outbox-differential", 4, 120, Production, "test --workers --long test_outbox_differential.py",
+    suite("outbox-differential", 7, 120, Production, "test --workers --long test_outbox_differential.py",
         "Generated calls, submitted directly and through an outbox with a small window"),
     suite("outbox-relays", 5, 60, Production, "test --workers --long test_outbox_stalls.py test_outbox_relay.py",
         "Each kind of stalled outbox in the status, the metrics and a notification, and relays in special setups"),
