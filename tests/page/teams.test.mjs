@@ -120,5 +120,5 @@ test("the Workers page lists a relay apart from the workers", options, async () 
   await page.getByText("No workers are connected.").waitFor();
   const data = { seq: 2, name: "relay", kinds: [], slots: 0, relay: { ...relay, unreadable: true } };
   assert.ok((await page.request.post(url, { data })).ok());
-  await page.locator(".relays tr", { hasText: "its relay cannot read it" }).filter({ hasText: "unknown" }).waitFor();
+  await page.locator(".relays tr", { hasText: "its relay cannot use it" }).filter({ hasText: "unknown" }).waitFor();
 });

@@ -5,7 +5,9 @@ import { randomBytes } from "node:crypto";
 import { RequestError } from "../errors.js";
 import type { Survey, Table } from "./table.js";
 
-const HINT = "to move the outbox and its pending rows to this cluster, run `taskd-worker outbox adopt APP`";
+const HINT =
+  "to move the outbox and its pending rows to this cluster, run `taskd-worker outbox adopt APP`; in a copy of the " +
+  "database, run `taskd-worker outbox cancel APP --all` first";
 
 /** The table belongs to another cluster. */
 export class ForeignError extends RequestError {}

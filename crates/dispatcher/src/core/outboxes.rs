@@ -78,7 +78,7 @@ impl Relay<'_> {
 
     fn stall(self) -> Option<String> {
         if !self.is_readable() {
-            return Some("its relay cannot read it".to_owned());
+            return Some("its relay cannot use it".to_owned());
         }
         let idle = Duration::from_millis(self.report.stalled_ms);
         let reason = self.report.stalled_reason.as_ref().map_or_else(String::new, |it| format!(" ({it})"));
@@ -220,7 +220,7 @@ impl Outboxes {
     pub(super) fn problems(&self, engine: &Engine, now: Now) -> impl Iterator<Item = Finding> {
         let describe = |OutboxView { name, stalled, .. }| {
             let hint = "check its workers and their logs; if the outbox is no longer in use, stop its relays and run taskd \
-                        worker remove-outbox";
+                        worker remove-outbox NAME";
             Some(finding(format!("outbox {name} is stalled: {}", stalled?), Some(hint.to_owned()), None))
         };
         self.views(engine, now).into_iter().filter_map(describe).take(DESCRIBED_MAX)

@@ -577,6 +577,6 @@ impl Api for ApiServer {
 
     async fn remove_outbox(self, context: Context, via: Via, name: String) -> Result<()> {
         self.leader_supports(Feature::Outboxes, "remove an outbox")?;
-        at_leader!(self, context, via, Write, remove_outbox(name), "removed")
+        at_leader!(self, context, via, Write, remove_outbox(name))
     }
 }

@@ -9,7 +9,10 @@ from .._errors import RequestError
 from .database import Row
 from .table import Table
 
-_HINT = "to move the outbox and its pending rows to this cluster, run `taskd-worker outbox adopt APP`"
+_HINT = (
+    "to move the outbox and its pending rows to this cluster, run `taskd-worker outbox adopt APP`; in a copy "
+    "of the database, run `taskd-worker outbox cancel APP --all` first"
+)
 
 
 class ForeignError(RequestError):

@@ -95,6 +95,7 @@ fn an_overdue_reboot_that_is_lost_does_not_run_again() {
     job.steps[0].reboot_timeout_ms = Some(600_000);
     let (mut leader, _) = begin(job);
     let attempt = leader.running()["reboot@n0"];
+    leader.cluster.core.engine.internals().attempts.runs(attempt);
     leader.pass(120_000);
     assert!(leader.cluster.core.engine.attempts().get(attempt).unwrap().overdue);
     leader.report(attempt, AttemptEnd::Lost { reason: "reset".to_owned() }, None);

@@ -381,5 +381,5 @@ async fn a_relay_reads_the_backlog_of_its_own_kinds_and_is_not_a_worker() {
     assert!(metrics.contains(r#"taskd_outbox_stalled{outbox="db\"/shop"} 1"#), "{metrics}");
     assert!(!metrics.contains("taskd_relay_lag_seconds{"), "{metrics}");
     let rejected = cluster.cli(&["worker", "remove-outbox", "db/typo"]).await.stderr;
-    assert!(rejected.contains("outbox \"db/typo\" not found"), "{rejected}");
+    assert!(rejected.contains("outbox \"db/typo\" not found") && !rejected.contains("task ID"), "{rejected}");
 }

@@ -140,7 +140,7 @@ fn a_relay_that_cannot_read_or_advance_stalls_its_outbox() {
         found[0].contains("have not advanced") && found[0].ends_with("(the window is full)"),
         "{found:?}"
     );
-    assert_eq!(found[1], "outbox b is stalled: its relay cannot read it");
+    assert_eq!(found[1], "outbox b is stalled: its relay cannot use it");
     assert_eq!(lags(&leader), [("a".to_owned(), Some(0)), ("b".to_owned(), None)]);
 }
 
