@@ -10,6 +10,7 @@ mod rollbacks;
 mod rolling;
 mod setups;
 mod steps;
+mod upgrade_faults;
 mod workspaces;
 
 use lifecycle::Progress;

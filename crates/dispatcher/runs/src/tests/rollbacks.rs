@@ -11,7 +11,7 @@ fn rollback(name: &str, setup: &str) -> JobStep {
     JobStep { is_rollback: true, ..cleanup(name, setup) }
 }
 
-fn upgrade() -> Job {
+pub(super) fn upgrade() -> Job {
     valid_job(vec![
         step("stop", &[]),
         JobStep { once: true, ..step("dump", &[("stop", Success)]) },
