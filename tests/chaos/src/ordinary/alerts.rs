@@ -9,7 +9,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use harness::cluster::Host;
 use harness::{Daemon, Interrupt};
 use serde_json::{Value, json};
@@ -109,13 +109,11 @@ impl Prometheus {
         for rule in groups.iter().filter_map(|group| group["rules"].as_array()).flatten() {
             let evaluated = humantime::parse_rfc3339(rule["lastEvaluation"].as_str().unwrap_or_default())?;
             ensure!(evaluated >= scraped && rule["health"] == "ok", "{} is not evaluated", rule["name"]);
-            let summary = &rule["alerts"][0]["annotations"]["summary"];
-            ensure!(
-                rule["state"] == "inactive",
-                "the alert {} is {}: {summary}",
-                rule["name"],
-                rule["state"]
-            );
+            let mut alerts = rule["alerts"].as_array().into_iter().flatten();
+            if let Some(alert) = alerts.find(|alert| !is_about_failed_runs(alert)) {
+                let summary = &alert["annotations"]["summary"];
+                bail!("the alert {} is {}: {summary}", rule["name"], alert["state"]);
+            }
         }
         Ok(())
     }
@@ -126,4 +124,10 @@ impl Prometheus {
         let expression = format!("max_over_time(ALERTS{{alertstate=\"firing\"}}[{ms}ms])");
         Ok(self.query(&expression, "alertname")?.into_keys().collect())
     }
+}
+
+/// Returns true for a pending alert about the share of failed runs. Some operations fail a run on purpose, which counts for 15 minutes.
+fn is_about_failed_runs(alert: &Value) -> bool {
+    let labels = &alert["labels"];
+    alert["state"] == "pending" && labels["alertname"] == "TaskdTasksFail" && labels["kind"] == "job"
 }
