@@ -51,6 +51,8 @@ pub(super) struct Day<'a> {
 /// Gives a node the slots for all held commands, a boot ID of its own, and the mocks.
 pub(super) fn prepare(node: &mut Node, dir: &Path) -> Result<()> {
     node.configure(&|config| config.set("node.slots", "16"))?;
+    // The example of an OS update requires this.
+    node.configure(&|config| config.set("exec.machine_processes", "true"))?;
     node.use_boot_id()?;
     mocks::prepare(node, dir)
 }
