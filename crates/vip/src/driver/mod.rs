@@ -171,6 +171,8 @@ pub(crate) struct Driver {
     report_at: time::Instant,
     events: VecDeque<VipEvent>,
     dirty: bool,
+    /// The time until which this node may add no address, because it may have made promises before its start.
+    bound_until: Option<Instant>,
     requests: mpsc::Receiver<Request>,
     control: watch::Receiver<Option<Control>>,
     facts: watch::Receiver<Facts>,
@@ -232,6 +234,7 @@ impl Driver {
             report_at: time::Instant::now(),
             events: VecDeque::new(),
             dirty: true,
+            bound_until: None,
             requests,
             control,
             facts,
@@ -260,6 +263,7 @@ impl Driver {
             self.options.drill.hold("vip.run").await;
             self.request_promises_if_due();
             self.announce_due();
+            self.review_promises();
             self.write_report();
             self.look_again();
             self.publish();
@@ -371,7 +375,7 @@ impl Driver {
         let placer = self.active_placer.as_ref().and_then(|active| active.placer.wake());
         // The minimum keeps the loop from spinning on a past deadline while a response is outstanding.
         let by_clock = cores
-            .chain([placer, self.promise_request_due()])
+            .chain([placer, self.promise_request_due(), self.bound_until])
             .flatten()
             .map(|at| now + at.since(clock_now).max(Duration::from_millis(1)));
         let stop = match self.mode {

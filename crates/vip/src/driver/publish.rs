@@ -91,6 +91,7 @@ impl Driver {
                 failed_hook: local.failed_hook.as_ref().map(|(failure, _)| failure.clone()),
                 runs_hooks: self.hooks.is_running(service),
                 is_starting: local.core.unadmitted().is_some()
+                    || self.bound_until.is_some()
                     || matches!(self.health.borrow().get(service), Some(ServiceHealth::Unknown(_))),
             };
             (service.clone(), status)
@@ -100,6 +101,14 @@ impl Driver {
             services: self.services.iter().map(service).collect(),
             ..empty_report(&self.options)
         }
+    }
+
+    /// Determines whether a planned move to this node would have to wait for promises that it may have made before its start.
+    pub(super) fn review_promises(&mut self) {
+        let free_at = self.options.failsafe.as_ref().map(|access| access.ledger.lock().addresses_free_at());
+        let until = free_at.filter(|at| *at > self.options.clock.now());
+        self.dirty |= until.is_some() != self.bound_until.is_some();
+        self.bound_until = until;
     }
 
     /// Returns when this node's changed report has to be written, if that was not possible immediately.
