@@ -239,7 +239,7 @@ def test_reports(ledger: Ledger, node: Node) -> None:
             error = NULL""")
     full = f"the window of kind {ledger.app}.note is full"
     relay = ledger.start("relay")
-    poll("the stall", lambda: full in str(view_of(node, ledger)["stalled"]))
+    poll("the stall", lambda: full in str(view_of(node, ledger).get("stalled")))
     stop(relay)
 
     # The progress of another kind does not hide the stall from the next relay.
@@ -248,7 +248,7 @@ def test_reports(ledger: Ledger, node: Node) -> None:
     ledger.start("relay", sdk=next(sdk for sdk in SDKS if sdk != ledger.sdk))
     ledger.wait_for(sent=2, ready=1)
     ledger.sql("UPDATE taskd_outbox SET due_at = due_at - interval '1 h' WHERE state = 'ready'")
-    poll("the next report", lambda: (view_of(node, ledger)["lag_ms"] or 0) > 3 * 3_600_000)
+    poll("the next report", lambda: (view_of(node, ledger).get("lag_ms") or 0) > 3 * 3_600_000)
     assert full in view_of(node, ledger)["stalled"]
     ((task,),) = ledger.sql("SELECT id FROM taskd_outbox WHERE state = 'sent' AND kind LIKE '%note'")
     node.post(f"/v1/tasks/{task}/cancel", {})
