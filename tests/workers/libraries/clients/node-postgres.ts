@@ -1,4 +1,4 @@
-// A minimal wrapper with a tagged template, which stands in for the libraries where they are not installed.
+// A minimal wrapper with a tagged template, which replaces the libraries where they are not installed.
 
 import pg from "pg";
 
