@@ -54,7 +54,7 @@ pub fn event(gate: &Gate) -> Option<String> {
 
 /// Returns the record of a message from `by`.
 pub const fn received(by: Option<String>, at_ms: u64, sequence: u64) -> Received {
-    Received { by, at_ms, rejected: false, sequence: Some(sequence) }
+    Received { by, at_ms, rejected: false, sequence: Some(sequence), key: None }
 }
 
 /// Returns the task of a gate, without its position in the run.
@@ -88,6 +88,9 @@ pub struct Received {
     /// The position among the events of a workflow, if it was assigned before a step received the signal or message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<u64>,
+    /// The idempotency key with which the signal was sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
 }
 
 /// A signal for a run.
@@ -103,15 +106,23 @@ pub struct Signal {
     /// The caller, as named in access rules. The receiving node overwrites this field.
     #[serde(default)]
     pub by: Option<String>,
+    /// The key by which a workflow recognizes a repetition after a restart. Release 0.4 ignores it, and has no restarts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
 }
 
 impl Signal {
-    /// Validates the name and the value.
+    /// Validates the name, the key and the value.
     ///
     /// # Errors
     /// Returns a message that describes the first problem.
     pub fn check(&self) -> Result<(), String> {
         check_name(&self.name).map_err(|error| error.to_string())?;
+        if let Some(Err(InvalidName { name })) = self.key.as_deref().map(check_name) {
+            return Err(format!(
+                "invalid key {name:?}: expected 1 to {NAME_BYTES_MAX} bytes of printable text"
+            ));
+        }
         if self.value.len() > VALUE_BYTES_MAX {
             let bytes = self.value.len();
             return Err(format!(
@@ -125,7 +136,7 @@ impl Signal {
 
     /// Returns the record of this signal if it is stored at the given time.
     pub fn received(&self, at_ms: u64) -> Received {
-        Received { by: self.by.clone(), at_ms, rejected: self.reject, sequence: None }
+        Received { by: self.by.clone(), at_ms, rejected: self.reject, sequence: None, key: self.key.clone() }
     }
 
     /// Returns true if this signal repeats a stored one. The sender, white space and the order of keys do not matter.

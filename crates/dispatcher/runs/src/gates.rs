@@ -13,7 +13,7 @@ use task_engine::{Control, Engine, Explanation, Now, invalid, span};
 use task_store::Task;
 
 use crate::Active;
-use crate::workflows::{is_replaced, signal_without_gate};
+use crate::workflows::{is_replaced, read_before_restart, signal_without_gate};
 
 /// Stores a signal. `prefix` selects a run, or one of its gates.
 ///
@@ -44,6 +44,9 @@ pub fn signal(
         }
     };
     let id = run.id();
+    if let Some(received) = read_before_restart(engine.db(), id, signal) {
+        return Ok(receipt(id, signal, received));
+    }
     let open: Vec<_> = gates.iter().filter(|gate| !gate.state().is_final()).collect();
     if let Some(gate) = open.first() {
         check_unambiguous(gate, &gates, signal)?;
@@ -80,8 +83,12 @@ pub fn signal(
             check_repetition(id, signal, received, &value)?
         }
     };
+    Ok(receipt(id, signal, received))
+}
+
+fn receipt(run: TaskId, signal: &Signal, received: Received) -> SignalReceipt {
     let Received { by, at_ms, rejected, .. } = received;
-    Ok(SignalReceipt { run: id, name: signal.name.clone(), by, at_ms, rejected })
+    SignalReceipt { run, name: signal.name.clone(), by, at_ms, rejected }
 }
 
 /// Ends a sleep early, and returns its task. `prefix` selects the sleep or its run, and `step` one of the run's sleeps.

@@ -400,7 +400,12 @@ pub(super) async fn acknowledge(client: &Client, output: Output, args: &AckArgs)
 }
 
 pub(super) async fn signal(client: &Client, output: Output, args: &SignalArgs) -> Result<Exit, Failure> {
-    let signal = Signal { name: args.name.clone(), value: args.value.clone(), reject: args.reject, by: None };
+    let signal = Signal {
+        name: args.name.clone(),
+        value: args.value.clone(),
+        reject: args.reject,
+        ..Signal::default()
+    };
     let stored = client.signal(&args.id, signal).await?;
     let verb = if stored.rejected { "rejected" } else { "sent" };
     let by = stored.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();

@@ -246,7 +246,7 @@ fn gates_pause_each_node_and_keep_its_workspace() {
             assert_eq!(leader.names(), "");
             let (now, signal) = (
                 leader.cluster.now(),
-                Signal { name: "go".to_owned(), value: "null".to_owned(), reject: false, by: None },
+                Signal { name: "go".to_owned(), value: "null".to_owned(), ..Signal::default() },
             );
             // The run's ID selects only the first node's gate, so that a repeated request approves no further node.
             let gate = leader.cluster.core.db().unfinished_steps(run).next().unwrap();

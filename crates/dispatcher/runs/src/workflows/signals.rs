@@ -1,4 +1,6 @@
 //! Signals that arrive while no gate of their workflow is open. Each is an entry of the workflow until a gate consumes it.
+//!
+//! A restart releases the names of the signals that were read. Their keys remain, so that a retried request is not a new signal.
 
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
@@ -13,6 +15,12 @@ use crate::gates::{check_repetition, not_waiting, stored_signal};
 
 /// The name prefix of the signal entries.
 const PREFIX: &str = "signal/";
+
+/// The name prefix of the keys of signals that were read before a restart. `SEQUENCE/KEY`, a line break and the name follow.
+const READ_PREFIX: &str = "read-signal/";
+
+/// The number of such keys that a workflow retains.
+const READ_KEYS_MAX: usize = 1_000;
 
 pub(super) fn entry_name(signal: &str) -> String {
     format!("{PREFIX}{signal}")
@@ -92,17 +100,41 @@ fn is_restarting(engine: &Engine, run: &Task) -> bool {
     History::load(engine, run).is_some_and(|history| history.successor().is_some())
 }
 
-/// Makes the signals that gates have received unconsumed again before a restart, except for those that the code has `read`.
+/// Returns the stored signal if `signal` has the name and the key of one that the workflow has read before a restart.
+pub(crate) fn read_before_restart(db: &Database, id: TaskId, signal: &Signal) -> Option<Received> {
+    let owner = Owner::Task(id);
+    let identity = identity(signal.key.as_deref()?, &signal.name);
+    let is_same = |suffix: &&str| suffix.split_once('/').is_some_and(|(_, rest)| rest == identity);
+    let suffix = db.entry_suffixes(owner, READ_PREFIX).find(is_same)?;
+    db.entry(owner, &format!("{READ_PREFIX}{suffix}"))
+}
+
+fn identity(key: &str, signal: &str) -> String {
+    format!("{key}\n{signal}")
+}
+
+/// Makes the signals that gates have received unconsumed again before a restart. Of those that the code has `read`, only the keys
+/// remain.
 pub(super) fn carry_over(engine: &mut Control<'_>, id: TaskId, read: &[String]) {
     let Some(run) = engine.db().get(id) else { return };
     let gates = engine.db().steps_of(run).filter(|task| !is_replaced(run, task));
-    let unread = gates.filter_map(|task| {
-        let name = task.gate()?.signal.as_ref().filter(|name| !read.contains(name))?;
-        let (mut received, value) = stored_signal(engine, task)?;
-        received.sequence = Some(sequence(task));
-        Some((entry_name(name), (received, value)))
+    let signals = gates.filter_map(|task| {
+        let name = task.gate()?.signal.clone()?;
+        Some((name, sequence(task), stored_signal(engine, task)?))
     });
-    for (name, signal) in unread.collect::<Vec<_>>() {
-        engine.put_entry(Owner::Task(id), &name, &signal);
+    let owner = Owner::Task(id);
+    for (name, sequence, (mut received, value)) in signals.collect::<Vec<_>>() {
+        if !read.contains(&name) {
+            received.sequence = Some(sequence);
+            engine.put_entry(owner, &entry_name(&name), &(received, value));
+        } else if let Some(key) = received.key.take() {
+            let entry = format!("{READ_PREFIX}{sequence:020}/{}", identity(&key, &name));
+            engine.put_entry(owner, &entry, &received);
+        }
+    }
+    let keys = || engine.db().entry_suffixes(owner, READ_PREFIX);
+    let oldest = keys().take(keys().count().saturating_sub(READ_KEYS_MAX));
+    for name in Vec::from_iter(oldest.map(|suffix| format!("{READ_PREFIX}{suffix}"))) {
+        engine.remove_entry(owner, &name);
     }
 }

@@ -225,15 +225,26 @@ struct NewSignal {
     params(
         ("id" = String, Path, description = "ID of the run or of its waiting step, or a prefix of at least 4 digits"),
         ("name" = String, Path, description = "Name of the signal", example = "release"),
+        (
+            "idempotency-key" = Option<String>,
+            Header,
+            description = "Key that identifies a repetition even after the workflow has read the signal and restarted",
+        ),
     ),
     request_body(content = NewSignal, example = json!({"value": {"ticket": 4711}})),
     responses((status = 200, description = "The stored signal", body = proto::gate::SignalReceipt)),
 ))]
-async fn signal(caller: Caller, path: IdAndName, body: Unread) -> ApiResult<JsonResponse> {
+async fn signal(
+    caller: Caller,
+    path: IdAndName,
+    headers: HeaderMap,
+    body: Unread,
+) -> ApiResult<JsonResponse> {
     let (id, name) = id_and_name(path)?;
+    let key = submit::key(&headers)?;
     let signal = body.json(move |json| {
         let (value, NewSignal { reject, .. }) = value_and_fields(json)?;
-        Ok(Signal { name, value, reject, by: None })
+        Ok(Signal { name, value, reject, by: None, key })
     });
     let signal = signal.await?;
     Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(signal(id, signal))).await?))

@@ -37,8 +37,13 @@ fn send(
     value: &str,
     reject: bool,
 ) -> Result<SignalReceipt, ApiError> {
-    let signal =
-        Signal { name: "release".to_owned(), value: value.to_owned(), reject, by: Some(by.to_owned()) };
+    let signal = Signal {
+        name: "release".to_owned(),
+        value: value.to_owned(),
+        reject,
+        by: Some(by.to_owned()),
+        key: None,
+    };
     let now = leader.cluster.now();
     let receipt = leader.core().signal(now, &id.to_string(), &signal);
     leader.settle();

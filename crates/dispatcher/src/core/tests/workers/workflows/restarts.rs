@@ -1,5 +1,6 @@
 //! Workflows that continue as their own successors, and large payloads.
 
+use proto::gate::Signal;
 use proto::task::{Limit, TaskState};
 
 use super::fixture::{
@@ -46,6 +47,37 @@ fn a_successor_has_an_empty_history_and_retains_the_locks_and_the_unread_events(
     assert_eq!(results(shop.replay()), "cancel=2 late=3 a=4");
     shop.decide(succeed("9"));
     assert_eq!(shop.leader.result(id).result.as_deref(), Some("9"));
+}
+
+#[test]
+fn a_signal_that_was_read_is_recognized_by_its_key_after_a_restart() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    let send = |shop: &mut Shop, name: &str, value: &str, key: &str| {
+        let signal = Signal {
+            name: name.to_owned(),
+            value: value.to_owned(),
+            key: Some(key.to_owned()),
+            ..Signal::default()
+        };
+        let receipt = shop.leader.core.signal(shop.leader.now(), &id.to_string(), &signal);
+        shop.settle();
+        receipt
+    };
+    let both = || run(vec![signal("early", None), signal("awaited", None)]);
+    let early = send(&mut shop, "early", "1", "a").unwrap();
+    shop.decide(both());
+    let awaited = send(&mut shop, "awaited", "2", "b").unwrap();
+    shop.decide(restart("[]", &["early", "awaited"]));
+    shop.fail_over();
+
+    assert_eq!(send(&mut shop, "early", "1", "a").unwrap(), early);
+    shop.decide(both());
+    assert_eq!(send(&mut shop, "awaited", "2", "b").unwrap(), awaited);
+    send(&mut shop, "early", "3", "b").unwrap();
+    send(&mut shop, "awaited", "4", "c").unwrap();
+    assert_eq!(results(shop.replay()), "early=3 awaited=4");
+    assert!(send(&mut shop, "other", "5", "\n").unwrap_err().to_string().contains("invalid key"));
 }
 
 #[test]
