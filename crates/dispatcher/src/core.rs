@@ -13,6 +13,7 @@ mod operations;
 mod outboxes;
 mod output;
 mod requests;
+mod retry_hint;
 mod stalled_work;
 mod starts;
 #[cfg(test)]

@@ -1,22 +1,46 @@
 //! The hints of `taskd task why`. They are sent as text, in [`Why::remedy`](crate::api::Why::remedy).
+//!
+//! **Invariant:** a hint that is only a command cancels nothing, and retries no task in the state `lost`. If a command is safe
+//! only under a condition that the leader cannot check, the hint is a sentence that states the condition. Within a sentence, a
+//! command follows `run` or `see`, and extends to the next semicolon.
+//!
+//! Each variant needs a row in `crates/dispatcher/src/core/tests/hints`, which follows it, and a sample in
+//! `crates/taskd/cli/src/hint_tests.rs`, which parses its commands.
 
 use std::fmt;
 
+use crate::message::ResumeAdvice;
 use crate::{NodeId, TaskId};
 
 /// An action that changes the state of a task, or that shows more about it. `Display` prints a command or a sentence.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 pub enum Hint {
     /// Retry a finished task or run.
     Retry(TaskId),
     /// Retry a task, and restore the dependents that were cancelled because of it.
     RetryWithDependents(TaskId),
+    /// Retry a task or run whose work may already have been done, because an attempt or a result was lost.
+    RetryIfRepeatable {
+        /// The task or run.
+        task: TaskId,
+        /// Whether the retry also restores cancelled dependents.
+        with_dependents: bool,
+    },
+    /// Show what the retry of a workflow would repeat if it were forced.
+    PreviewForcedRetry(TaskId),
+    /// Resume a run of a job with an option, because a plain retry would fail again.
+    ResumeRun(TaskId, ResumeAdvice),
     /// Start a scheduled or retrying task without its delay.
     RunNow(TaskId),
-    /// Cancel a running task.
-    Cancel(TaskId),
-    /// Send the signal that a gate waits for.
+    /// Send the signal that a gate of a job waits for.
     Signal {
+        /// The task of the gate.
+        gate: TaskId,
+        /// The name of the signal, or `None` if it is not safe in a shell command.
+        name: Option<String>,
+    },
+    /// Send the signal that a workflow waits for. Its code receives the value, which cannot be corrected later.
+    SignalWithValue {
         /// The task of the gate.
         gate: TaskId,
         /// The name of the signal, or `None` if it is not safe in a shell command.
@@ -26,7 +50,7 @@ pub enum Hint {
     ResumeCluster,
     /// Resume this paused kind.
     ResumeKind(String),
-    /// End the drain of a node.
+    /// End the drain of a node. The dispatcher does not know whether the drain is part of a maintenance.
     Undrain(NodeId),
 
     /// Explain the task that this one waits for.
@@ -37,8 +61,6 @@ pub enum Hint {
     ClusterStatus,
     /// List the nodes.
     ListNodes,
-    /// List the workers.
-    ListWorkers,
     /// List the quotas.
     ListQuotas,
     /// List the retrying tasks of this kind.
@@ -48,21 +70,17 @@ pub enum Hint {
     RaiseRunningQuota(String),
     /// Raise the quota for the tasks of this kind on each node.
     RaisePerNodeQuota(String),
-    /// Raise the quota for the payloads of this kind, or cancel the workflow whose step exceeds it.
+    /// Raise the quota for the payloads of this kind.
     RaiseBytesQuota(String),
     /// Raise the budget of the task log.
     RaiseLogBudget,
-    /// Wait for the rate limit, or raise it.
-    RaiseRate,
-    /// Reduce the number of rate keys that are in use.
-    UseFewerRateKeys,
-    /// Raise the priority of the task, or add slots to the cluster.
+    /// Wait until the rate limit allows a start.
+    WaitForRate,
+    /// Add slots to the cluster.
     AddNodes,
-    /// Raise the priority of the task, or add workers.
+    /// Add workers for the kind of the task.
     AddWorkers,
 
-    /// Start the first node of the cluster.
-    StartFirstNode,
     /// Start any node that can run the task.
     StartEligibleNode,
     /// Start a node that runs this kind.
@@ -93,10 +111,6 @@ pub enum Hint {
     },
     /// Restore or release a node that is not responding.
     RestoreNode(NodeId),
-    /// Like [`Self::RestoreNode`], for a task that holds locks.
-    RestoreNodeWithLocks(NodeId),
-    /// Like [`Self::RestoreNode`], for a task that another on-lost policy would have rescheduled by now.
-    RestoreNodeOrRequeue(NodeId),
     /// Release a node that has no record of the attempt.
     ReleaseNode(NodeId),
     /// Release a worker that is not responding.
@@ -105,15 +119,6 @@ pub enum Hint {
     KillProcesses(NodeId),
     /// Like [`Self::KillProcesses`], for a node that is not responding.
     KillProcessesOrRelease(NodeId),
-    /// Like [`Self::KillProcessesOrRelease`], after the fence of the attempt has expired.
-    KillProcessesOrAbandon {
-        /// The node that is not responding.
-        node: NodeId,
-        /// The task of the processes.
-        task: TaskId,
-        /// Whether the task was cancelled once. The second cancellation abandons it.
-        is_cancelling: bool,
-    },
 
     /// Start workers that accept this decision of a suspended workflow.
     UpgradeWorkers(TaskId),
@@ -127,35 +132,53 @@ impl fmt::Display for Hint {
         match self {
             Self::Retry(task) => write!(f, "taskd task retry {task}"),
             Self::RetryWithDependents(task) => write!(f, "taskd task retry --with-dependents {task}"),
-            Self::RunNow(task) => write!(f, "taskd task cancel {task} && taskd task retry {task}"),
-            Self::Cancel(task) => write!(f, "taskd task cancel {task}"),
+            Self::RetryIfRepeatable { task, with_dependents } => {
+                let retry =
+                    if *with_dependents { Self::RetryWithDependents(*task) } else { Self::Retry(*task) };
+                write!(f, "the work may already have been done; if it is safe to repeat, run {retry}")
+            }
+            Self::PreviewForcedRetry(run) => write!(f, "taskd task retry --force --dry-run {run}"),
+            Self::ResumeRun(run, ResumeAdvice::StartOver) => {
+                write!(f, "if all steps are safe to repeat, run taskd job resume --start-over {run}")
+            }
+            Self::ResumeRun(run, ResumeAdvice::CurrentDefinition) => {
+                write!(f, "correct the job, and then run taskd job resume --current-definition {run}")
+            }
+            Self::ResumeRun(run, ResumeAdvice::SkipCleanup) => {
+                write!(f, "if no pending cleanup is still needed, run taskd job resume --skip-cleanup {run}")
+            }
+            Self::RunNow(task) => write!(f, "taskd task run-now {task}"),
             Self::Signal { gate, name } => {
                 write!(f, "taskd task signal {gate} {}", name.as_deref().unwrap_or("NAME"))
             }
+            Self::SignalWithValue { gate, name } => {
+                write!(f, "taskd task signal {gate} {} --value JSON", name.as_deref().unwrap_or("NAME"))
+            }
             Self::ResumeCluster => f.write_str("taskd cluster resume"),
             Self::ResumeKind(kind) => write!(f, "taskd kind resume {kind}"),
-            Self::Undrain(node) => write!(f, "taskd node undrain {node}"),
+            Self::Undrain(node) => write!(
+                f,
+                "if {node} can return to service, run taskd node undrain {node}; this also ends its \
+                 maintenance, if any"
+            ),
 
             Self::Explain(task) => write!(f, "taskd task why {task}"),
             Self::JobStatus(run) => write!(f, "taskd job status {run}"),
             Self::ClusterStatus => f.write_str("taskd cluster status"),
             Self::ListNodes => f.write_str("taskd node list"),
-            Self::ListWorkers => f.write_str("taskd worker list"),
             Self::ListQuotas => f.write_str("taskd quota list"),
-            Self::ListRetrying(kind) => write!(f, "taskd task list --kind {kind} --state retrying"),
+            Self::ListRetrying(kind) => write!(f, "taskd task list --kind {kind} --state retrying --steps"),
 
             Self::RaiseRunningQuota(kind) => write!(f, "taskd quota set {kind} --running N"),
             Self::RaisePerNodeQuota(kind) => write!(f, "taskd quota set {kind} --per-node N"),
-            Self::RaiseBytesQuota(kind) => {
-                write!(f, "cancel the workflow, or raise the quota: taskd quota set {kind} --bytes N")
-            }
+            Self::RaiseBytesQuota(kind) => write!(f, "taskd quota set {kind} --bytes N"),
             Self::RaiseLogBudget => f.write_str("raise tasks.log_bytes_budget"),
-            Self::RaiseRate => f.write_str("wait, or submit the task with a higher --rate"),
-            Self::UseFewerRateKeys => f.write_str("use fewer rate keys or shorter periods"),
-            Self::AddNodes => f.write_str("submit the task with a higher --priority, or add nodes or slots"),
-            Self::AddWorkers => f.write_str("submit the task with a higher --priority, or add workers"),
+            Self::WaitForRate => f.write_str("wait; a different rate or rate key applies only to new tasks"),
+            Self::AddNodes => {
+                f.write_str("add nodes or slots; a higher --priority applies only to new tasks")
+            }
+            Self::AddWorkers => f.write_str("add workers; a higher --priority applies only to new tasks"),
 
-            Self::StartFirstNode => f.write_str("taskd serve --config FILE (on a node)"),
             Self::StartEligibleNode => f.write_str("start a node that can run the task"),
             Self::StartNodeForKind(kind) => write!(
                 f,
@@ -163,25 +186,23 @@ impl fmt::Display for Hint {
                  restart that node"
             ),
             Self::StartNodeWithCapability(capability) => {
-                write!(f, "start a node that supports {capability}, or submit the task without it")
+                write!(f, "start a node that supports {capability}")
             }
             Self::StartNodeForUser(user) => write!(
                 f,
                 "add {user:?} to exec.users on a node where taskd runs as root, or start a node that \
                  already allows this user"
             ),
-            Self::StartLargerNode => f.write_str(
-                "start a node with enough slots, raise node.slots on a node, or submit the task with \
-                 fewer --slots",
-            ),
+            Self::StartLargerNode => {
+                f.write_str("start a node with enough slots, or raise node.slots on a node")
+            }
             Self::StartNamedNode(node) => write!(
                 f,
-                "start taskd on {node} and check its labels; if the node was renamed, use the new \
-                 name from taskd node list"
+                "start taskd on {node} and check its labels; if the node was renamed, see taskd node list"
             ),
             Self::StartMatchingNode(terms) => write!(
                 f,
-                "start or label a node that matches {terms}; see taskd node list for the current labels"
+                "start or label a node that matches {terms}; for the current labels, see taskd node list"
             ),
             Self::StartWorker => f.write_str("start a worker that runs this kind; see taskd worker list"),
             Self::StartMatchingWorker => {
@@ -193,16 +214,6 @@ impl fmt::Display for Hint {
                 write!(f, "on {node}: {advice}; the node will then accept tasks again automatically")
             }
             Self::RestoreNode(node) => write!(f, "restore node {node}; {RELEASE} {node}"),
-            Self::RestoreNodeWithLocks(node) => write!(
-                f,
-                "restore node {node}; the task's locks are released only after the attempt has terminated; \
-                 {RELEASE} {node}"
-            ),
-            Self::RestoreNodeOrRequeue(node) => write!(
-                f,
-                "restore node {node}, or use --on-lost requeue-now for tasks that can safely run twice; \
-                 {RELEASE} {node}"
-            ),
             Self::ReleaseNode(node) => {
                 write!(f, "if the attempt's processes have exited, run taskd node release {node}")
             }
@@ -214,15 +225,8 @@ impl fmt::Display for Hint {
             }
             Self::KillProcesses(node) => write!(f, "kill the processes on {node} as root with kill -9"),
             Self::KillProcessesOrRelease(node) => {
-                write!(f, "{}; {RELEASE} {node}", Self::KillProcesses(node.clone()))
+                write!(f, "{}, and restore the node; {RELEASE} {node}", Self::KillProcesses(node.clone()))
             }
-            Self::KillProcessesOrAbandon { node, task, is_cancelling } => write!(
-                f,
-                "{}, then start taskd on that node; {RELEASE} {node}; to abandon only this task, run \
-                 taskd task cancel {task}{}",
-                Self::KillProcesses(node.clone()),
-                if *is_cancelling { "" } else { " twice" }
-            ),
 
             Self::UpgradeWorkers(decision) => write!(
                 f,

@@ -26,7 +26,6 @@ pub const SNOOZED: &str = "snoozed; does not count toward the attempt limit";
 pub const SUSPENDED: &str = "; suspended";
 /// The command that the status recommends until an operator has accepted a rollback.
 pub const ACCEPT_ROLLBACK: &str = "taskd cluster accept-rollback";
-const RESUME_ADVICE: &str = "; use taskd job resume --";
 pub(crate) const EXIT: &str = "exit ";
 pub(crate) const SIGNAL: &str = "signal ";
 
@@ -52,28 +51,33 @@ impl ErrorCause {
 
 /// Advice to resume a run with an option, because a plain retry would fail again. `Display` prints a trailing clause.
 ///
-/// Runners append it to the message of an attempt, and the leader copies that message into the note of the run.
+/// It is part of the message of an attempt or of a step's note, which the leader copies into the note of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResumeAdvice {
     /// Repeat all steps in a new workspace.
     StartOver,
     /// Continue with the job's current definition.
     CurrentDefinition,
+    /// Treat the pending cleanups as done, because one of them can never run.
+    SkipCleanup,
 }
 
 impl ResumeAdvice {
-    /// Returns true if the text contains such advice, with any option.
-    pub fn is_in(text: &str) -> bool {
-        text.contains(RESUME_ADVICE)
+    /// Returns the advice that the text contains. A cleanup comes first, because it precedes any other step of a resumed run.
+    pub fn find(text: &str) -> Option<Self> {
+        [Self::SkipCleanup, Self::StartOver, Self::CurrentDefinition]
+            .into_iter()
+            .find(|advice| text.contains(&advice.to_string()))
     }
 }
 
 impl fmt::Display for ResumeAdvice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::StartOver => write!(f, "{RESUME_ADVICE}start-over"),
-            Self::CurrentDefinition => write!(f, "{RESUME_ADVICE}current-definition"),
-        }
+        f.write_str(match self {
+            Self::StartOver => "; use taskd job resume --start-over",
+            Self::CurrentDefinition => "; use taskd job resume --current-definition",
+            Self::SkipCleanup => "; to continue without this cleanup, use taskd job resume --skip-cleanup",
+        })
     }
 }
 
@@ -203,10 +207,9 @@ mod tests {
             (ResumeAdvice::CurrentDefinition, "; use taskd job resume --current-definition"),
         ] {
             assert_eq!(advice.to_string(), text);
-            assert!(ResumeAdvice::is_in(&format!(
-                "step a failed: no workspace{advice}; 1 of 2 nodes succeeded"
-            )));
+            let note = format!("step a failed: no workspace{advice}; 1 of 2 nodes succeeded");
+            assert_eq!(ResumeAdvice::find(&note), Some(advice));
         }
-        assert!(!ResumeAdvice::is_in("resume the run later, or use taskd job resume --start-over"));
+        assert_eq!(ResumeAdvice::find("resume the run later, or use taskd job resume --start-over"), None);
     }
 }

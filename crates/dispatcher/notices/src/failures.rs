@@ -58,7 +58,7 @@ impl Failure {
             kind: task.spec.kind.clone(),
             state: task.state(),
             node: task.attempts.last().map(|attempt| attempt.node.clone()),
-            reason: why_finished(task).reason,
+            reason: why_finished(task),
             attempts: task.attempt_count,
             schedule: task.spec.origin.as_deref().map(|origin| origin.schedule.to_string()),
             hook: None,

@@ -19,7 +19,7 @@ pub(crate) fn outcome(engine: &Engine, task: &Task) -> String {
     {
         format!("{} (attempt {})", last_end(task), task.attempt_count)
     } else {
-        why_finished(task).reason
+        why_finished(task)
     };
     let reason = text::excerpt(&reason, REASON_BYTES_MAX);
     let Some(run) = task.run.as_ref().filter(|_| task.state().is_failure()) else { return reason };

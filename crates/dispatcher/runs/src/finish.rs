@@ -199,7 +199,7 @@ pub(crate) fn step_failure(task: &Task) -> String {
             task.first_outcome()
         )
     } else {
-        why_finished(task).reason
+        why_finished(task)
     }
 }
 

@@ -200,7 +200,11 @@ pub fn why_gate(now: Now, task: &Task) -> Option<Explanation> {
     };
     let from = if gate.excludes_owner { " from a caller other than the run's owner" } else { "" };
     // The name of a workflow's signal is not safe in a shell command.
-    let hint = Hint::Signal { gate: task.id(), name: jobs::is_step_name(name).then(|| name.clone()) };
+    let safe_name = jobs::is_step_name(name).then(|| name.clone());
+    let hint = match task.is_in_workflow() {
+        true => Hint::SignalWithValue { gate: task.id(), name: safe_name },
+        false => Hint::Signal { gate: task.id(), name: safe_name },
+    };
     Some(Explanation::new(format!("waiting for signal {name}{from}{timeout}"), hint))
 }
 

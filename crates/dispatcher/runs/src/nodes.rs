@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobs::{Run, StepId};
 use placement::{Need, Runner, extract_requirements};
 use proto::level::Feature;
+use proto::message::ResumeAdvice;
 use proto::placement::NODE_LABEL;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
@@ -290,9 +291,7 @@ impl Runs {
         };
         let node = task.step_of().and_then(|of| of.node.as_ref()).filter(|_| task.is_cleanup());
         if let Some(node) = node.filter(|node| self.is_removal_confirmed(engine, now.wall_ms, node)) {
-            let reason = format!(
-                "node {node} is no longer in the cluster; to continue without this cleanup, use taskd job resume --skip-cleanup"
-            );
+            let reason = format!("node {node} is no longer in the cluster{}", ResumeAdvice::SkipCleanup);
             return engine.abort(now, id, TaskState::Failed, &reason);
         }
         let since_ms = since_ms.or(known_ms).unwrap_or(now.wall_ms);

@@ -135,16 +135,11 @@ impl Core {
         if open.is_on_worker {
             return Explanation::new(reason, Hint::ReleaseWorker(node.clone()));
         }
-        let hint = if !task.spec.rules().limits.is_empty() || unique_key(&task.spec).is_some() {
-            Hint::RestoreNodeWithLocks(node.clone())
-        } else if awaited == Awaited::Fence {
-            Hint::RestoreNodeOrRequeue(node.clone())
-        } else {
-            Hint::RestoreNode(node.clone())
-        };
+        let has_locks = !task.spec.rules().limits.is_empty() || unique_key(&task.spec).is_some();
+        let locks = if has_locks { "; the task holds its locks until then" } else { "" };
         Explanation::new(
-            format!("{reason}, or earlier if the node confirms that the attempt has terminated"),
-            hint,
+            format!("{reason}, or earlier if the node confirms that the attempt has terminated{locks}"),
+            Hint::RestoreNode(node.clone()),
         )
     }
 }

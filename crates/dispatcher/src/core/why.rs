@@ -7,7 +7,6 @@ use clock::Instant;
 use proto::TaskId;
 use proto::api::Why;
 use proto::hint::Hint;
-use proto::message::ResumeAdvice;
 use proto::schedule::Origin;
 use proto::task::TaskState;
 use task_engine::{Explanation, Now, attribution, last_end, leftovers_clause, why_finished};
@@ -50,7 +49,7 @@ impl Core {
                     .unwrap_or_else(|| self.engine.why_unassigned(now, &task.spec, Some(task))),
             },
             TaskState::Running | TaskState::Cancelling => self.why_open(now, task),
-            _ => self.why_final(task),
+            _ => Explanation::without_hint(self.why_final(task)),
         };
         reason.push_str(&leftovers_clause(task));
         reason.push_str(&self.origin_clause(task));
@@ -60,16 +59,11 @@ impl Core {
         if dependents > 0 && cause.is_none() {
             let tasks = if dependents == 1 { "task was" } else { "tasks were" };
             reason.push_str(&format!("; {dependents} dependent {tasks} cancelled as a result"));
-            if task.state().is_final() || hint.is_none() {
-                hint = Some(Hint::RetryWithDependents(task.id()));
-            }
         }
-        if task.can_be_retried() && cause.is_none() && self.engine.unmet_dependency(task).is_some() {
-            // A retry would be rejected.
-            hint = None;
+        // A task that is being cancelled would cancel its dependents again.
+        if hint.is_none() && task.state() != TaskState::Cancelling {
+            hint = self.retry_hint(task, dependents > 0);
         }
-        // A plain retry does not help if the reason recommends an option.
-        hint.take_if(|hint| matches!(hint, Hint::Retry(_)) && ResumeAdvice::is_in(&reason));
         let advice = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);
         Why { id: task.id(), state: task.state(), reason, remedy: advice, cause, cancelled_dependents }
@@ -79,10 +73,11 @@ impl Core {
         let end = last_end(task);
         let after = if task.failed > 0 { format!(" ({} failed so far)", task.failed) } else { String::new() };
         let left = seconds(until.since(now.at));
-        Explanation::new(
-            format!("waiting at least {left} before the next attempt; last result: {end}{after}"),
-            Hint::RunNow(task.id()),
-        )
+        Explanation {
+            reason: format!("waiting at least {left} before the next attempt; last result: {end}{after}"),
+            // A queued task has a delay only because a worker has declined it, and would do so again.
+            hint: (task.state() == TaskState::Retrying).then_some(Hint::RunNow(task.id())),
+        }
     }
 
     fn why_scheduled(&self, now: Now, task: &Task) -> Explanation {
@@ -117,19 +112,17 @@ impl Core {
         )
     }
 
-    /// Explains a task's final state. If the task never started because another task failed, the explanation names the root
-    /// cause, which is the task to retry.
-    fn why_final(&self, task: &Task) -> Explanation {
-        let Some(cause) = self.engine.root_cause(task) else { return why_finished(task) };
-        let mut reason = why_finished(task).reason;
+    /// Returns the reason for a task's final state. If the task never started because another task failed, it names the root cause.
+    fn why_final(&self, task: &Task) -> String {
+        let mut reason = why_finished(task);
+        let Some(cause) = self.engine.root_cause(task) else { return reason };
         if !reason.contains(&cause.id().to_string()) {
             reason.push_str(&format!("; the root cause is task {}", cause.id()));
         }
         if let Some(name) = &cause.spec.name {
             reason.push_str(&format!(" ({name})"));
         }
-        reason.push_str(&format!(": {}", why_finished(cause).reason));
-        Explanation::new(reason, Hint::RetryWithDependents(cause.id()))
+        format!("{reason}: {}", why_finished(cause))
     }
 
     fn why_open(&self, now: Now, task: &Task) -> Explanation {
@@ -167,9 +160,9 @@ impl Core {
             Sent::Unsure => format!("checking whether node {node} received attempt {number}"),
             Sent::Accepted => format!("attempt {number} is running on node {node}"),
         };
-        match self.drain_clause(now, open).filter(|_| open.sent == Sent::Accepted && !task.ignores_drain()) {
-            Some(clause) => Explanation::new(reason + &clause, Hint::Undrain(node.clone())),
-            None => Explanation::new(reason, Hint::Cancel(task.id())),
+        match self.why_drained(now, open).filter(|_| open.sent == Sent::Accepted && !task.ignores_drain()) {
+            Some(drain) => Explanation { reason: format!("{reason}; {}", drain.reason), hint: drain.hint },
+            None => Explanation::without_hint(reason),
         }
     }
 
@@ -183,29 +176,27 @@ impl Core {
         if there {
             return Explanation::new(why, Hint::KillProcesses(node.clone()));
         }
-        if !self.engine.is_over(now, open) {
-            return Explanation::new(why, Hint::KillProcessesOrRelease(node.clone()));
-        }
-        let is_cancelling = task.state() == TaskState::Cancelling;
-        let hint = Hint::KillProcessesOrAbandon { node: node.clone(), task: task.id(), is_cancelling };
-        Explanation::new(format!("{why}; the node is no longer responding"), hint)
+        let silence = if self.engine.is_over(now, open) { "; the node is no longer responding" } else { "" };
+        Explanation::new(why + silence, Hint::KillProcessesOrRelease(node.clone()))
     }
 
-    /// Returns a trailing clause about the effect of a drain on an attempt, or `None` if the node is not drained.
-    fn drain_clause(&self, now: Now, open: &Open) -> Option<String> {
+    /// Explains the effect of a drain on an attempt. Returns `None` if the node is not drained.
+    fn why_drained(&self, now: Now, open: &Open) -> Option<Explanation> {
         let drain = self.db().settings().drain(&open.node)?;
         let node = &open.node;
-        let then = match drain.deadline_ms {
+        let (then, hint) = match drain.deadline_ms {
             _ if open.evicted && open.sent != Sent::Unsent => {
-                "the attempt is being terminated and will be rescheduled".to_owned()
+                ("the attempt is being terminated and will be rescheduled".to_owned(), None)
             }
-            None => "the attempt may run to completion".to_owned(),
+            None => ("the attempt may run to completion".to_owned(), None),
             Some(ms) => {
                 let left = Duration::from_millis(ms.saturating_sub(now.wall_ms)).as_secs_f64();
-                format!("the attempt will be terminated and rescheduled in {left:.1} s")
+                let then = format!("the attempt will be terminated and rescheduled in {left:.1} s");
+                (then, Some(Hint::Undrain(node.clone())))
             }
         };
-        Some(format!("; {node} was drained {}: {then}", attribution(now, &drain.said)))
+        let reason = format!("{node} was drained {}: {then}", attribution(now, &drain.said));
+        Some(Explanation { reason, hint })
     }
 
     /// Explains that a task waits for its unavailable node.

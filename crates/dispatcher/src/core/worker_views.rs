@@ -6,7 +6,6 @@ use attempts::{Open, Sent, Worker, millis};
 use placement::Runner;
 use proto::NodeId;
 use proto::api::ApiError;
-use proto::hint::Hint;
 use proto::task::TaskState;
 use proto::worker::{KindView, RelayView, WorkerList, WorkerState, WorkerView};
 use task_engine::{Explanation, Now};
@@ -103,7 +102,7 @@ impl Core {
             ));
         }
         let verb = if open.sent == Sent::Accepted { "is running on" } else { "was sent to" };
-        Explanation::new(format!("attempt {number} {verb} worker {worker}"), Hint::Cancel(task.id()))
+        Explanation::without_hint(format!("attempt {number} {verb} worker {worker}"))
     }
 }
 

@@ -207,9 +207,7 @@ async fn processes_that_a_node_may_not_end_are_named_and_outlive_its_fence() {
     assert_eq!((state(ids[0]).await, state(ids[1]).await), (TaskState::Running, TaskState::Queued));
     let said = term.handle.why(ids[0].to_string()).await.expect("it exists");
     assert!(said.reason.contains(&left) && said.reason.contains("no longer responding"), "{said:?}");
-    assert!(
-        said.remedy.is_some_and(|remedy| remedy.ends_with(&format!("taskd task cancel {} twice", ids[0])))
-    );
+    assert!(said.remedy.is_some_and(|remedy| remedy.ends_with("run taskd node release n1")));
     for expected in [TaskState::Cancelling, TaskState::Cancelled] {
         let view = term.handle.cancel(ids[0].to_string()).await.expect("it exists");
         assert_eq!(view.state, expected);

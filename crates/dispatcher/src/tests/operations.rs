@@ -92,7 +92,7 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
             && reason.contains("is running on node n1"),
         "{reason}"
     );
-    assert_eq!(remedy.as_deref(), Some("taskd node undrain n1"));
+    assert!(remedy.is_some_and(|remedy| remedy.contains("run taskd node undrain n1")));
     // One attempt succeeds before the deadline.
     let first = runners[0].state().started[0];
     runners[0].end(first, AttemptEnd::Exited { code: 0 });
@@ -123,7 +123,7 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
             && reason.contains("the other eligible node is also drained"),
         "{reason}"
     );
-    assert_eq!(remedy.as_deref(), Some("taskd node undrain n1"));
+    assert!(remedy.is_some_and(|remedy| remedy.contains("run taskd node undrain n1")));
     let done = term.handle.operate(undrain("n1")).await.expect("it is carried out");
     assert!(done.changed);
     assert!(!term.handle.operate(undrain("n1")).await.expect("it is carried out").changed);

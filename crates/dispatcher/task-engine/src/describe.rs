@@ -36,17 +36,8 @@ impl Explanation {
     }
 }
 
-/// Explains a task's final state. The hint is a retry, if the task did not succeed or its result was lost.
-pub fn why_finished(task: &Task) -> Explanation {
-    let needs_retry = task.state() != TaskState::Succeeded || task.has_lost_result();
-    let retry = Hint::Retry(task.step_of().map_or(task.id(), |step| step.run));
-    Explanation {
-        reason: final_reason(task),
-        hint: (needs_retry && task.retry_blocker().is_none()).then_some(retry),
-    }
-}
-
-fn final_reason(task: &Task) -> String {
+/// Returns the reason for a task's final state.
+pub fn why_finished(task: &Task) -> String {
     if let Some(note) = &task.note {
         return note.to_string();
     }

@@ -224,7 +224,6 @@ impl Engine {
     /// Explains that a queued task waits for space in the log. Returns `None` if it does not.
     pub(super) fn why_no_space(&self, task: &Task) -> Option<Explanation> {
         let (cause, account) = self.hold_of(task)?;
-        let kind = &task.spec.kind;
         let largest =
             self.db.pinned_results().find(|(id, _)| *id == account).and_then(|(_, mut it)| it.next());
         let consumer = largest.and_then(|(_, id)| self.db.consumer_of(self.db.get(id)?));
@@ -235,7 +234,7 @@ impl Engine {
             ),
             (Cause::Retries, _) => (
                 "the task log is full, so the task waits until fewer similar tasks are retrying",
-                Hint::ListRetrying(kind.clone()),
+                Hint::ListRetrying(self.retrying_task(account).unwrap_or(task).spec.kind.clone()),
             ),
             (Cause::Results, Some(consumer)) => (
                 "the task log has no room for the task's result until earlier results have been consumed",
@@ -247,6 +246,12 @@ impl Engine {
             ),
         };
         Some(Explanation::new(reason, hint))
+    }
+
+    /// Returns a retrying task of an account. The steps of one job share an account, so its tasks can have different kinds.
+    fn retrying_task(&self, account: Account) -> Option<&Task> {
+        let mut retrying = self.db.in_state_from(TaskState::Retrying, 0).take(VISITS_MAX as usize);
+        retrying.find(|task| Account::in_log(&task.spec) == account)
     }
 
     /// Reports the results that were discarded despite the backpressure.

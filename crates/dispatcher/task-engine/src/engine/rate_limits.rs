@@ -63,21 +63,14 @@ impl Engine {
         let (key, rate) = task.rate()?;
         let delay = self.rates.delay(Account::of(task), key, rate, now.at)?;
         let left = seconds(delay.until.since(now.at));
-        Some(if delay.has_too_many_keys {
-            Explanation::new(
-                format!(
-                    "too many rate keys are in use (at most {KEYS_MAX} per kind); the next one expires in {left}"
-                ),
-                Hint::UseFewerRateKeys,
+        let reason = if delay.has_too_many_keys {
+            format!(
+                "too many rate keys are in use (at most {KEYS_MAX} per kind); the next one expires in {left}"
             )
         } else {
-            Explanation::new(
-                format!(
-                    "rate limit {rate} of key {key:?} has been reached; it allows the next start in {left}"
-                ),
-                Hint::RaiseRate,
-            )
-        })
+            format!("rate limit {rate} of key {key:?} has been reached; it allows the next start in {left}")
+        };
+        Some(Explanation::new(reason, Hint::WaitForRate))
     }
 }
 

@@ -271,9 +271,9 @@ fn error_of(task: &Task) -> TaskError {
     match task.returned.as_deref() {
         Some(Returned::Error(stored)) if is_raised || task.run.is_some() => error.clone_from(stored),
         Some(Returned::Error(stored)) if is_timeout => {
-            (error.message, error.traceback) = (why_finished(task).reason, stored.traceback.clone());
+            (error.message, error.traceback) = (why_finished(task), stored.traceback.clone());
         }
-        _ => error.message = why_finished(task).reason,
+        _ => error.message = why_finished(task),
     }
     error.log = None;
     error

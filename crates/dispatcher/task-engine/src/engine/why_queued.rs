@@ -32,7 +32,7 @@ impl Engine {
         }
         let present: Vec<_> = self.fleet.iter().filter(|(_, runner)| runner.member.is_some()).collect();
         if present.is_empty() {
-            return Explanation::new("the cluster has no members", Hint::StartFirstNode);
+            return Explanation::new("the cluster has no members", Hint::ClusterStatus);
         }
         let seen: Vec<_> = present.iter().filter(|(_, runner)| runner.acknowledged.is_some()).collect();
         if seen.is_empty() {
@@ -72,11 +72,13 @@ impl Engine {
             return match (unhealthy, drained.first()) {
                 (Some((node, fault)), _) => why_unhealthy(node, fault, suiting.len()),
                 (None, Some(node)) => self.why_drained(now, node, drained.len()),
-                (None, None) => Explanation::without_hint("all eligible nodes are shutting down"),
+                (None, None) => {
+                    Explanation::new("all eligible nodes are shutting down", Hint::StartEligibleNode)
+                }
             };
         }
         if slots == 0 {
-            return Explanation::without_hint("the eligible nodes have no slots");
+            return Explanation::new("the eligible nodes have no slots", Hint::StartEligibleNode);
         }
         let Some(task) = task else {
             return Explanation::without_hint("no eligible node is accepting tasks");
@@ -85,9 +87,16 @@ impl Engine {
             return reason;
         }
         let taking = || suiting.iter().filter(|(_, runner)| takes(runner)).map(|(_, runner)| runner.free());
+        let is_full = taking().all(|free| free < need.slots);
+        if !is_full
+            && self.fleet.available(&need, now.at).next().is_none()
+            && let Some(unreachable) = self.why_unreachable(&need)
+        {
+            return unreachable;
+        }
         let slots = if taking().all(|free| free == 0) {
             format!("all {slots} slots on eligible nodes are busy")
-        } else if taking().all(|free| free < need.slots) {
+        } else if is_full {
             let most = taking().max().unwrap_or(0);
             format!(
                 "the task needs {} slots on one node, but no eligible node has more than {most} free",
@@ -100,25 +109,28 @@ impl Engine {
             [] => String::new(),
             nodes => format!("; drained nodes (see taskd node list): {}", names(nodes.iter().copied())),
         };
-        Explanation::new(format!("{slots}; {}{drained}", self.tasks_ahead(task)), Hint::AddNodes)
+        let reason = format!("{slots}; {}{drained}", self.tasks_ahead(task));
+        Explanation { reason, hint: is_full.then_some(Hint::AddNodes) }
     }
 
     /// Explains why no node is available for such a task. Returns the cause and the hint.
     pub fn why_no_node(&self, now: Now, spec: &TaskSpec) -> (String, Hint) {
-        let need = Need::of(spec);
-        let suiting =
-            || self.fleet.iter().filter(|(_, runner)| runner.member.is_some() && runner.suits(&need));
-        let mut unavailable =
-            suiting().filter(|(_, runner)| !runner.drained() && !runner.capacity.draining).peekable();
-        if unavailable.peek().is_some() {
-            let nodes = names(unavailable.map(|(node, _)| node));
-            return (
-                bounded(format!("the leader cannot dispatch to the eligible nodes ({nodes})")),
-                Hint::CheckNodes,
-            );
-        }
-        let Explanation { reason, hint } = self.why_unassigned(now, spec, None);
+        let Explanation { reason, hint } =
+            self.why_unreachable(&Need::of(spec)).unwrap_or_else(|| self.why_unassigned(now, spec, None));
         (bounded(reason), hint.unwrap_or(Hint::StartEligibleNode))
+    }
+
+    /// Names the members that should accept a task with this need, although none is available. Returns `None` if there are none.
+    fn why_unreachable(&self, need: &Need) -> Option<Explanation> {
+        let suiting = self.fleet.iter().filter(|(_, runner)| runner.member.is_some() && runner.suits(need));
+        let mut unavailable =
+            suiting.filter(|(_, runner)| !runner.drained() && !runner.capacity.draining).peekable();
+        unavailable.peek()?;
+        let nodes = names(unavailable.map(|(node, _)| node));
+        Some(Explanation::new(
+            format!("the leader cannot dispatch to the eligible nodes ({nodes})"),
+            Hint::CheckNodes,
+        ))
     }
 
     /// Explains why a task with this need gets no worker. `task` is the queued task, if there is one.
@@ -137,7 +149,7 @@ impl Engine {
             );
         }
         let Some(task) = task else {
-            return Explanation::new("no worker is accepting tasks", Hint::ListWorkers);
+            return Explanation::without_hint("no worker is accepting tasks");
         };
         if let Some(reason) = self.why_held(now, need, task) {
             return reason;

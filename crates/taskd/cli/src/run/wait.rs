@@ -6,9 +6,7 @@ use std::time::Duration;
 use client::{Client, JobCalls as _};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use proto::TaskId;
-use proto::hint::Hint;
 use proto::job::{RunQuery, RunView, StepState, StepTask, StepView};
-use proto::message::ResumeAdvice;
 use proto::task::{TaskState, TaskView};
 
 use super::logs::{self, Selection};
@@ -89,9 +87,9 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
     }
     let reason = run.task.note.as_ref().map(|note| format!(": {}", output::clean(note)));
     output::eprint_line(&format!("\ntaskd: run {id} {state}{}", reason.unwrap_or_default()));
-    // A plain retry does not help if the reason recommends an option.
-    if !run.task.archived && !run.task.note.as_deref().is_some_and(ResumeAdvice::is_in) {
-        output::eprint_line(&format!("hint: to resume it, run {}", Hint::Retry(id)));
+    // The outcome is already known, so an error here only suppresses the hint.
+    if let Some(hint) = client.why(&id.to_string()).await.ok().and_then(|why| why.remedy) {
+        output::eprint_line(&format!("hint: {}", output::clean(&hint)));
     }
     exit
 }

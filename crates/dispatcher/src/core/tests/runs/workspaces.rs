@@ -7,7 +7,7 @@ use runs::testing::{command, etl};
 use super::fixture::begin;
 
 #[test]
-fn advice_to_start_over_replaces_only_the_hint_of_a_plain_retry() {
+fn advice_to_start_over_replaces_the_hint_of_any_retry() {
     for has_dependent in [false, true] {
         let (mut leader, run) = begin(etl());
         if has_dependent {
@@ -20,6 +20,6 @@ fn advice_to_start_over_replaces_only_the_hint_of_a_plain_retry() {
         leader.settle();
         let why = leader.cluster.core.why(leader.cluster.now(), leader.task(run), false);
         assert!(why.reason.contains("--start-over"), "{}", why.reason);
-        assert_eq!(why.remedy, has_dependent.then(|| format!("taskd task retry --with-dependents {run}")));
+        assert!(why.remedy.unwrap().ends_with(&format!("run taskd job resume --start-over {run}")));
     }
 }

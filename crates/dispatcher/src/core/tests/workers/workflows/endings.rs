@@ -149,7 +149,8 @@ fn a_retry_repeats_the_failed_and_the_cancelled_steps_unless_the_workflow_has_re
     shop.succeed("undo", "1");
     shop.decide(fail(Some("b")));
     assert!(shop.retry(id).unwrap_err().contains("may have compensated"));
-    assert_eq!(shop.leader.core.why(shop.leader.now(), shop.task(id), false).remedy, None);
+    let hint = shop.leader.core.why(shop.leader.now(), shop.task(id), false).remedy;
+    assert_eq!(hint, Some(format!("taskd task retry --force --dry-run {id}")));
 }
 
 #[test]
