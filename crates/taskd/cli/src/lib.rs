@@ -24,6 +24,8 @@ mod follow;
 #[cfg(test)]
 mod format_tests;
 mod hint;
+#[cfg(test)]
+mod hint_tests;
 mod import;
 mod incident;
 mod job;

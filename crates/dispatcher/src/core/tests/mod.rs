@@ -2,6 +2,7 @@
 //! simulation. The tests of the engine and of a single controller are in their crates.
 
 mod gauges;
+mod hints;
 mod leftovers;
 mod queue_keys;
 mod retention;
