@@ -138,7 +138,7 @@ impl Core {
     /// Does the periodic work. If `purges` is false, the caller has to call [`purge`](Self::purge) soon.
     pub(crate) fn tick_with(&mut self, now: Now, purges: bool) {
         self.schedules.check_wall_clock(&self.engine, now);
-        self.outboxes.review(&mut self.engine.control(), now);
+        self.outboxes.tick(&mut self.engine.control(), now);
         self.schedules.fire_timers(now);
         self.schedules.retry_backfills();
         self.engine.tick(now);

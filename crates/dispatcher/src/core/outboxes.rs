@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use attempts::{Worker, millis};
 use clock::Instant;
+use proto::NodeId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::finding::{Finding, finding};
 use proto::level::Feature;
@@ -105,6 +106,12 @@ impl Relay<'_> {
     }
 }
 
+/// Returns true if the session is a relay whose latest report shows that it can read its outbox.
+pub(super) fn can_read(engine: &Engine, name: &NodeId) -> bool {
+    let Some(session) = engine.sessions().get(name) else { return false };
+    session.relay.as_deref().is_some_and(|report| Relay { session, report }.is_readable())
+}
+
 impl Outbox {
     /// Returns the record that results from the outbox's relay, or from its absence.
     fn reviewed(&self, relay: Option<Relay<'_>>, now: Now) -> Record {
@@ -137,11 +144,15 @@ impl Outboxes {
         Self { recorded: engine.db().entries(Owner::Outboxes).map(outbox).collect(), ..Self::default() }
     }
 
+    /// Reviews the records if the interval has passed.
+    pub(super) fn tick(&mut self, engine: &mut Control<'_>, now: Now) {
+        if now.at >= self.next_review {
+            self.review(engine, now);
+        }
+    }
+
     /// Records new outboxes, and the changes of known ones.
     pub(super) fn review(&mut self, engine: &mut Control<'_>, now: Now) {
-        if now.at < self.next_review {
-            return;
-        }
         self.next_review = now.at + REVIEW_INTERVAL;
         let relays = self.relays(engine, now);
         for (key, outbox) in &mut self.recorded {

@@ -8,7 +8,7 @@ use proto::worker::SyncResponse;
 use task_engine::{InStart, Incomplete, LogState, Now, WorkerSync};
 use task_store::Task;
 
-use super::Core;
+use super::{Core, outboxes};
 
 /// Maximum number of attempts in one start request to a runner.
 const BATCH_MAX: usize = 64;
@@ -71,7 +71,14 @@ impl Core {
         if log == LogState::Writable {
             self.runs.review_decisions(&mut self.engine.control(), &mut sync);
         }
-        self.engine.begin_sync(now, sync, log)
+        let relay = sync.request.relay.is_some().then(|| sync.id.name.clone());
+        let new_reader = relay.filter(|name| !outboxes::can_read(&self.engine, name));
+        self.engine.begin_sync(now, sync, log)?;
+        // The relay may fail before the next periodic review.
+        if new_reader.is_some_and(|name| outboxes::can_read(&self.engine, &name)) {
+            self.outboxes.review(&mut self.engine.control(), now);
+        }
+        Ok(())
     }
 
     /// Closes a worker's open request and returns the response. Unless the response only renews the lease, the caller sends it

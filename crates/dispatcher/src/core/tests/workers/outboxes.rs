@@ -126,6 +126,20 @@ fn an_outbox_without_a_relay_is_reported_across_leaders_until_it_is_removed() {
 }
 
 #[test]
+fn one_readable_report_records_an_outbox() {
+    let mut leader = Leader::with(|settings| settings.levels = levels(level::FIFTH));
+    let mut relay = relay("r", "db", Some("1"));
+    leader.pass(100);
+    for unreadable in [true, false, true] {
+        report(&mut relay).unreadable = unreadable;
+        leader.sync(&mut relay);
+    }
+    leader.fail_over();
+    run_for(&mut leader, 65, &mut []);
+    assert_eq!(problems(&leader), ["outbox db is stalled: no relay is connected"]);
+}
+
+#[test]
 fn a_relay_that_cannot_read_or_advance_stalls_its_outbox() {
     let (mut leader, mut new, mut old) = (Leader::new(), relay("n", "a", Some("1")), relay("o", "b", None));
     report(&mut new).stalled_ms = 59_000;
