@@ -139,7 +139,7 @@ pub struct Retries {
     /// The delay before the first retry, in milliseconds. The delay doubles with each retry.
     #[serde(default = "backoff_ms")]
     pub backoff_ms: u64,
-    /// The maximum delay between retries, in milliseconds.
+    /// The maximum delay between retries, in milliseconds. The default of five minutes does not shorten a longer `backoff_ms`.
     #[serde(default = "backoff_ms_max")]
     pub backoff_ms_max: u64,
 }
@@ -165,7 +165,8 @@ impl Retries {
     /// `backoff_ms_max`.
     pub fn pause_ms(&self, failed: u32) -> u64 {
         let doubled = self.backoff_ms.saturating_mul(1u64 << failed.saturating_sub(1).min(32));
-        doubled.min(self.backoff_ms_max)
+        let is_default = self.backoff_ms_max == backoff_ms_max();
+        doubled.min(if is_default { self.backoff_ms_max.max(self.backoff_ms) } else { self.backoff_ms_max })
     }
 }
 

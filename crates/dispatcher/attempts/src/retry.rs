@@ -126,6 +126,24 @@ mod tests {
     }
 
     #[test]
+    fn only_an_explicit_maximum_shortens_the_first_backoff() {
+        const HOUR_MS: u64 = 3_600_000;
+        let default = Retries { max: 9, ..Retries::default() };
+        let rows = [
+            (Retries { backoff_ms: HOUR_MS, ..default }, [HOUR_MS, HOUR_MS]),
+            (Retries { backoff_ms: HOUR_MS, backoff_ms_max: 3 * HOUR_MS, ..default }, [HOUR_MS, 3 * HOUR_MS]),
+            (Retries { backoff_ms: 200_000, ..default }, [200_000, 300_000]),
+            (Retries { backoff_ms_max: 200, ..default }, [200, 200]),
+        ];
+        for (retries, expected) in rows {
+            assert_eq!(
+                [1, 5].map(|failed| after_failure(retries, failed, 0, false, 0.0)),
+                expected.map(Next::Pause)
+            );
+        }
+    }
+
+    #[test]
     fn what_costs_nothing_backs_off_and_ends() {
         let mut spared = Spared::default();
         let after: Vec<_> = (0..10).map(|_| after_fault(&mut spared, 0.0)).collect();

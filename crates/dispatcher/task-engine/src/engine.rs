@@ -191,8 +191,11 @@ impl Engine {
                     let chosen =
                         task.not_before_ms.zip(ended_ms).map_or(0, |(at, from)| at.saturating_sub(from));
                     // A worker can request a delay beyond the backoff.
-                    let longest =
-                        if task.is_for_worker() { chosen } else { task.spec.retries.backoff_ms_max };
+                    let longest = if task.is_for_worker() {
+                        chosen
+                    } else {
+                        task.spec.retries.pause_ms(u32::MAX).max(task.spec.retries.backoff_ms_max)
+                    };
                     waiting.push((task.id(), left.min(longest)));
                 }
                 TaskState::Running | TaskState::Cancelling if task.run.is_some() => {}

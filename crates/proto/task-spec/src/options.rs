@@ -87,7 +87,7 @@ declare! {
         set: |task| task.retries.backoff_ms = millis(pause),
         get: |task| [Duration::from_millis(task.retries.backoff_ms)],
     }
-    /// Maximum delay before a retry
+    /// Maximum delay before a retry; the default does not shorten a longer `retry_backoff`
     retry_backoff_max(pause: Duration): One(DURATION, "DURATION") {
         set: |task| task.retries.backoff_ms_max = millis(pause),
         get: |task| [Duration::from_millis(task.retries.backoff_ms_max)],

@@ -165,7 +165,8 @@ fn awaited(task: &TaskView) -> Vec<(&'static str, String)> {
 
 /// Returns the rows for a task's priority, retry and placement settings. Also used for schedules.
 pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
-    let Retries { max, backoff_ms, backoff_ms_max } = spec.retries;
+    let Retries { max, backoff_ms, .. } = spec.retries;
+    let backoff_ms_max = spec.retries.pause_ms(u32::MAX);
     let retries = match max {
         0 => "none".to_owned(),
         u32::MAX => format!("unlimited, with a backoff of up to {}", span(backoff_ms_max)),
