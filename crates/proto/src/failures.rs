@@ -24,7 +24,7 @@ pub struct FailureList {
     pub total: u64,
 }
 
-/// The tasks of one kind and one owner whose latest errors are alike.
+/// The tasks of one kind, source and owner whose latest errors are alike.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -33,6 +33,9 @@ pub struct FailureGroup {
     pub id: Option<String>,
     /// The task kind.
     pub kind: String,
+    /// The job, the schedule or the executable of the tasks, such as `job backup`. Not set if the kind names their work.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
     /// The owner of the tasks, if known.
     pub owner: Option<String>,
     /// The beginning of the error, with `#` in place of IDs and numbers. Visible only to the owner and operators.
@@ -43,6 +46,9 @@ pub struct FailureGroup {
     pub failed: u64,
     /// The most recently submitted task of the group.
     pub example: Option<TaskId>,
+    /// The time at which the example last failed, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_ms: Option<u64>,
 }
 
 /// The ID of a failure group, written as `KIND:DIGEST`.
@@ -52,7 +58,7 @@ pub struct FailureGroup {
 pub struct GroupId {
     /// The task kind.
     pub kind: String,
-    /// The digest of the kind, the owner and the error.
+    /// The digest of the kind, the source, the owner and the error.
     pub digest: u64,
 }
 

@@ -57,7 +57,7 @@ fn describe(list: &FailureList) -> String {
         return "no tasks are being retried, and there are no unacknowledged failures".to_owned();
     }
     let rows: Vec<_> = list.groups.iter().map(row).collect();
-    let mut text = table(&["GROUP", "RETRYING", "FAILED", "OWNER", "EXAMPLE", "ERROR"], &rows);
+    let mut text = table(&["GROUP", "RETRYING", "FAILED", "OWNER", "EXAMPLE", "SOURCE", "ERROR"], &rows);
     if list.total > rows.len() as u64 {
         text.push_str(&format!("\nshowing {} of {} groups", rows.len(), list.total));
     }
@@ -71,6 +71,7 @@ fn row(group: &FailureGroup) -> (Tone, Vec<String>) {
         group.failed.to_string(),
         group.owner.as_deref().unwrap_or("-").to_owned(),
         group.example.map(short).unwrap_or_default(),
+        group.source.as_deref().unwrap_or("-").to_owned(),
         group.error.clone(),
     ];
     (Tone::Plain, cells)

@@ -130,6 +130,8 @@ impl Database {
         view.kind.clone_from(&task.spec.kind);
         view.id = Some(group_id(&view.kind, group).to_string());
         view.owner = task.spec.owner.as_deref().map(str::to_owned);
+        view.source = task.source();
+        view.failed_ms = task.finished_ms.or_else(|| task.last_failure_ms());
         (view.error, view.example) = (task.error_pattern(), Some(task.id));
         (view.retrying, view.failed) = (counts.retrying, counts.failed);
         Some(view)
@@ -139,10 +141,39 @@ impl Database {
 #[cfg(test)]
 mod tests {
     use proto::TaskId;
-    use proto::task::TaskState;
+    use proto::task::{TaskSpec, TaskState};
+    use serde_json::json;
 
     use super::*;
     use crate::database::tests::{replayed, task};
+
+    #[test]
+    fn equal_errors_of_different_jobs_schedules_and_commands_form_different_groups() {
+        let command = |argv: &[&str]| TaskSpec::new("exec", json!({ "argv": argv }).to_string().into_bytes());
+        let of_job = |name| json!({ "kind": "job", "rules": { "job": name } });
+        let of_schedule = |name| json!({ "kind": "exec", "origin": { "schedule": name, "tick_ms": 1, "triggered": false } });
+        let specs = [of_job("a"), of_job("a"), of_job("b"), of_schedule("a"), of_schedule("b")]
+            .map(|spec| serde_json::from_value::<TaskSpec>(spec).unwrap());
+        let commands = [command(&["/bin/backup", "1"]), command(&["backup", "2"]), command(&["thumbnail"])];
+        let mut db = Database::default();
+        for (id, spec) in (1..).zip(specs.into_iter().chain(commands)) {
+            let mut task = task(id, TaskState::Failed, Some(1));
+            task.spec = spec;
+            db.insert(task);
+        }
+        let groups = db.failures(None).groups.into_iter();
+        let mut groups: Vec<_> = groups.map(|it| format!("{}: {}", it.source.unwrap(), it.failed)).collect();
+        groups.sort();
+        let expected = [
+            "command backup: 2",
+            "command thumbnail: 1",
+            "job a: 2",
+            "job b: 1",
+            "schedule a: 1",
+            "schedule b: 1",
+        ];
+        assert_eq!(groups, expected);
+    }
 
     #[test]
     fn a_list_reads_one_task_per_listed_group_and_purging_empties_the_index() {

@@ -1,6 +1,6 @@
 //! The error by which a failing task is grouped.
 
-use proto::task::{Attempt, AttemptEnd, TaskState};
+use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskState};
 
 use super::keys::digest;
 use super::{EndCause, Task};
@@ -10,6 +10,9 @@ const PATTERN_BYTES_MAX: usize = 48;
 
 /// Length from which a word of hexadecimal letters is considered an ID.
 const HEX_ID_BYTES_MIN: usize = 8;
+
+/// Maximum length of an executable's name in the source of a group, in bytes.
+const EXECUTABLE_BYTES_MAX: usize = 64;
 
 /// The pattern of a task whose record has no error message.
 const UNKNOWN: &str = "unknown error";
@@ -26,8 +29,23 @@ impl Task {
         };
         is_failing.then(|| {
             let (owner, pattern) = (self.spec.owner.as_deref().unwrap_or_default(), self.error_pattern());
-            digest("taskd failure group", &[owner, &self.spec.kind, &pattern].map(str::as_bytes)) as u64
+            let source = self.source();
+            let parts = [owner, &self.spec.kind, &pattern].into_iter().chain(source.as_deref());
+            digest("taskd failure group", &Vec::from_iter(parts.map(str::as_bytes))) as u64
         })
+    }
+
+    /// Names the work that the task does, unless its kind does that. Every reader may see this text.
+    pub(crate) fn source(&self) -> Option<String> {
+        let step = self.step_of().and_then(|of| Some(format!("job {}, step {}", of.job.as_ref()?, of.step)));
+        let job = || Some(format!("job {}", self.spec.rules().job.as_ref()?));
+        let schedule = || Some(format!("schedule {}", self.spec.origin.as_ref()?.schedule));
+        let command = || {
+            let payload: ExecPayload = serde_json::from_slice(&self.spec.payload).ok()?;
+            let executable = payload.argv.first()?.rsplit('/').next()?;
+            Some(format!("command {}", text::excerpt(executable, EXECUTABLE_BYTES_MAX)))
+        };
+        step.or_else(job).or_else(|| (self.spec.kind == "exec").then(|| schedule().or_else(command))?)
     }
 
     /// Returns the time of the first recorded failure since the submission or the last manual retry, in Unix milliseconds.

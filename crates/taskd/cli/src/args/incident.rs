@@ -36,14 +36,16 @@ Examples:
   taskd failure list
   taskd failure list --kind shop.mail
 
-The tasks of a group have the same kind and owner, and their errors begin alike
-apart from IDs and numbers. RETRYING counts the tasks that are waiting for a
-retry or running one. FAILED counts unacknowledged final failures.
+The tasks of a group have the same kind, owner and source (job, schedule or
+executable), and their errors begin alike apart from IDs and numbers. RETRYING
+counts the tasks that are waiting for a retry or running one. FAILED counts
+unacknowledged final failures.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"groups\": [GROUP…], \"total\": number of groups, including unlisted ones}
   GROUP  {\"id\": null unless you own the tasks or are an operator, \"kind\",
-          \"owner\", \"error\", \"retrying\", \"failed\", \"example\": a task ID}")]
+          \"owner\", \"error\", \"retrying\", \"failed\", \"example\": a task ID,
+          \"failed_ms\": when the example failed, \"source\" if there is one}")]
     List {
         /// Show up to 200 groups of this kind, instead of up to 10 of each kind
         #[arg(long, value_name = "KIND")]
