@@ -5,6 +5,7 @@
 
 mod archive;
 mod bulk;
+mod cancellation;
 mod configure;
 mod countdowns;
 mod feed;

@@ -307,6 +307,16 @@ declare_api! {
     #[rpc(Wake, need = Operate, audit = on([id]).detail(step.as_ref().map(|step| format!("step {step:.128}"))))]
     async fn wake(via: Via, id: String, step: Option<String>) -> Result<TaskView, ApiError>;
 
+    /// Queues a scheduled or retrying task immediately. For a run that has started, it ends the backoff of the retrying steps.
+    /// Repeating the call can end the next backoff. Releases before 0.5.0 do not support it.
+    #[rpc(RunNow, need = OwnTask, audit = on([id]))]
+    async fn run_now(via: Via, id: String) -> Result<TaskView, ApiError>;
+
+    /// Counts the cancellation of one task like [`bulk`](Self::bulk), to report its [effects](BulkDone::effects). Changes nothing.
+    /// Releases before 0.5.0 do not support this call.
+    #[rpc(PreviewCancel, need = OwnTask, audit = None, denied = on([id]))]
+    async fn preview_cancel(via: Via, id: String) -> Result<BulkDone, ApiError>;
+
     /// Records that a task's failure needs no further attention. Repeating the call is safe. Requires feature level 3.
     #[rpc(Acknowledge, need = OwnTask, audit = on([id]).detail(said.reason.clone()))]
     async fn acknowledge(via: Via, id: String, said: Annotation) -> Result<TaskView, ApiError>;

@@ -91,6 +91,10 @@ pub struct BulkDone {
     /// The reasons why further tasks may match that were not counted, each as a sentence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The effects that a counted cancellation would have on other work, such as workflows, cleanups and dependent tasks, each as a
+    /// sentence. Not set by releases before 0.5.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<String>,
     /// The cursor with which a retry that includes the archive continues. Not set on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
@@ -145,6 +149,7 @@ pub fn append(total: &mut BulkDone, page: BulkDone) {
     total.refused.truncate(REFUSED_MAX);
     page.omitted.iter().for_each(|(reason, count)| omit(total, reason, *count));
     total.warnings.extend(page.warnings);
+    total.effects.extend(page.effects);
     total.next = page.next;
 }
 

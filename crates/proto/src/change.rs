@@ -67,6 +67,8 @@ pub enum Subject {
     Schedule,
     /// A cluster-wide setting, such as a pause.
     Cluster,
+    /// A decision of a workflow, or several of them. A decision that fails has the subject `task`.
+    Decision,
     /// A subject added in a later release.
     #[serde(other)]
     Other,
@@ -82,6 +84,7 @@ impl Subject {
             Self::Vip => "vip",
             Self::Schedule => "schedule",
             Self::Cluster => "cluster",
+            Self::Decision => "decision",
             Self::Other => "other",
         }
     }

@@ -387,6 +387,9 @@ pub struct WorkerList {
     /// releases before 0.5.0.
     #[serde(default)]
     pub outboxes: Vec<OutboxView>,
+    /// The number of workflows that have started and not finished. They are `running` or `cancelling`, but use no slots.
+    #[serde(default)]
+    pub workflows: u64,
 }
 
 /// A worker session.

@@ -25,6 +25,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::Cancel(result)
         | ApiResponse::CancelWithoutCleanup(result)
         | ApiResponse::Retry(result)
+        | ApiResponse::RunNow(result)
         | ApiResponse::Wake(result)
         | ApiResponse::Acknowledge(result) => of(result, |task| (task_names(task), None)),
         ApiResponse::RetryWithDependents(result) | ApiResponse::RetryIgnoringDependencies(result) => {

@@ -116,6 +116,11 @@ impl Waiting {
         }
     }
 
+    /// Returns the tasks that wait until `task` has finished.
+    pub fn dependents(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
+        self.dependents.get(&task).into_iter().flatten().copied()
+    }
+
     /// Queues a completion for each dependent of a finished task.
     pub fn completed(&mut self, of: TaskId, end: TaskState) {
         let dependents = self.dependents.remove(&of).unwrap_or_default();

@@ -32,6 +32,7 @@ mod resume;
 mod rounds;
 mod setups;
 mod steps;
+mod summary;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

@@ -98,6 +98,10 @@ struct Awaited {
 }
 
 impl Workflows {
+    pub(crate) fn started(&self) -> usize {
+        self.active.len()
+    }
+
     pub(crate) fn activate(&mut self, (order, id): Position, account: Account, claim: RunClaim) {
         let workflow =
             Workflow { claim, order, account, awaited: Awaited::default(), slack: 0, parked: None };
@@ -154,4 +158,10 @@ pub(crate) fn is_new(engine: &Engine, task: &Task) -> bool {
         && task.state() == proto::task::TaskState::Queued
         && task.run.as_ref().is_some_and(|record| record.round == 0)
         && engine.run_keys(task).is_empty()
+}
+
+/// Returns the number of a workflow's registered cleanups that have no task yet.
+pub(crate) fn pending_cleanups(engine: &Engine, run: &Task) -> usize {
+    let Some(history) = history::History::load(engine, run) else { return 0 };
+    history.registered_cleanups().filter(|it| !history.cleanups.contains_key(it.name.as_str())).count()
 }

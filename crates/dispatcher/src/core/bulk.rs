@@ -19,6 +19,7 @@ use task_store::{Cursor, Database, Task};
 use text::count;
 
 use super::Core;
+use super::cancellation::Selection;
 
 /// Number of tasks that one slice changes. A slice blocks the leader for a few milliseconds.
 const SLICE: usize = 1_000;
@@ -43,6 +44,8 @@ pub(crate) struct Bulk {
     dependents_from: u64,
     /// Number of tasks that began to match after the count on which a cancellation is based.
     joined: u64,
+    /// The counted tasks whose cancellation can affect others.
+    selection: Selection,
     done: BulkDone,
 }
 
@@ -105,6 +108,7 @@ impl Bulk {
             deferred: BTreeSet::new(),
             dependents_from: u64::MAX,
             joined: 0,
+            selection: Selection::default(),
             done,
         }
     }
@@ -222,6 +226,9 @@ impl Core {
         let (mut found, mut matched) = (std::mem::take(&mut bulk.found), bulk.done.matched);
         let (mut steps, mut joined) = (0, bulk.joined);
         let cancelled_group = bulk.cancelled_group();
+        let acknowledges = bulk.scope.as_ref().is_some_and(|scope| scope.acknowledge.is_some());
+        let predicts = !keeps && bulk.order.action == BulkAction::Cancel && !acknowledges;
+        let mut selection = std::mem::take(&mut bulk.selection);
         // A search of the history would skip the unfinished tasks of a failure group.
         let filter = ListFilter { history: false, ..bulk.order.filter.clone() };
         let next = self.db().search(&filter, &bulk.states, after, |task| {
@@ -239,16 +246,24 @@ impl Core {
                 matched += 1;
                 if keeps {
                     found.insert(task.order(), task.id());
+                } else if predicts {
+                    self.select(&mut selection, task);
                 }
             }
         });
         (bulk.found, bulk.done.matched, bulk.joined) = (found, matched, joined);
+        bulk.selection = selection;
         omit(&mut bulk.done, reason::STEP, steps);
         if next.is_some() {
             bulk.stage = Stage::Search(next);
             return None;
         }
-        let Some(expect) = bulk.order.expect else { return Some(Ok(bulk.done.clone())) };
+        let Some(expect) = bulk.order.expect else {
+            return Some(Ok(BulkDone {
+                effects: self.cancellation_effects(&bulk.selection),
+                ..bulk.done.clone()
+            }));
+        };
         if matched > expect {
             let (matched, expect) = (count(matched), count(expect));
             return Some(Err(ApiError::new(
@@ -303,7 +318,7 @@ impl Core {
             BulkAction::Retry
                 if bulk.scope.is_some() && self.db().state_of(id) == Some(TaskState::Retrying) =>
             {
-                self.engine.end_backoff(now, id);
+                self.engine.end_delay(now, id);
                 Ok(())
             }
             // A second cancellation would declare that the task's processes have exited.

@@ -56,6 +56,7 @@ impl Core {
             }
         }
         list.outboxes = self.outboxes.views(&self.engine, now);
+        list.workflows = self.runs.started_workflows() as u64;
         let kinds = kinds.into_iter().take(LISTED_MAX);
         list.kinds = kinds.map(|(kind, view)| self.complete_kind(now, kind, view)).collect();
         list.oldest_result_ms = self.db().oldest_result_ms().map(|at| now.wall_ms.saturating_sub(at));

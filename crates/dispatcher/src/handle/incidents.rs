@@ -1,9 +1,10 @@
-//! The calls for paused kinds and failure groups.
+//! The calls for incidents: paused kinds, failure groups, and the delays and cancellations of single tasks.
 
 use proto::api::ApiError;
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::{FailureList, GroupScope};
 use proto::operate::{Annotation, OperateDone};
+use proto::task::TaskView;
 use task_engine::Unmet;
 
 use super::Handle;
@@ -23,6 +24,22 @@ impl Handle {
     /// This node is not the leader.
     pub async fn failures(&self, kind: Option<String>) -> Result<FailureList, ApiError> {
         self.query(move |driver, _| Ok(driver.core.db().failures(kind.as_deref()))).await
+    }
+
+    /// Ends the delay or the backoff of a task. Returns the task once that is stored durably.
+    ///
+    /// # Errors
+    /// The task waits for something other than time, or there is one of the errors of [`show`](Self::show).
+    pub async fn run_now(&self, id: String) -> Result<TaskView, ApiError> {
+        self.change(move |driver, now| driver.core.engine.run_now(now, &id)).await
+    }
+
+    /// Returns the effects that the cancellation of a task would have.
+    ///
+    /// # Errors
+    /// See [`show`](Self::show).
+    pub async fn preview_cancel(&self, id: String) -> Result<BulkDone, ApiError> {
+        self.query(move |driver, now| driver.core.preview_cancel(now, &id)).await
     }
 
     /// Like [`bulk`](Self::bulk), for the tasks of one failure group.

@@ -33,6 +33,7 @@ pub(crate) mod restore;
 mod results;
 mod reused_ids;
 mod revocations;
+mod run_now;
 mod start_conditions;
 mod starts;
 #[cfg(any(test, feature = "testing"))]

@@ -20,6 +20,8 @@ pub struct Moved {
     pub to: TaskState,
     /// Number of the task's newest attempt at that time.
     pub attempt: u32,
+    /// True for the decisions of workflows.
+    pub is_decision: bool,
     /// Hash of the task's kind and of its name up to the first digit.
     alike: u64,
 }
@@ -34,6 +36,7 @@ impl Moved {
             from,
             to: task.state(),
             attempt: task.attempt_count,
+            is_decision: task.is_decision(),
             alike: alike(task),
         }
     }
@@ -54,6 +57,6 @@ impl Moved {
 fn alike(task: &Task) -> u64 {
     let name = task.spec.name.as_deref().unwrap_or_default();
     let stem = name.bytes().take_while(|byte| !byte.is_ascii_digit());
-    let bytes = task.spec.kind.bytes().chain([0]).chain(stem);
+    let bytes = task.spec.kind.bytes().chain([u8::from(task.is_decision())]).chain(stem);
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }

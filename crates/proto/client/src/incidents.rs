@@ -1,8 +1,10 @@
-//! Paused kinds and failure groups. All calls fail if the leader or the contacted node runs a release before 0.4.0.
+//! Paused kinds, failure groups and other calls for incidents. They fail if the leader or the contacted node runs a release before
+//! 0.4.0.
 
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::{FailureList, GroupScope};
 use proto::operate::{Annotation, OperateDone};
+use proto::task::TaskView;
 
 use super::changes::{BULK_WITHIN, repeatable};
 use super::{CallError, Client, Repeat, TimeLimits};
@@ -51,4 +53,21 @@ pub async fn bulk_group(
     let call =
         client.call_since(SINCE, limits, repeatable(order), rpc!(bulk_group(order.clone(), scope.clone())));
     call.await
+}
+
+/// Ends the delay or the backoff of a task. Requires release 0.5.0.
+///
+/// # Errors
+/// See [`CallError`].
+pub async fn run_now(client: &Client, id: &str) -> Result<TaskView, CallError> {
+    // A resent request could end the next backoff.
+    client.call_since("0.5.0", TimeLimits::short(), Repeat::No, rpc!(run_now(id.to_owned()))).await
+}
+
+/// Returns the effects that the cancellation of a task would have. Requires release 0.5.0.
+///
+/// # Errors
+/// See [`CallError`].
+pub async fn preview_cancel(client: &Client, id: &str) -> Result<BulkDone, CallError> {
+    client.call_since("0.5.0", TimeLimits::short(), Repeat::Yes, rpc!(preview_cancel(id.to_owned()))).await
 }

@@ -116,6 +116,7 @@ features! {
     Workspaces = 4, "workspaces";
 
     ConnectionResets = 5, "connection resets (reset_connections)";
+    CancelPreviews = 5, "previews of cancellations";
     ChildWorkflows = 5, "child workflows";
     ForcedRetries = 5, "forced retries of workflows";
     IncrementalHistories = 5, "incremental histories of workflows";
@@ -127,6 +128,7 @@ features! {
     PipelineKeys = 5, "the keys max_failures, on, once, reboot and survives_reboot, and parallel nodes of jobs";
     PublishedValues = 5, "published values of workflows";
     Restarts = 5, "restarts of workflows";
+    RunningNow = 5, "requests to end a delay";
     ServiceTrials = 5, "trials of proposed services";
     SetupGuarantees = 5, "the protection of setups from drains, reboots and full nodes";
     StarvationReports = 5, "reports of starved nodes";
@@ -179,8 +181,8 @@ mod tests {
             SuccessOrSkipped, UnavailableNodes, Workflows, Workspaces,
         ]),
         (5, &[
-            ChildWorkflows, ConnectionResets, ForcedRetries, IncrementalHistories, LargeWorkflowPayloads,
-            LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues, Restarts, ServiceTrials,
+            CancelPreviews, ChildWorkflows, ConnectionResets, ForcedRetries, IncrementalHistories, LargeWorkflowPayloads,
+            LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues, Restarts, RunningNow, ServiceTrials,
             SetupGuarantees, StarvationReports, TokenUsage, Waking, WorkerTolerance,
         ]),
     ];

@@ -92,10 +92,10 @@ pub(super) async fn count_and_apply(
             1 => format!("1 task matches; rerun without --dry-run to {action} it"),
             _ => format!("{matching} match; rerun without --dry-run to {action} them"),
         };
-        return output.finish(|| json(&counted), || text() + &omissions(&counted));
+        return output.finish(|| json(&counted), || text() + &effects(&counted) + &omissions(&counted));
     }
     if !args.yes {
-        omissions(&counted).lines().skip(1).for_each(output::eprint_line);
+        (effects(&counted) + &omissions(&counted)).lines().skip(1).for_each(output::eprint_line);
         confirm(&format!("{action} {matching}"))?;
     }
     (order.expect, order.as_of_ms) = (Some(counted.matched), Some(counted.as_of_ms));
@@ -125,6 +125,11 @@ async fn all_pages(
         append(&mut total, page);
     }
     Ok(total)
+}
+
+/// Describes the effects of a counted cancellation on other work. Each line is preceded by a newline.
+pub(super) fn effects(counted: &BulkDone) -> String {
+    counted.effects.iter().map(|effect| format!("\nwarning: {}", output::clean(effect))).collect()
 }
 
 /// Describes the tasks that a result does not include. Each line is preceded by a newline.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use client::Client;
-use proto::change::Change;
+use proto::change::{Change, Subject};
 use proto::task::TaskState;
 use serde_json::json;
 
@@ -48,6 +48,9 @@ pub(super) async fn run(client: &Client, output: Output, args: &EventsArgs) -> R
             {
                 (batch.next, batch.changes) = (more.next, [batch.changes, more.changes].concat());
             }
+        }
+        batch.changes.retain(|change| args.decisions || change.what != Subject::Decision);
+        if first {
             batch.changes.drain(..batch.changes.len().saturating_sub(args.lines));
         }
         if batch.reset {

@@ -1,8 +1,9 @@
-//! `taskd kind` and `taskd failure`.
+//! The commands for incidents: `taskd kind`, `taskd failure`, `task run-now` and the preview of `task cancel`.
 
 use client::{Client, incidents};
 use proto::bulk::BulkOrder;
 use proto::failures::{FailureGroup, FailureList, GroupAction};
+use proto::task::TaskState;
 
 use super::args::{FailureCommand, GroupArgs, KindCommand};
 use super::failure::Failure;
@@ -50,6 +51,30 @@ pub(super) async fn failure(
     order.filter.history = matches!(command, FailureCommand::Retry { history: true, .. });
     let send = async |order: &BulkOrder| incidents::bulk_group(client, order, &scope).await;
     bulk::count_and_apply(output, bulk::Request { action, order, yes: *yes, dry_run: *dry_run }, send).await
+}
+
+pub(super) async fn run_now(client: &Client, output: Output, id: &str) -> Result<Exit, Failure> {
+    let task = incidents::run_now(client, id).await;
+    let task = task.map_err(|error| Failure::from(error).look(&format!("taskd task why {id}")))?;
+    let status = match task.state {
+        TaskState::Queued | TaskState::Retrying => "is due",
+        _ if proto::job::is_run(&task.spec) => "has its retrying steps queued",
+        _ => "is already running",
+    };
+    output
+        .finish(|| json(&task), || format!("{0}  {status}; to check on it, run taskd task why {0}", task.id))
+}
+
+pub(super) async fn preview_cancel(client: &Client, output: Output, id: &str) -> Result<Exit, Failure> {
+    let counted = incidents::preview_cancel(client, id).await?;
+    output.finish(
+        || json(&counted),
+        || match counted.matched {
+            0 => "the task has finished or is already being cancelled".to_owned(),
+            _ if counted.effects.is_empty() => "cancelling the task affects no other task".to_owned(),
+            _ => format!("if you cancel the task:{}", bulk::effects(&counted)),
+        },
+    )
 }
 
 fn describe(list: &FailureList) -> String {

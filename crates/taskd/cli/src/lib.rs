@@ -104,6 +104,7 @@ pub fn main() -> Exit {
             TaskCommand::Cancel(args) => task::cancel(client, output, args).await,
             TaskCommand::Wait(args) => wait::run(client, output, args).await,
             TaskCommand::Retry(args) => task::retry(client, output, args).await,
+            TaskCommand::RunNow(args) => incident::run_now(client, output, &args.id).await,
             TaskCommand::Ack(args) => task::acknowledge(client, output, args).await,
             TaskCommand::Signal(args) => task::signal(client, output, args).await,
             TaskCommand::Send(args) => workflow::send(client, output, args).await,

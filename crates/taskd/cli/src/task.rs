@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::{Client, JobCalls as _};
 use proto::audit::AuditEntry;
 use proto::gate::Signal;
-use proto::job::is_run;
+use proto::job::{RunQuery, is_run};
 use proto::placement::Placing;
 use proto::task::{Attempt, Retries, TaskSpec, TaskState, TaskView};
 use view::Timeline;
@@ -24,6 +24,9 @@ pub(super) async fn show(client: &Client, output: Output, args: &ShowArgs) -> Re
     if args.timeline {
         let mut timeline = Timeline::of(&task);
         timeline.add_callers(&callers(client, &task).await);
+        if is_run(&task.spec) {
+            timeline.add_steps(&client.run(&task.id.to_string(), RunQuery::default()).await?);
+        }
         return output
             .finish(|| json(&timeline), || super::timeline::text(&timeline, runner_column(&task.spec)));
     }
@@ -324,6 +327,9 @@ pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -
     let Some(id) = &args.tasks.id else {
         return bulk::run(client, output, &args.tasks.many, args.steps, None).await;
     };
+    if args.tasks.many.dry_run {
+        return crate::incident::preview_cancel(client, output, id).await;
+    }
     let task =
         if args.skip_cleanup { client.cancel_without_cleanup(id).await? } else { client.cancel(id).await? };
     changed(output, &task)?;

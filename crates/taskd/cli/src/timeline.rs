@@ -1,8 +1,12 @@
 //! `taskd task show --timeline`: a task's events as a table.
 
-use view::{Event, Timeline, What};
+use proto::job::StepState;
+use view::{Event, StepEvent, Timeline, What};
 
 use super::output::{self, Tone, date, span, table};
+
+/// Length to which the result or the error of a step is shortened.
+const DETAIL_CHARS_MAX: usize = 120;
 
 const fn label(what: What) -> &'static str {
     match what {
@@ -22,10 +26,14 @@ const fn label(what: What) -> &'static str {
 /// Formats a timeline as a table, followed by its gaps. `runner_column` is the heading for nodes or workers.
 pub(super) fn text(timeline: &Timeline, runner_column: &str) -> String {
     let first = timeline.timeline.first().map_or(0, |event| event.at_ms);
-    let rows: Vec<_> = timeline.timeline.iter().map(|event| row(event, first, runner_column)).collect();
-    let mut text = table(&["TIME", "ELAPSED", "ATTEMPT", runner_column, "EVENT", "DETAIL"], &rows);
+    let mut text = if timeline.steps.is_empty() {
+        let rows: Vec<_> = timeline.timeline.iter().map(|event| row(event, first, runner_column)).collect();
+        table(&["TIME", "ELAPSED", "ATTEMPT", runner_column, "EVENT", "DETAIL"], &rows)
+    } else {
+        table(&["TIME", "ELAPSED", "STEP", "EVENT", "DETAIL"], &run_rows(timeline, first))
+    };
     for gap in &timeline.gaps {
-        text.push_str(&format!("\nnot retained: {gap}"));
+        text.push_str(&format!("\nnot retained: {}", output::clean(gap)));
     }
     if !timeline.state.is_final() {
         text.push_str(&format!(
@@ -34,6 +42,33 @@ pub(super) fn text(timeline: &Timeline, runner_column: &str) -> String {
         ));
     }
     text
+}
+
+/// Merges the events of a run with those of its steps.
+fn run_rows(timeline: &Timeline, first_ms: u64) -> Vec<(Tone, Vec<String>)> {
+    let own = timeline.timeline.iter().map(|event| {
+        let (tone, mut cells) = row(event, first_ms, "NODE");
+        // A run has neither attempts nor a node. One of these columns becomes that of the step.
+        cells.remove(2);
+        ((event.at_ms, if event.what == What::Ended { 2 } else { 0 }), (tone, cells))
+    });
+    let steps = timeline.steps.iter().map(|event| ((event.at_ms, 1), step_row(event, first_ms)));
+    let mut rows: Vec<_> = own.chain(steps).collect();
+    rows.sort_by_key(|(position, _)| *position);
+    rows.into_iter().map(|(_, row)| row).collect()
+}
+
+fn step_row(event: &StepEvent, first_ms: u64) -> (Tone, Vec<String>) {
+    let mut detail = output::shorten(event.detail.as_deref().unwrap_or_default(), DETAIL_CHARS_MAX);
+    detail.extend(event.by.as_ref().map(|by| format!(" from {by}")));
+    let cells = vec![
+        date(event.at_ms),
+        format!("+{}", span(event.at_ms.saturating_sub(first_ms))),
+        event.step.clone(),
+        event.state.map_or_else(|| event.what.to_owned(), |state| state.to_string()),
+        detail,
+    ];
+    (if event.state == Some(StepState::Failed) { Tone::Bad } else { Tone::Plain }, cells)
 }
 
 /// Describes who caused the event, as a suffix for its detail.

@@ -519,6 +519,16 @@ impl Api for ApiServer {
         at_leader!(self, context, via, Write, wake(id, step), "woken")
     }
 
+    async fn run_now(self, context: Context, via: Via, id: String) -> Result<TaskView> {
+        self.leader_supports(Feature::RunningNow, "run a task now")?;
+        at_leader!(self, context, via, Write, run_now(id), "run now")
+    }
+
+    async fn preview_cancel(self, context: Context, via: Via, id: String) -> Result<BulkDone> {
+        self.leader_supports(Feature::CancelPreviews, "preview a cancellation")?;
+        at_leader!(self, context, via, Read, preview_cancel(id), "cancelled")
+    }
+
     async fn acknowledge(
         self,
         context: Context,

@@ -1,11 +1,13 @@
 //! The events of a task in chronological order, derived only from recorded data.
 
 use proto::audit::{AuditAnswer, AuditEntry, AuditFilter, ENTRIES_MAX};
-use proto::job::is_run;
+use proto::job::{RunView, is_run};
 use proto::operate::Annotation;
 use proto::task::{Attempt, AttemptEnd, TaskSpec, TaskState, TaskView};
 use proto::{NodeId, TaskId};
 use serde::Serialize;
+
+use crate::steps::{self, StepEvent};
 
 /// Maximum difference between the time of an event on the leader's clock and the time of its audit log entry.
 const CLOCK_SKEW_MS: u64 = 60_000;
@@ -22,6 +24,10 @@ pub struct Timeline {
     pub timeline: Vec<Event>,
     /// Descriptions of events that are missing from the timeline because the cluster retains only part of a task's history.
     pub gaps: Vec<String>,
+    /// The events of the steps of a run or a workflow, oldest first. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schema(required = false))]
+    pub steps: Vec<StepEvent>,
 }
 
 /// An event in a task's timeline.
@@ -178,7 +184,13 @@ impl Timeline {
         // The sort is stable, so simultaneous events retain the order in which they were recorded.
         events.sort_by_key(|(place, _)| *place);
         let timeline = events.into_iter().map(|(_, event)| event).collect();
-        Self { id: task.id, state: task.state, timeline, gaps: gaps(task) }
+        Self { id: task.id, state: task.state, timeline, gaps: gaps(task), steps: Vec::new() }
+    }
+
+    /// Adds the steps, signals and messages of a run.
+    pub fn add_steps(&mut self, run: &RunView) {
+        self.steps = steps::events(run);
+        self.gaps.extend(steps::gaps(run));
     }
 
     /// Returns the filter that selects a task's audit log entries, for [`add_callers`](Self::add_callers).

@@ -33,7 +33,7 @@ impl Core {
                 )
             },
             FeedEvent::Moved(moved) if moved.count > 1 => {
-                Change { state: Some(moved.to.to_string()), ..new(Subject::Task, self.many(moved)) }
+                Change { state: Some(moved.to.to_string()), ..new(subject(moved), self.many(moved)) }
             }
             FeedEvent::Moved(moved) => {
                 let task = self.db().get(moved.task);
@@ -45,7 +45,7 @@ impl Core {
                     task: Some(moved.task),
                     node,
                     state: Some(moved.to.to_string()),
-                    ..new(Subject::Task, message)
+                    ..new(subject(moved), message)
                 }
             }
             FeedEvent::ScheduleFailed(schedule, task) => Change {
@@ -108,6 +108,12 @@ impl Core {
         };
         if common.is_empty() { format!("{tasks} {what}") } else { format!("{common}: {tasks} {what}") }
     }
+}
+
+/// Returns the subject by which clients hide the routine decisions of workflows.
+fn subject(moved: &Moved) -> Subject {
+    let has_failed = moved.to == TaskState::Retrying || moved.to.is_failure();
+    if moved.is_decision && !has_failed { Subject::Decision } else { Subject::Task }
 }
 
 /// Describes a state change of one task. `node` and `end` belong to its newest attempt at that time.

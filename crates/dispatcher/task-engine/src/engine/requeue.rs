@@ -346,12 +346,4 @@ impl Engine {
         );
         Err(ApiError::new(ApiErrorKind::Conflict, message))
     }
-
-    /// Queues a task that is waiting for a retry. Its number of remaining retries does not change.
-    pub fn end_backoff(&mut self, now: Now, id: TaskId) {
-        if self.waiting.end_delay(id) {
-            self.db.change(id, |task| task.not_before_ms = Some(now.wall_ms));
-            self.enqueue(now, id);
-        }
-    }
 }

@@ -33,6 +33,14 @@ impl Engine {
         }
     }
 
+    /// Queues a task whose delay or backoff has ended.
+    pub(super) fn queue_delayed(&mut self, now: Now, id: TaskId) {
+        if self.db.get(id).is_some_and(|task| task.state() == TaskState::Scheduled) {
+            self.db.change(id, |task| task.transition(Transition::Queue));
+        }
+        self.enqueue(now, id);
+    }
+
     pub(super) fn enqueue(&mut self, now: Now, id: TaskId) {
         if let Some(run) = self.db.get(id).filter(|task| task.run.is_some()) {
             // A run needs no slot. The queue timeout of a task on all nodes applies to each node.
@@ -138,12 +146,7 @@ impl Engine {
             let Some(timer) = self.waiting.next_due(now.at) else { return };
             match timer {
                 Timer::Due(id) if self.expire_gate(now, id) => {}
-                Timer::Due(id) => {
-                    if self.db.get(id).is_some_and(|task| task.state() == TaskState::Scheduled) {
-                        self.db.change(id, |task| task.transition(Transition::Queue));
-                    }
-                    self.enqueue(now, id);
-                }
+                Timer::Due(id) => self.queue_delayed(now, id),
                 Timer::QueueDeadline(id) => self.expire_queue_wait(now, id),
                 Timer::Overdue(attempt) => self.overdue(now, attempt),
                 Timer::RunTimeout(id) => self.stop_run(now, id, true),

@@ -80,7 +80,13 @@ impl Task {
 
     /// Returns when the task began to wait for a slot, in milliseconds since 1970. This does not change while it waits.
     pub fn waits_since_ms(&self) -> u64 {
-        self.not_before_ms.unwrap_or(self.submitted_ms).max(self.start_ms().unwrap_or(0))
+        self.not_before_ms.unwrap_or_else(|| self.first_due_ms())
+    }
+
+    /// Returns the task's start time, or the time of an attempt if an operator has started the task earlier.
+    fn first_due_ms(&self) -> u64 {
+        let due_ms = self.submitted_ms.max(self.start_ms().unwrap_or(0));
+        self.attempts.first().map_or(due_ms, |attempt| due_ms.min(attempt.assigned_ms))
     }
 
     /// Returns the time from which the task's position in the queue is calculated, in milliseconds since 1970. A worker task does
@@ -88,7 +94,7 @@ impl Task {
     /// a backlog that produces more of them.
     pub fn ranks_from_ms(&self) -> u64 {
         if self.is_for_worker() && !self.spec.rules().after.is_empty() && self.attempt_count == 0 {
-            return self.submitted_ms.max(self.start_ms().unwrap_or(0));
+            return self.first_due_ms().min(self.waits_since_ms());
         }
         self.waits_since_ms()
     }

@@ -16,7 +16,7 @@ changes is reported as a single event.
 
 With -o json, the output is one object per line (fields may be added):
   {\"id\", \"at_ms\", \"what\": \"task\"|\"node\"|\"leader\"|\"vip\"|\"schedule\"|
-  \"cluster\", \"task\", \"node\", \"state\", \"words\"}
+  \"cluster\"|\"decision\", \"task\", \"node\", \"state\", \"words\"}
 A {\"reset\": true} line marks a point where events may be missing.";
 
 #[derive(Debug, Args)]
@@ -29,4 +29,7 @@ pub(crate) struct EventsArgs {
     /// Print past events and exit
     #[arg(long)]
     pub(crate) no_follow: bool,
+    /// Also print the decisions of workflows; those that fail are always printed
+    #[arg(long)]
+    pub(crate) decisions: bool,
 }

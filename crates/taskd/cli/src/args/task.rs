@@ -33,10 +33,10 @@ With -o json (stable: fields may be added, but are never renamed or removed):
                        if counting them would require a full scan,
                        \"next\": cursor or null,
                        \"warnings\": [SENTENCE…] if tasks may be missing}
-  show, cancel, retry, ack
+  show, cancel, retry, run-now, ack
                        TASK
   show --timeline      {\"id\", \"state\", \"timeline\": [EVENT…],
-                       \"gaps\": [SENTENCE…]}
+                       \"gaps\": [SENTENCE…], for a run also \"steps\": [STEP…]}
   retry --with-dependents
                        {\"id\", \"dependents\": [ID…]}
   wait                 [TASK…]
@@ -77,6 +77,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"attempt_ended\"|\"backing_off\"|\"cancel_asked\"|\"ended\",
             \"attempt\", \"node\", \"until_ms\", \"detail\"; and the caller, if found
             in the audit log: \"by\", \"through\" (a node)}
+  STEP     {\"at_ms\", \"step\", \"what\": \"requested\"|\"waiting\"|\"signal\"|
+            \"message\"|\"finished\", \"task\", \"state\", \"detail\", \"by\"}
 Times are in milliseconds since the Unix epoch.";
 
 #[derive(Debug, Subcommand)]
@@ -160,16 +162,20 @@ archive, --history still lists them, and show, logs and wait accept their IDs.")
     #[command(after_help = "\
 Examples:
   taskd task cancel 3f2a
+  taskd task cancel 3f2a --dry-run
   taskd task cancel --state queued --name-prefix scrub
   taskd task cancel --schedule nightly --yes -o json
 
 The filters are the same as for `taskd task list`. The command counts the
 matching tasks and prompts for confirmation; without a terminal, --yes is
-required. Tasks that begin to match after the count are not affected.
+required. Tasks that begin to match after the count are not affected. The
+prompt and --dry-run name the effects on workflows, runs, cleanups and dependent
+tasks.
 
-With a filter and -o json:
+With a filter or --dry-run, and -o json:
   {\"matched\", \"done\", \"refused\": [{\"id\", \"message\"}…],
-   \"refused_more\": number of rejections not listed, \"as_of_ms\"}")]
+   \"refused_more\": number of rejections not listed, \"as_of_ms\",
+   \"effects\": [SENTENCE…] if a count has found any}")]
     Cancel(CancelArgs),
     /// Wait for tasks to finish; exits with code 1 unless all of them succeed
     Wait(WaitArgs),
@@ -190,6 +196,13 @@ A run of a job resumes at its failed steps. A task on all nodes runs again only
 on the nodes where it has not succeeded. A workflow repeats its failed steps;
 with its ID, --dry-run lists them.")]
     Retry(RetryArgs),
+    /// Start a scheduled or retrying task without waiting for its delay
+    #[command(after_help = "\
+The task still needs a free slot, and its locks, quotas and rate limits apply.
+Its number of remaining retries does not change. With the ID of a run or a
+workflow that has started, the command ends the backoff of its retrying steps.
+To do this for all tasks with the same error, use taskd failure retry.")]
+    RunNow(TaskId),
     /// Acknowledge a failed task or run, to record that it needs no further attention
     Ack(AckArgs),
     /// Approve or reject a step that waits for a signal, or send a signal to a workflow
@@ -273,6 +286,9 @@ pub(crate) struct AckArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("dry_run", |arg| {
+    arg.requires(Resettable::Reset).help("Count the tasks and show what else would end, without cancelling anything")
+}))]
 pub(crate) struct CancelArgs {
     #[command(flatten)]
     pub(crate) tasks: TasksArgs,
@@ -280,7 +296,7 @@ pub(crate) struct CancelArgs {
     #[arg(long, requires = "filter", conflicts_with_all = ["id", "job"])]
     pub(crate) steps: bool,
     /// For a run of a job, also cancel its cleanup steps, so that its setups remain in effect; requires the operator role
-    #[arg(long, conflicts_with = "filter")]
+    #[arg(long, conflicts_with_all = ["filter", "dry_run"])]
     pub(crate) skip_cleanup: bool,
 }
 

@@ -76,6 +76,7 @@ pub(super) fn redact(response: &mut ApiResponse, caller: Viewer<'_>) {
         ApiResponse::Show(Ok(task))
         | ApiResponse::Cancel(Ok(task))
         | ApiResponse::Retry(Ok(task))
+        | ApiResponse::RunNow(Ok(task))
         | ApiResponse::Acknowledge(Ok(task)) => view(task, caller),
         ApiResponse::List(Ok(page)) => page.tasks.iter_mut().for_each(|task| view(task, caller)),
         ApiResponse::Watch(Ok(tasks)) => tasks.iter_mut().for_each(|task| view(task, caller)),

@@ -41,11 +41,12 @@ const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause
     resume_run cancel_without_cleanup wake";
 
 /// The calls that start nothing. A cancellation only releases dependents and cleanups that were authorized when they were submitted,
-/// and a signal or a message only the steps of a run; `jobs::gates` tests its permissions.
+/// and a signal or a message only the steps of a run; `jobs::gates` tests its permissions. `run_now` only
+/// shortens the wait of a task that would start anyway.
 const START_NOTHING: &str = "show list why cancel watch schedule schedules output status handover set_priority vips vip_why \
     config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
     run signal send_message acknowledge notify_targets trends failures adopt_archive set_maintenance maintenance tokens \
-    remove_outbox";
+    remove_outbox preview_cancel run_now";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {

@@ -391,6 +391,14 @@ impl Api for Fake {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
     }
 
+    async fn run_now(self, _: Context, _: Via, id: String) -> Result<TaskView, ApiError> {
+        self.find(&id)
+    }
+
+    async fn preview_cancel(self, _: Context, _: Via, id: String) -> Result<BulkDone, ApiError> {
+        self.find(&id).map(|_| BulkDone { matched: 1, ..BulkDone::default() })
+    }
+
     async fn wake(self, _: Context, _: Via, id: String, _: Option<String>) -> Result<TaskView, ApiError> {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
     }

@@ -1,4 +1,4 @@
-//! `/v1/kinds` and `/v1/failures`: paused kinds and failure groups.
+//! The routes for incidents: paused kinds, failure groups, and the delays and cancellations of single tasks.
 
 use axum::Router;
 use axum::routing::{get, post};
@@ -20,6 +20,8 @@ pub(super) fn routes() -> Router {
         .route("/v1/kinds/{kind}/resume", post(resume))
         .route("/v1/failures", get(list))
         .route("/v1/failures/bulk", post(bulk))
+        .route("/v1/tasks/{id}/run-now", post(run_now))
+        .route("/v1/tasks/{id}/cancel-preview", get(preview_cancel))
 }
 
 /// Pauses a task kind: its tasks are accepted but do not start. The request is safe to retry.
@@ -122,4 +124,35 @@ async fn bulk(caller: Caller, Body(request): Body<GroupRequest>) -> ApiResult<Js
     (order.filter.history, order.filter.after) = (history, cursor);
     let done = caller.call(BULK_WITHIN, rpc!(bulk_group(order, scope)));
     Ok(JsonResponse::new(&done.await?))
+}
+
+/// Queues a scheduled or retrying task immediately.
+///
+/// For a run or a workflow that has started, the request ends the backoff of its retrying steps.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/tasks/{id}/run-now",
+    operation_id = "tasks_run_now",
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
+    request_body(content = Nothing, example = json!({})),
+    responses((status = 200, description = "The updated task", body = proto::task::TaskView)),
+))]
+async fn run_now(
+    caller: Caller,
+    Named(id): Named<String>,
+    Body(Nothing {}): Body<Nothing>,
+) -> ApiResult<JsonResponse> {
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(run_now(id))).await?))
+}
+
+/// Returns the effects that the cancellation of a task would have on workflows, runs, cleanups and dependent tasks.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/v1/tasks/{id}/cancel-preview",
+    operation_id = "tasks_preview_cancel",
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
+    responses((status = 200, description = "The count, as for a bulk cancellation", body = proto::bulk::BulkDone)),
+))]
+async fn preview_cancel(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonResponse> {
+    Ok(JsonResponse::new(&caller.call(READ_WITHIN, rpc!(preview_cancel(id))).await?))
 }

@@ -167,6 +167,10 @@ async fn timeline(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonRes
     let task = task(&caller, id).await?;
     let filter = Timeline::callers_of(&task);
     let mut timeline = Timeline::of(&task);
+    if proto::job::is_run(&task.spec) {
+        let id = task.id.to_string();
+        timeline.add_steps(&caller.call(READ_WITHIN, rpc!(run(id, proto::job::RunQuery::default()))).await?);
+    }
     let callers = caller.call(CALLERS_WITHIN, rpc!(audit(filter))).await;
     if let Ok(callers) = callers {
         timeline.add_callers(&callers.entries);

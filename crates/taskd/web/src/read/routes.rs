@@ -39,6 +39,7 @@ impl<'a> Route<'a> {
             ["tasks", id] => ("submit", Right::Submit, Some(id), usize::MAX),
             ["tasks", id, "cancel"] => ("cancel", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "retry"] => ("retry", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
+            ["tasks", id, "run-now"] => ("run_now", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "acknowledge"] => ("acknowledge", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "signals"] => ("signal", Right::Signal, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "messages"] => ("send_message", Right::Signal, Some(id), OPTIONS_BYTES_MAX),

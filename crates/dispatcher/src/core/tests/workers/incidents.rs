@@ -159,7 +159,7 @@ fn cancelling_a_busy_group_includes_tasks_that_failed_again_and_reports_the_rest
     // The record drops the attempts that preceded the count.
     for _ in 0..10 {
         let ids: Vec<_> = leader.core.db().iter().map(task_store::Task::id).collect();
-        ids.into_iter().for_each(|id| leader.core.engine.end_backoff(leader.now(), id));
+        ids.into_iter().for_each(|id| leader.core.engine.end_delay(leader.now(), id));
         leader.fail_all(&mut worker, "down");
     }
     let done = leader.act(GroupAction::Cancel, Some(&counted));

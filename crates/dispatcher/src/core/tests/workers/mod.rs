@@ -6,6 +6,7 @@ mod full_log;
 mod incidents;
 mod outboxes;
 mod results;
+mod run_now;
 mod workflows;
 
 use attempts::attempt_id;

@@ -113,6 +113,19 @@ where
                 }
                 *id = task.id.to_string();
             }
+            ApiRequest::RunNow { id, .. } if role < Role::Operator => {
+                let task = self.own_task(rights, context, id).await?;
+                authorize::retry(&self.permit(rights), &task.spec)?;
+                let is_of_job = task.spec.rules().step.as_ref().is_some_and(|step| step.job.is_some());
+                if is_of_job && task.attempt_count == 0 {
+                    let message = "permission denied: only an operator can skip the delay of a job's step";
+                    return Err(ApiError::forbidden(message));
+                }
+                *id = task.id.to_string();
+            }
+            ApiRequest::PreviewCancel { id, .. } if role < Role::Operator => {
+                *id = self.own_task(rights, context, id).await?.id.to_string();
+            }
             ApiRequest::Output { id, .. } if role < Role::Operator => {
                 let task = self.visible_task(rights, context, id).await?;
                 if !self.viewer(rights).views(&task.spec) {

@@ -6,6 +6,7 @@ mod endings;
 mod fixture;
 mod load;
 mod messages;
+mod on_call;
 mod repairs;
 mod restarts;
 mod space;
