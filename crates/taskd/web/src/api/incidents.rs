@@ -132,7 +132,6 @@ async fn bulk(caller: Caller, Body(request): Body<GroupRequest>) -> ApiResult<Js
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/tasks/{id}/run-now",
-    operation_id = "tasks_run_now",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     request_body(content = Nothing, example = json!({})),
     responses((status = 200, description = "The updated task", body = proto::task::TaskView)),
@@ -149,7 +148,6 @@ async fn run_now(
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/tasks/{id}/cancel-preview",
-    operation_id = "tasks_preview_cancel",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     responses((status = 200, description = "The count, as for a bulk cancellation", body = proto::bulk::BulkDone)),
 ))]
