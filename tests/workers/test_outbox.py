@@ -220,7 +220,9 @@ def test_invalid_rows_block_nothing(stack: contextlib.ExitStack, ledger: Ledger,
         assert reason in error.message
     status = ledger.outbox("status")
     assert f"{ledger.app}.note 0 0 300 0 0 6" in " ".join(status.split())
-    assert f"relay:   {ledger.holder()}" in status and invalid["413"] in status
+    assert invalid["413"] in status
+    name = status.partition("relay:")[2].split()[0]
+    assert name.startswith(f"{ledger.holder()}-") and name in node.cli("worker", "list").split()
 
     poll("the invalid rows", lambda: [view["invalid"] for view in relays(node, ledger)] == [6])
 
@@ -649,6 +651,39 @@ def test_errors_omit_the_password(password: str) -> None:
     with pytest.raises(RequestError, match="invalid database URL") as raised:
         outbox.create_table()
     assert "cret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("rest", "message"),
+    [
+        ("bob:secret@{host}/shop?sslmode=prefer&pgbouncer=true", "parameter 'pgbouncer' is unknown"),
+        ("bob:secret@{host}/shop?application_name=100%", "parameter 'application_name' has a malformed"),
+        ("bob:secret@{host}/shop?connect_timeout=soon", "connect_timeout"),
+        ("{host}/shop?password=se%cret", "parameter 'password' has a malformed"),
+        ("{host}/shop?password=se&cret=1", "percent-encode its password"),
+        ("bob:1/s?ecret=@{host}/shop", "percent-encode its password"),
+        ("bob:secret127.0.0.1/shop", "port is not a number"),
+    ],
+)
+def test_errors_name_the_parameter(rest: str, message: str) -> None:
+    outbox = Outbox(App("shop"), "postgresql://" + rest.format(host=f"127.0.0.1:{free_port()}"))
+    with pytest.raises(RequestError, match=message) as raised:
+        outbox.create_table()
+    assert "cret" not in str(raised.value)
+
+
+def test_an_outbox_has_a_name_before_its_first_connection(ledger: Ledger, node: Node) -> None:
+    host = f"127.0.0.1:{free_port()}"
+    urls = {
+        f"{host}/{ledger.app}": f"postgresql://bob:secret@{host}/{ledger.app}",
+        f"app:{ledger.app}": f"postgresql://bob:se/cret@{host}/{ledger.app}",
+    }
+    started = [ledger.start("relay", SUITE_DATABASE=url) for url in urls.values()]
+    poll("both names", lambda: {view["outbox"] for view in relays(node, ledger)} == set(urls))
+    assert "cret" not in str(relays(node, ledger))
+    for relay in started:
+        relay.signal(signal.SIGTERM)
+        assert relay.wait() == 0
 
 
 def test_python_test_mode() -> None:

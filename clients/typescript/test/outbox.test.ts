@@ -104,7 +104,7 @@ it("repeats a statement once if its idle connection was closed", async () => {
     return [{ rows: [1] }];
   };
   const client = { query, escapeLiteral: String, on: ignore, release: ignore };
-  const database = new Database({ totalCount: 0, connect: async () => client });
+  const database = new Database({ totalCount: 0, connect: async () => client }, "app:shop");
   database.takeOver();
   const failure = (code: string): Error => Object.assign(new Error(code), { severity: "ERROR", code });
   await database.run("");

@@ -21,6 +21,11 @@ export interface DatabasePool {
   connect(): Promise<DatabaseClient>;
 }
 
+interface PoolSettings {
+  Client: new (options: unknown) => PooledClient;
+  options: unknown;
+}
+
 interface PooledClient extends DatabaseClient {
   host?: string;
   port?: number;
@@ -43,14 +48,33 @@ function isDisconnection(error: unknown): boolean {
   return !(error instanceof DatabaseError) && (severity === undefined || /^(08|57P)/.test(code));
 }
 
+function addressOf({ host, port, database }: PooledClient): string {
+  return `${host}:${port}/${database}`;
+}
+
+/** Returns the address to which a pool would connect, unless its settings are malformed. */
+function configuredAddress(pool: DatabasePool): string | undefined {
+  const { Client, options } = pool as DatabasePool & PoolSettings;
+  try {
+    const address = addressOf(new Client(options));
+    // The parts of a malformed URL can contain its password.
+    return /^[\w./-]+:\d+\/[\w.-]+$/.test(address) ? address : undefined;
+  } catch {
+    // The first statement reports the error.
+    return undefined;
+  }
+}
+
 export class Database {
-  /** The address of the database, without credentials. It is known after the first statement. */
-  name = "?";
+  /** The address of the database, without credentials. It is exact once a connection has succeeded. */
+  name: string;
   readonly #pool: DatabasePool;
   #isOwner = false;
   #held: PooledClient | undefined;
 
-  constructor(pool: DatabasePool) {
+  /** `name` applies while the address is unknown. */
+  constructor(pool: DatabasePool, name: string) {
+    this.name = name;
     this.#pool = pool;
   }
 
@@ -58,6 +82,7 @@ export class Database {
   takeOver(): void {
     const pool = this.#pool as Partial<Pick<PooledClient, "on">> & { options?: Record<string, unknown> };
     this.#isOwner = true;
+    this.name = configuredAddress(this.#pool) ?? this.name;
     pool.on?.("error", ignore);
     // Connections that hang would otherwise fill the pool permanently.
     if (pool.options) pool.options.connectionTimeoutMillis ||= TIMEOUT_MS;
@@ -114,7 +139,7 @@ export class Database {
       throw error;
     });
     client.on("error", ignore);
-    this.name = `${client.host}:${client.port}/${client.database}`;
+    this.name = addressOf(client);
     return client;
   }
 }

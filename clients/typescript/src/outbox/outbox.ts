@@ -44,7 +44,7 @@ export class Outbox {
       );
     }
     if (!Number.isSafeInteger(window) || window < 1) throw new TypeError("window must be a positive integer");
-    this.table = new Table(new Database(pool), new Statements(schema));
+    this.table = new Table(new Database(pool, `app:${app.name}`), new Statements(schema));
     this.#app = app;
     this.#window = window;
     app.attach(this);

@@ -36,7 +36,7 @@ export class Relay {
   readonly #selector: Selector;
   readonly #delivery: Delivery;
   readonly #cancellations: Cancellations;
-  readonly #holder: string;
+  #holder: string;
   readonly #write: Log;
   #isActive = false;
   #hasConnected = false;
@@ -160,8 +160,10 @@ export class Relay {
 
   async #holdLease(): Promise<void> {
     const now = performance.now();
-    if (now < this.#renewAt) return;
-    const { holder, checks } = await this.#table.lease(this.#holder, this.#problems()[0]);
+    const name = this.#session.worker ?? this.#holder;
+    if (now < this.#renewAt && name === this.#holder) return;
+    const { holder, checks } = await this.#table.lease(name, this.#holder, this.#problems()[0]);
+    this.#holder = name;
     this.#hasConnected = true;
     if (holder !== this.#holder) {
       const others = checks - (this.#checks ?? checks);

@@ -21,6 +21,7 @@ export interface Report {
 }
 
 interface Response {
+  worker?: string;
   cluster?: string | null;
   backlog?: Record<string, number>;
   runnable?: Record<string, number>;
@@ -30,6 +31,8 @@ interface Response {
 /** All methods except `leave` reject with `RequestError`. */
 export class Session {
   cluster: string | undefined;
+  /** The name under which the cluster has last listed the relay. */
+  worker: string | undefined;
   reportAt = 0;
   readonly #connection: Connection;
   readonly #name: string;
@@ -52,6 +55,7 @@ export class Session {
     this.reportAt = performance.now() + sql.number("report_ms");
     const response = await send<Response>(this.#connection, this.#nextRequest(kinds, false));
     this.cluster = response.cluster ?? this.cluster;
+    this.worker = response.worker ?? this.worker;
     return response;
   }
 

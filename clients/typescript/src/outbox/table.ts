@@ -133,8 +133,8 @@ export class Table {
   }
 
   /** Takes or renews the lease if possible. `checks` counts the failures of all relays. */
-  lease(holder: string, problem?: string): Promise<{ holder: string; checks: number }> {
-    return this.#one("take_lease", { holder, problem });
+  lease(holder: string, previous: string, problem?: string): Promise<{ holder: string; checks: number }> {
+    return this.#one("take_lease", { holder, previous, problem });
   }
 
   async release(holder: string, problem?: string): Promise<void> {

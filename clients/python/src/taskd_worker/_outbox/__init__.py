@@ -71,7 +71,12 @@ class Outbox:
         if app._outbox:
             raise ValueError(f"the app {app.name} already has an outbox")
         statements = Statements(schema)
-        database = Database(connect if callable(connect) else drivers.connector(url.parse(connect)))
+        name = f"app:{app.name}"
+        if callable(connect):
+            database = Database(connect, name)
+        else:
+            location = url.parse(connect)
+            database = Database(drivers.connector(location), url.address_of(location) or name)
         self._app = app
         self._window = window
         self._inserter = Inserter(statements)

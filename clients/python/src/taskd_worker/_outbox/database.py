@@ -42,9 +42,9 @@ class DatabaseError(RequestError):
 class Database:
     """Can be shared between threads and forked processes."""
 
-    def __init__(self, connect: Callable[[], Any]) -> None:
-        self.name = "?"
-        """The address of the database, without credentials. It is known after the first statement."""
+    def __init__(self, connect: Callable[[], Any], name: str) -> None:
+        self.name = name
+        """The address of the database, without credentials. It is exact once a connection has succeeded."""
         self.is_shared = True
         """False for SQLite, whose relays take no lease."""
         self._connect = connect

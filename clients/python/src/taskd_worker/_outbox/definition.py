@@ -260,7 +260,10 @@ may_insert.sqlite: true
 -- LEASE
 
 -- An expiry beyond the lease's duration means that the database's clock was set back.
-is_free: (lease.holder = :holder OR lease.expires_at NOT BETWEEN {now} AND {now} + 2 * {lease_ms} * {ms})
+-- A holder renames itself when the cluster has assigned it a name.
+is_free:
+    (lease.holder IN (:holder, :previous)
+        OR lease.expires_at NOT BETWEEN {now} AND {now} + 2 * {lease_ms} * {ms})
 taken: @ = CASE WHEN {is_free} THEN excluded.@ ELSE lease.@ END
 take_lease:
     INSERT INTO {lease} AS lease VALUES (1, :holder, {now} + {lease_ms} * {ms}, 0, :problem)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import re
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -10,14 +11,14 @@ from functools import partial
 from typing import Any
 
 from . import sql
-from .url import LibpqUrl, SqliteFile
+from .url import LibpqUrl, SqliteFile, quotable_parameters
 
 
 def connector(location: SqliteFile | LibpqUrl) -> Callable[[], Any]:
     """Returns a function that opens a connection."""
     if isinstance(location, SqliteFile):
         return lambda: importlib.import_module("sqlite3").connect(location.path)
-    return partial(_connect, location.text)
+    return partial(_connect, location)
 
 
 def prepare(connection: Any) -> None:
@@ -65,14 +66,28 @@ def _is_psycopg2(connection: object) -> bool:
     return isinstance(connection, getattr(sys.modules.get("psycopg2.extensions"), "connection", ()))
 
 
-def _connect(url: str) -> Any:
+def _connect(url: LibpqUrl) -> Any:
     driver, parse = _installed_driver()
-    # The driver's messages would quote a part of the password, and relays report errors to the cluster.
-    with suppress(driver.ProgrammingError):
-        options = parse(url)
-        if "@" not in options.get("host", "") + options.get("dbname", ""):
-            return driver.connect(**{"connect_timeout": int(sql.seconds("statement_ms")), **options})
-    raise ValueError("invalid database URL: check its parameters, and percent-encode its password")
+
+    def options_of(text: str) -> dict[str, Any] | None:
+        # The driver's messages would quote a part of the password, and relays report errors to the cluster.
+        with suppress(driver.ProgrammingError):
+            return parse(text)
+        return None
+
+    options = options_of(url.text)
+    if options is None:
+        for parameter in quotable_parameters(url):
+            name = parameter.partition("=")[0]
+            if options_of(f"postgresql://?{parameter}") is None:
+                is_known = options_of(f"postgresql://?{name}=1") is not None
+                problem = "has a malformed value" if is_known else "is unknown to libpq"
+                raise ValueError(f"invalid database URL: the parameter {name!r} {problem}")
+    if options is None or "@" in options.get("host", "") + options.get("dbname", ""):
+        raise ValueError("invalid database URL: check its parameters, and percent-encode its password")
+    if not re.fullmatch(r"[\d,]*", options.get("port", "")):
+        raise ValueError("invalid database URL: the port is not a number")
+    return driver.connect(**{"connect_timeout": int(sql.seconds("statement_ms")), **options})
 
 
 def _installed_driver() -> tuple[Any, Callable[[str], dict[str, Any]]]:

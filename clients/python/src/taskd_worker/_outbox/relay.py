@@ -146,9 +146,11 @@ class Relay:
 
     def _hold_lease(self) -> None:
         now = time.monotonic()
-        if now < self._renew_at:
+        holder = self._session.worker or self._holder
+        if now < self._renew_at and holder == self._holder:
             return
-        lease = self._table.lease(self._holder, self._problem())
+        lease = self._table.lease(holder, self._holder, self._problem())
+        self._holder = holder
         self._has_connected = True
         if lease["holder"] != self._holder:
             others = 0 if self._checks is None else lease["checks"] - self._checks

@@ -32,6 +32,8 @@ class Session:
     ) -> None:
         """`report` returns the state of the outbox, and the relay's problems."""
         self.cluster: str | None = None
+        self.worker: str | None = None
+        """The name under which the cluster has last listed the relay."""
         self.report_at = 0.0
         self._client = client
         self._name = name
@@ -47,6 +49,7 @@ class Session:
         self.report_at = time.monotonic() + sql.seconds("report_ms")
         response = _send(self._client, self._next_request(kinds, leaving=False))
         self.cluster = response.get("cluster") or self.cluster
+        self.worker = response.get("worker") or self.worker
         return response
 
     def loads(self, kinds: list[str]) -> dict[str, Load]:

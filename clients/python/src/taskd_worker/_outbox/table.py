@@ -47,7 +47,7 @@ class Table:
 
     @property
     def name(self) -> str:
-        """The address of the database and the schema. The address is known after the first statement."""
+        """The address of the database and the schema."""
         schema = self.statements.schema
         return f"{self.database.name}/{schema}" if schema and self.database.is_shared else self.database.name
 
@@ -78,9 +78,12 @@ class Table:
     def record_stalls(self, stalls: Mapping[str, int]) -> None:
         self._run("record_stalls", stalls=_json.dumps(stalls))
 
-    def lease(self, holder: str, problem: str | None) -> Row:
-        """Takes or renews the lease if possible. Returns its `holder`, and the number of failed `checks`."""
-        return self._run("take_lease", holder=holder, problem=problem)[0]
+    def lease(self, holder: str, previous: str, problem: str | None) -> Row:
+        """Takes or renews the lease if possible. Returns its `holder`, and the number of failed `checks`.
+
+        `previous` is the name under which the caller may already hold it.
+        """
+        return self._run("take_lease", holder=holder, previous=previous, problem=problem)[0]
 
     def release(self, holder: str, problem: str | None) -> None:
         self._run("release_lease", holder=holder, problem=problem)

@@ -13,6 +13,11 @@ _PARTS = re.compile(r"((?:[^@/]*@)?[^?]*)\??(.*)", re.DOTALL)
 
 _HOST_WITH_PORT = re.compile(r"([^:,]*):(\d+)")
 
+_PARAMETER = re.compile(r"([\w.-]+)(?:=|$)")
+
+# It matches only plain names, because the parts of a malformed URL can contain its password.
+_ADDRESS = re.compile(r"postgresql://(?:[^@/]*@)?([\w.-]+)(?::(\d+))?/([\w.-]+)(?:\?[^@]*)?")
+
 # Parameters of SQLAlchemy and its drivers that affect neither the choice of the database nor security.
 _IGNORED = {
     "async_fallback",
@@ -55,6 +60,30 @@ def parse(url: Any) -> SqliteFile | LibpqUrl:
         # SQLAlchemy writes a space in these ways, which libpq does not read.
         address, query = address.replace(" ", "%20"), query.replace("+", "%20")
     return LibpqUrl(f"postgresql://{address}?{_libpq_query(query)}".removesuffix("?"))
+
+
+def address_of(location: SqliteFile | LibpqUrl) -> str | None:
+    """Returns the name of the database as a connection would report it, if the URL states it plainly."""
+    if isinstance(location, SqliteFile):
+        return os.path.basename(location.path)
+    if not (match := _ADDRESS.fullmatch(location.text)):
+        return None
+    host, port, database = match.groups()
+    return f"{host}:{port or os.environ.get('PGPORT', '5432')}/{database}"
+
+
+def quotable_parameters(location: LibpqUrl) -> list[str]:
+    """Returns the parameters (`name=value`) whose names cannot be parts of a password that is not encoded."""
+    parts = _PARTS.fullmatch(location.text.partition("://")[2])
+    if not parts or ("@" in parts[2] and "@" not in parts[1]):
+        return []
+    parameters = []
+    for parameter in parts[2].split("&"):
+        if match := _PARAMETER.match(parameter):
+            parameters.append(parameter)
+            if match[1].endswith("password"):
+                break
+    return parameters
 
 
 def _libpq_query(query: str) -> str:
