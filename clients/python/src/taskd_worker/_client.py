@@ -158,7 +158,7 @@ class Client(Transport):
     def _exchange(self, connection: Connection, request: Request, deadline: float) -> Response:
         response = None
         try:
-            connection.send(request.method, request.path, request.body)
+            connection.send(request.method, request.path, request.body, request.idempotency_key)
             poller = select.poll()
             while response is None:
                 poller.register(
@@ -173,7 +173,7 @@ class Client(Transport):
     async def _aexchange(self, connection: Connection, request: Request, deadline: float) -> Response:
         response = None
         try:
-            connection.send(request.method, request.path, request.body)
+            connection.send(request.method, request.path, request.body, request.idempotency_key)
             while response is None:
                 await _ready(connection, _remaining(deadline))
                 response = connection.advance()

@@ -75,9 +75,12 @@ class Endpoint:
         authorization = f"Authorization: Bearer {token}\r\n" if token else ""
         self._headers = f"Host: {host}\r\n{authorization}Content-Type: application/json\r\n"
 
-    def encode(self, method: str, path: str, body: bytes) -> bytes:
+    def encode(self, method: str, path: str, body: bytes, idempotency_key: str | None = None) -> bytes:
         """Returns a complete HTTP request."""
-        head = f"{method} {self._prefix}{path} HTTP/1.1\r\n{self._headers}Content-Length: {len(body)}\r\n\r\n"
+        headers = self._headers
+        if idempotency_key:
+            headers += f"Idempotency-Key: {idempotency_key}\r\n"
+        head = f"{method} {self._prefix}{path} HTTP/1.1\r\n{headers}Content-Length: {len(body)}\r\n\r\n"
         return head.encode() + body
 
     def connect(self, timeout: float) -> socket.socket:

@@ -203,8 +203,10 @@ class Handle(Generic[R_co]):
     def _signal(self, name: str, value: object) -> Operation[None]:
         check_step_name(name)
         body = f'{{"value":{_json.encode(value, f"the signal {name!r}", _SIGNAL_BYTES_MAX)}}}'
+        path = f"/v1/tasks/{self.id}/signals/{quote(name, safe='')}"
         try:
-            yield Request("PUT", f"/v1/tasks/{self.id}/signals/{quote(name, safe='')}", body.encode())
+            # The workflow can read the signal and restart before a retry arrives.
+            yield Request("PUT", path, body.encode(), idempotency_key=os.urandom(16).hex())
         except RequestError as error:
             if error.status == 404:
                 raise ResultExpired(self.id) from error

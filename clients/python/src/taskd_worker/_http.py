@@ -75,10 +75,10 @@ class Connection:
     def close(self) -> None:
         self.socket.close()
 
-    def send(self, method: str, path: str, body: bytes) -> None:
+    def send(self, method: str, path: str, body: bytes, idempotency_key: str | None = None) -> None:
         self.requests += 1
         self._parser = Parser()
-        self._output = memoryview(self.endpoint.encode(method, path, body))
+        self._output = memoryview(self.endpoint.encode(method, path, body, idempotency_key))
         self._write()
 
     def advance(self) -> Response | None:

@@ -31,6 +31,7 @@ class Request(NamedTuple):
     """Returns true for a successful response that is worth a retry. The last one is returned anyway."""
     once: bool = False
     """Disables retries, so that a rejection proves that the request had no effect."""
+    idempotency_key: str | None = None
 
 
 Operation = Generator[Request, dict[str, Any], T]

@@ -3,6 +3,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { type Backend, isFinal } from "../backend.js";
 import { RequestError, ResultExpired } from "../errors.js";
 import type { Status } from "../handle.js";
+import { randomId } from "../id.js";
 import type { NewRun, Published, Submission, TaskResult } from "../protocol.js";
 import { backoffMs } from "../time.js";
 import { type Caller, Connection, type Request } from "./connection.js";
@@ -76,8 +77,10 @@ export class Cluster implements Backend {
 
   async signal(id: string, name: string, value: string): Promise<void> {
     const path = `/v1/tasks/${id}/signals/${encodeURIComponent(name)}`;
+    const body = `{"value":${value}}`;
     try {
-      await this.#connection.call({ method: "PUT", path, body: `{"value":${value}}` });
+      // The workflow can read the signal and restart before a retry arrives.
+      await this.#connection.call({ method: "PUT", path, body, idempotencyKey: randomId() });
     } catch (error) {
       throw error instanceof RequestError && error.status === 404 ? new ResultExpired(id) : error;
     }

@@ -37,6 +37,7 @@ export interface Request {
   method: "GET" | "POST" | "PUT";
   path: string;
   body?: string;
+  idempotencyKey?: string;
   /** The time for which the node may hold the request. */
   waitMs?: number;
   signal?: AbortSignal;
@@ -177,12 +178,14 @@ function shorten(path: string): string {
 
 function exchange(
   endpoint: Endpoint,
-  { method, path, body, signal }: Request,
+  { method, path, body, idempotencyKey, signal }: Request,
   common: Record<string, string>,
   timeoutMs: number,
 ): Promise<{ status: number; text: string }> {
   return new Promise((resolve, reject) => {
-    const headers = body === undefined ? common : { ...common, "content-type": "application/json" };
+    const headers = { ...common };
+    if (body !== undefined) headers["content-type"] = "application/json";
+    if (idempotencyKey !== undefined) headers["idempotency-key"] = idempotencyKey;
     const request = endpoint.request({
       ...endpoint.options,
       method,
