@@ -59,6 +59,48 @@ def test_a_send_whose_response_is_lost_is_stored_once(site: Site, stack: context
     assert (site.client.result(id), proxy.dropped) == (["once"], 1)
 
 
+def test_a_signal_whose_response_is_lost_does_not_reach_the_successor(
+    site: Site, stack: contextlib.ExitStack
+) -> None:
+    id, _ = site.submit("ticking", [])
+
+    def drop_after_the_restart(body: bytes) -> bool:
+        if b'"rejected"' not in body or proxy.dropped:
+            return False
+        poll("the restart", lambda: site.client.get(id, "ticks") == ["once"])
+        return True
+
+    proxy: Proxy = Proxy(site.cluster.leader().port, drop_after_the_restart)
+    stack.callback(proxy.close)
+    process = site.project.client(site.runtime, proxy.url, site.cluster.submit_token)
+    replace(site.client, process=process).signal(id, "tick", "once")
+    site.client.signal(id, "tick", None)
+    assert (site.client.result(id), proxy.dropped) == (["once"], 1)
+
+
+def test_a_loop_over_a_race_of_receives_loses_no_message(site: Site) -> None:
+    messages = ["b1", "a1", "a2", "b2"]
+    id, tag = site.submit("merged", len(messages))
+    for message in messages:
+        site.client.send(id, message[0], message)
+    assert site.client.result(id) == site.marks(tag) == messages
+
+
+def test_a_race_of_branches_cannot_discard_a_message(conversations: dict[str, Site]) -> None:
+    """Only TypeScript has concurrent branches. The repair returns all results, and repeats no step."""
+    site, messages = conversations["typescript"].fresh(), ["a1", "b1", "a2", "b2"]
+    id, tag = site.submit("rivals")
+    for message in messages:
+        site.client.send(id, message[0], message)
+    worker = site.worker(version=1)
+    site.wait_for_reason(id, "has taken the message of the step", "its result is discarded")
+    stop(worker, site.cluster)
+    worker = site.worker(version=2)
+    assert site.client.result(id) == messages
+    assert sorted(site.marks(tag)) == sorted(messages)
+    stop(worker, site.cluster)
+
+
 def test_an_uncaught_timeout_fails_the_workflow(site: Site) -> None:
     error = site.failure(site.submit("impatient")[0])
     assert str(error.type).endswith("MessageTimeout") and "replies" in error.message

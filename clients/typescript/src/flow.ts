@@ -73,7 +73,7 @@ export class Flow {
       if (replay.claim(name, call.definition.kind))
         replay.addStep({ name, task: this.#stepDocument(name, call), digest: digestOf(call.values) });
       else replay.compareArguments(name, call.values);
-      replay.required.add(name);
+      replay.requireTask(name);
     });
     return this.#pending(name, singleTask(step)?.client.codec);
   }
@@ -230,11 +230,11 @@ export class Flow {
     });
   }
 
-  /** Lets a replay skip a recorded step or cleanup. It neither cancels nor undoes anything. */
+  /** Lets a replay skip a recorded step or cleanup, or a race discard a received message. It neither cancels nor undoes anything. */
   drop(name: string): void {
     this.#replay.attempt(() => {
       checkStepName(name);
-      this.#replay.audit.reach(name);
+      this.#replay.audit.drop(name);
     });
   }
 

@@ -185,6 +185,21 @@ describe("a restart", () => {
     assert.deepEqual(await handle.result(), ["tea", "cup"]);
   });
 
+  it("does not repeat a signal for which the loser of a race has started a task", async () => {
+    const shop = app.workflow("shop", async (flow, restarts: number): Promise<unknown> => {
+      const refund = async (): Promise<void> => {
+        await flow.run("pay", echo.step(await flow.signal("refund")));
+        await flow.sleep("pause", "2d");
+      };
+      await Promise.race([refund(), flow.sleep("day", "1d")]);
+      return restarts > 0 && flow.restart(restarts - 1);
+    });
+    const handle = await shop.submit(2);
+    await handle.signal("refund", 7);
+    await handle.result();
+    assert.deepEqual(calls, [7]);
+  });
+
   it("is not affected by the timers of its predecessor", async () => {
     const waiter = app.workflow("waiter", async (flow, timeout: string): Promise<unknown> => {
       const answer = flow.signal("answer", { timeout });

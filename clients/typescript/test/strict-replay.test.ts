@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
-import { App, Fail, type Flow, type Task, type Testing } from "taskd-worker";
+import { App, Fail, type Flow, type Handle, type Task, type Testing } from "taskd-worker";
 
 type Body = (shop: Shop, flow: Flow) => unknown;
 
@@ -314,4 +314,104 @@ describe("an error in a branch", () => {
       else assert.deepEqual(await shop.warnings(), []);
     });
   }
+});
+
+describe("a message that the loser of a race has taken", () => {
+  type Collect = (flow: Flow, branches: () => Promise<unknown>[], results: unknown[]) => Promise<unknown>;
+
+  /** Submits a workflow that calls `collect` twice. Each of the branches receives a message, and then runs a step. */
+  async function submit(shop: Shop, collect: Collect): Promise<Handle<unknown[]>> {
+    const echo = shop.app.task("echo", (text: string) => (shop.calls.push(text), text));
+    const workflow = shop.app.workflow("inbox", async (flow) => {
+      const results: unknown[] = [];
+      for (const round of [1, 2]) {
+        const handle = async (topic: string, delay: string): Promise<string> => {
+          const text = await flow.receive<string>(`${topic}-${round}`, topic);
+          return flow.run(`echo-${topic}-${round}`, echo.using({ delay }).step(text));
+        };
+        await collect(flow, () => [handle("a", "1m"), handle("b", "90s")], results);
+      }
+      return [...results].sort();
+    });
+    const handle = await workflow.submit();
+    for (const text of ["a1", "b1", "a2", "b2"]) await handle.send(text.charAt(0), text);
+    return handle;
+  }
+
+  for (const name of ["race", "any"] as const) {
+    const winnersOnly: Collect = async (_, branches, results) =>
+      results.push(await Promise[name](branches()));
+
+    it(`suspends a loop over Promise.${name} that discards its result`, async () => {
+      const shop = new Shop("0.5");
+      const handle = await submit(shop, winnersOnly);
+      await assert.rejects(handle.result(), /suspended.*message of the step "b-1" and 1 more.*its result/);
+      assert.deepEqual(shop.calls, ["a1", "b1", "a2", "b2"]);
+    });
+
+    it(`causes a warning without an edition, with Promise.${name}`, async () => {
+      const shop = new Shop();
+      assert.deepEqual(await (await submit(shop, winnersOnly)).result(), ["a1", "a2"]);
+      await shop.assertWarnedOnce(/message of the step "b-1" and 1 more.*with an edition/);
+    });
+  }
+
+  it("is not lost if the loser is awaited later", async () => {
+    const shop = new Shop("0.5");
+    const handle = await submit(shop, async (_, branches, results) => {
+      const members = branches();
+      await Promise.race(members);
+      results.push(...(await Promise.all(members)));
+    });
+    assert.deepEqual(await handle.result(), ["a1", "a2", "b1", "b2"]);
+    assert.deepEqual([shop.calls, await shop.warnings()], [["a1", "b1", "a2", "b2"], []]);
+  });
+
+  it("causes a warning if the loser stores its result too late", async () => {
+    const shop = new Shop("0.5");
+    const handle = await submit(shop, (_, branches, results) =>
+      Promise.race(branches().map(async (branch) => void results.push(await branch))),
+    );
+    assert.deepEqual(await handle.result(), ["a1", "a2", "b1"]);
+    await shop.assertWarnedOnce(/"b-1" and 1 more, and may not have handled it/);
+  });
+
+  it("can be dropped on purpose", async () => {
+    const shop = new Shop("0.5");
+    const handle = await submit(shop, async (flow, branches, results) => {
+      results.push(await Promise.race(branches()));
+      flow.drop(`b-${results.length}`);
+    });
+    assert.deepEqual([await handle.result(), await shop.warnings()], [["a1", "a2"], []]);
+  });
+
+  it("prevents a restart, if a receive with a timeout has taken it before the race", async () => {
+    const shop = new Shop("0.5");
+    const workflow = shop.app.workflow("inbox", async (flow) => {
+      const members = [flow.sleep("limit", "1m"), flow.receive("reply", "replies", { timeout: "1d" })];
+      await flow.sleep("busy", "1h");
+      await Promise.race(members);
+      return flow.restart();
+    });
+    const handle = await workflow.submit();
+    await shop.tasks.run({ advance: "2m" });
+    await handle.send("replies", "late");
+    await assert.rejects(handle.result(), /suspended.*message of the step "reply", and its result/);
+  });
+
+  it("causes a warning for each workflow if the loser has not completed", async () => {
+    const shop = new Shop("0.5");
+    const workflow = shop.app.workflow("quorum", async (flow) => {
+      const votes = Promise.all(["first", "second"].map((name) => flow.receive(name, "votes")));
+      return Promise.race([votes, flow.sleep("limit", "1d").then(() => "expired")]);
+    });
+    for (const count of [1, 2]) {
+      const handle = await workflow.submit();
+      await handle.send("votes", "yes");
+      assert.equal(await handle.result(), "expired");
+      const warnings = await shop.warnings();
+      assert.equal(warnings.length, count);
+      assert.match(String(warnings.at(-1)), new RegExp(`${handle.id}.*"first".*may not have handled it`));
+    }
+  });
 });

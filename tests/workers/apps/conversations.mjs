@@ -48,6 +48,39 @@ export function define(name) {
       return [winner, await flow.receive("next", "inbox", { timeout: 0 })];
     },
 
+    /** Races two branches that each receive a message and then run a step. Version 1 discards the results of the losers. */
+    async rivals(flow, tag) {
+      const results = [];
+      for (const round of [1, 2]) {
+        const branches = ["a", "b"].map(async (topic) => {
+          const message = await flow.receive(`${topic}-${round}`, topic);
+          await marked(flow, tag, message);
+          return message;
+        });
+        const winner = await Promise.race(branches);
+        results.push(...(VERSION === 1 ? [winner] : await Promise.all(branches)));
+      }
+      return results;
+    },
+
+    /** Returns the messages of two topics in the order of their arrival, and runs a step for each. */
+    async merged(flow, tag, count) {
+      const messages = [];
+      for (let number = 0; number < count; number++) {
+        const first = await flow.first(["a", "b"].map((topic) => flow.startReceive(`${topic}-${number}`, topic)));
+        messages.push(await first.result());
+        await marked(flow, tag, messages.at(-1));
+      }
+      return messages;
+    },
+
+    /** Restarts after each signal `tick`, and returns their values before the first null. */
+    async ticking(flow, tag, ticks) {
+      flow.publish("ticks", ticks);
+      const tick = await flow.signal("tick");
+      return tick === null ? ticks : flow.restart(tag, [...ticks, tick]);
+    },
+
     /** Restarts twice. Only the last successor reads the signal `early` and the topic `letters`. */
     async renewed(flow, tag, versions) {
       versions = [...versions, flow.version];

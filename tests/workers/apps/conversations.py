@@ -62,6 +62,24 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
         return [winner.name, flow.receive("next", "inbox", timeout=0)]
 
     @workflow
+    def merged(flow: Flow, tag: str, count: int) -> list[str]:
+        """Returns the messages of two topics in the order of their arrival, and runs a step for each."""
+        messages: list[str] = []
+        for number in range(count):
+            first = flow.first(flow.start_receive(f"{topic}-{number}", topic) for topic in "ab")
+            messages.append(first.result())
+            marked(flow, tag, messages[-1])
+        return messages
+
+    @workflow
+    def ticking(flow: Flow, tag: str, ticks: list[Any]) -> list[Any]:
+        """Restarts after each signal `tick`, and returns their values before the first None."""
+        flow.publish("ticks", ticks)
+        if (tick := flow.signal("tick")) is None:
+            return ticks
+        flow.restart(tag, [*ticks, tick])
+
+    @workflow
     def renewed(flow: Flow, tag: str, versions: list[int]) -> object:
         """Restarts twice. Only the last successor reads the signal `early` and the topic `letters`."""
         versions = [*versions, flow.version]

@@ -2,8 +2,12 @@
 //
 // A replay that adds a step or a cleanup, or that ends the workflow, must reach every recorded step and cleanup. Values are exempt,
 // because a retry of a workflow retains those that follow the steps that it removes.
+//
+// A workflow that returns or restarts must account for every message that it has received. The loser of a race may already have acted
+// on its message, so the message cannot go back to its topic. The check waits for the end, because awaiting a loser revives it.
 
 import { describeError } from "../errors.js";
+import type { Branch } from "./branch.js";
 import { warn } from "./output.js";
 
 /** The workflow kinds and the topics that this process has warned about. */
@@ -14,6 +18,7 @@ export class Audit {
   readonly #kind: string;
   readonly #id: string;
   readonly #unreached: Set<string>;
+  readonly #dropped = new Set<string>();
   readonly #isStrict: boolean;
   #firstEffect: { action: string; place: unknown } | undefined;
 
@@ -26,6 +31,11 @@ export class Audit {
 
   reach(name: string): void {
     this.#unreached.delete(name);
+  }
+
+  drop(name: string): void {
+    this.reach(name);
+    this.#dropped.add(name);
   }
 
   /** Records an effect for `checkPath`. The function can still reach the recorded steps after it. */
@@ -45,6 +55,27 @@ export class Audit {
     );
     error.stack = String(error) + framesOf(place);
     this.#violate("path", error);
+  }
+
+  /** Reports the messages that only the losers of races have received. `readers` has the promises of each receive. */
+  checkMessages(readers: ReadonlyMap<string, readonly Branch[]>): void {
+    const lost = [...readers].filter(
+      ([name, branches]) => !this.#dropped.has(name) && branches.every((branch) => branch.isLoser),
+    );
+    // A loser without a result, such as a loop until a deadline, may have handled its messages.
+    const discarded = lost.find(([, branches]) =>
+      branches.flatMap((branch) => branch.losingMembers()).some(({ hasResult }) => hasResult),
+    );
+    const [first] = discarded ?? lost[0] ?? [];
+    if (first === undefined) return;
+    const name = JSON.stringify(first);
+    const more = lost.length > 1 ? ` and ${lost.length - 1} more` : "";
+    const problem =
+      `the loser of a race has taken the message of the step ${name}${more}, and ` +
+      `${discarded ? "its result is discarded" : "may not have handled it"}: ` +
+      `await the loser, race only the receives, or call flow.drop(${name})`;
+    if (discarded && this.#isStrict) throw new Error(problem);
+    this.#warnAlways(discarded ? `${problem} (with an edition, this suspends the workflow)` : problem);
   }
 
   reportDirectCall(kind: string): void {
@@ -87,8 +118,12 @@ export class Audit {
 
   #warn(topic: string, message: string): void {
     const key = `${this.#kind} ${topic}`;
-    if (!warned.has(key)) warn(`workflow ${this.#kind} ${this.#id}: ${message}`);
+    if (!warned.has(key)) this.#warnAlways(message);
     warned.add(key);
+  }
+
+  #warnAlways(message: string): void {
+    warn(`workflow ${this.#kind} ${this.#id}: ${message}`);
   }
 }
 

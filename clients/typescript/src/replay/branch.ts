@@ -32,6 +32,10 @@ export class Branch {
   /** The position in the order in which the promises settled. */
   settledAt: number | undefined;
   isRejected = false;
+  /** True for a member of a race that is fulfilled with a value other than `undefined`. */
+  hasResult = false;
+  /** The number of promises that had settled when the branch, or one that it has created, last started a task. */
+  startedTaskAt = 0;
 
   constructor(creator: Branch | undefined) {
     this.creator = creator;
@@ -54,23 +58,23 @@ export class Branch {
 
   /** True if only races that it has lost wait for the branch, directly or indirectly. Without a subscriber, it is part of its creator. */
   get isLoser(): boolean {
-    const reached = new Set<Branch>([this]);
-    for (const branch of reached) {
-      const subscriptions = branch.subscriptions.filter(wantsResult);
-      for (const { subscriber, isLost } of subscriptions) if (!isLost) reached.add(subscriber);
-      if (subscriptions.length > 0) continue;
-      if (!branch.creator) return false;
-      reached.add(branch.creator);
-    }
-    return true;
+    return this.#losingMembers() !== undefined;
+  }
+
+  /** Returns the members of races at which the outcome of a loser ends. The list is empty for any other branch. */
+  losingMembers(): Branch[] {
+    return this.#losingMembers() ?? [];
   }
 
   /** Returns true if `other` waits for this branch, directly or indirectly. */
   leadsTo(other: Branch): boolean {
-    const reached = new Set<Branch>([this]);
-    for (const branch of reached)
-      for (const { subscriber, isLost } of branch.subscriptions) if (!isLost) reached.add(subscriber);
-    return reached.has(other);
+    return this.#dependents().has(other);
+  }
+
+  /** Returns true if code has started a task after it received the outcome of this branch. */
+  hasCausedTask(): boolean {
+    const { settledAt = Infinity } = this;
+    return [...this.#dependents()].some(({ startedTaskAt }) => startedTaskAt > settledAt);
   }
 
   /** Returns the number of requests that preceded the first code that has received the outcome and did not merely rethrow it. */
@@ -86,6 +90,31 @@ export class Branch {
       }
     }
     return earliest;
+  }
+
+  /** Returns this branch and all that wait for it. */
+  #dependents(): Set<Branch> {
+    const reached = new Set<Branch>([this]);
+    for (const branch of reached)
+      for (const { subscriber, isLost } of branch.subscriptions) if (!isLost) reached.add(subscriber);
+    return reached;
+  }
+
+  /** Returns `undefined` unless the branch is a loser. */
+  #losingMembers(): Branch[] | undefined {
+    const members: Branch[] = [];
+    const reached = new Set<Branch>([this]);
+    for (const branch of reached) {
+      const subscriptions = branch.subscriptions.filter(wantsResult);
+      for (const { subscriber, isLost } of subscriptions) if (!isLost) reached.add(subscriber);
+      if (subscriptions.length === 0) {
+        if (!branch.creator) return undefined;
+        reached.add(branch.creator);
+      } else if (subscriptions.every(({ isLost }) => isLost)) {
+        members.push(branch);
+      }
+    }
+    return members;
   }
 }
 

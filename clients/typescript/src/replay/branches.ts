@@ -76,6 +76,14 @@ export class Branches {
     }
   }
 
+  /** Records that the running code starts a task. */
+  noteTask(): void {
+    for (let branch: Branch | undefined = this.#resumed; branch; branch = branch.creator) {
+      if (branch.startedTaskAt === this.#settlements) return;
+      branch.startedTaskAt = this.#settlements;
+    }
+  }
+
   /** Returns the branch of a promise, or a placeholder if the workflow has not created it. */
   of(promise: unknown): Branch {
     return this.#branches.get(promise) ?? new Branch(undefined);

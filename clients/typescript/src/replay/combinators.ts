@@ -83,6 +83,10 @@ export class Combinators {
       const errors: unknown[] = [];
       let remaining = promises.length;
       for (const [index, member] of race.members.entries()) {
+        const onFulfilled = (value: unknown): void => {
+          member.input.hasResult = value !== undefined;
+          this.#propose(race, member, () => resolve(value));
+        };
         const onRejected = (error: unknown): void => {
           if (!skipsRejections) return this.#propose(race, member, () => reject(error));
           errors[index] = error;
@@ -90,7 +94,7 @@ export class Combinators {
           for (const { input } of race.members) race.branch.noteArrival(input.arrival);
           reject(new AggregateError(errors, "All promises were rejected"));
         };
-        void promises[index]?.then((value) => this.#propose(race, member, () => resolve(value)), onRejected);
+        void promises[index]?.then(onFulfilled, onRejected);
       }
     });
   }

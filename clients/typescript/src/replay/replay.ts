@@ -19,6 +19,7 @@ import {
 } from "../protocol.js";
 import { Additions } from "./additions.js";
 import { Audit } from "./audit.js";
+import type { Branch } from "./branch.js";
 import { Branches } from "./branches.js";
 import { Combinators, interceptCombinators } from "./combinators.js";
 import { digestOf } from "./digest.js";
@@ -238,6 +239,12 @@ export class Replay implements RunningReplay {
     this.audit.noteEffect(`starts the step ${JSON.stringify(step.name)}`, () => new Error());
   }
 
+  /** Makes a success wait for a task, whether it is new or recorded. */
+  requireTask(name: string): void {
+    this.required.add(name);
+    if (!this.#withheld.has(name)) this.branches.noteTask();
+  }
+
   addCleanup(cleanup: Cleanup): void {
     this.additions.addCleanup(cleanup);
     this.audit.noteEffect(`registers the cleanup ${JSON.stringify(cleanup.name)}`, () => new Error());
@@ -434,6 +441,7 @@ export class Replay implements RunningReplay {
     }
     this.audit.noteEffect("payload" in end ? "restarts" : "returns", () => undefined);
     this.audit.checkPath();
+    this.audit.checkMessages(this.#readersOfMessages());
     this.#reportIgnoredFailures();
     if ("payload" in end) return { steps: [], restart: { ...end, read_signals: this.#readSignals() } };
     try {
@@ -456,13 +464,23 @@ export class Replay implements RunningReplay {
     );
   }
 
-  /** Returns the signals that code has received, other than as the loser of a race. */
+  /** Returns the signals that code has received, other than as the loser of a race that has started no task since. */
   #readSignals(): string[] {
     const isRead = (name: string): boolean =>
-      this.#waits.readersOf(name).some((reader) => reader.subscriptions.length > 0 && !reader.isLoser);
+      this.#waits
+        .readersOf(name)
+        .some((reader) => reader.subscriptions.length > 0 && (!reader.isLoser || reader.hasCausedTask()));
     return this.timeline.finished.flatMap(({ name, kind, state }) =>
       kind === "signal" && state !== "timed_out" && isRead(name) ? name : [],
     );
+  }
+
+  /** Returns the promises that have received each message, by the name of its step. */
+  #readersOfMessages(): Map<string, readonly Branch[]> {
+    const received = this.timeline.finished.filter(
+      ({ name, state }) => state === "succeeded" && this.timeline.topicOf(name) !== undefined,
+    );
+    return new Map(received.map(({ name }) => [name, this.#waits.readersOf(name)]));
   }
 
   #reportIgnoredFailures(): void {
