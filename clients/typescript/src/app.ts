@@ -21,6 +21,7 @@ import { Job } from "./job.js";
 import type { Json } from "./json.js";
 import type { Outbox } from "./outbox/outbox.js";
 import { RUNTIME, type Runtime } from "./runtime.js";
+import { hasTracer } from "./span.js";
 import { documentOf, Group, Step } from "./steps.js";
 import { createTask, type Task } from "./task.js";
 import { TestBackend, type Testing } from "./testing.js";
@@ -232,6 +233,7 @@ export class App {
         queues: Object.fromEntries(Array.from(this.#definitions, ([kind, { queue }]) => [kind, queue])),
         atMostOnce: [...this.#definitions].flatMap(([kind, { onLost }]) => (onLost === "fail" ? kind : [])),
         captureLogs: this.#options.captureLogs ?? this.#defaults.captureLogs,
+        hasSpans: this.#defaults.spans && hasTracer(),
         hasOutbox: this.#outbox !== undefined,
         schedules: Array.from(this.#schedules, ([name, body]) => [name, body()]),
         settings: resolveSettings(this.#options),

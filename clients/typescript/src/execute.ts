@@ -8,7 +8,7 @@ import type { Defaults } from "./edition.js";
 import { describeError, Fail, messageOf, Retry, Snooze } from "./errors.js";
 import { Flow } from "./flow.js";
 import { clip, encode, type Json } from "./json.js";
-import { argumentsOf, failureOf, inputOf, parsePayload } from "./payload.js";
+import { argumentsOf, failureOf, inputOf, parsePayload, traceparentOf } from "./payload.js";
 import {
   CHECKPOINT_BYTES_MAX,
   type Decision,
@@ -16,10 +16,12 @@ import {
   type Payload,
   type Report,
   type Start,
+  type StopReason,
 } from "./protocol.js";
 import { Replay } from "./replay/replay.js";
 import { captureError, hasSentry, withScope } from "./sentry.js";
-import { withSpan, withTraceparent } from "./trace.js";
+import { AttemptSpan, hasTracer, recordLostSpan } from "./span.js";
+import { withTraceparent } from "./trace.js";
 
 /** The delay of a decision that needs newer code, which another worker may already have. */
 const OLD_VERSION_DELAY_MS = 1000;
@@ -32,6 +34,8 @@ export interface Controls {
   /** Equals `signal.aborted`, without the cost of creating the signal. */
   readonly isAborted?: boolean;
   report(report: Report): void;
+  /** Registers the function that is called before the signal is aborted. */
+  onStop?(listener: (reason: StopReason) => void): void;
 }
 
 /**
@@ -76,6 +80,12 @@ export function execute(
   } catch (error) {
     withScope(start, () => captureError(error));
     const message = clip(`invalid input: ${messageOf(error)}`, 512);
+    if (defaults.spans) {
+      const now = Date.now();
+      const times = { startedMs: now, endedMs: now };
+      const traceparent = traceparentOf(start.payload);
+      recordLostSpan({ ...start, ...times, traceparent, outcome: "failed", error: { message } });
+    }
     // An earlier decision could read the input, so a deployment has broken the codec.
     const permanent = start.workflow?.version === undefined;
     return Promise.resolve({ outcome: "failed", permanent, error: { message } });
@@ -92,11 +102,16 @@ export function execute(
         )
     : () => handler(...args);
   const call = hooks.length === 0 ? invoke : () => callHooks(hooks, context(), invoke);
+  const callInSpan = (): Promise<unknown> => {
+    const span = new AttemptSpan(start);
+    controls.onStop?.((reason) => span.stop(reason));
+    return span.aroundHooks(() => callHooks(hooks, context(), () => span.aroundHandler(invoke)));
+  };
 
   const run = async (): Promise<Outcome> => {
     let hasReturned = false;
     try {
-      const result = await (defaults.spans ? withSpan(start, call) : call());
+      const result = await (defaults.spans && hasTracer() ? callInSpan() : call());
       if (replay) return { outcome: "succeeded", decision: result as Decision };
       hasReturned = true;
       return { outcome: "succeeded", result: encodeResult(result, codec) };

@@ -68,3 +68,13 @@ export function failureOf({ args = [], kwargs = {}, headers = {} }: Payload, { f
   const { id, state, error } = failure;
   return { id, state, error: new TaskFailed(id, state, error), args, kwargs, headers };
 }
+
+/** Returns the trace context of a payload that may be invalid. */
+export function traceparentOf(text: string): string | undefined {
+  try {
+    const { traceparent } = JSON.parse(text) as { traceparent?: unknown };
+    return typeof traceparent === "string" ? traceparent : undefined;
+  } catch {
+    return undefined;
+  }
+}

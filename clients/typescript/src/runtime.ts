@@ -16,6 +16,8 @@ export interface Description {
   /** The kinds that are defined with `onLost: "fail"`. */
   atMostOnce?: string[];
   captureLogs?: boolean;
+  /** True if each attempt has a span. */
+  hasSpans?: boolean;
   hasOutbox?: boolean;
   schedules: [name: string, body: object][];
   settings: Settings;

@@ -1,37 +1,38 @@
-// Passes W3C trace contexts from submitters to handlers, and creates spans. OpenTelemetry is used if the application has registered it.
-
-import { setTimeout as sleep } from "node:timers/promises";
+// Passes W3C trace contexts from submitters to handlers. OpenTelemetry is used if the application has registered it.
 
 import { currentAttempt } from "./context.js";
-import { describeError, Snooze } from "./errors.js";
-import type { Start } from "./protocol.js";
-
-// The values of `SpanKind.CONSUMER` and `SpanStatusCode.ERROR`.
-const CONSUMER = 4;
-const ERROR = 2;
-
-/** The time that a process which exits has to export its spans. */
-const FLUSH_MS = 1000;
 
 type Carrier = Record<string, string | undefined>;
 
-interface Span {
-  setStatus(status: { code: number; message: string | undefined }): unknown;
-  recordException(error: { name: string | undefined; message: string; stack: string | undefined }): void;
-  end(): void;
+/** An immutable OpenTelemetry context. */
+export interface TraceContext {
+  getValue(key: symbol): unknown;
+  setValue(key: symbol, value: unknown): TraceContext;
+}
+
+export interface Span {
+  spanContext(): unknown;
+  setAttributes(attributes: object): unknown;
+  setStatus(status: { code: number; message: string }): unknown;
+  recordException(error: { name: string; message: string; stack: string | undefined }, time?: Date): void;
+  end(time?: Date): void;
+}
+
+/** The providers of the SDK have this method, but the default ones do not. */
+export interface Provider {
+  forceFlush?(): Promise<void>;
 }
 
 interface TracerProvider {
-  getTracer(name: string): {
-    startActiveSpan<T>(name: string, options: object, callback: (span: Span) => T): T;
-  };
-  getDelegate?(): { forceFlush?(): Promise<void> };
+  getTracer(name: string): { startSpan(name: string, options: object, context?: TraceContext): Span };
+  getDelegate?(): Provider;
 }
 
 /** The global through which all copies of `@opentelemetry/api` 1.x share the registered SDK. */
 interface OpenTelemetry {
   trace?: TracerProvider;
-  context?: { active(): unknown; with<T>(context: unknown, callback: () => T): T };
+  metrics?: Provider;
+  context?: { active(): TraceContext; with<T>(context: unknown, callback: () => T): T };
   propagation?: {
     inject(context: unknown, carrier: Carrier, setter: typeof ACCESSORS): void;
     extract(context: unknown, carrier: Carrier, getter: typeof ACCESSORS): unknown;
@@ -48,7 +49,7 @@ const ACCESSORS = {
 
 const GLOBAL = Symbol.for("opentelemetry.js.api.1");
 
-function openTelemetry(): OpenTelemetry {
+export function openTelemetry(): OpenTelemetry {
   return (globalThis as { [GLOBAL]?: OpenTelemetry })[GLOBAL] ?? {};
 }
 
@@ -65,39 +66,4 @@ export function withTraceparent<T>(traceparent: string | undefined, callback: ()
   const { context, propagation } = openTelemetry();
   if (!traceparent || !context || !propagation) return callback();
   return context.with(propagation.extract(context.active(), { traceparent }, ACCESSORS), callback);
-}
-
-/** Calls `callback` in the span of an attempt, which is a child of the active span. */
-export function withSpan({ kind, attempt }: Start, callback: () => unknown): unknown {
-  const { trace } = openTelemetry();
-  if (!trace) return callback();
-  const attributes = {
-    "messaging.system": "taskd",
-    "messaging.operation.type": "process",
-    "messaging.destination.name": kind,
-    "messaging.message.id": attempt.task,
-    "taskd.attempt": attempt.number,
-  };
-  return trace
-    .getTracer("taskd-worker")
-    .startActiveSpan(kind, { kind: CONSUMER, attributes }, async (span) => {
-      try {
-        return await callback();
-      } catch (error) {
-        if (!(error instanceof Snooze)) {
-          const { type, message, traceback } = describeError(error);
-          span.setStatus({ code: ERROR, message: type });
-          span.recordException({ name: type, message, stack: traceback });
-        }
-        throw error;
-      } finally {
-        span.end();
-      }
-    });
-}
-
-/** Exports the finished spans, which `process.exit` would discard. */
-export async function flushSpans(): Promise<void> {
-  const flushed = openTelemetry().trace?.getDelegate?.().forceFlush?.();
-  if (flushed) await Promise.race([flushed, sleep(FLUSH_MS)]);
 }

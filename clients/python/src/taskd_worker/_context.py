@@ -78,6 +78,8 @@ class Context:
         self._cancelled = False
         # The outcome that a cancelled attempt will have, such as `timed_out`.
         self._stop_reason: str | None = None
+        # Receives the attempt's `AttemptSpan` before the handler starts, if the span is recorded.
+        self._on_span: Callable[[Any], None] = _ignore
 
     def __repr__(self) -> str:
         return f"<Context {self.kind} {self.id}.{self.attempt}>"
@@ -126,6 +128,10 @@ class Context:
         if message is not None:
             message = " ".join(_json.truncated(message, _MESSAGE_BYTES_MAX).splitlines())
         self._report(self, {"percent": None if percent is None else int(percent), "message": message})
+
+
+def _ignore(_: object) -> None:
+    pass
 
 
 def _input(task: Mapping[str, Any]) -> Input:

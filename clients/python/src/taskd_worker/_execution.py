@@ -15,6 +15,7 @@ from ._context import Context, current
 from ._errors import Fail, Interrupted, Retry, Snooze
 from ._handler import RETRY_ALL, Declined, Invocation
 from ._log import logger, warn_once
+from ._span import AttemptSpan
 
 if TYPE_CHECKING:
     from ._app import App
@@ -118,6 +119,13 @@ class _Attempt:
             invocation = handler._prepare(context)
             self._name, self._retry = invocation.name, invocation.retry
             return invocation
+        except Fail:
+            if not self._has_span:
+                raise
+            # The payload is invalid, so no hook runs.
+            with ExitStack() as stack:
+                self._enter_spans(stack)
+                raise
         finally:
             if scope := _sentry.scope(context, self._name):
                 scope.__enter__()
@@ -134,12 +142,21 @@ class _Attempt:
         context = self._context
         if self.cleans_connections:
             stack.enter_context(cleanup)
-        if context.traceparent and (span := _trace.remote_span(context.traceparent)):
-            stack.enter_context(span)
-        if self._has_span:
-            stack.enter_context(_trace.attempt_span(context, self._name))
+        span = self._enter_spans(stack)
         for hook in self._app._task_hooks:
             stack.enter_context(hook(context))
+        if span:
+            stack.enter_context(span.around_handler())
+
+    def _enter_spans(self, stack: ExitStack) -> AttemptSpan | None:
+        context = self._context
+        if context.traceparent and (submitter := _trace.remote_span(context.traceparent)):
+            stack.enter_context(submitter)
+        if not self._has_span:
+            return None
+        span = AttemptSpan(context, self._name)
+        stack.enter_context(span)
+        return span
 
     def succeed(self, invocation: Invocation, value: object) -> None:
         result = invocation.encode_result(value)

@@ -1,7 +1,9 @@
 // The supervisor's record of an attempt, and the end that follows from it.
 
 import { clip, tail } from "../json.js";
+import { traceparentOf } from "../payload.js";
 import { type End, LOG_BYTES_MAX, type Outcome, type Start, type StopReason } from "../protocol.js";
+import type { LostSpan } from "../span.js";
 
 export interface Attempt {
   start: Start;
@@ -11,6 +13,8 @@ export interface Attempt {
   checkpoint?: string;
   log?: string;
   stop?: StopReason;
+  /** True once the handler has settled or its signal is aborted, either of which ends its span. */
+  hasSpanEnded?: boolean;
   /** Set if the event loop was blocked when a time limit expired. `stack` is missing while native code blocks it. */
   blocked?: { by: "itself" | "other" | "unknown"; stack?: string };
   /** True while only the work that the handler left behind in its process is running. */
@@ -64,6 +68,15 @@ export function endOf(attempt: Attempt, natural: Outcome): End {
     checkpoint: attempt.checkpoint,
     started_ms: attempt.startedMs,
   };
+}
+
+/** Describes the span of an attempt whose process has died, unless that process has ended it. */
+export function lostSpanOf(record: Attempt, natural: Outcome): LostSpan | undefined {
+  const { start, startedMs, hasSpanEnded } = record;
+  if (startedMs === undefined || hasSpanEnded) return undefined;
+  const { kind, attempt, payload } = start;
+  const { outcome, error } = outcomeOf(record, natural);
+  return { kind, attempt, traceparent: traceparentOf(payload), startedMs, endedMs: Date.now(), outcome, error };
 }
 
 export function outcomeOf({ startedMs, stop, blocked, held }: Attempt, natural: Outcome): Outcome {

@@ -11,8 +11,8 @@ import { describeError } from "../errors.js";
 import type { Controls } from "../execute.js";
 import { attemptKey, type History, type Outcome, type Report, type StopReason } from "../protocol.js";
 import type { Runtime } from "../runtime.js";
-import { captureError, captureIncident, flushSentry } from "../sentry.js";
-import { flushSpans } from "../trace.js";
+import { captureError, captureIncident } from "../sentry.js";
+import { recordLostSpan } from "../span.js";
 import { Activity } from "./activity.js";
 import { Addons } from "./addons.js";
 import { mayOverlap } from "./attempt.js";
@@ -25,6 +25,7 @@ import { collectPromises, promisesOf, releasePromises, trackCombinators, trackPr
 import { disableUnusedHook, OWN_RESOURCE, releaseRequests, requestsOf, trackRequests } from "./requests.js";
 import { hasSubprocesses, SUBPROCESS_CHECK_MS } from "./subprocesses.js";
 import { killGroup } from "./system.js";
+import { flushTelemetry, flushTelemetrySoon } from "./telemetry.js";
 import { watchTerminal } from "./terminal.js";
 import { Threads } from "./threads.js";
 import { currentWork, type Finish, followContext, type Work } from "./work.js";
@@ -76,6 +77,7 @@ class Attempt implements Controls {
   #weakController: WeakRef<AbortController> | undefined;
   #progress: Report | undefined;
   #progressAt = 0;
+  #stopListener: ((reason: StopReason) => void) | undefined;
 
   constructor(start: Work, olderThreads: string[] | undefined) {
     this.#olderThreads = olderThreads;
@@ -93,8 +95,15 @@ class Attempt implements Controls {
     return this.#controller?.signal.aborted ?? false;
   }
 
+  onStop(listener: (reason: StopReason) => void): void {
+    this.#stopListener = listener;
+  }
+
   abort(reason: StopReason): void {
     emit({ type: "aborted", key: this.key });
+    this.#stopListener?.(reason);
+    // The process is killed if the handler does not stop.
+    flushTelemetrySoon();
     const controller = this.#useController();
     const abort = (): void => controller.abort(new DOMException(...ABORT_REASONS[reason]));
     if (this.#scope) this.#scope.runInAsyncScope(abort);
@@ -120,6 +129,7 @@ class Attempt implements Controls {
   /** Ends the attempt as soon as nothing that its handler left behind can overlap with another one. */
   settle(outcome: Outcome): void {
     const { start, isAborted } = this;
+    this.#stopListener = undefined;
     if (!isAborted && !mayOverlap(start, outcome)) return this.end(outcome);
     const finish = isAborted ? "stopped" : outcome.outcome === "succeeded" ? "returned" : "threw";
     if (this.#spawnedAt(finish) === undefined && !this.#mayRun(finish)) return this.end(outcome);
@@ -273,7 +283,7 @@ async function exit(runtime: Runtime, commands: Socket): Promise<void> {
   const written = [process.stdout, process.stderr]
     .filter(({ writableLength }) => writableLength > 0)
     .map((stream) => new Promise((done) => stream.write("", done)));
-  await Promise.allSettled([flushSentry(), flushSpans(), ...written]);
+  await Promise.allSettled([flushTelemetry(), ...written]);
   // A regular exit would wait for the threads of held attempts.
   if (attempts.size > 0) process.on("exit", die);
   process.exit(0);
@@ -292,6 +302,10 @@ function obey(runtime: Runtime, commands: Socket, command: Command): void {
     attempts.get(command.key)?.abort(command.reason);
   } else if (command.type === "incident") {
     captureIncident(command.incident);
+  } else if (command.type === "spans") {
+    for (const span of command.spans) recordLostSpan(span);
+    // The next task may crash this process as well.
+    flushTelemetrySoon();
   } else {
     void exit(runtime, commands);
   }

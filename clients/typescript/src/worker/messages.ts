@@ -7,6 +7,7 @@ import type { Readable } from "node:stream";
 import type { Outcome, Report, Start, StopReason } from "../protocol.js";
 import type { Description } from "../runtime.js";
 import type { Incident } from "../sentry.js";
+import type { LostSpan } from "../span.js";
 
 /** The file descriptors of a handler process. */
 export const FD = { commands: 3, events: 4, lifeline: 5 };
@@ -18,6 +19,7 @@ export type Command =
   | { type: "start"; starts: Start[] }
   | { type: "abort"; key: string; reason: StopReason }
   | { type: "incident"; incident: Incident }
+  | { type: "spans"; spans: LostSpan[] }
   | { type: "exit" };
 
 /** A message to the watchdog: a new deadline on the lease clock, or a probe. */

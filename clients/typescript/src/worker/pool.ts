@@ -183,6 +183,8 @@ export class Pool {
   #reconcile(): void {
     const reporter = this.#processes.members.find(({ process }) => process.capacity > 0)?.process;
     if (reporter) for (const incident of this.#failures.incidents.splice(0)) reporter.report(incident);
+    if (reporter && this.#processes.lostSpans.length > 0)
+      reporter.reportSpans(this.#processes.lostSpans.splice(0));
     if (this.#state !== "running") return;
     // After a suspension, the timer of an expired lease may not have run yet.
     if (this.#isolation.size > 0 && leaseClockMs() < (this.#processes.deadline ?? 0))

@@ -15,9 +15,10 @@ import {
 } from "../protocol.js";
 import type { Description } from "../runtime.js";
 import type { Incident } from "../sentry.js";
+import type { LostSpan } from "../span.js";
 import { startTimer } from "../time.js";
 import { type Snapshot, ticketOf } from "./activity.js";
-import { type Attempt, endOf, isTimeout, mayOverlap, outcomeOf, survivesKill } from "./attempt.js";
+import { type Attempt, endOf, isTimeout, lostSpanOf, mayOverlap, outcomeOf, survivesKill } from "./attempt.js";
 import { log } from "./log.js";
 import { renewed } from "./maps.js";
 import {
@@ -66,6 +67,8 @@ export interface Exit {
   reason: string;
   /** The stack trace of an uncaught error. */
   details: string;
+  /** The spans that the process did not end. */
+  lostSpans: LostSpan[];
 }
 
 export interface ProcessListener {
@@ -101,6 +104,7 @@ export class HandlerProcess {
   #isBlocked = false;
   #isRetired = false;
   #isKilled = false;
+  #hasSpans = false;
   /** Times on the lease clock, from which the deadline of the watchdog follows. */
   #deadline: number | null = null;
   #toleranceStart = -Infinity;
@@ -194,6 +198,11 @@ export class HandlerProcess {
   /** Passes an incident to the application's Sentry client. */
   report(incident: Incident): void {
     this.#send({ type: "incident", incident });
+  }
+
+  /** Passes the spans of another process to the application's tracer. */
+  reportSpans(spans: LostSpan[]): void {
+    this.#send({ type: "spans", spans });
   }
 
   /** `abridged` is sent instead of `start`, if the process retains the rest of its workflow's history. */
@@ -395,6 +404,7 @@ export class HandlerProcess {
       if (this.#state !== "starting") return;
       this.#state = "ready";
       this.#readyAt = leaseClockMs();
+      this.#hasSpans = event.description.hasSpans ?? false;
       return this.#listener.ready(event.description);
     }
     if (event.type === "crash") {
@@ -426,6 +436,8 @@ export class HandlerProcess {
       attempt.log = ((attempt.log ?? "") + event.text).slice(-LOG_BYTES_MAX);
       return;
     }
+    if (event.type === "aborted" || event.type === "held" || event.type === "end")
+      attempt.hasSpanEnded = true;
     if (event.type === "aborted") {
       attempt.timers.probe?.();
       if (attempt.blocked?.stack === undefined) attempt.blocked = undefined;
@@ -545,11 +557,14 @@ export class HandlerProcess {
       isolate: true,
       error: { message: `the handler process died: ${crash ? "uncaught error" : status}` },
     };
-    for (const [key, attempt] of this.#attempts) this.#end(key, attempt, this.#killed ?? crashed);
+    const natural = this.#killed ?? crashed;
+    const lostSpans = this.#hasSpans ? [...this.#attempts.values()].flatMap((each) => lostSpanOf(each, natural) ?? []) : [];
+    for (const [key, attempt] of this.#attempts) this.#end(key, attempt, natural);
     this.#listener.exit({
       intended: this.#killed !== undefined,
       reason: crash?.message ?? status,
       details: crash?.details ?? "",
+      lostSpans,
     });
   }
 }

@@ -1,6 +1,7 @@
 // Starts, replaces and terminates the handler processes of a pool, and bounds their number.
 
 import type { Description } from "../runtime.js";
+import type { LostSpan } from "../span.js";
 import { backoffMs } from "../time.js";
 import { isCodeError } from "./load.js";
 import { log } from "./log.js";
@@ -23,6 +24,8 @@ const UNLOADABLE_MS = 300_000;
 const FAILURE_GAP_MS = 120_000;
 /** The time for which processes take turns before an extra one is tried again. */
 const SERIAL_MS = 300_000;
+/** Bounds the spans that accumulate while no process is ready. The oldest are dropped first. */
+const LOST_SPANS_MAX = 4096;
 const LOCK_ERROR = /(\b|_)E?LOCK(ED|FILE)?\b/i;
 
 export interface PoolOptions extends ProcessOptions {
@@ -49,6 +52,8 @@ export class Processes {
   deadline: number | null = null;
   /** The time from which the watchdogs of new processes count a disconnect tolerance. */
   toleranceStart = -Infinity;
+  /** The spans of dead processes, which have yet to be passed to another one. */
+  lostSpans: LostSpan[] = [];
   readonly #options: PoolOptions;
   readonly #listener: Listener;
   #members: Member[] = [];
@@ -169,8 +174,9 @@ export class Processes {
         if (process.isRetired || !hasSettled) this.#listener.change();
       },
       change: this.#listener.change,
-      exit: ({ intended, reason, details }) => {
+      exit: ({ intended, reason, details, lostSpans }) => {
         clearTimeout(loadTimer);
+        this.lostSpans = [...this.lostSpans, ...lostSpans].slice(-LOST_SPANS_MAX);
         this.#members = this.#members.filter((other) => other !== member);
         // The stack trace starts with the reason.
         const problem = isLoaded

@@ -9,6 +9,7 @@ from typing import Any
 
 from .. import _json
 from .._execution import End
+from .._span import Outline
 from .channel import TEXT_BYTES_MAX, Key
 from .process import Process
 
@@ -47,6 +48,8 @@ class Attempt:
         self.stack = ""
         """The handler's position when it was asked to stop."""
         self.log = b""
+        self.span: Outline | None = None
+        """Describes a span that the handler process has started, until that process ends it early."""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.key[0]}.{self.key[1]}"

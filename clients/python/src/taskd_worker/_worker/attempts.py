@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Iterable
 from typing import Any
 
@@ -101,6 +102,8 @@ class Attempts:
                 self._session.report(key, value)
             case "log":
                 attempt.log = (attempt.log + value)[-channel.TEXT_BYTES_MAX :]
+            case "span":
+                attempt.span = value
             case "stopping":
                 attempt.stack, attempt.signal_at = value, math.inf
             case "returned":
@@ -134,13 +137,18 @@ class Attempts:
         attempts = [self._running[key] for key in sorted(process.attempts)]
         if not process.exiting and not process.error:
             self._record(f"the handler process {cause}", attempts, process.dump)
+        spans = []
         for attempt in attempts:
             end = kill if process.exiting else attempt.crashed(cause)
             if attempt.outcome or attempt.is_complete:
                 end = {**self._stopped(attempt), "isolate": end.get("isolate", False)}
             if end.get("isolate"):
                 self._placement.suspect(attempt.key[0])
+            if attempt.span and attempt.returned is None:
+                spans.append((attempt.span, end, time.time_ns()))
             self._end(attempt, channel.encode_end(attempt.with_log(end)))
+        if spans:
+            self._pool.incidents.append({"spans": spans})
 
     def describe(self, process: Process) -> str:
         return _describe([self._running[key] for key in sorted(process.attempts)])

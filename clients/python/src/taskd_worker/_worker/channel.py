@@ -12,6 +12,7 @@
 | Handler process | `forked, pid`                       | The process has its own group and guard           |
 |                 | `report, key, fields`               | Progress or a checkpoint                          |
 |                 | `log, key, line`                    | A captured log record                             |
+|                 | `span, key, outline`                | A span has started, or with None, has ended early |
 |                 | `stopping, key, stack`              | The handler has received the request to stop      |
 |                 | `returned, key, end`                | The attempt is waiting for other threads          |
 |                 | `waiting, key, name`                | The attempt has waited for work for a long time   |
@@ -40,7 +41,8 @@ Key = tuple[str, int]
 Message = tuple[Any, ...]
 
 # A crash or a kill: `message`, `attempts`, `traceback` and, for a single attempt, `kind` and `task`.
-Incident = dict[str, str]
+# Its interrupted spans are a separate incident, whose `spans` lists arguments for `replace_lost`.
+Incident = dict[str, Any]
 
 READ_BYTES = 64 * 1024
 

@@ -108,7 +108,6 @@ def _serve(
     if not all(work.is_lingering for work in executor.running.copy().values()):
         guard.kill_own_group(executor.children)
     executor.shut_down()
-    incidents.flush()
 
 
 @contextmanager

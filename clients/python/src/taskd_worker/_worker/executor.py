@@ -15,18 +15,20 @@ import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from types import FrameType
 from typing import Any
 
-from .. import _execution, _trace
+from .. import _execution
 from .._app import App
 from .._backoff import Backoff
 from .._context import Context
 from .._errors import RequestError
 from .._execution import End
 from .._log import logger
+from .._span import AttemptSpan
 from .._transport import Request
-from . import capture, channel, scopes, subprocesses
+from . import capture, channel, scopes, subprocesses, telemetry
 from .channel import Key, Message
 from .children import Children
 from .work import Hold, Work, owner
@@ -78,8 +80,7 @@ class Executor(ABC):
                 self._call_hook(hook)
             except BaseException:  # noqa: BLE001 - the other hooks must still run
                 logger().exception("a shutdown hook failed")
-        if self._app._defaults.spans:
-            _trace.flush()
+        telemetry.flush()
 
     @abstractmethod
     def _await(self, awaitable: Awaitable[object]) -> None:
@@ -95,7 +96,13 @@ class Executor(ABC):
     def _accept(self, start: dict[str, Any]) -> Work:
         work = Work(Context(start, self._report), self.children, self._initial_members)
         self.running[work.key] = work
+        if self._app._defaults.spans:
+            work.context._on_span = partial(self._on_span, work.key)
         return work
+
+    def _on_span(self, key: Key, span: AttemptSpan) -> None:
+        self.running[key].span = span
+        self._send("span", key, span.outline)
 
     def _mark_stopped(self, key: Key, reason: str) -> Work | None:
         if work := self.running.get(key):

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from .._log import logger
-from . import incidents
+from . import telemetry
 
 _HINT = "create it in @app.on_startup"
 
@@ -26,7 +26,7 @@ class Inheritance:
     """Closes the connections that reopen on demand, and warns about other shared resources."""
 
     def __init__(self) -> None:
-        incidents.flush()
+        telemetry.flush_sentry()
         _close_connections()
         self._executors = _instances("concurrent.futures.thread", "ThreadPoolExecutor")
         # A listener on a queue of `multiprocessing` serves all processes from the parent.
@@ -36,6 +36,11 @@ class Inheritance:
             if listener._thread and isinstance(listener.queue, queue.Queue | queue.SimpleQueue)
         ]
         self._queue_handlers = _instances("logging.handlers", "QueueHandler")
+        self._providers = [
+            provider
+            for module, _, name in telemetry.SIGNALS
+            for provider in _instances(f"opentelemetry.sdk.{module}", name)
+        ]
         gc.collect()
         for peer in _connections():
             logger().warning(
@@ -53,6 +58,7 @@ class Inheritance:
     def after_fork(self) -> None:
         # The parent runs these. They may remove resources that other processes still use.
         atexit._clear()
+        telemetry.inherited_providers.extend(self._providers)
         # The standard library reseeds its own generator.
         if numpy_random := sys.modules.get("numpy.random"):
             numpy_random.seed()

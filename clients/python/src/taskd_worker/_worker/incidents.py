@@ -1,4 +1,4 @@
-"""Reports crashes and kills to Sentry, if the application uses it.
+"""Reports crashes and kills to Sentry and OpenTelemetry, if the application uses them.
 
 The affected process cannot do so, and the supervisor does not have the application's configuration. It
 therefore passes each incident to another handler process.
@@ -10,33 +10,35 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
+from .. import _span
+from . import telemetry
 from .channel import Incident
-
-# Shorter than the time that a process has to exit.
-_FLUSH_SECONDS = 1.5
 
 
 def report(incidents: Sequence[Incident]) -> None:
-    if not incidents or not (sentry := sys.modules.get("sentry_sdk")):
-        return
     for incident in incidents:
-        message = ": ".join(filter(None, [incident.get("kind"), incident["message"]]))
-        event = {
-            "level": "error",
-            "logger": "taskd_worker",
-            "message": message,
-            "fingerprint": [message],
-            "transaction": incident.get("kind"),
-            "tags": {f"taskd.{name}": incident[name] for name in ("kind", "task") if name in incident},
-            "extra": {"attempts": incident["attempts"], "traceback": incident["traceback"]},
-        }
         with suppress(Exception):
-            sentry.capture_event(event)
+            if "spans" in incident:
+                for arguments in incident["spans"]:
+                    _span.replace_lost(*arguments)
+            else:
+                _capture(incident)
     # The next task may crash this process as well.
-    flush()
+    if incidents:
+        telemetry.flush()
 
 
-def flush() -> None:
-    if sentry := sys.modules.get("sentry_sdk"):
-        with suppress(Exception):
-            sentry.flush(_FLUSH_SECONDS)
+def _capture(incident: Incident) -> None:
+    if not (sentry := sys.modules.get("sentry_sdk")):
+        return
+    message = ": ".join(filter(None, [incident.get("kind"), incident["message"]]))
+    event = {
+        "level": "error",
+        "logger": "taskd_worker",
+        "message": message,
+        "fingerprint": [message],
+        "transaction": incident.get("kind"),
+        "tags": {f"taskd.{name}": incident[name] for name in ("kind", "task") if name in incident},
+        "extra": {"attempts": incident["attempts"], "traceback": incident["traceback"]},
+    }
+    sentry.capture_event(event)

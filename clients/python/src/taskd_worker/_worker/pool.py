@@ -40,7 +40,7 @@ _EXTRA_BACKGROUND_SECONDS = 600.0
 _STARTING_MAX = 4
 
 # Bounds the incidents that are waiting for a process to report them.
-_INCIDENTS_MAX = 16
+_INCIDENTS_MAX = 32
 
 
 class Pool:

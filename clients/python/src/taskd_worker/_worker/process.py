@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from . import channel, children, guard
+from . import channel, children, guard, telemetry
 from .channel import Key, Message
 from .peer import Peer
 
@@ -149,6 +149,7 @@ class Process:
             self._popen.returncode = code
         self._kill_group()
         self.peer.close()
+        telemetry.remove_live_gauges(self.pid)
         with self._descriptors, suppress(BlockingIOError):
             self.dump = os.read(self._dump, channel.READ_BYTES).decode(errors="replace").strip()
 

@@ -16,7 +16,8 @@ from .. import _execution
 from .._app import App
 from .._execution import End
 from .._log import logger
-from . import channel, event_loop, incidents, subprocesses
+from .._span import AttemptSpan
+from . import channel, event_loop, incidents, subprocesses, telemetry
 from .channel import Key
 from .children import Children
 from .executor import Executor, format_stack, weakest_awaited
@@ -79,10 +80,24 @@ class ThreadExecutor(Executor):
         thread = self._threads.get(work, 0)
         if (task := self._tasks.get(work)) and getattr(task.get_coro(), "cr_running", False):
             thread = self._loop_thread
-        self._send("stopping", key, format_stack(sys._current_frames().get(thread)))
+        stack = format_stack(sys._current_frames().get(thread))
+        self._send("stopping", key, stack)
         self._mark_stopped(key, reason)
         if self._loop:
             self._loop.call_soon_threadsafe(self._cancel_task, work)
+        # An exporter can block, and this thread must keep reading.
+        if work.span:
+            _start_thread(partial(self._stop_span, key, work.span, reason, stack))
+        else:
+            telemetry.flush_soon()
+
+    def _stop_span(self, key: Key, span: AttemptSpan, reason: str, stack: str) -> None:
+        """Exports the span with its own ID, to which its children refer, before a kill can lose it."""
+        # A broken span processor must not terminate the process.
+        with suppress(Exception):
+            if span.stop(reason, stack):
+                self._send("span", key, None)
+        telemetry.flush_soon()
 
     def _finish(self, attempts: Iterable[Ended]) -> None:
         messages = []

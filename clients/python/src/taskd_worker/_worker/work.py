@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from .._context import Context
+from .._span import AttemptSpan
 from . import subprocesses
 from .children import Children
 
@@ -41,6 +42,7 @@ class Work:
         """False for nodes before 0.4, which send neither `isolate` nor `locked`."""
         self.is_locked: bool = context._start.get("locked", not self.is_lock_known)
         self.has_spawned = self.is_lingering = self.has_ended = False
+        self.span: AttemptSpan | None = None
         self._children = children
         self._initial_members = initial_members
         self._probes: dict[Callable[[], object], tuple[Hold, str]] = {}
