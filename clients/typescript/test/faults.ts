@@ -146,6 +146,9 @@ export const abandon = app.task("abandon", async (how: string, finish: string = 
     await Promise.all([Promise.reject(new Error("failed")), branch]).catch(() => undefined);
   }
   if (how === "loser") await Promise.race([finishBriefly(how), sleep(1)]);
+  if (how === "timeout")
+    await Promise.race([Promise.reject(new Error("failed")), sleep(600_000)]).catch(() => undefined);
+  if (how === "any") await Promise.any([sleep(1), sleep(600_000)]);
   if (how === "detached") void finishBriefly(how);
   if (how === "winner") await winRace();
   if (how === "shared") await shareRequest();

@@ -144,10 +144,10 @@ describe("handler processes", { timeout: 500_000 }, () => {
     [
       "throw",
       undefined,
-      ["nothing", "brief", "branch", "loser", "winner"],
+      ["nothing", "brief", "branch", "timeout", "any", "winner"],
       ["queued", "response", "memory", "addon", "file", "orphan", "endless"],
     ],
-    ["throw", "account", ["nothing", "detached", "winner", "shared"], ["loop"]],
+    ["throw", "account", ["nothing", "detached", "loser", "winner", "shared"], ["loop"]],
     [
       "return",
       "account",

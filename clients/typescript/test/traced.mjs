@@ -35,7 +35,10 @@ function printMetrics({ scopeMetrics }) {
 
 const processor = new BatchSpanProcessor(exporter(printSpans), { scheduledDelayMillis: 600_000 });
 new NodeTracerProvider({ spanProcessors: [processor] }).register();
-const reader = new PeriodicExportingMetricReader({ exporter: exporter(printMetrics), exportIntervalMillis: 600_000 });
+const reader = new PeriodicExportingMetricReader({
+  exporter: exporter(printMetrics),
+  exportIntervalMillis: 600_000,
+});
 metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader] }));
 const calls = metrics.getMeter("traced").createCounter("calls");
 
@@ -49,7 +52,8 @@ app.aroundTask(({ kind }, run) => {
 
 async function act(how) {
   calls.add(1);
-  if (how === "retry" && context().attempt < 3) throw context().attempt === 1 ? new Snooze(1) : new RangeError("no funds");
+  if (how === "retry" && context().attempt < 3)
+    throw context().attempt === 1 ? new Snooze(1) : new RangeError("no funds");
   if (how === "crash") process.kill(process.pid, "SIGKILL");
   if (how === "ignore") await new Promise(() => undefined);
   while (how === "block");

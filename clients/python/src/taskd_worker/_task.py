@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import copy
 import functools
+import pickle
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from . import _json, _kinds, _payload, _submit
+from . import _json, _kinds, _payload, _pickling, _submit
 from ._context import Context
 from ._graph import Group, Step
 from ._handle import Handle
@@ -45,11 +46,25 @@ class Task(Handler, Generic[P, R]):
         """The task kind."""
         self._app = app
         self._retry = retry
+        # The task from which `using` has derived this one.
+        self._definition: Task[P, R] = self
         self._signature = Signature(kind, function, app._typed, injected)
         super().__init__(Spec(kind, {}).updated(options, self._signature.names), queue, function)
 
     def __repr__(self) -> str:
         return f"<Task {self.kind}>"
+
+    def __copy__(self) -> Self:
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
+        return other
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if name := _pickling.global_name(self._definition):
+            return _unpickle, (*name, None if self._definition is self else self._spec)
+        if name := _pickling.global_name(self):
+            return _unpickle, (*name, None)
+        raise pickle.PicklingError(f"cannot pickle {self!r}: it is not a global variable of any module")
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls the function directly."""
@@ -130,6 +145,14 @@ class Task(Handler, Generic[P, R]):
             return self._function(*args, **kwargs)
 
         return Invocation(self.kind, call, self._signature.encode_result, self._retry)
+
+
+def _unpickle(module: str, name: str, spec: Spec | None) -> Task[..., Any]:
+    task: Task[..., Any] = _pickling.load(module, name)
+    if spec is not None:
+        task = copy.copy(task)
+        task._spec = spec
+    return task
 
 
 if TYPE_CHECKING:

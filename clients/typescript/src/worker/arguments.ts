@@ -10,7 +10,7 @@ import type { OutboxCommand } from "./outbox-commands.js";
 import type { WorkerOptions } from "./supervisor.js";
 
 export const USAGE = `Usage: taskd-worker run FILE[:EXPORT] [OPTIONS]   Run a worker for the app that FILE exports
-       taskd-worker dev FILE[:EXPORT] [OPTIONS]   Also start a private node, with its state in .taskd
+       taskd-worker dev FILE[:EXPORT] [OPTIONS]   Also start a private node in .taskd, and reload on changes
        taskd-worker relay FILE[:EXPORT] [--name NAME]
                                                   Run only the relay of the app's outbox
        taskd-worker outbox schema [--schema NAME]

@@ -37,12 +37,15 @@ export function isFailure({ outcome, snoozed }: Outcome): boolean {
   return (outcome === "failed" && !snoozed) || outcome === "lost" || isTimeout(outcome);
 }
 
+/** A 0.3 node reports neither field, so any of its tasks may hold a lock. */
+export function mayBeLocked(start: Start): boolean {
+  return start.locked ?? start.isolate === undefined;
+}
+
 /** Returns true if work that a handler left behind could overlap with a retry, or with the next holder of a lock. */
 export function mayOverlap(start: Start, { outcome, permanent, snoozed }: Outcome): boolean {
   const isFinalFailure = outcome === "failed" && !snoozed && (permanent || start.retries_left === 0);
-  // A 0.3 node reports neither field, so any of its tasks may hold a lock.
-  const mayBeLocked = start.locked ?? start.isolate === undefined;
-  return outcome === "succeeded" || isFinalFailure ? mayBeLocked : outcome !== "declined";
+  return outcome === "succeeded" || isFinalFailure ? mayBeLocked(start) : outcome !== "declined";
 }
 
 /** Returns true if a kill cannot interrupt a task that must not be repeated. A 0.3 node does not reveal which tasks those are. */
@@ -76,7 +79,15 @@ export function lostSpanOf(record: Attempt, natural: Outcome): LostSpan | undefi
   if (startedMs === undefined || hasSpanEnded) return undefined;
   const { kind, attempt, payload } = start;
   const { outcome, error } = outcomeOf(record, natural);
-  return { kind, attempt, traceparent: traceparentOf(payload), startedMs, endedMs: Date.now(), outcome, error };
+  return {
+    kind,
+    attempt,
+    traceparent: traceparentOf(payload),
+    startedMs,
+    endedMs: Date.now(),
+    outcome,
+    error,
+  };
 }
 
 export function outcomeOf({ startedMs, stop, blocked, held }: Attempt, natural: Outcome): Outcome {

@@ -18,7 +18,15 @@ import type { Incident } from "../sentry.js";
 import type { LostSpan } from "../span.js";
 import { startTimer } from "../time.js";
 import { type Snapshot, ticketOf } from "./activity.js";
-import { type Attempt, endOf, isTimeout, lostSpanOf, mayOverlap, outcomeOf, survivesKill } from "./attempt.js";
+import {
+  type Attempt,
+  endOf,
+  isTimeout,
+  lostSpanOf,
+  mayOverlap,
+  outcomeOf,
+  survivesKill,
+} from "./attempt.js";
 import { log } from "./log.js";
 import { renewed } from "./maps.js";
 import {
@@ -558,7 +566,9 @@ export class HandlerProcess {
       error: { message: `the handler process died: ${crash ? "uncaught error" : status}` },
     };
     const natural = this.#killed ?? crashed;
-    const lostSpans = this.#hasSpans ? [...this.#attempts.values()].flatMap((each) => lostSpanOf(each, natural) ?? []) : [];
+    const lostSpans = this.#hasSpans
+      ? [...this.#attempts.values()].flatMap((each) => lostSpanOf(each, natural) ?? [])
+      : [];
     for (const [key, attempt] of this.#attempts) this.#end(key, attempt, natural);
     this.#listener.exit({
       intended: this.#killed !== undefined,

@@ -2,11 +2,12 @@
 //
 // Timers and sockets are no evidence, because connection pools keep both for their own purposes. A pending promise is, unless
 // nothing can settle it any more, which the garbage collector proves. Observing every promise is expensive, so only attempts that
-// hold a lock pay for it. For the others, the promises are observed that a combinator stops waiting for.
+// hold a lock pay for it. For the others, the promises are observed that a rejected `Promise.all` stops waiting for.
 
 import { promiseHooks, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 
+import { mayBeLocked } from "./attempt.js";
 import { currentWork, type Finish, type Work, wrap } from "./work.js";
 
 /** Bounds the promises that an attempt keeps alive although they may never settle. */
@@ -95,6 +96,8 @@ export function trackCombinators(): void {
     wrap(Promise, name, (target, call, [values]) => {
       const work = target === Promise ? currentWork() : undefined;
       if (!work || work.hasEnded) return call();
+      // The usual loser of a race is a timeout, which can be pending for much longer than a retry should wait.
+      if (name !== "all" && !mayBeLocked(work)) return call();
       let list: Promise<unknown>[];
       try {
         // A query builder runs its query for each call of `then`, so it must be converted only once.

@@ -6,11 +6,13 @@ import { Connection, isTransient } from "../client/connection.js";
 import { messageOf, RequestError } from "../errors.js";
 import type { Description } from "../runtime.js";
 import { startTimer } from "../time.js";
+import { loaderProblem } from "./load.js";
 import { log } from "./log.js";
 import { Pool } from "./pool.js";
 import type { PoolOptions } from "./processes.js";
 import { superviseRelay } from "./relaying.js";
 import { Session } from "./session.js";
+import { Sources } from "./sources.js";
 
 /** The time for reporting the last ends. With the default timeouts, the worker exits within the 30 s that Kubernetes allows. */
 const FINAL_REPORT_MS = 2500;
@@ -37,6 +39,10 @@ export interface Signals {
 
 /** Runs a worker until it has shut down. Rejects if the app cannot be loaded or the cluster rejects the worker. */
 export async function supervise(options: WorkerOptions, signals: Signals): Promise<void> {
+  const problem = loaderProblem(options.target, options.execArgv);
+  if (problem) log("warning", problem);
+  // A file that changes while the app is loading must cause a reload.
+  const sources = options.devUrl ? await Sources.read() : undefined;
   const pool = new Pool(options);
   // Shutdown hooks can use the time that the tasks have left of the shutdown timeout.
   const overdue = new AbortController();
@@ -48,7 +54,7 @@ export async function supervise(options: WorkerOptions, signals: Signals): Promi
   try {
     const drained = new Promise<undefined>((resolve) => onAbort(signals.drain, () => resolve(undefined)));
     const description = await Promise.race([pool.start(), drained]);
-    if (description) await serve(pool, description, options, { ...signals, hurry: overdue.signal });
+    if (description) await serve(pool, description, options, { ...signals, hurry: overdue.signal }, sources);
   } finally {
     onAbort(overdue.signal, () => void pool.close(options.killGraceMs));
     await pool.close(options.shutdownTimeoutMs + options.killGraceMs);
@@ -61,6 +67,7 @@ async function serve(
   description: Description,
   options: WorkerOptions,
   signals: Signals,
+  sources: Sources | undefined,
 ): Promise<void> {
   const { name, labels, processes, concurrency, killGraceMs } = options;
   const { settings } = description;
@@ -123,6 +130,12 @@ async function serve(
     }
   };
   signals.reloads.addEventListener("reload", () => pool.reload(onReloaded));
+  const finished = new AbortController();
+  const watched = sources?.watch(finished.signal, (file) => {
+    if (signals.drain.aborted) return;
+    log("info", `${file} has changed: reloading the app`);
+    pool.reload(onReloaded);
+  });
   try {
     await session.finished;
     if (rejection) throw rejection;
@@ -132,7 +145,8 @@ async function serve(
     for (const cancel of timers) cancel();
     done.abort();
     relay.abort();
-    await Promise.all([declared, relayed]);
+    finished.abort();
+    await Promise.all([declared, relayed, watched]);
   }
 }
 

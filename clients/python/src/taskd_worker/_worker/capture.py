@@ -1,30 +1,82 @@
-"""Sends the log records of attempts to the supervisor, where they survive a crash of the handler process."""
+"""Observes the log records and the output of attempts.
+
+Both are sent to the supervisor, where they survive a crash of the handler process. The output of a workflow
+function is also treated like its log records, which a replay withholds.
+"""
 
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable
+from contextvars import ContextVar
+from functools import partial
+from typing import BinaryIO
 
-from . import offloading
+from .._transport import replaying
+from . import offloading, streams
 from .channel import TEXT_BYTES_MAX
 from .logs import log
 from .work import current
 
 _FORMATTER = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
 
+_COLORS = re.compile(rb"\x1b\[[0-9;]*m")
 
-def install(send: Callable[..., None]) -> None:
+# True while the handlers of a log record run. Whatever they write to a stream is a copy of that record.
+_is_logging = ContextVar("taskd_worker.is_logging", default=False)
+
+
+class _ReplayedOutput(logging.Logger):
+    """Passes output through `Logger.handle`, where a replay withholds records. A message is a function."""
+
+    def callHandlers(self, record: logging.LogRecord) -> None:
+        if callable(record.msg):
+            record.msg()
+
+
+_replayed_output = _ReplayedOutput("taskd_worker.output")
+
+
+def install(send: Callable[..., None] | None) -> None:
+    """Starts observing. Without `send`, nothing is stored."""
+
     def call_handlers(
         original: Callable[..., None], logger: logging.Logger, record: logging.LogRecord
     ) -> None:
         # The application's handlers come first, because their filters may redact the record.
-        original(logger, record)
-        if logger is not log and (work := current()):
+        token = _is_logging.set(True)
+        try:
+            original(logger, record)
+        finally:
+            _is_logging.reset(token)
+        if send and logger is not log and (work := current()):
             try:
                 line = _FORMATTER.format(record) + "\n"
             except Exception:  # noqa: BLE001 - logging never raises for a malformed record
                 return
             send("log", work.key, line[-TEXT_BYTES_MAX:].encode(errors="backslashreplace"))
 
+    def write(buffer: BinaryIO, data: bytes) -> None:
+        buffer.write(data)
+        if send and data and (work := current()):
+            send("log", work.key, _COLORS.sub(b"", data[-TEXT_BYTES_MAX:]))
+
+    def write_replayed(buffer: BinaryIO, data: bytes) -> None:
+        write(buffer, data)
+        # If the data was withheld, its stream will not flush it.
+        if b"\n" in data:
+            buffer.flush()
+
+    def on_output(buffer: BinaryIO, data: bytes) -> None:
+        if _is_logging.get():
+            buffer.write(data)
+        elif replaying.get():
+            message = partial(write_replayed, buffer, data)
+            _replayed_output.handle(logging.LogRecord("", logging.INFO, "", 0, message, None, None))
+        else:
+            write(buffer, data)
+
     # A handler would be removed by `dictConfig`, and would miss loggers that do not propagate.
     offloading.wrap(logging.Logger, "callHandlers", call_handlers)
+    streams.observe(on_output)

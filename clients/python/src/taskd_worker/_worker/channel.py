@@ -11,7 +11,7 @@
 | Fork parent     | `exited, serial, code`              | A forked process has exited                       |
 | Handler process | `forked, pid`                       | The process has its own group and guard           |
 |                 | `report, key, fields`               | Progress or a checkpoint                          |
-|                 | `log, key, line`                    | A captured log record                             |
+|                 | `log, key, line`                    | A captured log record, or captured output         |
 |                 | `span, key, outline`                | A span has started, or with None, has ended early |
 |                 | `stopping, key, stack`              | The handler has received the request to stop      |
 |                 | `returned, key, end`                | The attempt is waiting for other threads          |

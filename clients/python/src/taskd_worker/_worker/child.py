@@ -2,7 +2,6 @@
 
 import atexit
 import faulthandler
-import io
 import json
 import logging
 import os
@@ -17,7 +16,7 @@ from typing import Any, NoReturn
 
 from .._app import App
 from .._endpoints import Settings
-from . import channel, fork_parent, guard, incidents, loading, offloading
+from . import channel, fork_parent, guard, incidents, loading, offloading, streams
 from .children import Children
 from .executor import Executor
 from .process_executor import ProcessExecutor
@@ -30,8 +29,7 @@ def main(config: dict[str, Any], descriptors: list[int]) -> None:
     sock, dump, children = _attach(*descriptors)
     guard.signal_on_parent_death(signal.SIGKILL)
     _restore_signals_in_forks()
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)
+    streams.install()
     if not faulthandler.is_enabled():
         faulthandler.enable(dump, all_threads=False)
     offloading.install()

@@ -65,8 +65,8 @@ class Executor(ABC):
         for hook in self._app._startup_hooks:
             self._call_hook(hook)
         scopes.separate_flask_contexts(self._app)
-        if self._app._capture_logs:
-            capture.install(self._send)
+        if self._app._capture_logs or self._app._defaults.log_once:
+            capture.install(self._send if self._app._capture_logs else None)
         # The guard, and helpers that the application has started, belong to no attempt.
         self._initial_members = {self._pid, *(subprocesses.members(os.getpgrp()) or ())}
 

@@ -14,12 +14,18 @@ from contextlib import suppress
 from typing import Any
 
 from .._log import logger
-from . import telemetry
+from . import generators, telemetry
 
 _HINT = "create it in @app.on_startup"
 
-# These libraries restart their threads after a fork.
-_RESTARTED_THREADS = ("sentry", "otel", "pymongo", "ddtrace")
+# Only one process can listen on a port, so a startup hook is no place for a server.
+_SERVER_HINT = (
+    "run it as a separate program; to export Prometheus metrics, set PROMETHEUS_MULTIPROC_DIR as described "
+    "in the guide 'Telemetry of workers'"
+)
+
+# These libraries restart their threads after a fork, except for loguru, whose thread serves all processes.
+_RESTARTED_THREADS = ("sentry", "otel", "pymongo", "ddtrace", "loguru")
 
 
 class Inheritance:
@@ -48,10 +54,20 @@ class Inheritance:
             )
         restored = {threading.main_thread(), *(listener._thread for listener in self._listeners)}
         for thread in set(threading.enumerate()).difference(restored, *(e._threads for e in self._executors)):
-            if not thread.name.lower().startswith(_RESTARTED_THREADS):
+            if getattr(getattr(thread, "_target", None), "__name__", None) == "serve_forever":
+                logger().warning(
+                    "a server that was started on import sees no data of the task processes: %s", _SERVER_HINT
+                )
+            elif not thread.name.lower().startswith(_RESTARTED_THREADS):
                 logger().warning(
                     "task processes lack the thread %r that was started on import: %s", thread.name, _HINT
                 )
+        for name in generators.names():
+            logger().warning(
+                "every task process repeats the random numbers of %s, which was created on import: %s",
+                name,
+                _HINT,
+            )
         # A collection writes to every object that it visits, which would copy the shared pages.
         gc.freeze()
 

@@ -9,13 +9,15 @@ import signal
 import socket
 import ssl
 import subprocess
+from collections import deque
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any
 
 from .._endpoints import Endpoint, Settings
 from .._http import Response
+from . import sources
 from .attempts import Attempts
 from .channel import Message
 from .guard import CLOCK_CHECK_SECONDS, clock
@@ -84,10 +86,13 @@ class Supervisor:
         self._warned = False
         self._failed = False
         self._is_relay_outdated = False
+        # Holds the latest change that the thread of `sources` has reported.
+        self._changed_files: deque[str] = deque(maxlen=1)
 
     def run(self) -> int:
         """Runs the worker until it has shut down, and returns the exit code."""
-        with self._selector, self._wakeups, self._waker:
+        watching = sources.watching(self._on_change) if self._node else nullcontext()
+        with self._selector, self._wakeups, self._waker, watching:
             self._waker.setblocking(False)
             self._selector.register(self._wakeups, selectors.EVENT_READ, self._on_wakeup)
             signal.set_wakeup_fd(self._waker.fileno(), warn_on_full_buffer=False)
@@ -141,6 +146,10 @@ class Supervisor:
         with suppress(OSError):
             self._waker.send(b"\0")
 
+    def _on_change(self, path: str) -> None:
+        self._changed_files.append(path)
+        self._wake()
+
     def _on_wakeup(self, _: int) -> None:
         # Signals that arrive together share a time, so that a delay cannot make a duplicate count twice.
         now = clock()
@@ -151,10 +160,16 @@ class Supervisor:
                 if self._needs_terminal and not _has_terminal():
                     self._shut_down(now)
                 else:
-                    log.info("reloading the app; running tasks finish in their old processes")
-                    self._pool.reload()
-                    self._is_relay_outdated = True
+                    self._reload()
+        if self._changed_files and not self._session.leaving:
+            log.info("%s has changed", self._changed_files.pop())
+            self._reload()
         self._reap()
+
+    def _reload(self) -> None:
+        log.info("reloading the app; running tasks finish in their old processes")
+        self._pool.reload()
+        self._is_relay_outdated = True
 
     def _shut_down(self, now: float) -> None:
         self._pool.stop_replacing()
