@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::notify::{Condition, DeliveryError, TargetState, TargetStatus};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +37,8 @@ struct Slot {
     target: Arc<Target>,
     pending: watch::Sender<u64>,
     status: watch::Sender<Status>,
+    /// Wakes the sender after the receiver has accepted a test message.
+    reached: Arc<Notify>,
     /// The state in the task log at the latest poll. The sender has no work before the first one.
     stored: Option<TargetState>,
     task: AbortHandle,
@@ -152,10 +154,10 @@ impl Driver {
             let status = watch::Sender::new(Status::default());
             let sender =
                 Sender::new(Arc::clone(&self.options), name.clone(), Arc::clone(&target), status.clone());
-            let task = self.senders.spawn(
-                self.options.stalls.watch("a notification sender", lifecycle::boxed(sender.run(wake))),
-            );
-            self.slots.insert(name.clone(), Slot { target, pending, status, stored: None, task });
+            let reached = Arc::new(Notify::new());
+            let run = lifecycle::boxed(sender.run(wake, Arc::clone(&reached)));
+            let task = self.senders.spawn(self.options.stalls.watch("a notification sender", run));
+            self.slots.insert(name.clone(), Slot { target, pending, status, reached, stored: None, task });
         }
     }
 
@@ -212,11 +214,14 @@ impl Driver {
     }
 
     fn test(&mut self, name: String, reply: Reply<String>) {
-        let (target, status, pending) = match self.slots.get(&name) {
+        let (target, status, pending, reached) = match self.slots.get(&name) {
             _ if reply.is_closed() => return,
-            Some(slot) if self.tests.len() < TESTS_MAX => {
-                (Arc::clone(&slot.target), slot.status.clone(), slot.pending.subscribe())
-            }
+            Some(slot) if self.tests.len() < TESTS_MAX => (
+                Arc::clone(&slot.target),
+                slot.status.clone(),
+                slot.pending.subscribe(),
+                Arc::clone(&slot.reached),
+            ),
             Some(_) => {
                 let error = ApiError::new(ApiErrorKind::Full, "too many test messages are in progress");
                 return drop(reply.send(Err(error)));
@@ -233,6 +238,7 @@ impl Driver {
                 .await
             {
                 Ok(receipt) => {
+                    reached.notify_one();
                     (Some(transport::RECIPIENTS_REJECTED), receipt.warning.map_or(Ok(receipt.response), Err))
                 }
                 Err(failure) => (Some(failure.summary), Err(failure.error)),

@@ -7,7 +7,7 @@ use clock::LogLimiter;
 use futures::future::BoxFuture;
 use proto::api::ApiError;
 use proto::notify::Notice;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::message::{Entry, Message};
@@ -65,13 +65,17 @@ impl Sender {
         Self { options, name, target, outbox, status, warnings: LogLimiter::new(LOG_INTERVAL) }
     }
 
-    /// Delivers notices whenever `pending` is above zero, until its sender is dropped.
+    /// Delivers notices whenever `pending` is above zero, until its sender is dropped. `reached` ends the delays after failures.
     ///
     /// # Cancel safety
     /// Cancel safe. A message that was sent but not acknowledged is sent again.
-    pub(crate) async fn run(mut self, mut pending: watch::Receiver<u64>) {
+    pub(crate) async fn run(mut self, mut pending: watch::Receiver<u64>, reached: Arc<Notify>) {
         while pending.wait_for(|count| *count > 0).await.is_ok() {
-            sleep(self.outbox.not_before().since(self.options.clock.now())).await;
+            let delay = self.outbox.not_before().since(self.options.clock.now());
+            if timeout(delay, reached.notified()).await.is_ok() {
+                self.outbox.resume();
+                continue;
+            }
             let read = timeout(STORE_TIMEOUT, self.options.notices.read(self.name.clone())).await;
             let Ok(Ok(notices)) = read else {
                 sleep(IDLE_INTERVAL).await;

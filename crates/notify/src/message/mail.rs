@@ -13,14 +13,8 @@ impl Message<'_> {
     pub(crate) fn mail(&self, mail: &Mail) -> Result<Vec<u8>, lettre::error::Error> {
         // A mail reader would decode `=?…?=`, which can contain any character.
         let subject = self.title().replace("=?", "= ?");
-        let first = self.entries.first().map_or(0, |entry| entry.id);
-        let id = format!(
-            "<{}.{first}.{}.{}@{}>",
-            self.now_ms,
-            self.target,
-            self.cluster,
-            mail.from.email.domain()
-        );
+        let id =
+            format!("<{}.{}.{}@{}>", self.fingerprint(), self.target, self.cluster, mail.from.email.domain());
         // RFC 3834: suppresses out-of-office replies.
         let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
         let builder = lettre::Message::builder()
@@ -35,5 +29,15 @@ impl Message<'_> {
             .body(self.plain());
         let builder = mail.to.iter().fold(builder, |builder, to| builder.to(to.clone()));
         Ok(builder.singlepart(body)?.formatted())
+    }
+
+    /// Identifies the events of the message. A repetition has the same value, so that mail readers can discard it. A message with
+    /// any other event has a different one, so that they do not.
+    fn fingerprint(&self) -> String {
+        let mut checksum = crc32fast::Hasher::new();
+        for entry in &self.entries {
+            checksum.update(format!("{} {} {}\n", entry.id, entry.count, entry.key).as_bytes());
+        }
+        format!("{}.{:08x}", self.entries.first().map_or(0, |entry| entry.id), checksum.finalize())
     }
 }

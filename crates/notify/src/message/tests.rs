@@ -122,3 +122,18 @@ fn every_cut_of_output_is_marked() {
         }
     }
 }
+
+#[test]
+fn a_mail_keeps_its_id_exactly_while_its_events_are_the_same() {
+    let id = |message: &Message<'_>| {
+        let mail = mail(message);
+        mail.split_once("Message-ID:").unwrap().1.split_once('>').unwrap().0.to_owned()
+    };
+    let notices = [notice(1, Event::Failed), notice(2, Event::Failed)];
+    let first = id(&message(&notices[..1]));
+    assert_eq!(id(&Message { now_ms: 60_000, ..message(&notices[..1]) }), first);
+    assert_ne!(id(&message(&notices)), first);
+    assert_ne!(id(&message(&[Notice { count: 2, ..notices[0].clone() }])), first);
+    let test = |now_ms| Message { entries: vec![Entry::test("ops", None, now_ms)], ..message(&[]) };
+    assert_ne!(id(&test(1)), id(&test(2)));
+}

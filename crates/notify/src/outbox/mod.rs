@@ -252,6 +252,16 @@ impl Outbox {
         }
     }
 
+    /// Makes all waiting notices due, because the receiver is known to work again. The interval after a delivery still applies.
+    pub(crate) fn resume(&mut self) {
+        if std::mem::take(&mut self.failures) > 0 {
+            self.not_before = Instant::default();
+        }
+        self.limit = None;
+        self.rejected.clear();
+        self.deferred.1 = Instant::default();
+    }
+
     /// Postpones the next action after a failure.
     pub(crate) fn back_off(&mut self, cause: Cause, now: Instant) {
         let requested = match cause {

@@ -158,3 +158,23 @@ fn the_order_of_events_does_not_depend_on_their_times() {
     let notices = vec![earlier(Event::Succeeded), later(Event::Failed)];
     assert_eq!(ping.next(notices.clone(), at(0), WallMs(0)), Next::Skip(notices));
 }
+
+#[test]
+fn resuming_ends_every_delay_except_the_interval() {
+    let mut outbox = Outbox::new(&target(HOOK));
+    let notices = [notice(1, Event::Failed), Notice { deferred: vec![7], ..notice(2, Event::Failed) }];
+    for notice in notices.chunks(1) {
+        let batch = next_batch(&mut outbox, notice);
+        outbox.failed(&batch, Cause::Rejected, at(0));
+    }
+    outbox.back_off(Cause::Unavailable(Some(Duration::from_secs(3600))), at(0));
+    assert_eq!(outbox.next(notices.to_vec(), at(0), WallMs(0)), Next::Idle);
+
+    outbox.resume();
+    assert_eq!(outbox.not_before(), at(0));
+    assert_eq!(ids(&next_batch(&mut outbox, &notices).notices), [2]);
+    let batch = next_batch(&mut outbox, &notices[..1]);
+    outbox.delivered(&batch, at(0));
+    outbox.resume();
+    assert_eq!(outbox.not_before(), at(10));
+}

@@ -23,7 +23,7 @@ async fn read_until(stream: &mut BufReader<TcpStream>, end: &str) -> Option<Stri
     Some(text)
 }
 
-/// Responds to the first request with 500, and accepts the others.
+/// Responds to the first request with 500, and accepts the others. At the path `/busy`, it requests a retry after an hour.
 async fn http(mut stream: BufReader<TcpStream>, inbox: Inbox) -> Option<()> {
     let head = read_until(&mut stream, "\r\n\r\n").await?;
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?.parse().ok()?;
@@ -34,7 +34,12 @@ async fn http(mut stream: BufReader<TcpStream>, inbox: Inbox) -> Option<()> {
         inbox.push(String::from_utf8(body).unwrap());
         if inbox.len() == 1 { 500 } else { 204 }
     };
-    stream.write_all(format!("HTTP/1.1 {status} -\r\ncontent-length: 0\r\n\r\n").as_bytes()).await.ok()
+    let status = if status == 500 && head.starts_with("POST /busy ") {
+        "503 -\r\nretry-after: 3600".to_owned()
+    } else {
+        format!("{status} -")
+    };
+    stream.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n").as_bytes()).await.ok()
 }
 
 /// Stores each mail after its accepted recipients. Defers `grey@` until the first mail, rejects `gone@`, and disconnects at `typo@`.
@@ -104,6 +109,21 @@ async fn secrets_are_masked_although_they_are_cut_or_replaced() {
         post.contains(r"*** and *********\n") && !post.contains("marlin") && !post.contains("swordfish"),
         "{post}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_successful_test_sends_the_waiting_events() {
+    let mut servers = JoinSet::new();
+    let (webhook, posts) = serve(&mut servers, http).await;
+    let cluster = Cluster::start(1).await;
+    let config = format!(
+        "[job.check]\nstep.only.command = ['false']\n[notify.hook]\nwebhook = 'http://{webhook}/busy'"
+    );
+    super::runs::apply(&cluster, &config).await;
+    super::runs::succeeds(&cluster, &["job", "run", "check"]).await;
+    let rejected = message(&posts, 0).await;
+    super::runs::succeeds(&cluster, &["notify", "test", "hook"]).await;
+    assert_eq!(message(&posts, 2).await, rejected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
