@@ -256,8 +256,53 @@ tests:
     - exp_labels: {job: taskd, kind: exec, severity: warning}
       exp_annotations:
         summary: More than 20% of exec tasks in cluster taskd are failing
-        description: These tasks have no retries left. List them with taskd task list --state failed,dead.
+        description: These tasks have no retries left. List them with taskd task list --state failed,dead,lost.
         runbook: docs/guides/monitoring.md#taskdtasksfail
+
+# A fifth of the charges time out, and a twentieth of the mails. A quarter of the exports are lost.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_tasks_ended_total{job="taskd",instance="n1",kind="charge",state="succeeded"}', values: '0+4x30'}
+  - {series: 'taskd_tasks_ended_total{job="taskd",instance="n1",kind="charge",state="timed_out"}', values: '0+1x30'}
+  - {series: 'taskd_tasks_ended_total{job="taskd",instance="n1",kind="mail",state="succeeded"}', values: '0+19x30'}
+  - {series: 'taskd_tasks_ended_total{job="taskd",instance="n1",kind="mail",state="timed_out"}', values: '0+1x30'}
+  - {series: 'taskd_tasks_ended_total{job="taskd",instance="n1",kind="export",state="succeeded"}', values: '0+3x30'}
+  - {series: 'taskd_tasks_ended_total{job="taskd",instance="n1",kind="export",state="lost"}', values: '0+1x30'}
+  alert_rule_test:
+  - {eval_time: 10m, alertname: TaskdTasksTimeOut, exp_alerts: []}
+  - eval_time: 20m
+    alertname: TaskdTasksTimeOut
+    exp_alerts:
+    - exp_labels: {job: taskd, kind: charge, severity: warning}
+      exp_annotations:
+        summary: More than 10% of charge tasks in cluster taskd are timing out
+        description: They run or wait for too long. List them with taskd task list --state timed_out.
+        runbook: docs/guides/monitoring.md#taskdtaskstimeout
+  - eval_time: 20m
+    alertname: TaskdTasksFail
+    exp_alerts:
+    - exp_labels: {job: taskd, kind: export, severity: warning}
+      exp_annotations:
+        summary: More than 20% of export tasks in cluster taskd are failing
+        description: These tasks have no retries left. List them with taskd task list --state failed,dead,lost.
+        runbook: docs/guides/monitoring.md#taskdtasksfail
+
+# Workflows are suspended for 3 minutes during a deployment, and later for 15 minutes across a leader change.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_workflows_suspended{job="taskd",instance="n1"}', values: '0 1 1 1 0 2x4 stale'}
+  - {series: 'taskd_workflows_suspended{job="taskd",instance="n2"}', values: '_x10 2x9 0x2'}
+  alert_rule_test:
+  - {eval_time: 14m, alertname: TaskdWorkflowsSuspended, exp_alerts: []}
+  - eval_time: 16m
+    alertname: TaskdWorkflowsSuspended
+    exp_alerts:
+    - exp_labels: {job: taskd, severity: warning}
+      exp_annotations:
+        summary: Cluster taskd has suspended workflows (2)
+        description: They do not advance until their code is corrected. taskd cluster status shows their kinds and errors.
+        runbook: docs/guides/monitoring.md#taskdworkflowssuspended
+  - {eval_time: 21m, alertname: TaskdWorkflowsSuspended, exp_alerts: []}
 
 # The nightly schedule fails twice, and another schedule fails once.
 - interval: 12h

@@ -158,14 +158,34 @@ groups:
 
   - alert: TaskdTasksFail
     expr: >-
-      sum by (job, kind) (rate(taskd_tasks_ended_total{state=~"failed|dead"}[15m]))
+      sum by (job, kind) (rate(taskd_tasks_ended_total{state=~"failed|dead|lost"}[15m]))
       > 0.2 * sum by (job, kind) (rate(taskd_tasks_ended_total[15m]))
     for: 15m
     labels: {severity: warning}
     annotations:
       summary: More than 20% of {{ $labels.kind }} tasks in cluster {{ $labels.job }} are failing
-      description: These tasks have no retries left. List them with taskd task list --state failed,dead.
+      description: These tasks have no retries left. List them with taskd task list --state failed,dead,lost.
       runbook: docs/guides/monitoring.md#taskdtasksfail
+
+  - alert: TaskdTasksTimeOut
+    expr: >-
+      sum by (job, kind) (rate(taskd_tasks_ended_total{state="timed_out"}[15m]))
+      > 0.1 * sum by (job, kind) (rate(taskd_tasks_ended_total[15m]))
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: More than 10% of {{ $labels.kind }} tasks in cluster {{ $labels.job }} are timing out
+      description: They run or wait for too long. List them with taskd task list --state timed_out.
+      runbook: docs/guides/monitoring.md#taskdtaskstimeout
+
+  - alert: TaskdWorkflowsSuspended
+    expr: max by (job) (taskd_workflows_suspended) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: Cluster {{ $labels.job }} has suspended workflows ({{ $value }})
+      description: They do not advance until their code is corrected. taskd cluster status shows their kinds and errors.
+      runbook: docs/guides/monitoring.md#taskdworkflowssuspended
 
   - alert: TaskdScheduleFails
     expr: max by (job, schedule) (taskd_schedule_ticks_since_success) > 1

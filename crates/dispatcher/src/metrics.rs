@@ -19,6 +19,10 @@ pub(crate) const SCHEDULES_MAX: usize = 500;
 /// Bounds of the buckets for the time until a task is started, in seconds: from 5 ms to an hour.
 const START: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3_600.0];
 
+/// Bounds of the buckets for a worker's attempt, in seconds: from 10 ms to an hour.
+const WORKER_ATTEMPT: &[f64] =
+    &[0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0, 60.0, 300.0, 900.0, 3_600.0];
+
 /// Bounds of the buckets for a commit, in seconds.
 const COMMIT: &[f64] = &[0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
 
@@ -68,6 +72,7 @@ pub struct Metrics {
     rejected: ByValue<Rejection>,
     ended: ByName<ByValue<Final>>,
     attempts_failed: ByName<Counter>,
+    worker_attempts: ByName<Durations>,
     start_delay: Durations,
     pub(crate) log_commit: Durations,
     ticks: ByName<ByValue<TickOutcome>>,
@@ -88,6 +93,7 @@ impl Metrics {
             rejected: ByValue::default(),
             attempts_failed: ByName::new("kind", kinds.clone(), KINDS_MAX, Counter::default),
             ended: ByName::new("kind", kinds, KINDS_MAX, ByValue::default),
+            worker_attempts: ByName::new("kind", [], KINDS_MAX, || Durations::new(WORKER_ATTEMPT)),
             start_delay: Durations::new(START),
             log_commit: Durations::new(COMMIT),
             ticks: ByName::new("schedule", [], SCHEDULES_MAX, ByValue::default),
@@ -101,6 +107,8 @@ impl Metrics {
         registry.register("tasks_ended", "Number of tasks finished", self.ended.clone());
         let help = "Number of attempts that failed or were lost, including those that are retried";
         registry.register("attempts_failed", help, self.attempts_failed.clone());
+        let help = "Duration of the attempts that workers have finished, from their assignment";
+        registry.register("worker_attempt_seconds", help, self.worker_attempts.clone());
         let help = "Time that tasks spent waiting for a slot before their first attempt started";
         registry.register("start_delay_seconds", help, self.start_delay.clone());
         registry.register(
@@ -127,6 +135,10 @@ impl Metrics {
         }
         for (kind, attempts) in tally.failed_attempts {
             self.attempts_failed.of(&kind).inc_by(attempts);
+        }
+        for (kind, durations) in tally.worker_attempts {
+            let histogram = self.worker_attempts.of(&kind);
+            durations.into_iter().for_each(|took| histogram.observe(took));
         }
         for (schedule, TickTally { succeeded, failed, overlapped, missed }) in tally.ticks {
             let ticks = self.ticks.of(schedule.as_str());

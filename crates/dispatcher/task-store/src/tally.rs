@@ -1,9 +1,10 @@
 //! Counts of accepted tasks, finished tasks and schedule ticks, from which the caller derives its metrics.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use proto::schedule::{ScheduleName, TickCounts};
-use proto::task::TaskState;
+use proto::task::{AttemptEnd, TaskState};
 
 use crate::record::{Schedule, Task};
 
@@ -16,6 +17,8 @@ pub struct Tally {
     pub ended: BTreeMap<String, BTreeMap<TaskState, u64>>,
     /// Number of failed or lost attempts that count against the retries of their tasks, by kind.
     pub failed_attempts: BTreeMap<String, u64>,
+    /// Durations of the attempts that workers have finished, by kind.
+    pub worker_attempts: BTreeMap<String, Vec<Duration>>,
     /// Results of ticks, for each schedule that had any.
     pub ticks: BTreeMap<ScheduleName, TickTally>,
 }
@@ -39,6 +42,7 @@ impl Tally {
         self.accepted == 0
             && self.ended.is_empty()
             && self.failed_attempts.is_empty()
+            && self.worker_attempts.is_empty()
             && self.ticks.is_empty()
     }
 
@@ -67,6 +71,19 @@ impl Tally {
             } else {
                 ticks.failed += 1;
             }
+        }
+    }
+
+    /// Records the duration of a worker task's attempt if it has finished. That of a lost or declined attempt is unknown.
+    pub(crate) fn time_attempt(&mut self, task: &Task, number: u32) {
+        let Some(attempt) = task.attempt(number).filter(|_| !task.is_decision()) else { return };
+        let has_run = !matches!(attempt.end, Some(AttemptEnd::Lost { .. } | AttemptEnd::Refused { .. }));
+        let Some(ended_ms) = attempt.ended_ms.filter(|_| has_run) else { return };
+        let took = Duration::from_millis(ended_ms.saturating_sub(attempt.assigned_ms));
+        if let Some(durations) = self.worker_attempts.get_mut(&task.spec.kind) {
+            durations.push(took);
+        } else {
+            self.worker_attempts.insert(task.spec.kind.clone(), vec![took]);
         }
     }
 
@@ -120,6 +137,7 @@ mod tests {
         let expected = Tally {
             accepted: 4,
             failed_attempts: BTreeMap::new(),
+            worker_attempts: BTreeMap::new(),
             ended: [("noop".to_owned(), [(Succeeded, 1), (Failed, 2), (Cancelled, 1)].into())].into(),
             ticks: [(name, TickTally { succeeded: 1, failed: 1, overlapped: 1, missed: 2 })].into(),
         };

@@ -22,6 +22,8 @@ use crate::lab::PEOPLE;
 /// The API's address on the operator's host.
 const ADDRESS: &str = "127.0.0.1:9090";
 const RULES: &str = "etc/prometheus/taskd.rules.yml";
+/// The alert that the workload causes on purpose, with its suspended workflow.
+const SUSPENDED_ALERT: &str = "TaskdWorkflowsSuspended";
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A server that scrapes all machines. Dropping it kills it.
@@ -110,7 +112,9 @@ impl Prometheus {
             let evaluated = humantime::parse_rfc3339(rule["lastEvaluation"].as_str().unwrap_or_default())?;
             ensure!(evaluated >= scraped && rule["health"] == "ok", "{} is not evaluated", rule["name"]);
             let mut alerts = rule["alerts"].as_array().into_iter().flatten();
-            if let Some(alert) = alerts.find(|alert| !is_about_failed_runs(alert)) {
+            if let Some(alert) = alerts
+                .find(|alert| !is_about_failed_runs(alert) && alert["labels"]["alertname"] != SUSPENDED_ALERT)
+            {
                 let summary = &alert["annotations"]["summary"];
                 bail!("the alert {} is {}: {summary}", rule["name"], alert["state"]);
             }
@@ -122,7 +126,11 @@ impl Prometheus {
     pub(super) fn take_fired(&mut self) -> Result<BTreeSet<String>> {
         let ms = std::mem::replace(&mut self.checked, SystemTime::now()).elapsed()?.as_millis().max(1);
         let expression = format!("max_over_time(ALERTS{{alertstate=\"firing\"}}[{ms}ms])");
-        Ok(self.query(&expression, "alertname")?.into_keys().collect())
+        Ok(self
+            .query(&expression, "alertname")?
+            .into_keys()
+            .filter(|alert| alert != SUSPENDED_ALERT)
+            .collect())
     }
 }
 

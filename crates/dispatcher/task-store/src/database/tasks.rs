@@ -84,8 +84,13 @@ impl Database {
         let (state, finished) = (task.state(), task.finished_ms);
         let (age, unsuccessful) = (Ages::key(task), task.unsuccessful_attempts());
         let was_acknowledged = task.acknowledged.is_some();
+        let on_worker = task.attempts.last().filter(|last| last.end.is_none() && task.is_for_worker());
+        let on_worker = on_worker.map(|attempt| attempt.number);
         let used = self.usage.before(task);
         let result = change(task);
+        if let Some(number) = on_worker {
+            self.tally.time_attempt(task, number);
+        }
         self.usage.reweigh(task, used);
         task.revision += 1;
         if (task.state(), task.finished_ms) != (state, finished) {

@@ -64,3 +64,20 @@ fn a_problem_is_reported_once_and_until_its_workers_leave() {
         assert!(problems.iter().all(|it| it.problem.ends_with("cron") && !it.problem.contains('\x1b')));
     }
 }
+
+#[test]
+fn each_attempt_that_a_worker_has_run_is_timed_once() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
+    let spec = task(&[]);
+    let kind = spec.kind.clone();
+    leader.submit(spec);
+    for (outcome, ms) in [(WorkerOutcome::Declined, 100), (WorkerOutcome::Succeeded, 250)] {
+        leader.pass(600);
+        let attempt = leader.starts(&mut worker)[0];
+        leader.pass(ms);
+        worker.end(attempt, outcome).retry_after_ms = Some(500);
+        leader.sync(&mut worker);
+    }
+    let timed = leader.core.engine.take_tally().0.worker_attempts;
+    assert_eq!(timed, [(kind, vec![std::time::Duration::from_millis(250)])].into());
+}
