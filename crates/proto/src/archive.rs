@@ -133,6 +133,10 @@ pub struct TrendQuery {
     pub since_ms: Option<u64>,
     /// The end of the period, in Unix milliseconds. It is rounded up to the hour, and defaults to the present.
     pub until_ms: Option<u64>,
+    /// The shortest time that a point should cover, in milliseconds. With less than an hour, the period is rounded only to whole
+    /// minutes. If it is set, the period defaults to 60 steps. Releases before 0.5.0 ignore it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step_ms: Option<u64>,
 }
 
 /// The success rates and durations of archived tasks.
@@ -144,8 +148,14 @@ pub struct Trends {
     pub since_ms: u64,
     /// The end of the period, in Unix milliseconds.
     pub until_ms: u64,
-    /// The time that each point covers, in milliseconds. It is a whole number of hours.
+    /// The time that each point covers, in milliseconds. It is a whole number of hours, unless the query has a shorter step.
     pub step_ms: u64,
+    /// The earliest start of a period whose points can cover less than an hour, in Unix milliseconds. Releases before 0.5.0 omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub minutes_since_ms: Option<u64>,
+    /// The figures of all kinds together. Omitted if the query has a name or another grouping, and if no task has finished.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub all: Option<Box<AllKinds>>,
     /// The series, sorted by grouping and name. At most 500 are returned.
     pub series: Vec<Series>,
     /// The series of the functions within kinds, such as Django tasks. Each is named `KIND/FUNCTION`, and can be requested as a kind.
@@ -153,6 +163,26 @@ pub struct Trends {
     pub functions: Vec<Series>,
     /// The reasons why the figures are incomplete, if any, each as a phrase.
     pub notes: Vec<String>,
+}
+
+/// Adds a note to the response of a leader that lacks the features of release 0.5.0.
+pub fn note_earlier_release(trends: &mut Trends) {
+    if trends.minutes_since_ms.is_none() {
+        let note =
+            "queue waits, the sum of all kinds and periods below an hour require a leader with release 0.5.0";
+        trends.notes.push(note.to_owned());
+    }
+}
+
+/// The sum of the series of all kinds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct AllKinds {
+    /// The figures of the whole period.
+    pub total: Figures,
+    /// The figures of up to 200 steps, oldest first. Steps without tasks are omitted.
+    pub points: Vec<Figures>,
 }
 
 /// The figures of one job, schedule or kind.
@@ -191,4 +221,9 @@ pub struct Figures {
     pub cpu_mean_ms: Option<u64>,
     /// The highest peak memory of any command, in bytes.
     pub peak_memory_bytes: Option<u64>,
+    /// The median time for which the tasks were queued before their last attempt or their queue timeout, in milliseconds, to within
+    /// 2%. It excludes delays, backoffs and the wait for dependencies.
+    pub wait_p50_ms: Option<u64>,
+    /// The 95th percentile of the same times.
+    pub wait_p95_ms: Option<u64>,
 }

@@ -14,7 +14,7 @@ use super::error::{Error, is_damage};
 use crate::store;
 
 /// The version of the tables, terms and tallies. An index with another version is discarded.
-const SCHEMA_VERSION: i64 = 3;
+const SCHEMA_VERSION: i64 = 4;
 
 /// The number of reads that can run at the same time.
 pub(super) const READERS: usize = 2;

@@ -11,9 +11,9 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `rows`, `terms`, `tally` | The data that is derived from records; no I/O |
-//! | `database`, `update` | The SQLite file, and changes to its tables |
-//! | `search`, `catalog`, `rollups` | Queries for blocks, files and trends |
+//! | `rows`, `terms`, `tally`, `histogram` | The data that is derived from records; no I/O |
+//! | `database`, `update`, `rollups` | The SQLite file, and changes to its tables |
+//! | `search`, `catalog`, `series` | Queries for blocks, files and trends |
 //! | `blocks`, `revisions` | Reading records from the storage; tasks with several records |
 //! | `state`, `follow`, `load`, `unreadable`, `background` | Synchronization with the storage |
 
@@ -23,11 +23,13 @@ mod catalog;
 mod database;
 mod error;
 mod follow;
+mod histogram;
 mod load;
 mod revisions;
 mod rollups;
 mod rows;
 mod search;
+mod series;
 mod state;
 mod tally;
 mod terms;
@@ -49,11 +51,11 @@ pub(crate) use self::blocks::{Block, Record};
 use self::catalog::Summary;
 use self::database::Database;
 pub(crate) use self::error::Error;
-pub(crate) use self::rollups::Selection;
 pub(crate) use self::rows::{Rows, TIME_MS_MAX, Version};
 pub(crate) use self::search::{Author, Candidate, Search};
+pub(crate) use self::series::Selection;
 use self::state::State;
-pub(crate) use self::tally::{FUNCTION_PREFIX, HOUR_MS};
+pub(crate) use self::tally::{FUNCTION_PREFIX, HOUR, MINUTE_MS};
 pub(crate) use self::terms::Expression;
 use self::update::Contents;
 use crate::layout::FileName;
@@ -198,6 +200,10 @@ impl Index {
 
 impl Shared {
     fn write(&self, write: impl FnOnce(&Connection) -> rusqlite::Result<()>) -> Result<(), Error> {
+        let write = |db: &Connection| {
+            rollups::expire(db, self.options.clock.wall().0)?;
+            write(db)
+        };
         self.database.write(write, |db| {
             let summary = Summary::read(db)?;
             self.state.send_modify(|state| state.summary = summary);

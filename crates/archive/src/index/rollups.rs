@@ -1,117 +1,67 @@
-//! The hourly rollups from which trends are computed.
+//! Maintains the rollups from which trends are computed: one for each hour, and one for each recent minute.
 
-use std::collections::VecDeque;
-use std::ops::Range;
+use std::collections::BTreeMap;
 
-use proto::archive::{Grouping, SERIES_MAX, Series};
+use proto::archive::Grouping;
 use rusqlite::{Connection, Result, params};
 
 use super::database::{execute, int, parsed, select, uint};
-use super::tally::{HOUR_MS, Tallies, Tally};
-use super::{Error, Index};
+use super::tally::{FUNCTION_PREFIX, HOUR, MINUTE_MS, Tallies, Tally};
 
-/// The number of names that one query examines, including those without tasks in its period.
-const NAMES_MAX: usize = 20 * SERIES_MAX;
+/// The time for which the rollups of minutes are retained, in minutes. It spans a weekend, and bounds the rows of a name to 4,400.
+const MINUTES_RETAINED: u64 = 72 * HOUR;
 
-/// The series to compute.
-#[derive(Debug)]
-pub(crate) struct Selection {
-    /// The groupings, each with its period in hours since 1970.
-    pub(crate) periods: Vec<(Grouping, Range<u64>)>,
-    /// The only name. Its series have points.
-    pub(crate) name: Option<String>,
-    /// The hour at which the first point starts.
-    pub(crate) first_hour: u64,
-    /// The number of hours that a point covers.
-    pub(crate) step_hours: u64,
-}
-
-impl Index {
-    /// Returns the series that have tasks, sorted by grouping and name, and whether others may have been omitted.
-    pub(crate) async fn series(
-        &self,
-        selection: Selection,
-    ) -> std::result::Result<(Vec<Series>, bool), Error> {
-        self.read(move |db| all_series(db, &selection)).await
-    }
-}
+/// The name under which the sum of all kinds is stored among the kinds.
+pub(super) const ALL_KINDS: &str = "";
 
 /// Adds `change` to the rollups, and deletes those that become empty.
 pub(super) fn apply(db: &Connection, change: &Tallies) -> Result<()> {
-    for ((by, name, hour), change) in change.iter() {
-        let (by, hour) = (*by as u8, int(*hour));
-        let sql = "SELECT tally FROM rollups WHERE grouping = ?1 AND name = ?2 AND hour = ?3";
-        let stored = select(db, sql, params![by, name, hour], |row| parsed(row, 0, Tally::decode))?;
-        let mut tally = stored.into_iter().next().unwrap_or_default();
-        tally.add(change);
-        if tally.is_empty() {
-            let sql = "DELETE FROM rollups WHERE grouping = ?1 AND name = ?2 AND hour = ?3";
-            execute(db, sql, params![by, name, hour])?;
-        } else {
-            let sql = "INSERT OR REPLACE INTO rollups VALUES (?1, ?2, ?3, ?4)";
-            execute(db, sql, params![by, name, hour, tally.encode()])?;
+    let horizon = horizon(db)?;
+    let mut rows: BTreeMap<_, Tally> = BTreeMap::new();
+    for ((by, name, minute), tally) in change.iter() {
+        let sum = (*by == Grouping::Kind && !name.starts_with(FUNCTION_PREFIX)).then_some(ALL_KINDS);
+        for name in sum.into_iter().chain([name.as_str()]) {
+            rows.entry((HOUR, *by, name, minute - minute % HOUR)).or_default().add(tally);
+            if *minute >= horizon {
+                rows.entry((1, *by, name, *minute)).or_default().add(tally);
+            }
         }
+    }
+    for ((width, by, name, start), change) in rows {
+        let key = (int(width), by as u8, name, int(start));
+        add(db, key, &change)?;
     }
     Ok(())
 }
 
-fn all_series(db: &Connection, selection: &Selection) -> Result<(Vec<Series>, bool)> {
-    let mut found = Vec::new();
-    if let Some(name) = &selection.name {
-        for (by, hours) in &selection.periods {
-            found.extend(series(db, *by, name, hours, selection)?);
-        }
-        return Ok((found, false));
+fn add(db: &Connection, (width, by, name, start): (i64, u8, &str, i64), change: &Tally) -> Result<()> {
+    let sql = "SELECT tally FROM rollups WHERE width = ?1 AND grouping = ?2 AND name = ?3 AND start = ?4";
+    let stored = select(db, sql, params![width, by, name, start], |row| parsed(row, 0, Tally::decode))?;
+    let mut tally = stored.into_iter().next().unwrap_or_default();
+    tally.add(change);
+    if tally.is_empty() {
+        let sql = "DELETE FROM rollups WHERE width = ?1 AND grouping = ?2 AND name = ?3 AND start = ?4";
+        execute(db, sql, params![width, by, name, start]).map(drop)
+    } else {
+        let sql = "INSERT OR REPLACE INTO rollups VALUES (?1, ?2, ?3, ?4, ?5)";
+        execute(db, sql, params![width, by, name, start, tally.encode()]).map(drop)
     }
-    // The groupings take turns, so that one with many names cannot displace the others.
-    let mut turns: VecDeque<_> = selection.periods.iter().map(|period| (period, String::new())).collect();
-    let (mut names, mut is_cut) = (0, false);
-    while let Some((period @ (by, hours), previous)) = turns.pop_front() {
-        let sql = "SELECT name FROM rollups WHERE grouping = ?1 AND name > ?2 ORDER BY name LIMIT 1";
-        let Some(name) = select(db, sql, params![*by as u8, previous], |row| row.get::<_, String>(0))?.pop()
-        else {
-            continue;
-        };
-        names += 1;
-        let series = series(db, *by, &name, hours, selection)?;
-        is_cut = names > NAMES_MAX || (series.is_some() && found.len() == SERIES_MAX);
-        if is_cut {
-            break;
-        }
-        found.extend(series);
-        turns.push_back((period, name));
-    }
-    found.sort_by(|one, other| (one.by, &one.name).cmp(&(other.by, &other.name)));
-    Ok((found, is_cut))
 }
 
-fn series(
-    db: &Connection,
-    by: Grouping,
-    name: &str,
-    hours: &Range<u64>,
-    selection: &Selection,
-) -> Result<Option<Series>> {
-    let mut statement = db.prepare_cached(
-        "SELECT hour, tally FROM rollups WHERE grouping = ?1 AND name = ?2 AND hour >= ?3 AND hour < ?4 ORDER BY hour",
-    )?;
-    let mut rows = statement.query(params![by as u8, name, int(hours.start), int(hours.end)])?;
-    let (mut total, mut points) = (Tally::default(), Vec::<(u64, Tally)>::new());
-    while let Some(row) = rows.next()? {
-        let (hour, tally) = (uint(row, 0)?, parsed(row, 1, Tally::decode)?);
-        total.add(&tally);
-        if selection.name.is_some() {
-            let start = hour - hour.saturating_sub(selection.first_hour) % selection.step_hours;
-            match points.last_mut().filter(|(at, _)| *at == start) {
-                Some((_, point)) => point.add(&tally),
-                None => points.push((start, tally)),
-            }
-        }
+/// Returns the minute from which on the rollups of minutes are complete.
+pub(super) fn horizon(db: &Connection) -> Result<u64> {
+    Ok(select(db, "SELECT minute FROM horizon", params![], |row| uint(row, 0))?.pop().unwrap_or(0))
+}
+
+/// Advances the horizon once per hour, and deletes the rollups of earlier minutes.
+pub(super) fn expire(db: &Connection, now_ms: u64) -> Result<()> {
+    let stored = horizon(db)?;
+    let hour = now_ms / MINUTE_MS / HOUR * HOUR;
+    // If the clock was far ahead, minutes become available again from the next hour on.
+    let horizon = stored.clamp(hour.saturating_sub(MINUTES_RETAINED), hour + HOUR);
+    if horizon != stored {
+        execute(db, "UPDATE horizon SET minute = ?1", params![int(horizon)])?;
+        execute(db, "DELETE FROM rollups WHERE width = 1 AND start < ?1", params![int(horizon)])?;
     }
-    Ok((!total.is_empty()).then(|| Series {
-        by,
-        name: name.to_owned(),
-        total: total.figures(hours.start * HOUR_MS),
-        points: points.iter().map(|(hour, tally)| tally.figures(hour * HOUR_MS)).collect(),
-    }))
+    Ok(())
 }

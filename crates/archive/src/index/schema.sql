@@ -79,13 +79,19 @@ CREATE INDEX replaced_by_task ON replaced (task);
 CREATE INDEX replaced_by_file ON replaced (file);
 CREATE INDEX replaced_by_winner ON replaced (winner);
 
+-- The tallies of each hour, and of each recent minute. Times are in minutes since 1970.
 CREATE TABLE rollups (
+    width INTEGER NOT NULL,
     grouping INTEGER NOT NULL,
     name TEXT NOT NULL,
-    hour INTEGER NOT NULL,
+    start INTEGER NOT NULL,
     tally TEXT NOT NULL,
-    PRIMARY KEY (grouping, name, hour)
+    PRIMARY KEY (width, grouping, name, start)
 ) WITHOUT ROWID;
+
+-- The time from which on the rollups of minutes are complete. There are no earlier ones.
+CREATE TABLE horizon (minute INTEGER NOT NULL);
+INSERT INTO horizon VALUES (0);
 
 CREATE TABLE gaps (
     file INTEGER NOT NULL REFERENCES files ON DELETE CASCADE,

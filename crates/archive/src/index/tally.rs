@@ -8,13 +8,14 @@ use proto::task::{TaskState, TaskView};
 use serde::{Deserialize, Serialize};
 
 use super::Version;
+use super::histogram::Histogram;
 use crate::format::Columns;
 
-/// The period that one rollup covers.
-pub(crate) const HOUR_MS: u64 = 3_600_000;
+/// The unit of time in tallies and rollups.
+pub(crate) const MINUTE_MS: u64 = 60_000;
 
-/// The ratio between the bounds of a histogram bucket. The error of 1% leaves room for rounding to whole milliseconds.
-const BUCKET_RATIO: f64 = 1.02;
+/// An hour, in minutes.
+pub(crate) const HOUR: u64 = 60;
 
 /// The tasks of one job, schedule or kind in one period. The counts are signed, because a tally can also be a difference.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,12 +32,14 @@ pub(super) struct Tally {
     commands: i64,
     #[serde(rename = "t")]
     cpu_ms: i64,
-    /// A maximum cannot be subtracted, so it remains until the rollup of its hour is empty.
+    /// A maximum cannot be subtracted, so it remains until the rollup of its period is empty.
     #[serde(rename = "m")]
     peak_memory_bytes: u64,
-    /// The number of successful tasks in each bucket.
+    /// The durations of the successful tasks.
     #[serde(rename = "d")]
-    durations: BTreeMap<u16, i64>,
+    durations: Histogram,
+    #[serde(rename = "w")]
+    waits: Histogram,
 }
 
 impl Tally {
@@ -56,10 +59,12 @@ impl Tally {
             succeeded: count(self.succeeded),
             failed: count(self.failed),
             cancelled: count(self.cancelled),
-            p50_ms: self.percentile(50),
-            p95_ms: self.percentile(95),
+            p50_ms: self.durations.percentile(50),
+            p95_ms: self.durations.percentile(95),
             cpu_mean_ms: count(self.cpu_ms).checked_div(count(self.commands)),
             peak_memory_bytes: (self.commands > 0).then_some(self.peak_memory_bytes),
+            wait_p50_ms: self.waits.percentile(50),
+            wait_p95_ms: self.waits.percentile(95),
         }
     }
 
@@ -77,11 +82,14 @@ impl Tally {
             TaskState::Succeeded => {
                 self.succeeded += 1;
                 if let Some(ms) = Columns::of(task).duration_ms {
-                    *self.durations.entry(bucket(ms)).or_default() += 1;
+                    self.durations.count(ms);
                 }
             }
             TaskState::Cancelled => self.cancelled += 1,
             _ => self.failed += 1,
+        }
+        if let Some(ms) = queue_wait_ms(task) {
+            self.waits.count(ms);
         }
         if let Some(usage) = task.attempts.last().and_then(|attempt| attempt.usage.as_deref()) {
             self.commands += 1;
@@ -97,37 +105,22 @@ impl Tally {
         combine(&mut self.cancelled, other.cancelled);
         combine(&mut self.commands, other.commands);
         combine(&mut self.cpu_ms, other.cpu_ms);
-        for (bucket, count) in &other.durations {
-            let sum = self.durations.entry(*bucket).or_default();
-            combine(sum, *count);
-            if *sum == 0 {
-                self.durations.remove(bucket);
-            }
-        }
-    }
-
-    /// Returns a percentile by the nearest-rank method.
-    fn percentile(&self, percent: i64) -> Option<u64> {
-        let total: i64 = self.durations.values().sum();
-        let mut seen = 0;
-        let (bucket, _) = self.durations.iter().find(|(_, count)| {
-            seen += **count;
-            seen * 100 >= total * percent
-        })?;
-        Some(middle_ms(*bucket))
+        self.durations.combine(&other.durations, sign);
+        self.waits.combine(&other.waits, sign);
     }
 }
 
 /// The prefix under which functions are stored among the kinds. It sorts last, so that many functions cannot displace a kind.
 pub(crate) const FUNCTION_PREFIX: char = '~';
 
-/// The tallies of a group of records, by grouping, name and hour.
+/// The tallies of a group of records, by grouping, name and minute.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tallies(BTreeMap<(Grouping, String, u64), Tally>);
 
 impl Tallies {
     pub(super) fn count(&mut self, task: &TaskView) {
-        let (spec, hour) = (&task.spec, Version::of(task).finished_ms / HOUR_MS);
+        let spec = &task.spec;
+        let minute = Version::of(task).finished_ms / MINUTE_MS;
         let function = function_of(spec).map(|name| format!("{FUNCTION_PREFIX}{}/{name}", spec.kind));
         let is_gate = spec.rules().step.as_ref().is_some_and(|step| step.gate.is_some());
         let has_kind = spec.rules().workflow || !(job::is_run(spec) || is_gate);
@@ -142,7 +135,7 @@ impl Tallies {
         ];
         for (by, name) in names {
             if let Some(name) = name {
-                self.0.entry((by, name.to_owned(), hour)).or_default().count(task);
+                self.0.entry((by, name.to_owned(), minute)).or_default().count(task);
             }
         }
     }
@@ -182,22 +175,48 @@ fn function_of(spec: &proto::task::TaskSpec) -> Option<&str> {
     (name.contains('.') && name.split('.').all(is_identifier)).then_some(name)
 }
 
-fn bucket(ms: u64) -> u16 {
-    if ms == 0 { 0 } else { (ms as f64).log(BUCKET_RATIO).round() as u16 + 1 }
-}
-
-fn middle_ms(bucket: u16) -> u64 {
-    if bucket == 0 { 0 } else { BUCKET_RATIO.powi(i32::from(bucket) - 1).round() as u64 }
+/// Returns the time for which a task was queued before it last started, or before it timed out without having started.
+fn queue_wait_ms(task: &TaskView) -> Option<u64> {
+    let started_ms = task.attempts.last().map(|last| last.assigned_ms).or(task.run_started_ms);
+    let until_ms = started_ms.or(task.finished_ms.filter(|_| task.state == TaskState::TimedOut))?;
+    let latest =
+        task.steps.steps.iter().rfind(|step| step.at_ms <= until_ms && step.state != TaskState::Running);
+    let ready_ms = latest.map_or(task.submitted_ms, |step| step.until_ms.unwrap_or(step.at_ms));
+    Some(until_ms.saturating_sub(ready_ms))
 }
 
 #[cfg(test)]
 mod tests {
+    use proto::history::Step;
+    use proto::task::TaskState::{Blocked, Cancelled, Failed, Queued, Retrying, Scheduled, TimedOut};
+
     use super::*;
+    use crate::testing::finished;
 
     #[test]
-    fn buckets_are_accurate_to_two_percent() {
-        for ms in (0..5_000).chain((13..63).map(|bits| (1 << bits) + 12_345)) {
-            assert!(middle_ms(bucket(ms)).abs_diff(ms) <= ms / 50, "{ms}");
+    fn the_queue_wait_excludes_delays_dependencies_and_backoffs() {
+        let rows: [(&[_], u64); 5] = [
+            (&[], 900),
+            (&[(100, Scheduled, Some(700)), (700, Queued, None)], 300),
+            (&[(100, Scheduled, Some(90_000)), (400, Queued, None)], 600),
+            (&[(100, Blocked, None), (950, Queued, None)], 50),
+            (&[(200, Retrying, Some(800)), (1_005, Failed, None)], 200),
+        ];
+        for (steps, expected) in rows {
+            let mut task = finished(1, Failed, 1_009).task;
+            task.submitted_ms = 100;
+            task.steps.steps =
+                steps.iter().map(|&(at_ms, state, until_ms)| Step { at_ms, state, until_ms }).collect();
+            assert_eq!(queue_wait_ms(&task), Some(expected), "{steps:?}");
+        }
+    }
+
+    #[test]
+    fn a_task_that_never_started_has_a_wait_only_if_it_timed_out() {
+        for (state, expected) in [(TimedOut, Some(10)), (Cancelled, None)] {
+            let mut task = finished(1, state, 1_000).task;
+            task.attempts.clear();
+            assert_eq!(queue_wait_ms(&task), expected, "{state}");
         }
     }
 }

@@ -7,6 +7,7 @@ mod audit;
 mod find;
 mod list;
 mod output;
+mod period;
 mod runs;
 #[cfg(test)]
 mod tests;

@@ -22,7 +22,10 @@ pub trait ArchiveCalls {
 
 impl ArchiveCalls for Client {
     async fn trends(&self, query: TrendQuery) -> Result<Trends, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(trends(query))).await
+        let mut trends: Trends =
+            self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(trends(query))).await?;
+        proto::archive::note_earlier_release(&mut trends);
+        Ok(trends)
     }
 
     async fn adopt_archive(&self, cluster: ClusterId) -> Result<(), CallError> {

@@ -1,24 +1,24 @@
 //! `taskd trends`.
 
 use client::{ArchiveCalls as _, Client};
-use proto::archive::{Figures, Grouping, Series, Trends};
+use proto::archive::{Figures, Grouping, Series, TrendQuery, Trends};
 use text::date_in_seconds;
 
 use super::args::TrendsArgs;
 use super::failure::Failure;
 use super::list::check_period;
-use super::output::{self, Output, Tone, bytes, json, span, table};
+use super::output::{self, Output, Tone, bytes, json, span, span_cell, table};
 use crate::exit::Exit;
 
 /// The headings of the columns that [`row`] appends.
-const FIGURES: [&str; 7] = ["RUNS", "FAILED", "SUCCESS", "P50", "P95", "MEAN CPU", "PEAK MEMORY"];
+const FIGURES: [&str; 9] =
+    ["RUNS", "FAILED", "SUCCESS", "P50", "P95", "MEAN CPU", "PEAK MEMORY", "WAIT P50", "WAIT P95"];
 
 pub(super) async fn run(client: &Client, output: Output, args: &TrendsArgs) -> Result<Exit, Failure> {
     let query = args.query();
     check_period(query.since_ms, query.until_ms).map_err(|problem| Failure::new(Exit::Usage, problem))?;
-    let is_named = query.name.is_some();
-    let trends = client.trends(query).await?;
-    output.either(|| json(&trends), || describe(&trends, is_named))?;
+    let trends = client.trends(query.clone()).await?;
+    output.either(|| json(&trends), || describe(&trends, &query))?;
     if !output.is_json() {
         for note in &trends.notes {
             output::eprint_line(&format!("note: {}", output::clean(note)));
@@ -27,21 +27,26 @@ pub(super) async fn run(client: &Client, output: Output, args: &TrendsArgs) -> R
     Ok(Exit::Ok)
 }
 
-fn describe(trends: &Trends, is_named: bool) -> String {
+fn describe(trends: &Trends, query: &TrendQuery) -> String {
     let period = format!("from {} to {}", date_in_seconds(trends.since_ms), date_in_seconds(trends.until_ms));
-    match trends.series.as_slice() {
-        [] => format!("no matching task finished {period}"),
-        [series] if is_named => {
-            let (by, name, step) = (grouping(series), output::clean(&series.name), span(trends.step_ms));
-            let points = series.points.iter().map(|point| row(vec![date_in_seconds(point.at_ms)], point));
-            let rows: Vec<_> = points.chain([row(vec!["total".to_owned()], &series.total)]).collect();
-            let table = table(&[&["PERIOD"][..], &FIGURES].concat(), &rows);
-            format!("{by} {name} {period}, in periods of {step}\n\n{table}")
+    let over_time = |subject: &str, total: &Figures, points: &[Figures]| {
+        let points = points.iter().map(|point| row(vec![date_in_seconds(point.at_ms)], point));
+        let rows: Vec<_> = points.chain([row(vec!["total".to_owned()], total)]).collect();
+        let table = table(&[&["PERIOD"][..], &FIGURES].concat(), &rows);
+        format!("{subject} {period}, in periods of {}\n\n{table}", span(trends.step_ms))
+    };
+    match (trends.series.as_slice(), &trends.all) {
+        ([], _) => format!("no matching task finished {period}"),
+        ([series], _) if query.name.is_some() => {
+            let subject = format!("{} {}", grouping(series), output::clean(&series.name));
+            over_time(&subject, &series.total, &series.points)
         }
-        all => {
+        (_, Some(all)) if query.step_ms.is_some() => over_time("all kinds", &all.total, &all.points),
+        (series, all) => {
             let total =
                 |series: &Series| row(vec![grouping(series).into(), series.name.clone()], &series.total);
-            let rows: Vec<_> = all.iter().chain(&trends.functions).map(total).collect();
+            let sum = all.iter().map(|all| row(vec!["all".to_owned(), "kinds".to_owned()], &all.total));
+            let rows: Vec<_> = series.iter().chain(&trends.functions).map(total).chain(sum).collect();
             format!(
                 "tasks that finished {period}\n\n{}",
                 table(&[&["BY", "NAME"][..], &FIGURES].concat(), &rows)
@@ -67,10 +72,12 @@ fn row(mut cells: Vec<String>, figures: &Figures) -> (Tone, Vec<String>) {
         Some(completed.saturating_add(figures.cancelled).to_string()),
         Some(figures.failed.to_string()),
         permille.map(|permille| format!("{}.{}%", permille / 10, permille % 10)),
-        figures.p50_ms.map(span),
-        figures.p95_ms.map(span),
-        figures.cpu_mean_ms.map(span),
+        figures.p50_ms.map(span_cell),
+        figures.p95_ms.map(span_cell),
+        figures.cpu_mean_ms.map(span_cell),
         figures.peak_memory_bytes.map(bytes),
+        figures.wait_p50_ms.map(span_cell),
+        figures.wait_p95_ms.map(span_cell),
     ];
     cells.extend(values.map(|value| value.unwrap_or_else(|| "-".to_owned())));
     (if figures.failed > 0 { Tone::Bad } else { Tone::Plain }, cells)
@@ -81,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_selects_one_row_for_each_period() {
+    fn a_name_or_a_step_selects_one_row_for_each_period() {
         const HOUR_MS: u64 = 3_600_000;
         let total = Figures {
             succeeded: 9_999,
@@ -91,24 +98,31 @@ mod tests {
             p95_ms: Some(61_000),
             cpu_mean_ms: Some(20),
             peak_memory_bytes: Some(8 << 20),
+            wait_p50_ms: Some(3),
+            wait_p95_ms: Some(2_000),
             ..Figures::default()
         };
         let points = vec![Figures { at_ms: HOUR_MS, cancelled: 2, ..Figures::default() }];
+        let all = Some(Box::new(proto::archive::AllKinds { total, points: points.clone() }));
         let series = vec![Series { by: Grouping::Kind, name: "a\x1b[2J\nb".to_owned(), total, points }];
-        let trends = Trends { until_ms: 2 * HOUR_MS, step_ms: HOUR_MS, series, ..Trends::default() };
-        let text = |is_named| anstream::adapter::strip_str(&describe(&trends, is_named)).to_string();
+        let trends = Trends { until_ms: 2 * HOUR_MS, step_ms: HOUR_MS, all, series, ..Trends::default() };
+        let text = |query| anstream::adapter::strip_str(&describe(&trends, &query)).to_string();
         let overview = "\
 tasks that finished from 1970-01-01T00:00:00Z to 1970-01-01T02:00:00Z
 
-BY    NAME  RUNS   FAILED  SUCCESS  P50   P95    MEAN CPU  PEAK MEMORY
-kind  a b   10002  1       99.9%    1.5s  1m01s  20ms      8.0 MiB";
-        assert_eq!(text(false), overview);
+BY    NAME   RUNS   FAILED  SUCCESS  P50   P95    MEAN CPU  PEAK MEMORY  WAIT P50  WAIT P95
+kind  a b    10002  1       99.9%    1.5s  1m01s  20ms      8.0 MiB      3ms       2.0s
+all   kinds  10002  1       99.9%    1.5s  1m01s  20ms      8.0 MiB      3ms       2.0s";
+        assert_eq!(text(TrendQuery::default()), overview);
         let periods = "\
-kind a b from 1970-01-01T00:00:00Z to 1970-01-01T02:00:00Z, in periods of 1h00m
+from 1970-01-01T00:00:00Z to 1970-01-01T02:00:00Z, in periods of 1 h
 
-PERIOD                RUNS   FAILED  SUCCESS  P50   P95    MEAN CPU  PEAK MEMORY
-1970-01-01T01:00:00Z  2      0       -        -     -      -         -
-total                 10002  1       99.9%    1.5s  1m01s  20ms      8.0 MiB";
-        assert_eq!(text(true), periods);
+PERIOD                RUNS   FAILED  SUCCESS  P50   P95    MEAN CPU  PEAK MEMORY  WAIT P50  WAIT P95
+1970-01-01T01:00:00Z  2      0       -        -     -      -         -            -         -
+total                 10002  1       99.9%    1.5s  1m01s  20ms      8.0 MiB      3ms       2.0s";
+        let named = TrendQuery { name: Some("a".to_owned()), ..TrendQuery::default() };
+        assert_eq!(text(named), format!("kind a b {periods}"));
+        let stepped = TrendQuery { step_ms: Some(HOUR_MS), ..TrendQuery::default() };
+        assert_eq!(text(stepped), format!("all kinds {periods}"));
     }
 }

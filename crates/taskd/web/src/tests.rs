@@ -248,10 +248,10 @@ async fn requests_become_calls() {
             json!({ "List": { "filter": { "history": true, "job": "backup", "ended_until_ms": 9 } } }),
         ),
         (
-            "GET /v1/trends?by=kind&name=shop.charge&since_ms=3&until_ms=9",
+            "GET /v1/trends?by=kind&name=shop.charge&since_ms=3&until_ms=9&step_ms=5",
             "",
             200,
-            json!({ "Trends": { "query": { "by": "kind", "name": "shop.charge", "since_ms": 3, "until_ms": 9 } } }),
+            json!({ "Trends": { "query": { "by": "kind", "name": "shop.charge", "since_ms": 3, "until_ms": 9, "step_ms": 5 } } }),
         ),
         (
             "POST /v1/workers/0123456789abcdef0123456789abcdef/sync",

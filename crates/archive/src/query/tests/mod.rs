@@ -3,6 +3,7 @@
 mod records;
 mod recovery;
 mod streams;
+mod trends;
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,11 +30,14 @@ use crate::testing::{CLUSTER, finished};
 /// The time on the clock, at the start of a day.
 const NOW_MS: u64 = 20_000 * DAY_MS;
 
+const HOUR_MS: u64 = 3_600_000;
+
 /// A node's index, which follows a directory.
 struct Fixture {
     index: Index,
     queries: Queries,
     follower: JoinSet<()>,
+    clock: ManualClock,
     root: Arc<TempDir>,
 }
 
@@ -52,13 +56,13 @@ impl Fixture {
             url: "archive".to_owned(),
             store: Store::new(&Location::directory(&root.path().join("archive"))),
             flush_interval: Duration::from_secs(30),
-            clock: Arc::new(clock),
+            clock: Arc::new(clock.clone()),
         });
         index.set_scope(scope(vec![CLUSTER], None));
         let (mut follower, following) = (JoinSet::new(), index.clone());
         follower.spawn(async move { following.follow().await });
         index.confirm().await.unwrap();
-        Self { queries: Queries::new(index.clone()), index, follower, root }
+        Self { queries: Queries::new(index.clone()), index, follower, clock, root }
     }
 
     async fn stop(mut self) -> Arc<TempDir> {

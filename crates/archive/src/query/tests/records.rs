@@ -6,7 +6,6 @@ use proto::job::{RunQuery, RunView};
 use proto::task::TaskState::{Cancelled, Failed, Succeeded};
 
 use super::*;
-use crate::index::HOUR_MS;
 
 #[tokio::test(start_paused = true)]
 async fn a_block_whose_records_are_not_sorted_is_searched_completely() {

@@ -1,5 +1,7 @@
 //! Grammar of `taskd archive` and `taskd trends`.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use proto::ClusterId;
 use proto::archive::{Grouping, TrendQuery};
@@ -8,6 +10,7 @@ use proto::schedule::ScheduleName;
 
 use super::Common;
 use super::history::parse_when;
+use super::values::duration;
 
 #[derive(Debug, Args)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
@@ -69,23 +72,31 @@ pub(crate) struct AdoptArgs {
 #[command(after_help = "\
 Examples:
   taskd trends
+  taskd trends --step 1m
   taskd trends --job backup --since 30d
   taskd trends --kind shop.charge --since 2026-12-22 --until 2026-12-23
+  taskd trends --since 2026-12-22T14:00Z --until 2026-12-22T15:00Z --step 5m
 
-Without a name, the table has one row for each job, schedule and kind. With a
-name, it has one row for each period. The figures come from the archive.
+By default, the table has one row for each job, schedule and kind. With a name,
+it has one row for each period. With only --step, these rows cover all kinds
+together. The figures come from the archive, and a task counts in the period in
+which it finished. Steps below an hour are available for the last 3 days.
 
 SUCCESS excludes cancelled tasks. P50 and P95 are the median and the 95th
 percentile of the durations of successful tasks. CPU time and peak memory are
-recorded only for commands.
+recorded only for commands. WAIT is the time for which a task was queued before
+its last attempt, without delays, backoffs and the wait for dependencies.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"since_ms\", \"until_ms\", \"step_ms\", \"series\": [SERIES…], \"notes\": [TEXT…],
-   \"functions\": [SERIES…] (the functions within kinds, if any)}
+   \"functions\": [SERIES…] (the functions within kinds, if any),
+   \"all\": {\"total\", \"points\"} (all kinds together; only without a name),
+   \"minutes_since_ms\" (the earliest start for steps below an hour)}
   SERIES   {\"by\": \"job\"|\"schedule\"|\"kind\", \"name\", \"total\": FIGURES,
             \"points\": [FIGURES…] (only with a name; oldest first)}
   FIGURES  {\"at_ms\", \"succeeded\", \"failed\", \"cancelled\", \"p50_ms\", \"p95_ms\",
-            \"cpu_mean_ms\", \"peak_memory_bytes\"}; unknown values are null")]
+            \"cpu_mean_ms\", \"peak_memory_bytes\", \"wait_p50_ms\", \"wait_p95_ms\"};
+            unknown values are null")]
 pub(crate) struct TrendsArgs {
     #[command(flatten)]
     pub(crate) common: Common,
@@ -98,13 +109,16 @@ pub(crate) struct TrendsArgs {
     /// Show the tasks of this kind, or of KIND/FUNCTION, over time
     #[arg(long)]
     kind: Option<String>,
-    /// Start of the period, given as a date, a timestamp or an age such as 30d; rounded down to the hour [default: 7 days before
-    /// the end]
+    /// Start of the period, given as a date, a timestamp or an age such as 30d; rounded down to the hour, or with a shorter --step
+    /// to the minute [default: 7 days or 60 steps before the end]
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     since: Option<u64>,
-    /// End of the period, which is excluded; rounded up to the hour [default: now]
+    /// End of the period, which is excluded; rounded up in the same way [default: now]
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     until: Option<u64>,
+    /// Show one row for each period of this length, from 1m on; it is increased if there would be more than 200 rows [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    step: Option<Duration>,
 }
 
 impl TrendsArgs {
@@ -113,6 +127,12 @@ impl TrendsArgs {
         let schedule = self.schedule.as_ref().map(|schedule| (Grouping::Schedule, schedule.to_string()));
         let kind = self.kind.clone().map(|kind| (Grouping::Kind, kind));
         let (by, name) = job.or(schedule).or(kind).unzip();
-        TrendQuery { by, name, since_ms: self.since, until_ms: self.until }
+        TrendQuery {
+            by,
+            name,
+            since_ms: self.since,
+            until_ms: self.until,
+            step_ms: self.step.map(proto::millis),
+        }
     }
 }

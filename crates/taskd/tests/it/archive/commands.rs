@@ -81,6 +81,7 @@ async fn purged_tasks_and_runs_are_listed_read_and_counted() {
     let steps = succeeds(&cluster, &format!("task list --run {run} -o json")).await.json();
     assert_eq!(steps["tasks"].as_array().unwrap().len(), 1, "{steps:#}");
     assert_eq!(succeeds(&cluster, &format!("job logs {run} copy")).await.stdout, "copying\n");
+    assert_eq!(succeeds(&cluster, "job logs backup copy").await.stdout, "copying\n");
     let status = cluster.cli(&["job", "status", &run, "--wait"]).await;
     assert!(status.code == 7 && !status.stderr.contains("task retry"), "{status:?}");
 
@@ -89,6 +90,31 @@ async fn purged_tasks_and_runs_are_listed_read_and_counted() {
     assert_eq!((&total["succeeded"], &total["failed"]), (&json!(2), &json!(1)), "{trends:#}");
     assert!(succeeds(&cluster, "trends --job backup").await.stdout.contains(" 0.0% "));
     assert!(succeeds(&cluster, "cluster status").await.stdout.contains("\narchive "));
+}
+
+#[tokio::test]
+async fn a_new_node_reports_its_queue_wait_by_the_minute() {
+    let mut cluster = Cluster::embedded(|_| ());
+    cluster.nodes[0].spawn();
+    cluster.healthy(1).await;
+    succeeds(&cluster, "cluster pause").await;
+    let id = cluster.submit(&["--kind", "noop"]).await;
+    succeeds(&cluster, "cluster resume").await;
+    let task = cluster.reaches(&id, &["succeeded"]).await;
+    let waited_ms =
+        task["attempts"][0]["assigned_ms"].as_u64().unwrap() - task["submitted_ms"].as_u64().unwrap();
+
+    let trends = until("the task is counted", SOON, async || {
+        Some(succeeds(&cluster, "trends --step 1m -o json").await.json()).filter(|it| it["all"].is_object())
+    })
+    .await;
+    let point = &trends["all"]["points"][0];
+    let minute_ms = task["finished_ms"].as_u64().unwrap() / 60_000 * 60_000;
+    assert_eq!((&trends["step_ms"], &point["at_ms"]), (&json!(60_000), &json!(minute_ms)), "{trends:#}");
+    assert!(
+        point["wait_p95_ms"].as_u64().unwrap().abs_diff(waited_ms) <= waited_ms / 50,
+        "{waited_ms}: {trends:#}"
+    );
 }
 
 #[tokio::test]

@@ -27,9 +27,12 @@ struct Query {
     since_ms: Option<u64>,
     /// End of the period in Unix milliseconds, rounded up to the hour. Defaults to the present.
     until_ms: Option<u64>,
+    /// Shortest time that a point should cover, in milliseconds. With less than an hour, the period is rounded only to whole minutes.
+    /// If it is set, the period defaults to 60 steps. The response has the actual step.
+    step_ms: Option<u64>,
 }
 
-/// Returns the success rate, duration and resource usage of each job, schedule and kind.
+/// Returns the success rate, duration, queue wait and resource usage of each job, schedule and kind, and of all kinds together.
 ///
 /// Fails with status 409 if the cluster has no archive.
 #[cfg_attr(test, utoipa::path(
@@ -39,8 +42,9 @@ struct Query {
     responses((status = 200, description = "The trends", body = proto::archive::Trends)),
 ))]
 async fn trends(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResult<JsonResponse> {
-    let Query { by, name, since_ms, until_ms } = query;
-    let query = TrendQuery { by, name, since_ms, until_ms };
-    let trends = caller.call(READ_WITHIN, rpc!(trends(query))).await?;
+    let Query { by, name, since_ms, until_ms, step_ms } = query;
+    let query = TrendQuery { by, name, since_ms, until_ms, step_ms };
+    let mut trends = caller.call(READ_WITHIN, rpc!(trends(query))).await?;
+    proto::archive::note_earlier_release(&mut trends);
     Ok(JsonResponse::new(&trends))
 }
