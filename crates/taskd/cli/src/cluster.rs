@@ -7,11 +7,12 @@ use proto::status::{ClusterStatus, CoordinationStatus, Health, MemberStatus};
 
 use super::args::{FinishUpgradeArgs, HandoverArgs, PriorityArgs};
 use super::failure::Failure;
-use super::output::{Output, Tone, bytes, clean, date, fields, json, span, table};
+use super::output::{Output, Tone, bytes, clean, date, fields, json, span, span_cell, table};
 use crate::exit::Exit;
 
-pub(super) async fn status(client: &Client, output: Output) -> Result<Exit, Failure> {
+pub(super) async fn status(client: &Client, output: Output, nodes_only: bool) -> Result<Exit, Failure> {
     let status = client.status().await?;
+    let status = if nodes_only { diagnosis::nodes_only(status) } else { status };
     output.either(|| json(&status), || describe(&status))?;
     Ok(if status.health == Health::Healthy { Exit::Ok } else { Exit::Unhealthy })
 }
@@ -135,7 +136,7 @@ fn row(status: &ClusterStatus, member: &MemberStatus) -> (Tone, Vec<String>) {
         or_dash(
             member.slots.map(|slots| format!("{}/{}", slots.total.saturating_sub(slots.free), slots.total)),
         ),
-        or_dash(leader.and_then(|leader| leader.lease_ms).map(span)),
+        or_dash(leader.and_then(|leader| leader.lease_ms).map(span_cell)),
         member.version.clone(),
         member.note.clone().unwrap_or_default(),
     ];

@@ -26,6 +26,7 @@
 //! | `archive` | failures, gaps and differing settings of the archive |
 //! | `failsafe` | the availability of failsafe mode, and nodes that are not admitted to the roster |
 //! | `notifications` | targets that cannot deliver or that match nothing |
+//! | `nodes_only` | [`nodes_only()`]: the status without the problems of applications |
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `message` | the texts that nodes parse in each other's status |
@@ -44,6 +45,7 @@ mod leaderless;
 mod log_space;
 mod members;
 mod message;
+mod nodes_only;
 mod notes;
 mod notifications;
 mod phrases;
@@ -58,6 +60,7 @@ mod tests;
 pub use failsafe::failsafe_status;
 pub use members::{adopt_members, merge_response};
 pub use message::{MemberNote, MemberRole};
+pub use nodes_only::nodes_only;
 pub use notifications::target_problems;
 pub use stalls::STARVED_COMPONENT;
 pub use suggestion::is_plain;

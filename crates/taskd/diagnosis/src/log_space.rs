@@ -1,6 +1,6 @@
 //! Space in the task log, limited by its budget, by a setting of ZooKeeper or by a keeper's disk.
 
-use proto::status::{CoordinationKind, LogLimit};
+use proto::status::{CoordinationKind, LogLimit, LogStatus};
 
 use crate::finding::Finding;
 use crate::input::StatusInput;
@@ -13,7 +13,6 @@ const BUDGET_ALARM: u64 = 80;
 /// Reports that the task log is full or nearly full, so that new tasks are or will soon be rejected.
 pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
     let log = input.log.as_ref()?;
-    let percent = proto::status::log_percent(log);
     let (service, root) = (name(&input.service), &input.service.root);
     let raise_quota = format!(
         "raise {service}'s quota in zkCli.sh: show it with `listquota {root}` and set it with \
@@ -53,8 +52,19 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
             return Some(Finding::new(format!("{limit}; new tasks are rejected"), raise_quota));
         }
         Some(LogLimit::Quota) => (format!("the space available under {service}'s quota"), raise_quota),
-        None => ("its budget".to_owned(), "raise tasks.log_bytes_budget".to_owned()),
+        None => return of_budget(log),
     };
+    usage(log, &of, &raise)
+}
+
+/// Reports that the tasks use most of `tasks.log_bytes_budget`.
+pub(crate) fn of_budget(log: &LogStatus) -> Option<Finding> {
+    usage(log, "its budget", "raise tasks.log_bytes_budget")
+}
+
+/// Reports that the tasks use most of the space that `of` names. `raise` is the hint for increasing it.
+fn usage(log: &LogStatus, of: &str, raise: &str) -> Option<Finding> {
+    let percent = proto::status::log_percent(log);
     if percent < BUDGET_ALARM {
         return None;
     }

@@ -4,19 +4,11 @@ use std::time::Duration;
 
 use proto::status::{CoordinationKind, ServerState};
 use text::and;
+pub(crate) use text::span;
 
 use crate::input::Service;
 
-/// Formats a duration as seconds with one decimal or, if it is long, as minutes or hours.
-pub(crate) fn span(span: Duration) -> String {
-    match span.as_secs() {
-        0..100 => text::seconds(span),
-        100..6_000 => format!("{} min", (span.as_secs() + 30) / 60),
-        _ => format!("{} h", (span.as_secs() + 1_800) / 3_600),
-    }
-}
-
-/// Describes a clock offset, such as "60 min ahead of ZooKeeper's" or "12.0 s behind ZooKeeper's".
+/// Describes a clock offset, such as "1 h ahead of ZooKeeper's" or "12.0 s behind ZooKeeper's".
 pub(crate) fn apart(off_ms: i64, whose: &str) -> String {
     let direction = if off_ms < 0 { "behind" } else { "ahead of" };
     format!("{} {direction} {whose}", span(Duration::from_millis(off_ms.unsigned_abs())))

@@ -104,7 +104,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     }));
     findings.extend(input.schedules_ahead.as_ref().map(schedules));
     findings.extend(log_space::finding(input));
-    findings.extend(crate::stalled_work::findings(input));
+    findings.extend(input.stalled_work.iter().flat_map(crate::stalled_work::findings));
     findings.extend(crate::archive::findings(input));
     findings.extend(crate::notifications::select(input, true));
     findings
@@ -271,7 +271,7 @@ fn clocks(input: &StatusInput) -> Vec<Finding> {
 }
 
 /// Reports schedules that are suspended because a former leader's clock was ahead.
-fn schedules(ahead: &SchedulesAhead) -> Finding {
+pub(crate) fn schedules(ahead: &SchedulesAhead) -> Finding {
     let SchedulesAhead { first, count, until_ms } = ahead;
     let (who, others) = match count {
         0 | 1 => (format!("schedule {first} is suspended"), ""),

@@ -1,12 +1,13 @@
 //! Work that does not start. A stalled schedule is a problem of the cluster. A single task that no node can run is only a note,
 //! because any submitter can create one.
 
+use proto::finding::StalledWork;
+
 use crate::finding::Finding;
 use crate::input::StatusInput;
 
 /// Reports the schedules whose runs do not start, the results that their consumers will not receive, and the problems of workers.
-pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
-    let Some(work) = &input.stalled_work else { return Vec::new() };
+pub(crate) fn findings(work: &StalledWork) -> Vec<Finding> {
     let described = work.first_schedules.iter().map(|(name, cause)| Finding {
         message: format!("schedule {name} is stalled: {}", cause.problem),
         hint: cause.remedy.clone().map(Into::into),

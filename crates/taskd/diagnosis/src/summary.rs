@@ -1,6 +1,7 @@
 //! Summarizes the cluster's health: one sentence with the problem, its duration and the next automatic step, and a hint.
 
 use proto::status::{ClusterStatus, Health, Stalls};
+use proto::{Epoch, NodeId};
 
 use crate::condition::own_condition;
 use crate::finding::Finding;
@@ -78,8 +79,7 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
         let summary = format!("NO LEADER{known_here}{span}: {message}");
         return Diagnosis { health: Health::NoLeader, summary, hint, notes: notes(input, settings) };
     };
-    let count = input.members.len();
-    let base = format!("{leader} leads (epoch {epoch}), {}", text::plural(count, "member"));
+    let base = leadership(leader, epoch, input.members.len());
     let mut findings = findings(input).into_iter();
     let Some(first) = findings.next() else {
         // Include a pause or drain in the summary, which would otherwise not explain why no tasks start.
@@ -97,6 +97,11 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
     }
     let summary = format!("DEGRADED: {base}; {message}");
     Diagnosis { health: Health::Degraded, summary, hint, notes: notes(input, settings) }
+}
+
+/// Returns the part of a summary that names the leader.
+pub(crate) fn leadership(leader: &NodeId, epoch: Epoch, members: usize) -> String {
+    format!("{leader} leads (epoch {epoch}), {}", text::plural(members, "member"))
 }
 
 /// Returns true if this node is the elected leader and its term is still current, which it can determine without a connection.

@@ -53,7 +53,20 @@ pub(crate) struct ClusterArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Show the cluster's health, leader and members; exits with code 3 if the cluster is not healthy
-    Status,
+    #[command(after_help = "\
+Examples:
+  taskd cluster status
+  until taskd cluster status --nodes; do sleep 2; done    # after a restart
+
+With --nodes, these problems are only notes: suspended workflows, stalled
+schedules and outboxes, problems of workers and runs, failing notification
+targets, and a backlog that fills the task log's budget. The option also works
+with nodes that run an earlier release.")]
+    Status {
+        /// Check only the nodes, their virtual IPs and their storage, and ignore the problems of applications
+        #[arg(long)]
+        nodes: bool,
+    },
     /// Transfer leadership to another node
     #[command(visible_alias = "switchover")]
     Handover(HandoverArgs),

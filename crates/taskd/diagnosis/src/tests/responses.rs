@@ -122,3 +122,52 @@ fn discarded_events_are_noted_for_a_week() {
         assert_eq!(status.notes.concat().contains("target ops has discarded 3 events"), is_noted);
     }
 }
+
+#[test]
+fn the_check_of_the_nodes_ignores_only_the_problems_of_applications() {
+    let check = |input: &StatusInput| {
+        let leader = proto::status::LeaderStatus {
+            node: node("n1"),
+            address: "10.0.0.1:10601".to_owned(),
+            epoch: Epoch(5),
+            sequence: None,
+            serving: true,
+            lease_ms: None,
+        };
+        let status = ClusterStatus { leader: Some(leader), ..response("n2", Vec::new()) };
+        crate::nodes_only(crate::complete(status, input.clone()))
+    };
+    let problem = |text: &str| proto::finding::finding(text.to_owned(), Some("fix it".to_owned()), None);
+    let mut input = healthy();
+    let work = input.stalled_work.insert(Default::default());
+    work.schedules = 3;
+    work.first_schedules = [("backup".parse().unwrap(), problem("it has no worker"))].into();
+    work.worker_problems = vec![problem("a workflow is suspended")];
+    input.log.as_mut().unwrap().live_bytes = 90 << 20;
+    input.notification_problems =
+        vec![crate::input::TargetProblem { finding: problem("ops fails"), degrades: true }];
+    let status = check(&input);
+    assert_eq!((status.health, status.remedy), (Health::Healthy, None));
+    assert_eq!(status.summary, "HEALTHY: n1 leads (epoch 5), 3 members");
+    // Release 0.4 sends these texts, so a new wording must also recognize them.
+    let notes = [
+        "the task log uses 90% of its budget; new tasks will be rejected at 100%",
+        "schedule backup is stalled: it has no worker",
+        "2 more schedules are stalled",
+        "a workflow is suspended",
+        "ops fails",
+    ];
+    assert_eq!(status.notes, notes);
+
+    let mut full_disk = input.clone();
+    full_disk.log.as_mut().unwrap().limit = Some(LogLimit::Quota);
+    assert_eq!(check(&full_disk).health, Health::Degraded);
+    silent(&mut input.members[2]);
+    let status = check(&input);
+    assert_eq!(status.health, Health::Degraded);
+    assert_eq!(
+        status.summary,
+        "DEGRADED: n1 leads (epoch 5), 3 members; n3 is not responding at 10.0.0.3:10601"
+    );
+    assert_eq!(check(&vacant(5.0)).health, Health::NoLeader);
+}
