@@ -1,6 +1,7 @@
 //! `taskd job`.
 
 mod describe;
+mod select;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -220,7 +221,7 @@ fn summary(task: &TaskView) -> Option<(JobName, RunSummary)> {
 async fn status(client: &Client, output: Output, args: &StatusArgs) -> Result<Exit, Failure> {
     let only = args.step.as_deref();
     let print = |run: &_| output.either(|| json(run), || run::describe::run(run, only.is_some()));
-    let first = run::read(client, &args.run, None).await?;
+    let first = select::read(client, &args.run).await?;
     only.map(|step| run::check_step(&first, step)).transpose()?;
     let id = first.task.id.to_string();
     if !args.wait {
@@ -273,10 +274,11 @@ async fn resume(client: &Client, output: Output, args: &ResumeArgs) -> Result<Ex
 
 async fn logs(client: &Client, output: Output, args: &StepLogsArgs) -> Result<Exit, Failure> {
     follow::reject_json(output)?;
-    let first = client.run(&args.run, RunQuery::default()).await?;
-    run::check_step(&first, &args.step)?;
-    let (id, name) = (first.task.id, &args.step);
-    let selection = Selection { step: Some(name), item: args.item, node: args.node.as_ref() };
+    let first = select::read(client, &args.run).await?;
+    let id = first.task.id;
+    let step = args.step.as_deref();
+    step.map(|step| run::check_step(&first, step)).transpose()?;
+    let selection = Selection { step, item: args.item, node: args.node.as_ref() };
     let is_following = args.follow && !first.task.archived;
     if let Some(exit) = run::logs::print(client, id, &selection, From::NewestAttempt, is_following).await? {
         return Ok(exit);
@@ -286,9 +288,12 @@ async fn logs(client: &Client, output: Output, args: &StepLogsArgs) -> Result<Ex
         (None, Some(node)) => format!(" on {node}"),
         (None, None) => String::new(),
     };
-    let message = format!(
-        "step {name} has not run{what}\nhint: check its state with taskd job status {} --step {name}",
-        output::short(id)
-    );
-    Err(Failure::new(Exit::NotFound, message))
+    let check = format!("check its state with taskd job status {}", output::short(id));
+    Err(match step {
+        Some(name) => Failure::new(Exit::NotFound, format!("step {name} has not run{what}"))
+            .with_hint(&format!("{check} --step {name}")),
+        None => {
+            Failure::new(Exit::NotFound, format!("no step of the run has started{what}")).with_hint(&check)
+        }
+    })
 }

@@ -85,6 +85,7 @@ accept their IDs.")]
     /// Show a run and the states of its steps
     #[command(after_help = "\
 Examples:
+  taskd job status backup
   taskd job status 3f2a
   taskd job status 3f2a --step copy
   taskd job status 3f2a --wait
@@ -102,15 +103,16 @@ Examples:
 Failed steps and their dependents always run again, and so does a step that a
 cleanup has undone if they rely on it. The command requires the operator role.")]
     Resume(ResumeArgs),
-    /// Print the output of one step of a run
+    /// Print the output of a run, or of one of its steps
     #[command(after_help = "\
 Examples:
+  taskd job logs backup
   taskd job logs 3f2a copy
   taskd job logs 3f2a copy --item 7
   taskd job logs 3f2a upgrade --node n2 --follow
 
-If a step runs for several items or nodes and none is selected, each line starts
-with the name of its task.")]
+Unless the arguments select a single task, each line starts with the name of its
+task.")]
     Logs(StepLogsArgs),
 }
 
@@ -167,9 +169,9 @@ pub(crate) struct RunsArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// ID of the run, or a unique prefix of at least 4 digits
-    #[arg(value_name = "RUN", value_parser = parse_prefix)]
-    pub(crate) run: String,
+    /// ID of the run, a unique prefix of at least 4 digits, or the name of a job for its latest run
+    #[arg(value_name = "RUN", value_parser = parse_run)]
+    pub(crate) run: RunName,
     /// Show only this step, with all of its items
     #[arg(long, value_name = "STEP")]
     pub(crate) step: Option<String>,
@@ -202,14 +204,14 @@ pub(crate) struct ResumeArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct StepLogsArgs {
-    /// ID of the run, or a unique prefix of at least 4 digits
-    #[arg(value_name = "RUN", value_parser = parse_prefix)]
-    pub(crate) run: String,
-    /// Name of the step
+    /// ID of the run, a unique prefix of at least 4 digits, or the name of a job for its latest run
+    #[arg(value_name = "RUN", value_parser = parse_run)]
+    pub(crate) run: RunName,
+    /// Name of the step [default: all steps]
     #[arg(value_name = "STEP")]
-    pub(crate) step: String,
+    pub(crate) step: Option<String>,
     /// Print only the output for the item at this position, starting at 0
-    #[arg(long, value_name = "N", conflicts_with = "node")]
+    #[arg(long, value_name = "N", conflicts_with = "node", requires = "step")]
     pub(crate) item: Option<u32>,
     /// Print only the output from this node
     #[arg(long, value_name = "NODE")]
@@ -217,4 +219,24 @@ pub(crate) struct StepLogsArgs {
     /// Wait for the step to start, and stream new output until it finishes
     #[arg(short, long)]
     pub(crate) follow: bool,
+}
+
+/// The argument that selects a run.
+#[derive(Clone, Debug)]
+pub(crate) enum RunName {
+    /// An ID or its prefix.
+    Id(String),
+    /// The latest run of a job.
+    Latest(JobName),
+    /// A text such as `cafe`, which is valid as both.
+    Either(String, JobName),
+}
+
+fn parse_run(text: &str) -> Result<RunName, String> {
+    match (parse_prefix(text), text.parse()) {
+        (Ok(id), Ok(job)) => Ok(RunName::Either(id, job)),
+        (Ok(id), Err(_)) => Ok(RunName::Id(id)),
+        (Err(_), Ok(job)) => Ok(RunName::Latest(job)),
+        (Err(expected), Err(_)) => Err(format!("{expected}, or the name of a job")),
+    }
 }

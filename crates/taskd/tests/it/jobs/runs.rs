@@ -147,3 +147,23 @@ async fn a_bulk_cancel_selects_what_the_same_filter_lists() {
     succeeds(&cluster, &["task", "cancel", "--job", "slow", "--yes"]).await;
     cluster.reaches(&run, &["cancelled"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_name_of_a_job_selects_its_latest_run() {
+    let cluster = Cluster::start(1).await;
+    // The second name is also a valid prefix of an ID.
+    let jobs = ["greet", "decade"];
+    let definition =
+        |job| format!("[job.{job}]\nparams.word = 'a'\nstep.say.command = ['echo', '{{word}}']\n");
+    apply(&cluster, &jobs.map(definition).concat()).await;
+    for job in jobs {
+        cluster.cli(&["job", "status", job]).await.refused(4, &[&format!("taskd job run {job}")]);
+        succeeds(&cluster, &["job", "run", job, "--wait"]).await;
+        let latest = succeeds(&cluster, &["job", "run", job, "--param", "word=latest"]).await.stdout;
+        let status = succeeds(&cluster, &["job", "status", job, "--wait", "-o", "json"]).await.json();
+        assert_eq!(status["task"]["id"], latest.trim());
+        assert_eq!(succeeds(&cluster, &["job", "logs", job, "say"]).await.stdout, "latest\n");
+        assert_eq!(succeeds(&cluster, &["job", "logs", job]).await.stdout, "say: latest\n");
+    }
+    cluster.cli(&["job", "status", "gret"]).await.refused(4, &["gret"]);
+}
