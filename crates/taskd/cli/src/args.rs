@@ -45,7 +45,9 @@ pub(super) use self::history::{
     StoreArgs,
 };
 pub(super) use self::incident::{FailureCommand, GroupArgs, KindCommand};
-pub(super) use self::job::{JobArgs, JobCommand, ResumeArgs, RunArgs, RunsArgs, StatusArgs, StepLogsArgs};
+pub(super) use self::job::{
+    JobArgs, JobCommand, ResumeArgs, RunArgs, RunName, RunsArgs, StatusArgs, StepLogsArgs,
+};
 pub(super) use self::maintenance::{MaintenanceArgs, MaintenanceCommand, NodeWait};
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,
@@ -108,6 +110,9 @@ Every configuration key can also be set in the environment as
 TASKD_<SECTION>__<KEY>, for example TASKD_EXEC__ALLOW=true. Flags override the
 environment, and the environment overrides the file.
 
+On a terminal, the node prints a short message and then only warnings, unless
+log.level or log.format is set.
+
 SIGTERM and SIGINT stop the node. SIGHUP reloads the configuration file. Some
 settings take effect immediately: [vip] interfaces, on_take, on_release and
 scripts, and node.labels for virtual IPs. Changes that require a restart are
@@ -152,7 +157,7 @@ acknowledged writes.")]
     Schedule(ScheduleArgs),
     /// Run jobs and inspect their runs
     Job(JobArgs),
-    /// Show success rates, durations and resource usage of jobs, schedules and kinds
+    /// Show success rates, durations and queue waits over time
     Trends(TrendsArgs),
     /// Inspect and manage the archive of finished tasks, their output and the audit log
     Archive(ArchiveArgs),

@@ -80,7 +80,8 @@ impl From<CallError> for Failure {
         match error {
             CallError::Api(error) => error.into(),
             CallError::Unreachable(unreachable) => {
-                let advice = start_advice(&unreachable.failures);
+                let failures = &unreachable.failures;
+                let advice = crate::dev_node::advice(failures).unwrap_or_else(|| start_advice(failures));
                 Self::new(Exit::Unavailable, format!("{unreachable}{advice}"))
             }
             CallError::NoAnswer { .. } => Self::new(Exit::Unknown, error.to_string()),

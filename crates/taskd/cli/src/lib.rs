@@ -15,6 +15,7 @@ mod cluster;
 mod config;
 mod coordination;
 mod db;
+mod dev_node;
 mod doctor;
 mod documents;
 mod events;
@@ -23,6 +24,7 @@ mod failure;
 mod follow;
 #[cfg(test)]
 mod format_tests;
+mod help;
 mod hint;
 #[cfg(test)]
 mod hint_tests;
@@ -57,11 +59,12 @@ mod token;
 mod trends;
 mod vip;
 mod wait;
+mod welcome;
 mod worker;
 mod workflow;
 
 use ::client::{Addresses, Client};
-use clap::Parser;
+use clap::FromArgMatches as _;
 
 use self::args::{
     CertCommand, Cli, ClusterCommand, Command, Common, ConfigCommand, CoordinationCommand, NodeCommand,
@@ -75,7 +78,7 @@ use self::output::Output;
 
 /// Parses the process's arguments, runs the command, and returns the exit code.
 pub fn main() -> Exit {
-    let cli = match Cli::try_parse() {
+    let cli = match help::command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => {
             // Help and version are results. A closed stdout must not cause a panic.
@@ -133,7 +136,7 @@ pub fn main() -> Exit {
             ScheduleCommand::Backfill(args) => backfill::main(client, output, args).await,
         }),
         Command::Cluster(args) => on_client(&args.common, async |client, output| match &args.command {
-            ClusterCommand::Status => cluster::status(client, output).await,
+            ClusterCommand::Status { nodes } => cluster::status(client, output, *nodes).await,
             ClusterCommand::Handover(args) => cluster::handover(client, output, args).await,
             ClusterCommand::Priority(args) => cluster::priority(client, output, args).await,
             ClusterCommand::FinishUpgrade(args) => cluster::finish_upgrade(client, output, args).await,

@@ -25,7 +25,7 @@ pub(super) fn start_advice(failures: &[ConnectError]) -> String {
 }
 
 /// Returns true for a client's default addresses.
-fn is_own(address: &str) -> bool {
+pub(super) fn is_own(address: &str) -> bool {
     address == format!("127.0.0.1:{DEFAULT_PORT}") || address.strip_prefix("unix:") == Some(DEFAULT_SOCKET)
 }
 

@@ -17,6 +17,7 @@ use super::failure::Failure;
 use super::output;
 use super::service_manager::ServiceManager;
 use super::signals::{Hangup, Signals};
+use super::welcome::Welcome;
 use crate::exit::Exit;
 
 /// The number of runtime threads. It is small because the work is mostly I/O-bound.
@@ -82,8 +83,10 @@ fn configured(args: &ServeArgs, runtime: &Runtime, signals: (Signals, Hangup)) -
         return Ok(Exit::Ok);
     }
     let failpoints = Failpoints::from_env().map_err(|error| unusable(error.to_string()))?;
-    let log = telemetry::install(&config.log).map_err(unusable)?;
-    let done = runtime.block_on(run(config, failpoints, signals, load, &recorder, &log));
+    let welcome = Welcome::of(&config, args.config.as_deref());
+    let settings = if welcome.is_some() { Welcome::log() } else { config.log.clone() };
+    let log = telemetry::install(&settings).map_err(unusable)?;
+    let done = runtime.block_on(run(config, failpoints, signals, load, &recorder, &log, welcome));
     log.flush();
     done
 }
@@ -123,6 +126,7 @@ async fn run(
     load: impl Fn() -> Result<Config, ConfigError>,
     recorder: &Recorder,
     log: &telemetry::Queue,
+    welcome: Option<Welcome>,
 ) -> Result<Exit, Failure> {
     let manager = ServiceManager::of_this_process().map_err(|error| died(error.into()))?;
     let on_hang = Arc::new(EndProcess { log: log.clone(), manager: manager.clone() });
@@ -143,6 +147,9 @@ async fn run(
     // The node is ready once it accepts requests. Readiness must not depend on the cluster's status, or the service manager would
     // terminate the node during a coordination outage.
     manager.ready();
+    if let Some(welcome) = welcome {
+        log.line(&welcome.message(node.address(), node::web_url(&node)));
+    }
     let (stop, reloader) = (node.stop_requester(), node.reloader());
     let mut summaries = node.summaries();
     let mut show_status = pin!(async {

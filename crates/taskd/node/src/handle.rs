@@ -26,10 +26,16 @@ pub struct NodeHandle {
     pub(crate) stop: StopRequester,
     pub(crate) node_state: StateWatch,
     pub(crate) address: String,
+    pub(crate) web_url: Option<String>,
     pub(crate) stop_within: Duration,
     pub(crate) reloader: Reloader,
     pub(crate) metrics: Metrics,
     pub(crate) reporter: status::Reporter,
+}
+
+/// Returns the URL of a node's web UI, if it serves one. This is not a method, so that it stays out of the public API.
+pub fn web_url(node: &NodeHandle) -> Option<&str> {
+    node.web_url.as_deref()
 }
 
 impl NodeHandle {

@@ -86,7 +86,7 @@ pub use builder::{Builder, LogOnly, Node};
 pub use config::Config;
 pub use data_dir::DataDirError;
 pub use error::StartError;
-pub use handle::NodeHandle;
+pub use handle::{NodeHandle, web_url};
 pub use open_files::raise_open_files;
 pub use reload::{Reloaded, Reloader, reload_reporting};
 pub use summary::Summaries;

@@ -67,6 +67,11 @@ impl Listeners {
         Ok(Self { port: port.behind(door), socket: socket.map(Listener::with_http), http })
     }
 
+    /// Returns false if HTTP is off, or if its optional port was taken.
+    pub(crate) const fn has_http_port(&self) -> bool {
+        self.http.is_some()
+    }
+
     /// Returns the next connection.
     ///
     /// # Cancel safety

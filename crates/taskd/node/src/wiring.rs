@@ -86,6 +86,7 @@ impl Resources {
     /// Builds every part and starts the node's task.
     pub(crate) fn assemble(self) -> NodeHandle {
         let (config, clock, address) = (&self.config, &self.clock, self.config.node.address());
+        let web_url = crate::notifier::link(config).filter(|_| self.listeners.has_http_port());
 
         // Links between the parts.
         let hosts = self.ensemble();
@@ -206,7 +207,7 @@ impl Resources {
         };
         let mut tasks = JoinSet::new();
         tasks.spawn(self.stalls.supervisor.watch("its loop", lifecycle::boxed(task.run(stop.clone()))));
-        NodeHandle { tasks, stop, node_state, address, stop_within, reloader, metrics, reporter }
+        NodeHandle { tasks, stop, node_state, address, web_url, stop_within, reloader, metrics, reporter }
     }
 
     /// Returns the addresses at which this process reaches the coordination service.

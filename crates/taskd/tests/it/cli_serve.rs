@@ -49,6 +49,39 @@ fn a_signal_ends_a_node_that_cannot_join() {
     }
 }
 
+/// Returns the lines that a node prints on a terminal, up to the first that contains `last`.
+fn on_terminal(variables: &[(&str, &str)], last: &str) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let terminal = nix::pty::openpty(None, None).unwrap();
+    let mut command = serve("127.0.0.1:0", dir.path());
+    command.args(["--http", "127.0.0.1:0"]).env_remove("TASKD_LOG__LEVEL").envs(variables.iter().copied());
+    let _node = Running(command.stderr(terminal.slave).spawn().unwrap());
+    drop(command);
+    let mut text = String::new();
+    // The node keeps warning about ZooKeeper, so the limit ends the loop if the line is missing.
+    for line in BufReader::new(std::fs::File::from(terminal.master)).lines().take(30) {
+        text += &format!("{}\n", line.unwrap());
+        if text.contains(last) {
+            break;
+        }
+    }
+    text
+}
+
+#[test]
+fn a_terminal_gets_a_short_message_unless_a_log_level_is_set() {
+    let text = on_terminal(&[], " taskd cluster status");
+    for part in ["is running as node n1", "Web UI  http://127.0.0.1:", "TASKD_ADDR=127.0.0.1:"] {
+        assert!(text.contains(part), "{text}");
+    }
+    assert!(
+        !text.contains("INFO") && !text.contains("virtual IP") && !text.contains("127.0.0.1:0"),
+        "{text}"
+    );
+    let text = on_terminal(&[("TASKD_LOG__LEVEL", "info")], "connecting");
+    assert!(text.contains("virtual IPs") && !text.contains("Web UI "), "{text}");
+}
+
 #[test]
 fn a_log_that_nobody_reads_wedges_nothing() {
     // Fill the socket buffer before the node logs its first line.

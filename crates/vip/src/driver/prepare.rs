@@ -42,7 +42,10 @@ impl Driver {
         let links = options.backend.interfaces().await?;
         let links = links.into_iter().map(|link| (link.name.clone(), link)).collect();
         if options.backend.kind() == BackendKind::DryRun {
-            tracing::warn!("virtual IPs are in dry-run mode: network interfaces will not be changed");
+            tracing::warn!(
+                target: "vip::driver::prepare::dry_run",
+                "virtual IPs are in dry-run mode: network interfaces will not be changed"
+            );
         }
         Ok(Prepared { options, db, watch, links, cleaned })
     }

@@ -67,6 +67,7 @@ pub(crate) async fn machine(
         VipBackend::Off => return Ok(None),
         VipBackend::DryRun => {
             tracing::warn!(
+                target: "node::vips::dry_run",
                 "virtual IPs: dry run enabled by vip.backend; this node will not assign any addresses"
             );
             return dry(clock, None).map(Some);
@@ -92,6 +93,7 @@ pub(crate) async fn machine(
         }
         Err(why) => {
             tracing::warn!(
+                target: "node::vips::dry_run",
                 "virtual IPs: FALLING BACK TO A DRY RUN; this node will not assign any addresses: {why}"
             );
             dry(clock, Some(why)).map(Some)

@@ -22,7 +22,9 @@ pub(crate) async fn walk(program: &Path) -> Commands {
     let mut open = vec![String::new()];
     while let Some(command) = open.pop() {
         let help = help(program, &command).await;
-        for line in section(&help, "Commands:") {
+        // The top-level help has several groups, such as "Task commands:".
+        let headings = help.lines().filter(|line| *line == "Commands:" || line.ends_with(" commands:"));
+        for line in headings.flat_map(|heading| section(&help, heading)) {
             // Lines that are indented further continue a description.
             let name = line.strip_prefix("  ").filter(|name| !name.starts_with(' '));
             if let Some(name) = name.and_then(|name| name.split(' ').next()).filter(|name| *name != "help") {
