@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use election::{Election, Generation};
-use text::seconds;
+use text::span;
 
 use crate::priority;
 use crate::view::{Leader, Pause, Place, Readiness, Sessionless, View};
@@ -122,7 +122,7 @@ fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
         return Some(format!(
             "{whose} is the first candidate, but its last term failed{}; it can claim leadership in {}",
             reason.unwrap_or_default(),
-            seconds(held)
+            span(held)
         ));
     }
     let next = view.line.get(1).and_then(|next| Some((&next.node, next.claims_in?)));
@@ -131,16 +131,15 @@ fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
             format!(
                 "{whose} is the first candidate but has not claimed leadership; {next} can take over \
                  in {}",
-                seconds(wait)
+                span(wait)
             )
         }
         Some((next, _)) => {
             format!("{whose} is the first candidate but has not claimed leadership; {next} can now take over")
         }
-        None => format!(
-            "{whose}, the only candidate, has not claimed leadership for {}",
-            seconds(idle(view, now))
-        ),
+        None => {
+            format!("{whose}, the only candidate, has not claimed leadership for {}", span(idle(view, now)))
+        }
     })
 }
 

@@ -8,7 +8,7 @@ use proto::notify::{Event, Route};
 use proto::task::TaskState;
 use task_engine::{Control, Engine, Now};
 use task_store::Task;
-use text::seconds;
+use text::span;
 
 use crate::Notices;
 use crate::routing::{scope_of, task_notice};
@@ -76,7 +76,7 @@ impl Notices {
         let routes = || self.routes.values();
         let next_ms = routes().filter_map(deadline).filter(|at_ms| *at_ms > now_ms).min();
         if routes().any(is_late) {
-            let delay = seconds(Duration::from_millis(now_ms.saturating_sub(due_ms)));
+            let delay = span(Duration::from_millis(now_ms.saturating_sub(due_ms)));
             let reason =
                 format!("the run that was due at {} had not started after {delay}", cron::rfc3339(due_ms));
             let notice = task_notice(engine, Event::Late, task, &scope, &reason);
@@ -122,7 +122,7 @@ impl Notices {
             let is_running =
                 |task: &&Task| matches!(task.state(), TaskState::Running | TaskState::Cancelling);
             let Some(task) = engine.db().get(id).filter(is_running) else { continue };
-            let limit = seconds(Duration::from_millis(warn_after_ms(engine, task).unwrap_or(0)));
+            let limit = span(Duration::from_millis(warn_after_ms(engine, task).unwrap_or(0)));
             let what = task.step_of().map_or_else(|| "the run".to_owned(), |of| format!("step {}", of.step));
             let scope = scope_of(engine, task);
             let notice = task_notice(

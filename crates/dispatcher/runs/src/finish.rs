@@ -70,7 +70,7 @@ fn conclude(engine: &mut Control<'_>, now: Now, id: TaskId, active: Active, end:
                 .map_or_else(String::new, |of| format!(" at step {}", of.step));
             (
                 TaskState::TimedOut,
-                Some(format!("the run exceeded its timeout of {}{step}", text::seconds(timeout))),
+                Some(format!("the run exceeded its timeout of {}{step}", text::span(timeout))),
             )
         }
         _ if let Some(obstacle) = obstacle => {

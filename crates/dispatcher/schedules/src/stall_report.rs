@@ -42,13 +42,11 @@ impl Schedules {
                 (reason, format!("{}; {change}", bounded(hint.to_string())))
             }
             (StallCause::Hung, Some(run)) => {
-                let minutes =
-                    Duration::from_millis(now.wall_ms.saturating_sub(assigned_ms(run))).as_secs() / 60;
+                let elapsed =
+                    task_engine::span(Duration::from_millis(now.wall_ms.saturating_sub(assigned_ms(run))));
                 let (id, skipped) = (run.id(), self.ticks_skipped(engine, schedule));
                 (
-                    format!(
-                        "{skipped} runs were skipped because task {id} has been running for {minutes} min"
-                    ),
+                    format!("{skipped} runs were skipped because task {id} has been running for {elapsed}"),
                     format!(
                         "if the task is hung, run taskd task cancel {id}; set the schedule's \
                          --run-timeout to more than its longest expected run time"
@@ -64,13 +62,11 @@ impl Schedules {
                 ),
             ),
             (StallCause::Waiting, Some(run)) => {
-                let minutes =
-                    Duration::from_millis(now.wall_ms.saturating_sub(run.waits_since_ms())).as_secs() / 60;
+                let elapsed = task_engine::span(Duration::from_millis(
+                    now.wall_ms.saturating_sub(run.waits_since_ms()),
+                ));
                 (
-                    format!(
-                        "task {} has been waiting for a slot, a lock or a quota for {minutes} min",
-                        run.id()
-                    ),
+                    format!("task {} has been waiting for a slot, a lock or a quota for {elapsed}", run.id()),
                     format!(
                         "run taskd task why {} for details; cancel hung tasks, add slots, or raise \
                          the schedule's --priority",

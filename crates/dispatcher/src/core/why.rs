@@ -11,7 +11,7 @@ use proto::schedule::Origin;
 use proto::task::TaskState;
 use task_engine::{Explanation, Now, attribution, last_end, leftovers_clause, why_finished};
 use task_store::{Task, hook_key, hook_of, hook_task};
-use text::seconds;
+use text::span;
 
 use super::Core;
 
@@ -72,7 +72,7 @@ impl Core {
     fn why_delayed(&self, now: Now, task: &Task, until: Instant) -> Explanation {
         let end = last_end(task);
         let after = if task.failed > 0 { format!(" ({} failed so far)", task.failed) } else { String::new() };
-        let left = seconds(until.since(now.at));
+        let left = span(until.since(now.at));
         Explanation {
             reason: format!("waiting at least {left} before the next attempt; last result: {end}{after}"),
             // A queued task has a delay only because a worker has declined it, and would do so again.
@@ -92,7 +92,7 @@ impl Core {
             None => "",
         };
         Explanation::new(
-            format!("the task will start in {} at the earliest{debounced}", seconds(left)),
+            format!("the task will start in {} at the earliest{debounced}", span(left)),
             Hint::RunNow(task.id()),
         )
     }
@@ -149,7 +149,7 @@ impl Core {
         }
         if cancelling {
             let since = task.attempt(number).map_or(0, |kept| now.wall_ms.saturating_sub(kept.assigned_ms));
-            let since = seconds(Duration::from_millis(since));
+            let since = span(Duration::from_millis(since));
             return Explanation::without_hint(format!(
                 "cancellation requested; waiting for node {node} to confirm that attempt {number} \
                  (assigned {since} ago) has terminated"
@@ -190,8 +190,8 @@ impl Core {
             }
             None => ("the attempt may run to completion".to_owned(), None),
             Some(ms) => {
-                let left = Duration::from_millis(ms.saturating_sub(now.wall_ms)).as_secs_f64();
-                let then = format!("the attempt will be terminated and rescheduled in {left:.1} s");
+                let left = span(Duration::from_millis(ms.saturating_sub(now.wall_ms)));
+                let then = format!("the attempt will be terminated and rescheduled in {left}");
                 (then, Some(Hint::Undrain(node.clone())))
             }
         };

@@ -88,7 +88,7 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
     assert_eq!(node_of(&view), "n2", "n1 has more free slots and is drained");
     let (reason, remedy) = why(&term.handle, ids[1]).await;
     assert!(
-        reason.contains("n1 was drained by ops 0 s ago (new disks): the attempt will be terminated")
+        reason.contains("n1 was drained by ops 0.0 s ago (new disks): the attempt will be terminated")
             && reason.contains("is running on node n1"),
         "{reason}"
     );

@@ -163,7 +163,7 @@ async fn whoever_waits_for_longer_than_it_may_ends_and_what_no_retry_helps_is_no
     let hurry = Rules { queue_timeout_ms: Some(5_000), ..Rules::default() };
     let hurried = submit(&term.handle, with(2, "noop", hurry.clone())).await;
     let view = until(&term.handle, &runners, hurried, is(TaskState::TimedOut)).await;
-    assert_eq!(view.note.as_deref(), Some("queue timeout exceeded: no slot became available within 5s"));
+    assert_eq!(view.note.as_deref(), Some("queue timeout exceeded: no slot became available within 5.0 s"));
     let waited = view.finished_ms.unwrap_or(0) - view.submitted_ms;
     assert!((5_000..6_000).contains(&waited), "{waited}");
 

@@ -8,6 +8,7 @@ use proto::hint::Hint;
 use proto::operate::Annotation;
 use proto::task::{AttemptEnd, ExecPayload, TaskState};
 use task_store::Task;
+pub use text::span;
 
 /// Maximum length of a task's name in a sentence, in bytes.
 const NAME_BYTES_MAX: usize = 80;
@@ -96,12 +97,7 @@ fn latest_end(task: &Task) -> Option<&AttemptEnd> {
 /// Formats the author, age and reason of a command as part of a sentence.
 pub fn attribution(now: Now, annotation: &Annotation) -> String {
     let by = annotation.by.as_deref().map_or_else(String::new, |by| format!("by {by} "));
-    let seconds = Duration::from_millis(now.wall_ms.saturating_sub(annotation.at_ms)).as_secs();
-    let ago = match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        _ => format!("{} h", seconds / 3_600),
-    };
+    let ago = span(Duration::from_millis(now.wall_ms.saturating_sub(annotation.at_ms)));
     let reason = annotation.reason.as_deref().map_or_else(String::new, |reason| format!(" ({reason})"));
     format!("{by}{ago} ago{reason}")
 }
@@ -143,15 +139,4 @@ pub fn label(task: &Task) -> String {
 pub fn bounded(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
     text
-}
-
-/// Formats a duration that may last for hours: "21.4 s", "10 min 5 s", "2 h 30 min".
-pub fn span(span: Duration) -> String {
-    match span.as_secs() {
-        0..100 => text::seconds(span),
-        s @ 100..3_600 if s % 60 == 0 => format!("{} min", s / 60),
-        s @ 100..3_600 => format!("{} min {} s", s / 60, s % 60),
-        s if s % 3_600 < 60 => format!("{} h", s / 3_600),
-        s => format!("{} h {} min", s / 3_600, s % 3_600 / 60),
-    }
 }

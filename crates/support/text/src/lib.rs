@@ -27,7 +27,7 @@ pub use lines::Lines;
 pub use nesting::{TooDeep, check_toml_depth};
 pub use pattern::matches_pattern;
 pub use phrase::{
-    and, count, counted, date_in_seconds, excerpt, hex, in_parentheses, plural, seconds, with_causes,
+    and, count, counted, date_in_seconds, excerpt, hex, in_parentheses, plural, seconds, span, with_causes,
 };
 pub use size::{InvalidSize, parse_bytes};
 pub use suggestion::{nearest, unknown_field};

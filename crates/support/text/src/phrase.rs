@@ -55,6 +55,25 @@ pub fn seconds(span: Duration) -> String {
     format!("{:.1} s", span.as_secs_f64())
 }
 
+/// Formats a duration for people, with at most two units: "3.2 s", "4 min 12 s", "52 min", "5 h 52 min", "3 d 4 h".
+pub fn span(span: Duration) -> String {
+    let rounded = |unit_ms: u128| (span.as_millis() + unit_ms / 2) / unit_ms;
+    let pair = |value: u128, ratio: u128, large: &str, small: &str| match (value / ratio, value % ratio) {
+        (0, rest) => format!("{rest} {small}"),
+        (whole, 0) => format!("{whole} {large}"),
+        (whole, rest) => format!("{whole} {large} {rest} {small}"),
+    };
+    if rounded(100) < 600 {
+        seconds(span)
+    } else if rounded(1_000) < 600 {
+        pair(rounded(1_000), 60, "min", "s")
+    } else if rounded(60_000) < 48 * 60 {
+        pair(rounded(60_000), 60, "h", "min")
+    } else {
+        pair(rounded(3_600_000), 24, "d", "h")
+    }
+}
+
 /// Formats a number with commas, followed by a regular noun: "1 task", "2,000 tasks".
 pub fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
@@ -95,6 +114,25 @@ mod tests {
         let inner = || Some(Box::new(Failure("the disk is full", None)));
         assert_eq!(with_causes(&Failure("failed to write", inner())), "failed to write: the disk is full");
         assert_eq!(with_causes(&Failure("failed: the disk is full", inner())), "failed: the disk is full");
+    }
+
+    #[test]
+    fn spans_are_rounded_to_two_units() {
+        let rows = [
+            (300, "0.3 s"),
+            (59_940, "59.9 s"),
+            (59_960, "1 min"),
+            (252_000, "4 min 12 s"),
+            (605_000, "10 min"),
+            (3_599_900, "1 h"),
+            (21_120_000, "5 h 52 min"),
+            (86_400_000, "24 h"),
+            (273_600_000, "3 d 4 h"),
+        ];
+        for (ms, expected) in rows {
+            assert_eq!(span(Duration::from_millis(ms)), expected);
+        }
+        assert!(span(Duration::MAX).ends_with(" h"));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use vip::config as vips;
 use super::args::{ApplyArgs, CheckArgs, Expect};
 use super::failure::Failure;
 use super::node_file;
-use super::output::{self, Output, Tone, ago, bytes, clean, date, json, table};
+use super::output::{self, Output, Tone, ago_cell, bytes, clean, date, json, table};
 use crate::exit::Exit;
 
 pub(super) fn check(output: Output, args: &CheckArgs) -> Result<Exit, Failure> {
@@ -322,7 +322,7 @@ pub(super) async fn history(client: &Client, output: Output) -> Result<Exit, Fai
                 let cells = vec![
                     entry.revision.to_string(),
                     date(entry.applied_ms),
-                    ago(entry.applied_ms),
+                    ago_cell(entry.applied_ms),
                     entry.by.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
                     bytes(entry.bytes),
                 ];

@@ -10,7 +10,7 @@ use text::date_in_seconds;
 use super::archive;
 use super::args::ListArgs;
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago, json, table, title};
+use super::output::{self, Output, Tone, ago_cell, json, table, title};
 use crate::exit::Exit;
 
 /// New columns go at the end, because scripts select columns by position.
@@ -186,7 +186,8 @@ fn row(task: &TaskView, short_id: bool) -> (Tone, Vec<String>) {
         None if super::run::is_all_nodes(task) => "*".to_owned(),
         None => "-".to_owned(),
     };
-    let cells = vec![id, standing(task), node, ago(task.submitted_ms), title(task), output::duration(task)];
+    let cells =
+        vec![id, standing(task), node, ago_cell(task.submitted_ms), title(task), output::duration_cell(task)];
     (Tone::of(task.state), cells)
 }
 

@@ -14,7 +14,7 @@ use proto::millis;
 
 use super::args::{DrainArgs, SetQuotaArgs, Tasks};
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago, bytes, date, fields, json, span, table, tasks};
+use super::output::{self, Output, Tone, ago, bytes, date, fields, json, span, span_cell, table, tasks};
 use crate::exit::Exit;
 
 pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {
@@ -46,7 +46,7 @@ fn row(node: &NodeView) -> (Tone, Vec<String>) {
         NodeState::Drained => Tone::Plain,
         NodeState::Silent | NodeState::Gone => Tone::Bad,
     };
-    let last_seen = node.heard_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", span(ms)));
+    let last_seen = node.heard_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", span_cell(ms)));
     let cells = vec![
         node.node.to_string(),
         state(node).to_owned(),

@@ -6,7 +6,7 @@ use proto::notify::TargetStatus;
 use serde_json::json;
 
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago, table};
+use super::output::{self, Output, Tone, ago, ago_cell, table};
 use crate::exit::Exit;
 
 #[derive(Debug, Subcommand)]
@@ -93,7 +93,7 @@ fn row(target: &TargetStatus) -> (Tone, Vec<String>) {
         target.method.clone(),
         state.to_owned(),
         target.pending.to_string(),
-        target.delivered_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", ago(ms))),
+        target.delivered_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", ago_cell(ms))),
         target.events.join(", "),
     ];
     (tone, cells)

@@ -210,8 +210,23 @@ pub(super) fn shorten(text: &str, chars_max: usize) -> String {
     text.chars().take(chars_max.saturating_sub(1)).chain(['…']).collect()
 }
 
-/// Formats milliseconds as a duration, in its two largest units.
+/// Formats a duration for people: "532 ms", "1.5 s", "5 h 52 min".
 pub(super) fn span(ms: u64) -> String {
+    if ms < 1_000 { format!("{ms} ms") } else { text::span(std::time::Duration::from_millis(ms)) }
+}
+
+/// Like [`span`], for a cell of a table. Unless stdout is a terminal, the result is one word, because scripts select columns by
+/// position.
+pub(super) fn span_cell(ms: u64) -> String {
+    if !cfg!(test) && io::stdout().is_terminal() { span(ms) } else { span_word(ms) }
+}
+
+/// Like [`ago`], for a cell of a table.
+pub(super) fn ago_cell(ms: u64) -> String {
+    span_cell(now_ms().saturating_sub(ms))
+}
+
+fn span_word(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
         0 => format!("{ms}ms"),
@@ -222,18 +237,32 @@ pub(super) fn span(ms: u64) -> String {
     }
 }
 
-/// Formats the time from `started_ms` to `finished_ms`, or to the present if that is not set. Returns "-" if nothing has started.
+/// Formats the time from `started_ms` to `finished_ms`, or to the present if that is not set, for a cell of a table. Returns "-" if
+/// nothing has started.
 pub(super) fn elapsed(started_ms: Option<u64>, finished_ms: Option<u64>) -> String {
-    let ms = started_ms.map(|started| finished_ms.unwrap_or_else(now_ms).saturating_sub(started));
-    ms.map_or_else(|| "-".to_owned(), span)
+    elapsed_ms(started_ms, finished_ms).map_or_else(|| "-".to_owned(), span_cell)
 }
 
 /// Formats the duration of a run, or of a task's latest attempt.
 pub(super) fn duration(task: &TaskView) -> String {
+    duration_ms(task).map_or_else(|| "-".to_owned(), span)
+}
+
+/// Like [`duration`], for a cell of a table.
+pub(super) fn duration_cell(task: &TaskView) -> String {
+    duration_ms(task).map_or_else(|| "-".to_owned(), span_cell)
+}
+
+fn duration_ms(task: &TaskView) -> Option<u64> {
     match task.attempts.last() {
-        Some(attempt) => elapsed(Some(attempt.assigned_ms), attempt.ended_ms.or(task.finished_ms)),
-        None => elapsed(task.run_started_ms, task.finished_ms),
+        Some(attempt) => elapsed_ms(Some(attempt.assigned_ms), attempt.ended_ms.or(task.finished_ms)),
+        None => elapsed_ms(task.run_started_ms, task.finished_ms),
     }
+}
+
+/// Returns the time from `started_ms` to `finished_ms`, or to the present if that is not set.
+pub(super) fn elapsed_ms(started_ms: Option<u64>, finished_ms: Option<u64>) -> Option<u64> {
+    started_ms.map(|started| finished_ms.unwrap_or_else(now_ms).saturating_sub(started))
 }
 
 /// Formats the time since `ms`, in milliseconds since 1970.
@@ -278,8 +307,9 @@ mod tests {
 
     #[test]
     fn figures_for_people() {
-        let spans = [0, 999, 1_550, 61_000, 3_600_000, 90_000_000].map(span);
+        let spans = [0, 999, 1_550, 61_000, 3_600_000, 90_000_000].map(span_word);
         assert_eq!(spans, ["0ms", "999ms", "1.5s", "1m01s", "1h00m", "1d01h"]);
+        assert_eq!([999, 1_500, 21_120_000].map(span), ["999 ms", "1.5 s", "5 h 52 min"]);
         assert_eq!([0, 1_023, 1_536, 8 << 20].map(bytes), ["0 B", "1023 B", "1.5 KiB", "8.0 MiB"]);
     }
 

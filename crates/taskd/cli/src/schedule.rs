@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::args::AddArgs;
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago, date, fields, json, span, table};
+use super::output::{self, Output, Tone, ago, ago_cell, date, fields, json, span, span_cell, table};
 use super::submit::work;
 use crate::exit::Exit;
 
@@ -147,7 +147,7 @@ fn row(schedule: &ScheduleView) -> (Tone, Vec<String>) {
     let ScheduleView { name, spec, counts, .. } = schedule;
     let run = run_since_tick(schedule);
     let last_ms = run.map(|run| run.at_ms).or(schedule.last.map(|tick| tick.at_ms));
-    let last = last_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", ago(ms)));
+    let last = last_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", ago_cell(ms)));
     let cells = vec![
         name.to_string(),
         spec.cron.clone(),
@@ -180,14 +180,14 @@ fn run_since_tick(schedule: &ScheduleView) -> Option<&RecentRun> {
 fn next(schedule: &ScheduleView) -> String {
     match schedule.next_ms.first() {
         _ if schedule.paused => "paused".to_owned(),
-        Some(next) => format!("in {}", span(next.saturating_sub(output::now_ms()))),
+        Some(next) => format!("in {}", span_cell(next.saturating_sub(output::now_ms()))),
         None if is_reboot(&schedule.spec) => "at boot".to_owned(),
         None => "never".to_owned(),
     }
 }
 
 fn duration(run: Option<&RecentRun>) -> String {
-    run.and_then(|run| run.took_ms).map_or_else(|| "-".to_owned(), span)
+    run.and_then(|run| run.took_ms).map_or_else(|| "-".to_owned(), span_cell)
 }
 
 /// Describes the result of a schedule's last tick in one word: the state of the task that the tick created, or the reason why it
@@ -273,7 +273,7 @@ fn run(run: &Run, recent: Option<&RecentRun>) -> (Tone, Vec<String>) {
     let Run { task, tick_ms, triggered, state, ended_ms, node, detail } = run;
     let cells = vec![
         format!("{}{}", date(*tick_ms), if *triggered { " (triggered)" } else { "" }),
-        format!("{} ago", ago(*ended_ms)),
+        format!("{} ago", ago_cell(*ended_ms)),
         state.to_string(),
         node.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
         task.to_string()[..8].to_owned(),

@@ -12,7 +12,7 @@ use view::Timeline;
 
 use super::args::{AckArgs, CancelArgs, RetryArgs, ShowArgs, SignalArgs, TaskId};
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago, date, fields, json, span, table};
+use super::output::{self, Output, Tone, ago, date, fields, json, span, span_cell, table};
 use super::{bulk, node, run, worker};
 use crate::exit::Exit;
 
@@ -273,7 +273,7 @@ fn attempt(spec: &TaskSpec, attempt: &Attempt) -> (Tone, Vec<String>) {
         attempt.node.to_string(),
         attempt.token.epoch.to_string(),
         date(attempt.assigned_ms),
-        span(ended_ms.saturating_sub(attempt.assigned_ms)),
+        span_cell(ended_ms.saturating_sub(attempt.assigned_ms)),
         end,
     ];
     (tone, cells)

@@ -3,7 +3,7 @@
 use proto::job::StepState;
 use view::{Event, StepEvent, Timeline, What};
 
-use super::output::{self, Tone, date, span, table};
+use super::output::{self, Tone, date, span_cell, table};
 
 /// Length to which the result or the error of a step is shortened.
 const DETAIL_CHARS_MAX: usize = 120;
@@ -63,7 +63,7 @@ fn step_row(event: &StepEvent, first_ms: u64) -> (Tone, Vec<String>) {
     detail.extend(event.by.as_ref().map(|by| format!(" from {by}")));
     let cells = vec![
         date(event.at_ms),
-        format!("+{}", span(event.at_ms.saturating_sub(first_ms))),
+        format!("+{}", span_cell(event.at_ms.saturating_sub(first_ms))),
         event.step.clone(),
         event.state.map_or_else(|| event.what.to_owned(), |state| state.to_string()),
         detail,
@@ -99,7 +99,7 @@ fn row(event: &Event, first_ms: u64, runner_column: &str) -> (Tone, Vec<String>)
     let is_gate = event.what == What::Blocked && event.detail.is_some();
     let cells = vec![
         date(event.at_ms),
-        event.at_ms.checked_sub(first_ms).map_or_else(none, |ms| format!("+{}", span(ms))),
+        event.at_ms.checked_sub(first_ms).map_or_else(none, |ms| format!("+{}", span_cell(ms))),
         event.attempt.map_or_else(none, |number| number.to_string()),
         event.node.as_ref().map_or_else(none, ToString::to_string),
         if is_gate { "waiting" } else { label(event.what) }.to_owned(),

@@ -7,7 +7,7 @@ use rand::RngExt as _;
 
 use super::args::NewTokenArgs;
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago, clean, date, table};
+use super::output::{self, Output, Tone, ago_cell, clean, date, table};
 use crate::exit::Exit;
 
 pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> {
@@ -74,7 +74,7 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
             secret.token.clone(),
             secret.id.clone(),
             if is_expired { format!("{expires} (expired)") } else { expires },
-            secret.used_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", ago(ms))),
+            secret.used_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", ago_cell(ms))),
         ];
         (if is_expired { Tone::Bad } else { Tone::Plain }, cells)
     };

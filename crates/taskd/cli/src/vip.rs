@@ -6,7 +6,7 @@ use proto::vip::{
 };
 
 use super::failure::Failure;
-use super::output::{Output, Tone, ago, clean, date, fields, json, table};
+use super::output::{Output, Tone, ago, ago_cell, clean, date, fields, json, table};
 use crate::exit::Exit;
 
 /// Number of events that the table shows. JSON has all of them.
@@ -38,7 +38,7 @@ fn describe(page: &VipPage) -> String {
         .drained
         .iter()
         .map(|(node, drained)| {
-            (Tone::Busy, vec![node.to_string(), ago(drained.since_ms), drained.why.clone()])
+            (Tone::Busy, vec![node.to_string(), ago_cell(drained.since_ms), drained.why.clone()])
         })
         .collect();
     parts.extend((!drained.is_empty()).then(|| table(&["DRAINED NODE", "DURATION", "REASON"], &drained)));
@@ -60,7 +60,7 @@ fn row(service: &ServiceView) -> (Tone, Vec<String>) {
         service.service.to_string(),
         state(service.state).to_owned(),
         or_dash(service.holder.as_ref().map(ToString::to_string)),
-        or_dash(service.since_ms.map(ago)),
+        or_dash(service.since_ms.map(ago_cell)),
         or_dash(Some(addresses.join(", "))),
         or_dash(Some(next.join(", "))),
     ];
@@ -149,7 +149,7 @@ fn details(page: &VipPage, service: &ServiceView) -> String {
                 report.node.to_string(),
                 backend.to_owned(),
                 local.map_or("-", |local| phase(local.phase)).to_owned(),
-                local.map_or_else(|| "-".to_owned(), |local| ago(local.since_ms)),
+                local.map_or_else(|| "-".to_owned(), |local| ago_cell(local.since_ms)),
                 remarks.join("; "),
             ];
             let tone = match local.map(|local| local.phase) {

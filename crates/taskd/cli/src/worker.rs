@@ -5,7 +5,7 @@ use proto::task::{TaskState, TaskView};
 use proto::worker::{KindView, OutboxView, RelayView, TaskError, WorkerList, WorkerState, WorkerView};
 
 use super::failure::Failure;
-use super::output::{self, Output, Tone, json, span, table};
+use super::output::{self, Output, Tone, json, span, span_cell, table};
 use crate::exit::Exit;
 
 /// The number of kinds that the row of a worker names.
@@ -79,7 +79,7 @@ fn worker_row(worker: &WorkerView) -> (Tone, Vec<String>) {
         worker.worker.to_string(),
         state.to_owned(),
         format!("{}/{}", worker.used, worker.slots),
-        format!("{} ago", span(worker.last_seen_ms)),
+        format!("{} ago", span_cell(worker.last_seen_ms)),
         worker.principal.clone().unwrap_or_else(|| "-".to_owned()),
         kinds,
     ];
@@ -92,16 +92,16 @@ fn outbox_row(outbox: &OutboxView) -> (Tone, Vec<String>) {
         (None, None) => (Tone::Busy, "waiting for a relay".to_owned()),
         (None, Some(_)) => (Tone::Plain, "relayed".to_owned()),
     };
-    (tone, vec![outbox.name.clone(), outbox.lag_ms.map_or_else(|| "unknown".to_owned(), span), state])
+    (tone, vec![outbox.name.clone(), outbox.lag_ms.map_or_else(|| "unknown".to_owned(), span_cell), state])
 }
 
 fn relay_row(relay: &RelayView) -> (Tone, Vec<String>) {
     let cells = vec![
         relay.worker.to_string(),
         relay.outbox.clone(),
-        if relay.is_lag_unknown { "unknown".to_owned() } else { span(relay.lag_ms) },
+        if relay.is_lag_unknown { "unknown".to_owned() } else { span_cell(relay.lag_ms) },
         relay.invalid.to_string(),
-        format!("{} ago", span(relay.last_seen_ms)),
+        format!("{} ago", span_cell(relay.last_seen_ms)),
     ];
     (if relay.invalid > 0 { Tone::Bad } else { Tone::Plain }, cells)
 }
@@ -109,7 +109,7 @@ fn relay_row(relay: &RelayView) -> (Tone, Vec<String>) {
 fn kind_row(kind: &KindView) -> (Tone, Vec<String>) {
     let counts = [kind.workers, kind.slots, kind.running, kind.queued, kind.deferred];
     let optional = [
-        kind.oldest_ms.map(span),
+        kind.oldest_ms.map(span_cell),
         kind.succeeded_per_minute.map(|count| count.to_string()),
         kind.failed_per_minute.map(|count| count.to_string()),
         kind.paused.as_ref().map(|_| "yes".to_owned()),

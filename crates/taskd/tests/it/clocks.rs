@@ -61,7 +61,7 @@ async fn a_node_whose_clock_is_wrong_leads_only_if_no_other_can() {
         })
         .await;
     assert_eq!(status["health"], "degraded", "{status:#}");
-    assert!(summary(&status).contains("n1's clock is 60 min ahead of"), "{status:#}");
+    assert!(summary(&status).contains("n1's clock is 1 h ahead of"), "{status:#}");
     assert!(status["remedy"].as_str().unwrap().contains("chronyc"), "{status:#}");
     assert!(off_ms(&status, "n1").unwrap().abs_diff(HOUR_MS) < 10_000, "{status:#}");
     let refused = clocks.0.cli(&["cluster", "handover", "--to", "n1"]).await;

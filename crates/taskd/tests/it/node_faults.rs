@@ -119,7 +119,7 @@ async fn a_thousand_tasks_succeed_beside_a_full_disk_and_a_clock_that_is_an_hour
     assert_eq!(states, BTreeMap::from([("succeeded".to_owned(), MANY_TASKS)]));
 
     // The first two lines give the problem and the hint.
-    let says = ["n2 is not accepting tasks", "No space left on device", "n3's clock is 60 min ahead of"];
+    let says = ["n2 is not accepting tasks", "No space left on device", "n3's clock is 1 h ahead of"];
     for asked in &cluster.nodes {
         let mut told = String::new();
         let said = tokio::time::timeout(SOON, async {

@@ -99,9 +99,9 @@ async fn a_schedule_from_its_beginning_to_its_end() {
     cluster.cli(&["schedule", "show", "weekly"]).await.refused(4, &["schedule weekly not found"]);
 
     let shown = cluster.cli(&["schedule", "show", "nightly"]).await.stdout;
-    for expected in ["30 3 * * * in Europe/Vilnius", "echo done", "once (grace period 1m00s)", "forbid"]
+    for expected in ["30 3 * * * in Europe/Vilnius", "echo done", "once (grace period 1 min)", "forbid"]
         .into_iter()
-        .chain(["tzdata version ", "3, with a backoff of 1.0s", "tape", "disk!=ssd"])
+        .chain(["tzdata version ", "3, with a backoff of 1.0 s", "tape", "disk!=ssd"])
     {
         assert!(shown.contains(expected), "{expected:?} in {shown}");
     }

@@ -111,7 +111,7 @@ async fn what_waits_says_why_and_ends_when_it_has_to() {
     let ended = cluster.reaches(&hurried, &["timed_out"]).await;
     assert_eq!(
         (&ended["attempt_count"], &ended["note"]),
-        (&0.into(), &"queue timeout exceeded: no slot became available within 1s".into())
+        (&0.into(), &"queue timeout exceeded: no slot became available within 1.0 s".into())
     );
 
     // Tasks start by priority, and then in submission order.

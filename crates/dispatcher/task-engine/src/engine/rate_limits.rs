@@ -7,7 +7,7 @@ use placement::{KEYS_MAX, Now, queue_limit};
 use proto::hint::Hint;
 use proto::{AttemptId, TaskId};
 use task_store::{Account, Task};
-use text::seconds;
+use text::span;
 
 use super::Engine;
 use crate::describe::Explanation;
@@ -62,7 +62,7 @@ impl Engine {
     pub(super) fn why_rate_limited(&self, now: Now, task: &Task) -> Option<Explanation> {
         let (key, rate) = task.rate()?;
         let delay = self.rates.delay(Account::of(task), key, rate, now.at)?;
-        let left = seconds(delay.until.since(now.at));
+        let left = span(delay.until.since(now.at));
         let reason = if delay.has_too_many_keys {
             format!(
                 "too many rate keys are in use (at most {KEYS_MAX} per kind); the next one expires in {left}"

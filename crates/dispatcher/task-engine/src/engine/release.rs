@@ -11,7 +11,7 @@ use placement::Now;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::operate::NodeReleased;
 use proto::{AttemptId, NodeId};
-use text::seconds;
+use text::span;
 
 use super::Engine;
 
@@ -76,12 +76,12 @@ impl Engine {
             if is_worker {
                 let message = format!(
                     "worker {node} was connected {} ago, so its tasks may still be running; if it has just exited, retry in {}",
-                    seconds(silence),
-                    seconds(limit.saturating_sub(silence))
+                    span(silence),
+                    span(limit.saturating_sub(silence))
                 );
                 return Err(ApiError::new(ApiErrorKind::Conflict, message));
             }
-            return rejected(format!("{node} sent a heartbeat {} ago", seconds(silence)));
+            return rejected(format!("{node} sent a heartbeat {} ago", span(silence)));
         }
         if fence.serving_for(now.at) <= limit {
             // The node that forwards the request retries it for some seconds.

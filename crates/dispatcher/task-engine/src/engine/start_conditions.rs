@@ -192,7 +192,7 @@ impl Engine {
         } else {
             "no slot became available"
         };
-        let note = format!("queue timeout exceeded: {reason} within {timeout:?}");
+        let note = format!("queue timeout exceeded: {reason} within {}", text::span(timeout));
         self.abort(now, id, TaskState::TimedOut, &note);
     }
 

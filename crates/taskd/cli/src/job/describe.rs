@@ -4,7 +4,7 @@ use proto::job::{JobName, JobView, Param, ParamType, ResumePlan, RunSummary, Ste
 use proto::task::Condition;
 use text::date_in_seconds;
 
-use crate::output::{self, Tone, ago, elapsed, fields, span, table};
+use crate::output::{self, Tone, ago_cell, elapsed, fields, span, table};
 
 /// Length to which a description is shortened in the list of jobs.
 const DESCRIPTION_CHARS_MAX: usize = 60;
@@ -20,7 +20,7 @@ pub(super) fn jobs(jobs: &[JobView]) -> String {
         let cells = vec![
             job.name.to_string(),
             job.steps.len().to_string(),
-            last.map_or_else(none, |run| format!("{} ago", ago(run.submitted_ms))),
+            last.map_or_else(none, |run| format!("{} ago", ago_cell(run.submitted_ms))),
             last.map_or_else(none, |run| run.state.to_string()),
             last.map_or_else(none, |run| elapsed(run.started_ms, run.finished_ms)),
             output::shorten(&job.description, DESCRIPTION_CHARS_MAX),
@@ -96,7 +96,7 @@ pub(super) fn runs<'a>(
             if is_history {
                 run.finished_ms.map_or_else(none, date_in_seconds)
             } else {
-                ago(run.submitted_ms)
+                ago_cell(run.submitted_ms)
             },
             elapsed(run.started_ms, run.finished_ms),
             run.owner.clone().unwrap_or_else(none),

@@ -15,7 +15,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::follow::{self, From, Waits};
 use crate::outage::retrying;
-use crate::output::{self, elapsed};
+use crate::output::{self, span};
 use crate::{submit, worker};
 
 /// The maximum number of failed tasks whose output is shown. The table of steps lists the others.
@@ -160,7 +160,8 @@ fn change(step: &StepView) -> String {
             if fans_out(step) { format!(" ({})", output::tasks(step.total.into())) } else { String::new() };
         return format!("{name}: started{tasks}");
     }
-    let after = step.started_ms.map(|_| format!(" after {}", elapsed(step.started_ms, step.finished_ms)));
+    let after =
+        output::elapsed_ms(step.started_ms, step.finished_ms).map(|ms| format!(" after {}", span(ms)));
     let detail = match step.tasks.first() {
         _ if fans_out(step) => describe::counts(step),
         Some(task) if step.state == StepState::Failed => describe::result(task),

@@ -122,8 +122,8 @@ async fn wait(fence: Duration) {
     }
     let span = fence + DRIFT;
     output::eprint_line(&format!(
-        "waiting {:.0}s for any tasks of the old cluster to terminate; use --stopped to skip this wait",
-        span.as_secs_f64()
+        "waiting {} for any tasks of the old cluster to terminate; use --stopped to skip this wait",
+        text::span(span)
     ));
     tokio::time::sleep(span).await;
 }

@@ -60,6 +60,6 @@ async fn differences_between_nodes_are_found() {
         let mut findings = found.report["findings"].as_array().unwrap().iter();
         findings.find(|finding| finding["id"] == id).unwrap()["problem"].as_str().unwrap().to_owned()
     };
-    assert!(problem("cluster-degraded").contains("60 min ahead"), "{found:?}");
+    assert!(problem("cluster-degraded").contains("1 h ahead"), "{found:?}");
     assert!(problem("zones-differ").contains("n2 in JST-9"), "{found:?}");
 }
