@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::context::Context;
 use crate::health::Activity;
 use crate::manifest;
-use crate::query::{GAP_WARNING, Queries};
+use crate::query::{GAP_WARNING, Queries, Selector};
 use crate::upload::tasks;
 
 /// The deadline of a call. It leaves the index time to report why it is incomplete.
@@ -74,32 +74,32 @@ impl Handle {
     /// # Errors
     /// Fails with `Invalid` if the cursor is malformed.
     pub async fn list(&self, filter: ListFilter) -> Result<TaskPage, ApiError> {
+        self.page(filter, None).await
+    }
+
+    /// Like [`list`](Self::list), for the tasks that `selector` accepts. The search scans the filter's period, and its cursor names
+    /// no other task.
+    ///
+    /// # Errors
+    /// Fails with `Invalid` if the cursor is malformed.
+    pub async fn search(&self, filter: ListFilter, selector: Selector) -> Result<TaskPage, ApiError> {
+        self.page(filter, Some(selector)).await
+    }
+
+    async fn page(&self, filter: ListFilter, selector: Option<Selector>) -> Result<TaskPage, ApiError> {
         let period = filter.ended_since_ms.max(filter.since_ms).unwrap_or(0)
             ..filter.ended_until_ms.unwrap_or(u64::MAX);
         // The index has a gap only after the storage has accepted it.
         let gap = self.context.backlog.borrow().as_ref().and_then(|backlog| backlog.gap);
         let has_gap = gap.is_some_and(|gap| gap.until_ms >= period.start && gap.from_ms < period.end);
         let queries = self.queries.clone();
-        let mut page = self.query(async move { queries.list(filter).await }.boxed()).await?;
+        let mut page = self.query(async move { queries.page(filter, selector).await }.boxed()).await?;
         if has_gap {
             page.warnings.push(GAP_WARNING.to_owned());
             // The query ends its list with the same warning if the index has a gap.
             page.warnings.dedup();
         }
         Ok(page)
-    }
-
-    /// Like [`list`](Self::list), for the tasks of `owner` if it is set. The cursor then names no task of another owner.
-    ///
-    /// # Errors
-    /// Fails with `Invalid` if the cursor is malformed.
-    pub async fn list_owned(
-        &self,
-        filter: ListFilter,
-        owner: Option<Box<str>>,
-    ) -> Result<TaskPage, ApiError> {
-        let queries = self.queries.clone();
-        self.query(async move { queries.list_owned(filter, owner).await }.boxed()).await
     }
 
     /// Returns up to `bytes_max` bytes of the output of the attempt that `record` describes, from `offset` on.

@@ -56,4 +56,4 @@ pub use location::{InvalidLocation, Location, S3Settings};
 pub use metrics::Metrics;
 pub use options::{Options, Sources};
 pub use phase::{Archive, EDGES, Edge, MERMAID, Phase, PhaseId, Ready, Running, Stopped};
-pub use query::run_view;
+pub use query::{Selector, run_view};

@@ -1,19 +1,21 @@
 //! Responses that need separately stored payloads or results. The caller reads these, so that the owner loop never waits for them.
 
+use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
 use coord::log::BodyRef;
 use futures::{StreamExt, stream};
-use proto::AttemptId;
-use proto::api::{ApiError, ApiErrorKind};
+use proto::api::{ApiError, ApiErrorKind, TaskPage};
 use proto::archive::Batch;
 use proto::task::TaskView;
 use proto::worker::{SyncResponse, TaskResult, Unavailable, WaitResponse};
+use proto::{AttemptId, TaskId};
 use task_engine::{InStart, InView, Incomplete};
 use tokio::time::{Instant, timeout_at};
 
+use crate::core::LargePayload;
 use crate::storage::{BodyFailure, Log};
 
 /// Number of bodies that one request reads or writes concurrently. The log combines concurrent writes and limits the traffic.
@@ -21,6 +23,9 @@ pub(crate) const CONCURRENCY: usize = 256;
 
 /// Time limit for reading the bodies of one response. It is short because the response may renew a lease.
 const READ_WITHIN: Duration = Duration::from_secs(3);
+
+/// Time limit for reading the payloads for the previews of one page. A list is still useful without them.
+const PREVIEWS_WITHIN: Duration = Duration::from_millis(250);
 
 /// Time limit for reading the bodies of one batch for the archive.
 const BATCH_READ_WITHIN: Duration = Duration::from_secs(20);
@@ -104,6 +109,33 @@ pub(crate) async fn read_batch(
         })?;
     }
     Ok(batch)
+}
+
+/// Completes the previews of a page. A row whose payload cannot be read now keeps the size as its preview.
+pub(crate) async fn read_previews(incomplete: Incomplete<TaskPage, usize>, log: &Weak<dyn Log>) -> TaskPage {
+    let mut page = incomplete.response;
+    for (index, read) in read(log, incomplete.bodies, PREVIEWS_WITHIN).await {
+        if let (Some(row), Ok(payload)) = (page.tasks.get_mut(index), read) {
+            row.preview = proto::arguments::preview(&row.spec, &payload);
+        }
+    }
+    page
+}
+
+/// Reads the large payloads of tasks for a search.
+pub(crate) async fn read_payloads(
+    locations: Vec<(TaskId, LargePayload)>,
+    log: &Weak<dyn Log>,
+) -> BTreeMap<TaskId, Result<Bytes, BodyFailure>> {
+    let (mut payloads, mut bodies) = (BTreeMap::new(), Vec::new());
+    for (id, location) in locations {
+        match location {
+            LargePayload::Loaded(payload) => _ = payloads.insert(id, Ok(payload.into())),
+            LargePayload::Stored(body) => bodies.push((id, body)),
+        }
+    }
+    payloads.extend(read(log, bodies, READ_WITHIN).await);
+    payloads
 }
 
 fn fill_view(view: &mut TaskView, position: InView, read: Result<Bytes, BodyFailure>) -> Result<(), String> {

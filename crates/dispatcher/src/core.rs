@@ -10,6 +10,7 @@ mod configure;
 mod countdowns;
 mod feed;
 mod gauges;
+mod listing;
 mod operations;
 mod outboxes;
 mod output;
@@ -39,10 +40,11 @@ use self::stalled_work::NodelessScan;
 use crate::changes::FeedEvent;
 use crate::throughput::Throughput;
 
-pub(crate) use self::bulk::Bulk;
+pub(crate) use self::bulk::{Bulk, states as bulk_states};
 pub(crate) use self::configure::Step;
 pub use self::configure::{Configuration, Examined};
 pub use self::gauges::{Gauges, NodeGauge, RunnerSeen};
+pub(crate) use self::listing::LargePayload;
 pub(crate) use self::output::Located;
 
 /// The leader's whole state in one term of leadership.

@@ -51,6 +51,7 @@ use crate::storage::{Authority, BodyFailure, Failure, Log};
 use crate::watch::Watchers;
 
 pub(crate) use self::admission::{Class, Event};
+pub(crate) use self::bulk::BulkRequest;
 
 /// Capacity of the channel for requests. If it is full, callers wait until there is room.
 pub(crate) const EVENTS_MAX: usize = 4_096;

@@ -5,6 +5,7 @@ mod incidents;
 mod jobs;
 mod operations;
 pub(crate) mod restore;
+mod search;
 mod tasks;
 mod workers;
 
@@ -53,6 +54,8 @@ pub struct Handle {
     pub(crate) log: Weak<dyn Log>,
     /// Admits one [`restore`](Self::restore) at a time.
     pub(crate) restoring: Arc<Semaphore>,
+    /// Admits one piece of a [`search`](Self::search) at a time.
+    pub(crate) searching: Arc<Semaphore>,
     pub(crate) permit: Option<Arc<Permit>>,
 }
 

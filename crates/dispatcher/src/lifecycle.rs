@@ -215,6 +215,7 @@ async fn begin(
         log: bodies,
         permit: None,
         restoring: Arc::new(Semaphore::new(1)),
+        searching: Arc::new(Semaphore::new(1)),
     };
     Ok(Loop { epoch: token.epoch, handle, owner, drain, stop, config: config.clone() })
 }

@@ -33,6 +33,7 @@ use crate::permit::{Action, Permit};
 use crate::rollback::{AcceptRollback, RollbackAccepted};
 use crate::runner::OutputChunk;
 use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
+use crate::search::Conditions;
 use crate::status::ClusterStatus;
 use crate::task::{TaskSpec, TaskState, TaskView};
 use crate::token::TokenList;
@@ -59,6 +60,11 @@ declare_api! {
     /// Lists tasks, newest first, without payloads.
     #[rpc(List, need = ReadJobs, audit = None)]
     async fn list(via: Via, filter: ListFilter) -> Result<TaskPage, ApiError>;
+
+    /// Like [`list`](Self::list), for the tasks that also match `conditions`. Releases before 0.5.0 do not support this call and
+    /// close the connection.
+    #[rpc(Search, need = ReadJobs, audit = None)]
+    async fn search(via: Via, filter: ListFilter, conditions: Box<Conditions>) -> Result<TaskPage, ApiError>;
 
     /// Explains why a task is in its current state, and what would change that.
     #[rpc(Why, need = ReadOwn, audit = None, denied = on([id]))]
@@ -228,6 +234,16 @@ declare_api! {
     /// Releases before 0.3.0 do not support this call and close the connection.
     #[rpc(BulkIgnoringDependencies, need = OwnTasks, audit = order.expect.map(|_| describe::bulk(order)))]
     async fn bulk_ignoring_dependencies(via: Via, order: BulkOrder) -> Result<BulkDone, ApiError>;
+
+    /// Like [`bulk`](Self::bulk), for the tasks that [`search`](Self::search) finds. Releases before 0.5.0 do not support this call
+    /// and close the connection.
+    #[rpc(BulkSearch, need = OwnTasks, audit = order.expect.map(|_| describe::bulk_search(order, conditions)))]
+    async fn bulk_search(
+        via: Via,
+        order: BulkOrder,
+        conditions: Box<Conditions>,
+        ignore_dependencies: bool,
+    ) -> Result<BulkDone, ApiError>;
 
     /// Replaces the cluster's configuration like [`config_apply`](Self::config_apply), or previews the changes. Schedules and
     /// quotas are compared with the existing ones, which may have been changed manually. Releases before 0.2.0 do not support
@@ -469,6 +485,9 @@ pub struct TaskPage {
     /// The reasons why matching tasks may be missing from this page or an earlier one, each as a sentence. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Whether a search has reached its limits for one request before the page was full. It continues from `next`. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
 }
 
 /// An explanation of a task's current state.

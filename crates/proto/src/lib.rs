@@ -13,6 +13,7 @@
 
 pub mod api;
 pub mod archive;
+pub mod arguments;
 pub mod audit;
 pub mod backfill;
 pub mod bulk;
@@ -43,6 +44,7 @@ pub mod runner;
 pub mod schedule;
 #[cfg(feature = "schema")]
 mod schema;
+pub mod search;
 pub mod status;
 pub mod task;
 pub mod token;

@@ -31,6 +31,7 @@ use crate::operate::Annotation;
 use crate::progress::{Checkpoint, Progress};
 use crate::schedule::Origin;
 use crate::worker::TaskError;
+use crate::workflow::WorkflowStatus;
 use crate::{FencingToken, Grant, Incarnation, NodeId, TaskId};
 
 /// The specification of a task, as submitted by the user. It cannot be changed after the task is accepted.
@@ -452,6 +453,12 @@ pub struct TaskView {
     /// Whether the task exists only in the archive, so that it can only be retried in bulk. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub archived: bool,
+    /// The beginning of the arguments or of the command, as one line. Set only in task lists, if the caller may read them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<String>,
+    /// The activity and the version of a workflow. Set only in task lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<Box<WorkflowStatus>>,
 }
 
 impl TaskView {

@@ -1,6 +1,7 @@
 //! Workflows: runs whose next steps a worker decides. `docs/reference/worker-protocol.md` specifies the JSON.
 
 mod messages;
+mod status;
 
 use std::collections::BTreeMap;
 
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 pub use self::messages::{MESSAGE_BYTES_MAX, MESSAGES_MAX, Message, MessageReceipt};
+pub use self::status::{WorkflowState, WorkflowStatus};
 use crate::TaskId;
 use crate::gate::Gate;
 use crate::task::{TaskSpec, TaskState};
@@ -37,6 +39,11 @@ pub const DEPTH_MAX: usize = 8;
 /// Returns the message with which a workflow fails if it exceeds [`STEPS_MAX`].
 pub fn too_many_steps() -> String {
     format!("the workflow has too many steps (maximum {STEPS_MAX}): restart it, or use child workflows")
+}
+
+/// Returns true if the task decides the next steps of a workflow.
+pub fn is_decision(spec: &TaskSpec) -> bool {
+    spec.rules().step.as_ref().is_some_and(|of| of.workflow.is_some() && of.step.is_empty())
 }
 
 /// The recorded state from which a worker replays a workflow.

@@ -65,6 +65,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::WorkerSync(result) => of(result, |synced| (vec![synced.worker.clone()], None)),
         ApiResponse::Bulk(result)
         | ApiResponse::BulkGroup(result)
+        | ApiResponse::BulkSearch(result)
         | ApiResponse::BulkIgnoringDependencies(result) => of(result, |done| {
             let rejected = done.refused.len() as u64 + done.refused_more;
             let rejected = (rejected > 0).then(|| format!(", {rejected} rejected"));

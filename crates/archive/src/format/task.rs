@@ -352,6 +352,8 @@ pub(super) fn read(line: &str) -> serde_json::Result<FinishedTask> {
         params: Default::default(),
         acknowledged: row.acknowledged,
         archived: true,
+        preview: None,
+        workflow: None,
     };
     let (params, round, workflow) = (row.params, row.round, row.workflow);
     let run =

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use proto::api::{ApiError, ApiErrorKind, ListFilter, TaskPage};
+use proto::archive::FinishedTask;
 use proto::filter::Subject;
+use proto::search::page_tasks;
 use proto::task::TaskView;
+use proto::workflow::WorkflowStatus;
 use proto::{FRAME_BYTES_MAX, TaskId};
 
 use super::Queries;
@@ -13,8 +16,8 @@ use crate::format;
 use crate::index::{Block, Expression, Search, Version};
 use crate::layout::{CLOCK_SKEW_MS, Stream};
 
-/// The number of tasks on a page.
-const PAGE_TASKS_MAX: usize = 1_000;
+/// A condition on archived tasks that the index does not cover. It receives each task with its payload, on a blocking thread.
+pub type Selector = Arc<dyn Fn(&TaskView) -> bool + Send + Sync>;
 
 /// The size of a page as JSON, in bytes. It leaves room in the frame for the tasks that the dispatcher adds.
 const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
@@ -23,20 +26,21 @@ const SKIPPED_WARNING: &str = "the list may be incomplete, because corrupt or un
 pub(crate) const GAP_WARNING: &str = "the list may be incomplete, because some tasks of this period were never archived (see taskd archive status)";
 
 impl Queries {
-    /// Returns the newest record of each task that matches `filter`, most recently finished first. A page may be short or empty
-    /// although another one follows.
+    /// Like [`page`](Self::page), without a selector.
+    #[cfg(test)]
     pub(crate) async fn list(&self, filter: ListFilter) -> Result<TaskPage, ApiError> {
-        self.list_owned(filter, None).await
+        self.page(filter, None).await
     }
 
-    /// Like [`list`](Self::list), for the tasks of `owner` if it is set.
-    pub(crate) async fn list_owned(
+    /// Returns the newest record of each task that matches `filter` and `selector`, most recently finished first. A page may be
+    /// short or empty although another one follows.
+    pub(crate) async fn page(
         &self,
         filter: ListFilter,
-        owner: Option<Box<str>>,
+        selector: Option<Selector>,
     ) -> Result<TaskPage, ApiError> {
         let after = filter.after.as_deref().map(cursor).transpose()?;
-        let limit = filter.limit.map_or(PAGE_TASKS_MAX, |limit| (limit as usize).clamp(1, PAGE_TASKS_MAX));
+        let limit = page_tasks(&filter);
         let search = Search {
             expression: Expression::tasks(&filter),
             period: filter.ended_since_ms.unwrap_or(0)..filter.ended_until_ms.unwrap_or(u64::MAX),
@@ -49,10 +53,15 @@ impl Queries {
         let mut walk = Walk::<TaskView>::new(&self.index, search, after, limit).await?;
         let filter = Arc::new(filter);
         while let Some(blocks) = walk.next_blocks().await? {
-            let filter = Arc::clone(&filter);
-            let mut found =
-                self.index.scan(blocks, move |block, text| matches_in(block, text, &filter)).await?;
-            found.retain(|(task, _)| walk.wants(key(task)) && (owner.is_none() || task.spec.owner == owner));
+            let permit = match selector {
+                Some(_) => self.searching.acquire().await.ok(),
+                None => None,
+            };
+            let (filter, selector) = (Arc::clone(&filter), selector.clone());
+            let read = move |block: &Block, text: &str| matches_in(block, text, &filter, selector.as_ref());
+            let mut found = self.index.scan(blocks, read).await?;
+            drop(permit);
+            found.retain(|(task, _)| walk.wants(key(task)));
             if found.is_empty() {
                 continue;
             }
@@ -86,6 +95,7 @@ impl Queries {
             tasks,
             warnings: warnings.into_iter().flatten().map(str::to_owned).collect(),
             total: None,
+            incomplete: false,
             next: next.map(|(ms, id)| format!("e{ms}-{}", TaskId::from_u128(id))),
         })
     }
@@ -117,7 +127,12 @@ fn cursor(text: &str) -> Result<Key, ApiError> {
 }
 
 /// Returns the matching tasks of a block, each with the ID of the block's file.
-fn matches_in(block: &Block, text: &str, filter: &ListFilter) -> Vec<(TaskView, i64)> {
+fn matches_in(
+    block: &Block,
+    text: &str,
+    filter: &ListFilter,
+    selector: Option<&Selector>,
+) -> Vec<(TaskView, i64)> {
     // Searching a line is much faster than parsing it. JSON writers differ in how they escape other characters than these.
     let is_plain =
         |part: &&str| part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b" -_.:".contains(&byte));
@@ -134,8 +149,24 @@ fn matches_in(block: &Block, text: &str, filter: &ListFilter) -> Vec<(TaskView, 
         .filter(|line| parts.iter().all(|part| line.contains(part)))
         .filter_map(|line| format::read_task(line).ok())
         .filter(|record| matches(&record.task, filter))
-        .map(|record| (without_payload(record.task), block.file))
+        .map(with_workflow_status)
+        .filter(|task| selector.is_none_or(|selects| selects(task)))
+        .map(|mut task| {
+            task.preview = proto::arguments::preview(&task.spec, &task.spec.payload);
+            (without_payload(task), block.file)
+        })
         .collect()
+}
+
+/// Returns the task of a record, with its version if it is a workflow.
+fn with_workflow_status(record: FinishedTask) -> TaskView {
+    let mut task = record.task;
+    if task.spec.rules().workflow {
+        let mut status = WorkflowStatus::default();
+        status.version = record.run.and_then(|run| run.workflow?.version);
+        task.workflow = Some(Box::new(status));
+    }
+    task
 }
 
 /// Applies the conditions of `filter`, except for those on the finish time.

@@ -14,7 +14,12 @@ mod tests;
 mod trends;
 mod walk;
 
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+
 pub(crate) use self::list::GAP_WARNING;
+pub use self::list::Selector;
 pub use self::runs::run_view;
 use crate::index::Index;
 
@@ -22,10 +27,12 @@ use crate::index::Index;
 #[derive(Clone, Debug)]
 pub(crate) struct Queries {
     index: Index,
+    /// Lets concurrent searches take turns, so that together they use as many threads as one.
+    searching: Arc<Semaphore>,
 }
 
 impl Queries {
     pub(crate) fn new(index: Index) -> Self {
-        Self { index }
+        Self { index, searching: Arc::new(Semaphore::new(1)) }
     }
 }

@@ -29,6 +29,7 @@ mod replay;
 mod retry;
 mod review;
 mod signals;
+mod status;
 mod tasks;
 mod views;
 
@@ -46,6 +47,7 @@ pub(crate) use self::events::recover as recover_events;
 pub use self::history::ExceededLimit;
 pub(crate) use self::retry::next_round;
 pub(crate) use self::signals::{is_replaced, read_before_restart, signal_without_gate};
+pub use self::status::workflow_status;
 pub(crate) use self::tasks::account_of_steps;
 pub use self::views::workflow_problems;
 pub(crate) use self::views::{why, workflow_summary, workflow_view};

@@ -32,6 +32,8 @@ pub(crate) struct Bulk {
     /// The failure group to which the request is restricted.
     scope: Option<GroupScope>,
     permit: Option<Arc<Permit>>,
+    /// The tasks that a search has found and that have yet to be checked, if the request is restricted to them.
+    selected: Option<Vec<TaskId>>,
     states: BTreeSet<TaskState>,
     stage: Stage,
     /// Tasks that matched and have yet to be changed, by their position in the order of submission.
@@ -88,7 +90,7 @@ impl Bulk {
     }
 
     fn start(core: &Core, now: Now, order: BulkOrder, unmet: Unmet, states: BTreeSet<TaskState>) -> Self {
-        let as_of_ms = order.as_of_ms.unwrap_or_else(|| now.wall_ms.max(core.db().newest_ms()));
+        let as_of_ms = order.as_of_ms.unwrap_or_else(|| core.count_ms(now));
         let mut done = BulkDone { as_of_ms, ..BulkDone::default() };
         if order.action == BulkAction::Retry && states.iter().any(|state| core.db().has_discarded(*state)) {
             done.warnings.push(
@@ -101,6 +103,7 @@ impl Bulk {
             unmet,
             scope: None,
             permit: None,
+            selected: None,
             states,
             stage: Stage::Search(None),
             found,
@@ -118,9 +121,9 @@ impl Bulk {
         Self { permit, ..self }
     }
 
-    /// Returns the request's parameters, by which a repeated request is recognized.
-    pub(crate) const fn request(&self) -> (&BulkOrder, Unmet, Option<&GroupScope>) {
-        (&self.order, self.unmet, self.scope.as_ref())
+    /// Limits the request to the `selected` tasks, if that is set.
+    pub(crate) fn among(self, selected: Option<Vec<TaskId>>) -> Self {
+        Self { selected, ..self }
     }
 
     /// Returns true if the request has changed tasks, or is about to.
@@ -175,6 +178,11 @@ impl Bulk {
 }
 
 impl Core {
+    /// Returns the time of a count that begins now, in Unix milliseconds. No existing task is newer.
+    pub(crate) fn count_ms(&self, now: Now) -> u64 {
+        now.wall_ms.max(self.db().newest_ms())
+    }
+
     /// Executes the next slice of a request. Returns the response once the request is complete.
     pub(crate) fn advance(&mut self, now: Now, bulk: &mut Bulk) -> Option<Result<BulkDone, ApiError>> {
         match bulk.stage {
@@ -231,7 +239,8 @@ impl Core {
         let mut selection = std::mem::take(&mut bulk.selection);
         // A search of the history would skip the unfinished tasks of a failure group.
         let filter = ListFilter { history: false, ..bulk.order.filter.clone() };
-        let next = self.db().search(&filter, &bulk.states, after, |task| {
+        let selected = bulk.selected.as_mut().map(|ids| ids.split_off(ids.len().saturating_sub(SLICE)));
+        let visit = |task: &Task| {
             if !bulk.matches(self.db(), task) {
                 let is_member =
                     cancelled_group.is_some_and(|group| self.db().failure_group(task) == Some(group));
@@ -250,11 +259,18 @@ impl Core {
                     self.select(&mut selection, task);
                 }
             }
-        });
+        };
+        let next = match selected {
+            Some(ids) => {
+                self.db().search_among(&filter, &bulk.states, &ids, visit);
+                None
+            }
+            None => self.db().search(&filter, &bulk.states, after, visit),
+        };
         (bulk.found, bulk.done.matched, bulk.joined) = (found, matched, joined);
         bulk.selection = selection;
         omit(&mut bulk.done, reason::STEP, steps);
-        if next.is_some() {
+        if next.is_some() || bulk.selected.as_ref().is_some_and(|ids| !ids.is_empty()) {
             bulk.stage = Stage::Search(next);
             return None;
         }
@@ -342,7 +358,7 @@ impl Core {
 }
 
 /// Returns the states of the tasks to which the action applies.
-fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet<TaskState>, ApiError> {
+pub(crate) fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet<TaskState>, ApiError> {
     let invalid = |message| Err(ApiError::new(ApiErrorKind::Invalid, message));
     if filter.after.is_some() || filter.limit.is_some() {
         return invalid(format!("{action} by filter applies to all matching tasks; omit limit and cursor"));

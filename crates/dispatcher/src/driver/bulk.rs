@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::GroupScope;
 use proto::permit::Permit;
+use proto::search::Conditions;
 use task_engine::{Now, Unmet};
 
 use super::Driver;
@@ -24,47 +26,58 @@ const COMMITS_MAX: usize = 2;
 
 type BulkResult = Result<BulkDone, ApiError>;
 
+/// The parameters of a bulk request, by which a repeated request is recognized.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct BulkRequest {
+    pub(crate) order: BulkOrder,
+    pub(crate) unmet: Unmet,
+    /// The failure group to which the request is restricted.
+    pub(crate) scope: Option<GroupScope>,
+    /// The search to which the request is restricted.
+    pub(crate) conditions: Option<Box<Conditions>>,
+}
+
+impl BulkRequest {
+    pub(crate) const fn new(order: BulkOrder, unmet: Unmet) -> Self {
+        Self { order, unmet, scope: None, conditions: None }
+    }
+}
+
 /// The pending bulk requests, of which the first is in progress, and the responses to the most recent ones.
 #[derive(Debug, Default)]
 pub(super) struct Bulks {
-    pending: VecDeque<(Bulk, Vec<Reply<BulkResult>>)>,
-    responded: VecDeque<(BulkOrder, Unmet, Option<GroupScope>, BulkDone)>,
+    pending: VecDeque<(BulkRequest, Bulk, Vec<Reply<BulkResult>>)>,
+    responded: VecDeque<(BulkRequest, BulkDone)>,
 }
 
 impl Driver {
     /// Accepts a bulk request. A duplicate of another request that is based on the same count receives that request's response.
+    /// `selected` has the tasks that the request's search has found.
     pub(crate) fn take_bulk(
         &mut self,
         now: Now,
-        order: BulkOrder,
-        unmet: Unmet,
-        scope: Option<GroupScope>,
+        request: BulkRequest,
+        selected: Option<Vec<TaskId>>,
         permit: Option<Arc<Permit>>,
         reply: Reply<BulkResult>,
     ) {
-        if order.expect.is_some() && order.as_of_ms.is_some() {
-            let request = (&order, unmet, scope.as_ref());
-            if let Some((.., done)) = self
-                .bulks
-                .responded
-                .iter()
-                .find(|(order, unmet, scope, _)| (order, *unmet, scope.as_ref()) == request)
-            {
+        if request.order.expect.is_some() && request.order.as_of_ms.is_some() {
+            if let Some((_, done)) = self.bulks.responded.iter().find(|(earlier, _)| *earlier == request) {
                 let done = done.clone();
                 return self.acknowledge(reply, Ok(done));
             }
-            if let Some((_, replies)) =
-                self.bulks.pending.iter_mut().find(|(bulk, _)| bulk.request() == request)
+            if let Some((.., replies)) =
+                self.bulks.pending.iter_mut().find(|(earlier, ..)| *earlier == request)
             {
                 return replies.push(reply);
             }
         }
         let bulk = if self.bulks.pending.len() < PENDING_MAX {
-            match scope {
-                Some(scope) => Bulk::for_group(&self.core, now, order, scope),
-                None => Bulk::new(&self.core, now, order, unmet),
+            match request.scope.clone() {
+                Some(scope) => Bulk::for_group(&self.core, now, request.order.clone(), scope),
+                None => Bulk::new(&self.core, now, request.order.clone(), request.unmet),
             }
-            .map(|bulk| bulk.restricted_to(permit))
+            .map(|bulk| bulk.among(selected).restricted_to(permit))
         } else {
             Err(ApiError::new(
                 ApiErrorKind::Full,
@@ -72,7 +85,7 @@ impl Driver {
             ))
         };
         match bulk {
-            Ok(bulk) => self.bulks.pending.push_back((bulk, vec![reply])),
+            Ok(bulk) => self.bulks.pending.push_back((request, bulk, vec![reply])),
             Err(error) => drop(reply.send(Err(error))),
         }
     }
@@ -82,19 +95,18 @@ impl Driver {
         if self.groups.len() > COMMITS_MAX {
             return false; // The end of a commit wakes the loop.
         }
-        let Some((bulk, replies)) = self.bulks.pending.front_mut() else { return false };
+        let Some((_, bulk, replies)) = self.bulks.pending.front_mut() else { return false };
         if !bulk.changes() && replies.iter().all(Reply::is_closed) {
             // No caller is waiting for the count anymore.
             self.bulks.pending.pop_front();
         } else if let Some(result) = self.core.advance(now, bulk)
-            && let Some((bulk, replies)) = self.bulks.pending.pop_front()
+            && let Some((request, bulk, replies)) = self.bulks.pending.pop_front()
         {
             if let Ok(done) = &result
                 && bulk.changes()
             {
                 self.bulks.responded.truncate(RESPONSES_MAX - 1);
-                let (order, unmet, scope) = bulk.request();
-                self.bulks.responded.push_front((order.clone(), unmet, scope.cloned(), done.clone()));
+                self.bulks.responded.push_front((request, done.clone()));
             }
             for reply in replies {
                 self.acknowledge(reply, result.clone());
@@ -105,7 +117,7 @@ impl Driver {
 
     /// Aborts all bulk requests, because this leader can make no further changes. `why` is the beginning of the error message.
     pub(super) fn abort_bulks(&mut self, why: &str) {
-        for (bulk, replies) in self.bulks.pending.drain(..) {
+        for (_, bulk, replies) in self.bulks.pending.drain(..) {
             let error = ApiError::new(ApiErrorKind::Unknown, format!("{why}: {}", bulk.broken_off()));
             for reply in replies {
                 let _ = reply.send(Err(error.clone())); // The caller may have timed out.

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use coord::log::BodyRef;
 use futures::{FutureExt, StreamExt, stream};
 use proto::TaskId;
-use proto::api::{ApiError, Submission, Submitted};
+use proto::api::{ApiError, Submission, Submitted, TaskPage};
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading};
 use proto::task::{TaskState, TaskView};
-use task_engine::{Now, Rejection};
+use task_engine::{Incomplete, Now, Rejection};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::commits::Release;
@@ -45,6 +45,12 @@ impl Driver {
     pub(super) fn views(&self, tasks: &[(TaskId, u64)]) -> Vec<TaskView> {
         let views = self.core.db().views(tasks);
         views.into_iter().map(|view| self.as_recorded(view)).collect()
+    }
+
+    /// Prepares a page of the database for a client. See [`Core::complete_rows`](crate::core::Core::complete_rows).
+    pub(crate) fn rows(&self, mut page: TaskPage) -> Incomplete<TaskPage, usize> {
+        page.tasks = page.tasks.into_iter().map(|view| self.as_recorded(view)).collect();
+        self.core.complete_rows(page)
     }
 
     /// Shows a finished task as still running if its outcome cannot currently be committed, because the next leader might run it

@@ -8,6 +8,7 @@ use proto::task::TaskView;
 use task_engine::Unmet;
 
 use super::Handle;
+use crate::driver::BulkRequest;
 
 impl Handle {
     /// Pauses a kind, or resumes it if `pause` is `None`. Returns once the change is stored durably.
@@ -47,6 +48,7 @@ impl Handle {
     /// # Errors
     /// See [`bulk`](Self::bulk).
     pub async fn bulk_group(&self, order: BulkOrder, scope: GroupScope) -> Result<BulkDone, ApiError> {
-        self.run_bulk(order, Unmet::Reject, Some(scope)).await
+        self.run_bulk(BulkRequest { scope: Some(scope), ..BulkRequest::new(order, Unmet::Reject) }, None)
+            .await
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Why};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
-use proto::failures::GroupScope;
 use proto::runner::{OutputChunk, RunnerError};
 use proto::task::{TaskSpec, TaskView};
 use proto::{NodeId, TaskId};
@@ -15,7 +14,7 @@ use task_store::{Fingerprint, unique_key};
 use super::{CALL_DEADLINE, Handle, kib, spec_bytes};
 use crate::changes::{Entry, FeedEvent};
 use crate::core::Located;
-use crate::driver::{Class, Driver, Event};
+use crate::driver::{BulkRequest, Class, Driver, Event};
 
 /// Time limit for a bulk request. A request that changes tasks runs to completion even if its caller has disconnected.
 const BULK_DEADLINE: Duration = Duration::from_secs(120);
@@ -90,12 +89,8 @@ impl Handle {
     /// # Errors
     /// The filter's cursor is malformed, or this node is not the leader.
     pub async fn list(&self, filter: ListFilter) -> Result<TaskPage, ApiError> {
-        self.query(move |driver, _| {
-            let mut page = driver.core.db().list(&filter)?;
-            page.tasks = page.tasks.into_iter().map(|view| driver.as_recorded(view)).collect();
-            Ok(page)
-        })
-        .await
+        let page = self.query(move |driver, _| Ok(driver.rows(driver.core.db().list(&filter)?)));
+        Ok(crate::bodies::read_previews(page.await?, &self.log).await)
     }
 
     /// Explains why a task is in its present state, for example what it waits for.
@@ -206,7 +201,7 @@ impl Handle {
     /// The filter can match no task, more tasks match than expected, or this node is not the leader. With
     /// [`ApiErrorKind::Unknown`], the request may have been executed, partly or completely.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.run_bulk(order, Unmet::Reject, None).await
+        self.run_bulk(BulkRequest::new(order, Unmet::Reject), None).await
     }
 
     /// Like [`bulk`](Self::bulk), but retries tasks even if the conditions of their finished dependencies are not met.
@@ -214,18 +209,17 @@ impl Handle {
     /// # Errors
     /// See [`bulk`](Self::bulk).
     pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.run_bulk(order, Unmet::Ignore, None).await
+        self.run_bulk(BulkRequest::new(order, Unmet::Ignore), None).await
     }
 
     pub(super) async fn run_bulk(
         &self,
-        order: BulkOrder,
-        unmet: Unmet,
-        scope: Option<GroupScope>,
+        request: BulkRequest,
+        selected: Option<Vec<TaskId>>,
     ) -> Result<BulkDone, ApiError> {
         let permit = self.permit.clone();
         self.request(Class::Change, BULK_DEADLINE, move |driver, now, reply| {
-            driver.take_bulk(now, order, unmet, scope, permit, reply);
+            driver.take_bulk(now, request, selected, permit, reply);
         })
         .await
     }

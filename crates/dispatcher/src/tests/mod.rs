@@ -23,6 +23,7 @@ mod requeue;
 mod restore;
 mod reused_ids;
 mod schedules;
+mod search;
 mod submissions;
 mod sweep;
 mod waiting;

@@ -21,6 +21,7 @@ mod retention;
 mod runs;
 mod schedules;
 mod settings;
+mod slices;
 mod table;
 mod tasks;
 #[cfg(test)]
@@ -69,6 +70,7 @@ pub use self::holds::{FRESH, READER, WAITER};
 pub use self::listing::Cursor;
 pub use self::messages::Envelope;
 pub use self::settings::Settings;
+pub use self::slices::Slice;
 pub use self::unarchived::Selection;
 pub use self::usage::Used;
 pub use self::worker_tasks::{Backlog, INPUTS_MAX};

@@ -47,7 +47,7 @@ pub use record::{
 mod database;
 pub use database::{
     Aliased, Backlog, Balance, Cursor, Database, Envelope, EventCursor, FRESH, INPUTS_MAX, MissedTicks,
-    READER, Selection, Settings, TaskEvent, Used, WAITER,
+    READER, Selection, Settings, Slice, TaskEvent, Used, WAITER,
 };
 
 mod retention;

@@ -6,6 +6,7 @@ pub mod compare;
 pub mod incidents;
 pub mod maintenance;
 pub mod net;
+pub mod search;
 pub mod workers;
 
 mod archive;

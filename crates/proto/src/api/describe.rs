@@ -10,6 +10,7 @@ use crate::failures::{GroupAction, GroupScope};
 use crate::maintenance::MaintenanceRequest;
 use crate::operate::{Annotation, OperateOrder, Quota};
 use crate::schedule::ScheduleOrder;
+use crate::search::{Conditions, TEXT_BYTES_MAX};
 use crate::task::TaskSpec;
 use crate::vip::VipOrder;
 use crate::worker::SyncRequest;
@@ -176,6 +177,10 @@ pub(super) fn worker(sync: &SyncRequest) -> Description {
 
 /// Describes the action of a bulk request and the conditions that its tasks match.
 pub(super) fn bulk(order: &BulkOrder) -> Description {
+    bulk_search(order, &Conditions::default())
+}
+
+pub(super) fn bulk_search(order: &BulkOrder, search: &Conditions) -> Description {
     let BulkOrder { action, filter, owner, .. } = order;
     let states: BTreeSet<_> = filter.state.iter().chain(&filter.states).collect();
     let states: Vec<_> = states.into_iter().map(ToString::to_string).collect();
@@ -185,6 +190,12 @@ pub(super) fn bulk(order: &BulkOrder) -> Description {
         named("kind", filter.kind.clone()),
         named("name", filter.name.clone()),
         named("name prefix", filter.name_prefix.clone()),
+        named("search", search.text.as_ref().map(|text| format!("{text:.TEXT_BYTES_MAX$}"))),
+        named("failure group", search.failure_group.as_ref().map(ToString::to_string)),
+        search.workflows.then(|| "workflows".to_owned()),
+        named("workflow state", search.workflow_state.map(|state| state.to_string())),
+        named("workflow version", search.workflow_version.map(|version| version.to_string())),
+        search.without_decisions.then(|| "without decisions".to_owned()),
         named("node", filter.node.as_ref().map(ToString::to_string)),
         named("schedule", filter.schedule.as_ref().map(ToString::to_string)),
         named("job", filter.job.as_ref().map(ToString::to_string)),

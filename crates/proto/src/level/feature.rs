@@ -129,6 +129,7 @@ features! {
     PublishedValues = 5, "published values of workflows";
     Restarts = 5, "restarts of workflows";
     RunningNow = 5, "requests to end a delay";
+    Searches = 5, "searches";
     ServiceTrials = 5, "trials of proposed services";
     SetupGuarantees = 5, "the protection of setups from drains, reboots and full nodes";
     StarvationReports = 5, "reports of starved nodes";
@@ -182,8 +183,8 @@ mod tests {
         ]),
         (5, &[
             CancelPreviews, ChildWorkflows, ConnectionResets, ForcedRetries, IncrementalHistories, LargeWorkflowPayloads,
-            LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues, Restarts, RunningNow, ServiceTrials,
-            SetupGuarantees, StarvationReports, TokenUsage, Waking, WorkerTolerance,
+            LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues, Restarts, RunningNow, Searches,
+            ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, Waking, WorkerTolerance,
         ]),
     ];
 

@@ -19,6 +19,7 @@
 //! | `options` | the declaration of all options |
 //! | `declare` | [`TaskOption`], and the macro that expands the declaration |
 //! | `authorize` | the tasks that a role or grant permits |
+//! | [`search`] | the tasks that a search finds for a caller |
 //! | `syntax` | values as text: numbers, durations, sizes |
 //! | `document` | [`Document`]: validation, and conversion to and from `TaskSpec` |
 //! | [`json`], [`raw`] | the document as JSON, read in bounded memory |
@@ -38,6 +39,7 @@ pub mod released;
 mod requirements;
 #[cfg(any(test, feature = "schema"))]
 mod schema;
+pub mod search;
 mod syntax;
 
 pub use declare::{Scope, Shape, TaskOption};

@@ -3,10 +3,11 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use client::{CallError, Client};
+use client::{CallError, Client, search};
 use proto::api::{ApiErrorKind, ListFilter};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, append, reason};
 use proto::failures::GroupAction;
+use proto::search::Conditions;
 use text::count;
 use tokio::time::Instant;
 
@@ -41,16 +42,13 @@ pub(super) async fn run(
     let ignore_dependencies = retry.is_some_and(|args| args.ignore_dependencies);
     let action = if retry.is_some() { BulkAction::Retry } else { BulkAction::Cancel };
     let order = BulkOrder { action, filter, expect: None, owner: None, as_of_ms: None };
+    let conditions = args.filter.conditions();
     if order.filter.without_steps && !output.is_json() {
-        report_steps(client, &order).await?;
+        report_steps(client, &order, &conditions).await?;
     }
     let action = if action == BulkAction::Retry { GroupAction::Retry } else { GroupAction::Cancel };
     let send = async |order: &BulkOrder| {
-        if ignore_dependencies && order.expect.is_some() {
-            client.bulk_ignoring_dependencies(order.clone()).await
-        } else {
-            client.bulk(order.clone()).await
-        }
+        search::bulk(client, order.clone(), &conditions, ignore_dependencies && order.expect.is_some()).await
     };
     let schedule = order.filter.schedule.clone().filter(|_| retry.is_none());
     let exit = count_and_apply(output, Request { action, order, yes: args.yes, dry_run: args.dry_run }, send)
@@ -62,10 +60,11 @@ pub(super) async fn run(
 }
 
 /// Reports the steps that match the filter of a cancellation but are not selected.
-async fn report_steps(client: &Client, order: &BulkOrder) -> Result<(), CallError> {
-    let selected = client.bulk(order.clone()).await?;
+async fn report_steps(client: &Client, order: &BulkOrder, conditions: &Conditions) -> Result<(), CallError> {
+    let selected = search::bulk(client, order.clone(), conditions, false).await?;
     let filter = ListFilter { without_steps: false, ..order.filter.clone() };
-    let all = client.bulk(BulkOrder { filter, as_of_ms: Some(selected.as_of_ms), ..order.clone() }).await?;
+    let with_steps = BulkOrder { filter, as_of_ms: Some(selected.as_of_ms), ..order.clone() };
+    let all = search::bulk(client, with_steps, conditions, false).await?;
     let steps = all.matched.saturating_sub(selected.matched);
     if steps > 0 {
         output::eprint_line(&format!(

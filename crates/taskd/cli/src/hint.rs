@@ -7,7 +7,7 @@ use super::args::Cli;
 
 /// Commands of other tools that users type by mistake. Each row has the taskd command group (empty at the top level), the
 /// mistaken subcommand, and the equivalent taskd command.
-const ELSEWHERE: [(&str, &str, &str); 39] = [
+const ELSEWHERE: [(&str, &str, &str); 43] = [
     ("", "run", "task submit"),
     ("", "exec", "task submit"),
     ("", "ps", "task list"),
@@ -23,12 +23,16 @@ const ELSEWHERE: [(&str, &str, &str); 39] = [
     ("", "leader", "cluster status"),
     ("", "start", "serve"),
     ("", "history", "task list --history"),
+    ("", "search", "task list --search"),
+    ("", "workflow", "task list --workflows"),
+    ("", "workflows", "task list --workflows"),
     ("task", "run", "task submit"),
     ("task", "add", "task submit"),
     ("task", "create", "task submit"),
     ("task", "status", "task show"),
     ("task", "info", "task show"),
     ("task", "ls", "task list"),
+    ("task", "search", "task list --search"),
     ("task", "history", "task list --history"),
     ("task", "kill", "task cancel"),
     ("task", "stop", "task cancel"),
@@ -65,13 +69,14 @@ pub(super) fn instead(error: &Error, typed: &[String]) -> Option<String> {
             let commands = commands(group, word);
             let (first, others) = commands.split_first()?;
             let before: Vec<_> = typed[..at].iter().filter(|arg| *arg != group).cloned().collect();
-            let mut line = command(&before, Some(first), &typed[at + 1..]);
+            // The suggestion for `workflow list` already contains the second word.
+            let is_included =
+                typed.get(at + 1).is_some_and(|next| next == "list" && word.starts_with("workflow"));
+            let rest = &typed[at + 1 + usize::from(is_included)..];
+            let mut line = command(&before, Some(first), rest);
             // The remaining arguments may also lack `--`.
-            let whole = before
-                .iter()
-                .cloned()
-                .chain(first.split(' ').map(str::to_owned))
-                .chain(typed[at + 1..].to_vec());
+            let whole =
+                before.iter().cloned().chain(first.split(' ').map(str::to_owned)).chain(rest.to_vec());
             let whole: Vec<String> = whole.collect();
             if let Err(next) = Cli::try_parse_from(std::iter::once(&"taskd".to_owned()).chain(&whole))
                 && let Some(dashes) = insert_separator(&next, &whole)

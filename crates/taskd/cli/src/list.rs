@@ -1,24 +1,22 @@
 //! `taskd task list`: requests pages until there are enough tasks.
 
-use std::io::IsTerminal as _;
+mod table;
 
-use client::{CallError, Client};
+use std::time::Duration;
+
+use client::{CallError, Client, search};
 use proto::api::{ListFilter, TaskPage};
+use proto::search::Conditions;
 use proto::task::TaskView;
 use text::date_in_seconds;
+use tokio::time::Instant;
 
 use super::archive;
 use super::args::ListArgs;
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago_cell, json, table, title};
+use super::output::{self, Output, json};
 use crate::exit::Exit;
 
-/// New columns go at the end, because scripts select columns by position.
-const HEADER: [&str; 6] = ["ID", "STATE", "NODE", "AGE", "TASK", "DURATION"];
-/// Position of the column that shows the finish time instead of the age with `--history`.
-const TIME_COLUMN: usize = 3;
-/// Position of the column that is shortened to fit.
-const TITLE_COLUMN: usize = 4;
 /// The maximum number of tasks per request.
 const PAGE: u32 = 1_000;
 
@@ -52,26 +50,32 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
     };
     let has_period =
         filter.since_ms.or(filter.until_ms).or(filter.ended_since_ms).or(filter.ended_until_ms).is_some();
-    let TaskPage { tasks, total, next, warnings } = pages(client, filter, args.limit).await?;
+    let (conditions, without_steps) = (args.filter.conditions(), filter.without_steps);
+    let TaskPage { tasks, total, next, warnings, incomplete } =
+        matching_pages(client, filter, &conditions, args.limit, args.search_timeout).await?;
     let text = || {
-        // On a terminal, short IDs make room for the duration. Scripts get whole IDs and titles of unchanged length.
-        let is_terminal = std::io::stdout().is_terminal();
-        let mut rows: Vec<_> = tasks.iter().map(|task| row(task, is_terminal)).collect();
-        if args.history {
-            return history_table(&tasks, rows);
-        }
-        fit(&mut rows, if is_terminal { HEADER.len() } else { TITLE_COLUMN });
-        table(&HEADER, &rows)
+        table::render(
+            &tasks,
+            table::Layout { history: args.history, workflows: conditions.selects_workflows() },
+        )
     };
     let structured = || {
         let mut page = serde_json::json!({ "tasks": tasks.iter().map(json).collect::<Vec<_>>(), "total": total, "next": next });
         if !warnings.is_empty() {
             page["warnings"] = serde_json::json!(warnings);
         }
+        if incomplete {
+            page["incomplete"] = true.into();
+        }
         page
     };
     output.either(structured, text)?;
-    if let (false, Some(next)) = (output.is_json(), &next) {
+    if let (true, Some(next)) = (incomplete, &next) {
+        output::eprint_line(&format!(
+            "taskd: the search is incomplete, and older tasks may match\nhint: to continue, add --after {next}; \
+             or narrow the search with --kind or --since, or increase --search-timeout"
+        ));
+    } else if let (false, Some(next)) = (output.is_json(), &next) {
         let shown = match total {
             Some(total) => format!("{} of {total} tasks", tasks.len()),
             None => format!("{} tasks", tasks.len()),
@@ -83,9 +87,16 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
     if output.is_json() {
         return Ok(Exit::Ok);
     }
+    if conditions.text.is_some() && without_steps && tasks.is_empty() {
+        output::eprint_line("hint: add --steps to include the steps of jobs and workflows");
+    }
     if args.history {
         archive::explain_history(client).await;
-    } else if run.is_none() && next.is_none() && !only_unfinished && (tasks.is_empty() || has_period) {
+    } else if run.is_none()
+        && next.is_none()
+        && !only_unfinished
+        && (tasks.is_empty() || has_period || conditions.text.is_some())
+    {
         archive::hint(client, "add --history to include finished tasks that have been purged").await;
     }
     Ok(Exit::Ok)
@@ -119,29 +130,27 @@ pub(super) fn history(filter: ListFilter) -> ListFilter {
     }
 }
 
-/// Formats the `rows` of `tasks` with their finish times instead of their ages.
-fn history_table(tasks: &[TaskView], mut rows: Vec<(Tone, Vec<String>)>) -> String {
-    let mut header = HEADER;
-    header[TIME_COLUMN] = "FINISHED";
-    for (task, (_, cells)) in tasks.iter().zip(&mut rows) {
-        cells[TIME_COLUMN] = task.finished_ms.map_or_else(|| "-".to_owned(), date_in_seconds);
-    }
-    table(&header, &rows)
-}
-
 /// Lists up to `limit` tasks, and warns if some may be missing. Continues after empty pages, because a node scans a limited number
 /// of tasks for each page.
-pub(super) async fn pages(
+pub(super) async fn pages(client: &Client, filter: ListFilter, limit: u32) -> Result<TaskPage, CallError> {
+    matching_pages(client, filter, &Conditions::default(), limit, Duration::MAX).await
+}
+
+/// Like [`pages`], for the tasks that also match `conditions`. An incomplete search is continued until `timeout`.
+async fn matching_pages(
     client: &Client,
     mut filter: ListFilter,
+    conditions: &Conditions,
     limit: u32,
+    timeout: Duration,
 ) -> Result<TaskPage, CallError> {
+    let begun = Instant::now();
     let mut tasks: Vec<TaskView> = Vec::new();
     let mut warnings = Vec::new();
     loop {
         let left = limit.saturating_sub(u32::try_from(tasks.len()).unwrap_or(u32::MAX));
         filter.limit = Some(left.min(PAGE));
-        let page = client.list(filter.clone()).await?;
+        let page = search::list(client, filter.clone(), conditions).await?;
         tasks.extend(page.tasks);
         for warning in page.warnings {
             if !warnings.contains(&warning) {
@@ -149,46 +158,12 @@ pub(super) async fn pages(
                 warnings.push(warning);
             }
         }
-        if page.next.is_none() || tasks.len() >= limit as usize {
-            return Ok(TaskPage { tasks, total: page.total, next: page.next, warnings });
+        let incomplete = page.incomplete && begun.elapsed() >= timeout;
+        if page.next.is_none() || tasks.len() >= limit as usize || incomplete {
+            return Ok(TaskPage { tasks, total: page.total, next: page.next, warnings, incomplete });
         }
         filter.after = page.next;
     }
-}
-
-/// Shortens the titles so that they fit into 80 characters together with the first `columns` columns.
-fn fit(rows: &mut [(Tone, Vec<String>)], columns: usize) {
-    const WIDTH: usize = 80;
-    const NAME_MIN: usize = 12;
-    let widest = |column: usize| {
-        let cells = rows.iter().filter_map(|(_, cells)| cells.get(column)).map(|cell| cell.chars().count());
-        cells.chain([HEADER[column].len()]).max().unwrap_or(0) + 2
-    };
-    let others: usize = (0..columns).filter(|column| *column != TITLE_COLUMN).map(widest).sum();
-    let left = WIDTH.saturating_sub(others).max(NAME_MIN);
-    for name in rows.iter_mut().filter_map(|(_, cells)| cells.get_mut(TITLE_COLUMN)) {
-        *name = output::shorten(name, left);
-    }
-}
-
-/// Formats a task's state and progress.
-fn standing(task: &TaskView) -> String {
-    match task.progress.as_ref().and_then(|progress| progress.percent) {
-        Some(percent) => format!("{} {percent}%", task.state),
-        None => task.state.to_string(),
-    }
-}
-
-fn row(task: &TaskView, short_id: bool) -> (Tone, Vec<String>) {
-    let id = if short_id { output::short(task.id) } else { task.id.to_string() };
-    let node = match task.attempts.last() {
-        Some(attempt) => attempt.node.to_string(),
-        None if super::run::is_all_nodes(task) => "*".to_owned(),
-        None => "-".to_owned(),
-    };
-    let cells =
-        vec![id, standing(task), node, ago_cell(task.submitted_ms), title(task), output::duration_cell(task)];
-    (Tone::of(task.state), cells)
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ use proto::permit::{Action, Permit};
 use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
+use proto::search::Conditions;
 use proto::status::ClusterStatus;
 use proto::task::{TaskSpec, TaskView};
 use proto::token::TokenList;
@@ -151,6 +152,9 @@ impl ApiServer {
 const IGNORE_DEPENDENCIES: &str =
     "accept --ignore-dependencies (that release does not check dependencies on retry)";
 
+/// The operation that a leader before 0.5.0 does not support, for error messages.
+const SEARCH: &str = "select tasks by search text, failure group or workflow";
+
 impl Api for ApiServer {
     async fn submit(self, context: Context, via: Via, tasks: Vec<Submission>) -> Result<Vec<Submitted>> {
         self.check_levels(tasks.iter().map(|task| &task.spec))?;
@@ -177,6 +181,18 @@ impl Api for ApiServer {
     async fn list(self, context: Context, via: Via, filter: ListFilter) -> Result<TaskPage> {
         self.check_filter(&context, via, CallKind::Read, &filter).await?;
         at_leader!(self, context, via, Read, history.list(filter))
+    }
+
+    async fn search(
+        self,
+        context: Context,
+        via: Via,
+        filter: ListFilter,
+        conditions: Box<Conditions>,
+    ) -> Result<TaskPage> {
+        self.leader_supports(Feature::Searches, SEARCH)?;
+        self.check_filter(&context, via, CallKind::Read, &filter).await?;
+        at_leader!(self, context, via, Read, history.search(filter, conditions))
     }
 
     async fn why(self, context: Context, via: Via, id: String) -> Result<Why> {
@@ -410,6 +426,19 @@ impl Api for ApiServer {
     ) -> Result<BulkDone> {
         self.leader_supports(Feature::IgnoreDependencies, IGNORE_DEPENDENCIES)?;
         Box::pin(self.serve_bulk(context, via, order, BulkCall::IgnoringDependencies)).await
+    }
+
+    async fn bulk_search(
+        self,
+        context: Context,
+        via: Via,
+        order: BulkOrder,
+        conditions: Box<Conditions>,
+        ignore_dependencies: bool,
+    ) -> Result<BulkDone> {
+        self.leader_supports(Feature::Searches, SEARCH)?;
+        let call = BulkCall::Search { conditions, ignore_dependencies };
+        Box::pin(self.serve_bulk(context, via, order, call)).await
     }
 
     async fn worker_sync(

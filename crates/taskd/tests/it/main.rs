@@ -54,6 +54,7 @@ mod running;
 mod schedules;
 mod scheduling;
 mod scripts;
+mod search;
 mod services;
 mod snapshot;
 mod sockets;

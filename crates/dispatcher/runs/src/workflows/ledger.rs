@@ -79,13 +79,9 @@ impl Ledger {
         }
     }
 
-    /// Returns the name of the entry for the next registration. A new leader may find the entries from before a restart.
+    /// Returns the name of the entry for the next registration.
     pub(super) fn next_entry_name(&self, record: &RunRecord) -> String {
-        let number = self.registrations.len();
-        match record.restarts() {
-            0 => format!("{REGISTERED}{number:06}"),
-            restarts => format!("{REGISTERED}{restarts}/{number:06}"),
-        }
+        entry_name(record, self.registrations.len())
     }
 
     /// Returns the approximate size of the ledger in memory, in bytes.
@@ -142,6 +138,14 @@ impl Ledger {
         }
         self.cleanup_count += new.cleanups.len();
         self.registrations.push(new);
+    }
+}
+
+/// Returns the name of the entry for the registration with this number. A new leader may find the entries from before a restart.
+pub(super) fn entry_name(record: &RunRecord, number: usize) -> String {
+    match record.restarts() {
+        0 => format!("{REGISTERED}{number:06}"),
+        restarts => format!("{REGISTERED}{restarts}/{number:06}"),
     }
 }
 

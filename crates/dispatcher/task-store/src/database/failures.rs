@@ -122,6 +122,17 @@ impl Database {
         self.failures.tasks.get(&task.order).map(|membership| membership.since_ms)
     }
 
+    /// Returns the positions and IDs of a group's tasks that precede the position `until`, newest first.
+    pub(super) fn members_before(
+        &self,
+        group: u64,
+        until: u64,
+    ) -> impl Iterator<Item = (u64, proto::TaskId)> {
+        let members = self.failures.members.range((group, 0)..(group, until)).rev();
+        members
+            .filter_map(|(_, order)| Some((*order, *self.by_state.values().find_map(|ids| ids.get(order))?)))
+    }
+
     fn group_view(&self, group: u64) -> Option<FailureGroup> {
         let (_, newest) = self.failures.members.range((group, 0)..=(group, u64::MAX)).next_back()?;
         let id = self.by_state.values().find_map(|ids| ids.get(newest))?;

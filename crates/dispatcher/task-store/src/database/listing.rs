@@ -1,20 +1,20 @@
 //! Pagination of the task list. A request scans a sorted index from its cursor and visits a bounded number of entries, regardless
 //! of the filter. The client requests the next page with the returned cursor.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::str::FromStr;
 
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter, TaskPage};
+use proto::arguments::{preview, size_preview};
 use proto::filter::Subject;
-use proto::task::TaskState;
+use proto::search::page_tasks;
+use proto::task::{TaskState, TaskView};
 
 use super::Database;
 use crate::record::{Page, Task};
-
-/// Maximum number of tasks in one page.
-const PAGE_MAX: usize = 1_000;
 
 /// Maximum number of tasks that one list request examines. Examining them blocks the leader for a few milliseconds.
 const VISITS_MAX: usize = 5_000;
@@ -61,23 +61,41 @@ impl Database {
         self.listed(filter).map(|listed| listed.page)
     }
 
-    fn listed(&self, filter: &ListFilter) -> Result<Listed, ApiError> {
-        let by_end = is_by_end(filter);
-        let after = filter.after.as_deref().map(|text| cursor(text, by_end)).transpose()?;
-        let states: BTreeSet<TaskState> = filter.state.iter().chain(&filter.states).copied().collect();
-        let limit = filter.limit.map_or(PAGE_MAX, |limit| (limit as usize).clamp(1, PAGE_MAX));
-        // Once a task is older than `since_ms` by more than `disorder_ms`, all earlier submissions are too old as well.
-        let too_old = filter.since_ms.map(|since| since.saturating_sub(self.disorder_ms));
-
-        let mut page = TaskPage {
-            tasks: Vec::new(),
-            total: self.total(filter, &states),
-            next: None,
-            warnings: Vec::new(),
+    /// Returns a page with those of the tasks at these positions that still match the filter. It has a cursor only if they do not
+    /// fit into one response.
+    pub fn list_among(&self, filter: &ListFilter, positions: &[(Cursor, TaskId)]) -> TaskPage {
+        let is_current = |(position, id): &(Cursor, TaskId)| match position {
+            Cursor::Order(_) => true,
+            Cursor::End(ms, _) => self.peek(*id).is_some_and(|task| task.finished_ms == Some(*ms)),
         };
+        self.page(filter, &states(filter), positions.iter().copied().filter(is_current)).page
+    }
+
+    /// Returns a task without retaining the decoded form of a packed one.
+    pub fn peek(&self, id: TaskId) -> Option<Cow<'_, Task>> {
+        self.tasks.peek(id.as_u128())
+    }
+
+    fn listed(&self, filter: &ListFilter) -> Result<Listed, ApiError> {
+        let states = states(filter);
+        let positions = self.walk(filter, &states, after(filter)?, is_by_end(filter));
+        let mut listed = self.page(filter, &states, positions);
+        listed.page.total = self.total(filter, &states);
+        Ok(listed)
+    }
+
+    fn page(
+        &self,
+        filter: &ListFilter,
+        states: &BTreeSet<TaskState>,
+        positions: impl Iterator<Item = (Cursor, TaskId)>,
+    ) -> Listed {
+        let limit = page_tasks(filter);
+        let mut page =
+            TaskPage { tasks: Vec::new(), total: None, next: None, warnings: Vec::new(), incomplete: false };
         let mut room = Page::default();
-        let (mut visited, mut last) = (0, after);
-        for (place, id) in self.walk(filter, &states, after, by_end) {
+        let (mut visited, mut last) = (0, None::<Cursor>);
+        for (place, id) in positions {
             let full = page.tasks.len() == limit || visited == VISITS_MAX;
             if full {
                 page.next = last.map(|last| last.to_string());
@@ -85,19 +103,26 @@ impl Database {
             }
             visited += 1;
             let Some(task) = &self.tasks.peek(id.as_u128()) else { continue };
-            if !by_end && too_old.is_some_and(|limit| task.submitted_ms < limit) {
+            if self.ends_list(filter, task) {
                 break;
             }
-            if matches(task, filter, &states) {
+            if matches(task, filter, states) {
                 if !room.fits(task) && !page.tasks.is_empty() {
                     page.next = last.map(|last| last.to_string());
                     break;
                 }
-                page.tasks.push(task.view(false));
+                page.tasks.push(row(task));
             }
             last = Some(place);
         }
-        Ok(Listed { page, visited })
+        Listed { page, visited }
+    }
+
+    /// Returns true if neither this task nor a later one in the list can match the filter's `since_ms`.
+    pub(super) fn ends_list(&self, filter: &ListFilter, task: &Task) -> bool {
+        // Once a task is older than `since_ms` by more than `disorder_ms`, all earlier submissions are too old as well.
+        let too_old = filter.since_ms.map(|since| since.saturating_sub(self.disorder_ms));
+        !is_by_end(filter) && too_old.is_some_and(|limit| task.submitted_ms < limit)
     }
 
     /// Calls `found` for each task after the cursor `after` that matches the filter, in the same order as `list`. Examines at
@@ -110,7 +135,6 @@ impl Database {
         mut found: impl FnMut(&Task),
     ) -> Option<Cursor> {
         let by_end = is_by_end(filter);
-        let too_old = filter.since_ms.map(|since| since.saturating_sub(self.disorder_ms));
         let mut last = after;
         for (visited, (place, id)) in self.walk(filter, states, after, by_end).enumerate() {
             if visited == VISITS_MAX {
@@ -118,7 +142,7 @@ impl Database {
             }
             last = Some(place);
             let Some(task) = &self.tasks.peek(id.as_u128()) else { continue };
-            if !by_end && too_old.is_some_and(|limit| task.submitted_ms < limit) {
+            if self.ends_list(filter, task) {
                 return None;
             }
             if matches(task, filter, states) {
@@ -126,6 +150,21 @@ impl Database {
             }
         }
         None
+    }
+
+    /// Calls `found` for each of these tasks that matches the filter, apart from its conditions on the finish time.
+    pub fn search_among(
+        &self,
+        filter: &ListFilter,
+        states: &BTreeSet<TaskState>,
+        ids: &[TaskId],
+        mut found: impl FnMut(&Task),
+    ) {
+        for task in ids.iter().filter_map(|id| self.peek(*id)) {
+            if matches(&task, filter, states) {
+                found(&task);
+            }
+        }
     }
 
     /// Returns the number of tasks that match the filter, or `None` if counting them would require a full scan.
@@ -148,7 +187,7 @@ impl Database {
     }
 
     /// Iterates over the tasks that may match the filter, in the order of the list. `after` is the last task of the page before.
-    fn walk<'a>(
+    pub(super) fn walk<'a>(
         &'a self,
         filter: &ListFilter,
         states: &BTreeSet<TaskState>,
@@ -193,8 +232,28 @@ impl Database {
 }
 
 /// Returns true if the filter lists only finished tasks, sorted by the times at which they finished.
-const fn is_by_end(filter: &ListFilter) -> bool {
+pub(super) const fn is_by_end(filter: &ListFilter) -> bool {
     filter.history || filter.ended_since_ms.is_some() || filter.ended_until_ms.is_some()
+}
+
+/// Returns the states that the filter selects. The set is empty if it selects all.
+pub(super) fn states(filter: &ListFilter) -> BTreeSet<TaskState> {
+    filter.state.iter().chain(&filter.states).copied().collect()
+}
+
+/// Parses the filter's cursor.
+pub(super) fn after(filter: &ListFilter) -> Result<Option<Cursor>, ApiError> {
+    filter.after.as_deref().map(|text| cursor(text, is_by_end(filter))).transpose()
+}
+
+/// Returns a task as lists show it. The preview of a large payload is its size.
+fn row(task: &Task) -> TaskView {
+    let preview = if task.has_large_payload() {
+        Some(size_preview(task.payload_bytes()))
+    } else {
+        preview(&task.spec, &task.spec.payload)
+    };
+    TaskView { preview, ..task.view(false) }
 }
 
 fn cursor(text: &str, by_end: bool) -> Result<Cursor, ApiError> {
@@ -208,7 +267,7 @@ fn cursor(text: &str, by_end: bool) -> Result<Cursor, ApiError> {
     })
 }
 
-fn matches(task: &Task, filter: &ListFilter, states: &BTreeSet<TaskState>) -> bool {
+pub(super) fn matches(task: &Task, filter: &ListFilter, states: &BTreeSet<TaskState>) -> bool {
     let subject = Subject {
         spec: &task.spec,
         attempts: &task.attempts,
@@ -224,6 +283,9 @@ mod tests {
 
     use super::super::tests::{sized, task};
     use super::*;
+
+    /// Maximum number of tasks in one page.
+    const PAGE_MAX: usize = 1_000;
 
     /// Returns the number of tasks, which is a multiple of [`VISITS_MAX`].
     fn finished() -> u64 {

@@ -107,6 +107,11 @@ impl Table {
         }
     }
 
+    /// Returns the record of a task that can be packed.
+    pub(super) fn record(&self, key: u128) -> Option<&Bytes> {
+        self.slots.get(key)?.packed.as_ref().map(|packed| &packed.record)
+    }
+
     pub(super) fn get_mut(&mut self, key: u128) -> Option<&mut Task> {
         let slot = self.slots.get_mut(key)?;
         slot.get()?;

@@ -1,6 +1,6 @@
 //! Workflows: the index of decisions that keep failing, the removal of superseded ones, and restarts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::TaskId;
 
@@ -12,32 +12,41 @@ use crate::record::{Restarted, RunRecord, Task};
 /// workflow of a kind, and each retry writes the record again.
 const DETAILED_MAX: usize = 64;
 
-/// The decisions that suspend their workflows, by kind and order of submission.
+/// The decisions that suspend their workflows.
 #[derive(Debug, Default)]
-pub(super) struct Suspended(BTreeMap<String, BTreeMap<u64, TaskId>>);
+pub(super) struct Suspended {
+    /// The decisions by kind and order of submission.
+    by_kind: BTreeMap<String, BTreeMap<u64, TaskId>>,
+    /// Pairs of a workflow and the position of its decision.
+    by_run: BTreeSet<(TaskId, u64)>,
+}
 
 impl Suspended {
     /// Updates the index for a new or changed task.
     pub(super) fn update(&mut self, task: &Task) {
         if task.suspends_workflow() {
-            self.0.entry(task.spec.kind.clone()).or_default().insert(task.order, task.id);
+            self.by_kind.entry(task.spec.kind.clone()).or_default().insert(task.order, task.id);
+            self.by_run.extend(task.step_of().map(|of| (of.run, task.order)));
         } else {
             self.remove(task);
         }
     }
 
     pub(super) fn remove(&mut self, task: &Task) {
-        if let Some(decisions) = self.0.get_mut(&task.spec.kind)
+        if let Some(of) = task.step_of() {
+            self.by_run.remove(&(of.run, task.order));
+        }
+        if let Some(decisions) = self.by_kind.get_mut(&task.spec.kind)
             && decisions.remove(&task.order).is_some()
             && decisions.is_empty()
         {
-            self.0.remove(&task.spec.kind);
+            self.by_kind.remove(&task.spec.kind);
         }
     }
 
     /// Returns true if the task has to be trimmed before it is written.
     pub(super) fn trims(&self, task: &Task) -> bool {
-        let decisions = task.suspends_workflow().then(|| self.0.get(&task.spec.kind)).flatten();
+        let decisions = task.suspends_workflow().then(|| self.by_kind.get(&task.spec.kind)).flatten();
         decisions.and_then(|it| it.keys().nth(DETAILED_MAX)).is_some_and(|first| task.order >= *first)
     }
 }
@@ -45,9 +54,14 @@ impl Suspended {
 impl Database {
     /// Returns each kind that has suspended workflows, with their number and the oldest of their decisions.
     pub fn suspended_workflows(&self) -> impl Iterator<Item = (&str, u64, &Task)> {
-        self.suspended.0.iter().filter_map(|(kind, decisions)| {
+        self.suspended.by_kind.iter().filter_map(|(kind, decisions)| {
             Some((kind.as_str(), decisions.len() as u64, self.get(*decisions.values().next()?)?))
         })
+    }
+
+    /// Returns true if the workflow with this ID is suspended.
+    pub fn is_suspended(&self, run: TaskId) -> bool {
+        self.suspended.by_run.range((run, 0)..=(run, u64::MAX)).next().is_some()
     }
 
     /// Gives a workflow an empty history. Its steps, which must have finished, become subject to retention.

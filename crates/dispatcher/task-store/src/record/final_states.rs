@@ -61,5 +61,7 @@ pub(crate) fn purged_view(id: TaskId, state: TaskState) -> TaskView {
         params: Default::default(),
         acknowledged: None,
         archived: false,
+        preview: None,
+        workflow: None,
     }
 }

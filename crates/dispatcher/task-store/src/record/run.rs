@@ -148,7 +148,7 @@ impl Task {
 
     /// Returns true if the task decides the next steps of a workflow.
     pub fn is_decision(&self) -> bool {
-        self.step_of().is_some_and(|of| of.workflow.is_some() && of.step.is_empty())
+        proto::workflow::is_decision(&self.spec)
     }
 
     /// Returns true if the task is a decision that keeps failing, or that all workers keep declining. One lost attempt is usually

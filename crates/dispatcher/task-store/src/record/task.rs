@@ -192,6 +192,11 @@ impl Task {
         self.body.as_ref().map_or(own, BodyRef::bytes)
     }
 
+    /// Returns true if the payload is stored outside the record, as a body or an entry.
+    pub const fn has_large_payload(&self) -> bool {
+        self.body.is_some() || self.entry_payload_bytes > 0
+    }
+
     /// Removes the reference to a separately stored payload, and returns it so that the caller can delete the payload. A worker
     /// task retains its payload, because clients read the arguments back with the result.
     pub fn take_body(&mut self) -> Option<BodyRef> {
@@ -277,6 +282,8 @@ impl Task {
             params: if payload { BTreeMap::new() } else { proto::job::brief_params(&self.spec) },
             acknowledged: self.acknowledged.clone(),
             archived: false,
+            preview: None,
+            workflow: None,
             progress: self.progress.as_deref().cloned(),
             checkpoint: self.checkpoint.as_deref().filter(|_| payload).cloned(),
         }

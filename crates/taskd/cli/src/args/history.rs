@@ -8,11 +8,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Args, Subcommand};
 use proto::NodeId;
 use proto::api::ListFilter;
+use proto::failures::GroupId;
 use proto::job::JobName;
 use proto::schedule::ScheduleName;
+use proto::search::Conditions;
 use proto::task::TaskState;
+use proto::workflow::WorkflowState;
 
-use super::values::path;
+use super::values::{duration, path};
 use super::{Format, TaskId, parse_pair, parse_prefix};
 
 #[derive(Debug, Args)]
@@ -22,7 +25,7 @@ pub(crate) struct ListArgs {
     /// Select the steps of this run, given as an ID or a unique prefix
     #[arg(long, value_name = "ID", value_parser = parse_prefix, conflicts_with = "job")]
     pub(crate) run: Option<String>,
-    /// Include the tasks that runs have created for their steps and nodes
+    /// Include the tasks that runs have created for their steps and nodes, and the decisions of workflows
     #[arg(long, conflicts_with = "job")]
     pub(crate) steps: bool,
     /// List only finished tasks, including those in the archive, sorted by finish time; --since and --until then select by finish
@@ -35,6 +38,9 @@ pub(crate) struct ListArgs {
     /// Maximum number of tasks to list
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) limit: u32,
+    /// Time after which a search stops, and prints the cursor from which it can be continued
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration)]
+    pub(crate) search_timeout: Duration,
 }
 
 /// Conditions for tasks, which all have to match.
@@ -45,6 +51,9 @@ pub(crate) struct FilterArgs {
     /// (includes dead), cancelled, timed_out, lost, dead (comma-separated, repeatable)
     #[arg(long = "state", value_name = "STATE,…", value_delimiter = ',')]
     pub(crate) states: Vec<TaskState>,
+    /// Select tasks whose kind, name, job, keys or arguments contain this text, ignoring case
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) search: Option<String>,
     /// Select tasks of this kind
     #[arg(long)]
     pub(crate) kind: Option<String>,
@@ -66,6 +75,18 @@ pub(crate) struct FilterArgs {
     /// Select the runs of this job
     #[arg(long, value_name = "NAME")]
     pub(crate) job: Option<JobName>,
+    /// Select the members of this group from taskd failure list, including steps
+    #[arg(long, value_name = "GROUP")]
+    pub(crate) failure_group: Option<GroupId>,
+    /// Select workflows, including child workflows
+    #[arg(long)]
+    pub(crate) workflows: bool,
+    /// Select the workflows in this state: running, waiting or suspended
+    #[arg(long, value_name = "STATE")]
+    pub(crate) workflow_state: Option<WorkflowState>,
+    /// Select the workflows with this version
+    #[arg(long, value_name = "N")]
+    pub(crate) workflow_version: Option<u32>,
     /// Select tasks submitted at or after this time, given as a date or timestamp (UTC by default), or an age such as 7d
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     pub(crate) since: Option<u64>,
@@ -81,8 +102,21 @@ pub(crate) struct FilterArgs {
 }
 
 impl FilterArgs {
+    /// Returns the conditions that apply in addition to the [`filter`](Self::filter).
+    pub(crate) fn conditions(&self) -> Conditions {
+        Conditions {
+            text: self.search.clone(),
+            failure_group: self.failure_group.clone(),
+            workflows: self.workflows,
+            workflow_state: self.workflow_state,
+            workflow_version: self.workflow_version,
+            ..Conditions::default()
+        }
+    }
+
     /// Builds the filter for all tasks that match. Lists and bulk operations share it, so that they select the same tasks.
     pub(crate) fn filter(&self, with_steps: bool) -> ListFilter {
+        let with_steps = with_steps || self.failure_group.is_some() || self.conditions().selects_workflows();
         let mut states = self.states.clone();
         if states.contains(&TaskState::Failed) && !states.contains(&TaskState::Dead) {
             // A task that has exhausted its retries finishes as "dead", not "failed".

@@ -32,7 +32,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   list                 {\"tasks\": [TASK…], \"total\": number of matches, or null
                        if counting them would require a full scan,
                        \"next\": cursor or null,
-                       \"warnings\": [SENTENCE…] if tasks may be missing}
+                       \"warnings\": [SENTENCE…] if tasks may be missing,
+                       \"incomplete\": true if a search stopped at its timeout}
   show, cancel, retry, run-now, ack
                        TASK
   show --timeline      {\"id\", \"state\", \"timeline\": [EVENT…],
@@ -48,7 +49,9 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"progress\": {\"percent\", \"message\"} while running, or null,
             \"checkpoint\" (text; show only), \"run_started_ms\" (runs only),
             \"acknowledged\": {\"by\", \"reason\", \"at_ms\"} if set,
-            \"archived\": true if the task exists only in the archive}
+            \"archived\": true if the task exists only in the archive;
+            in lists: \"preview\" of the arguments, and for a workflow
+            \"workflow\": {\"state\", \"waiting_for\", \"until_ms\", \"version\"}}
   SPEC     {\"kind\", \"payload\" (text), \"name\", \"priority\", \"labels\",
             \"retries\": {\"max\", \"backoff_ms\", \"backoff_ms_max\"},
             \"run_timeout_ms\", \"on_lost\", \"idempotency_key\",
@@ -134,6 +137,10 @@ any. Tasks that are skipped because of a condition in \"after\" do not count.")]
     #[command(after_help = "\
 Examples:
   taskd task list --state failed,dead,lost --since 1d
+  taskd task list --search 4711
+  taskd task list --search ada@example.com --history --since 1d
+  taskd task list --workflow-state suspended
+  taskd task list --failure-group shop.mail:cd705b79d8328a86
   taskd task list --ended-since 2026-12-01T03:00:00Z --node n2
   taskd task list --schedule nightly --limit 10
   taskd task list --job backup
@@ -146,8 +153,12 @@ the command prints a cursor. To get the next page, pass --after CURSOR with the
 same filters. The cursor remains valid when tasks are added or purged, and
 across leader changes.
 
-A run of a job, or a task on all nodes, is listed as one task. Use --run or
---steps to list the tasks that it has created.
+--search covers the arguments that you may read, and never the environment,
+secrets or input of a command. If it reaches --search-timeout, the command
+reports that the search is incomplete, and prints the cursor.
+
+A run of a job, a workflow or a task on all nodes is listed as one task. Use
+--run or --steps to list the tasks that it has created.
 
 Finished tasks are purged after their retention period. If the cluster has an
 archive, --history still lists them, and show, logs and wait accept their IDs.")]
@@ -164,6 +175,7 @@ Examples:
   taskd task cancel 3f2a
   taskd task cancel 3f2a --dry-run
   taskd task cancel --state queued --name-prefix scrub
+  taskd task cancel --kind shop.mail --search customer=4711
   taskd task cancel --schedule nightly --yes -o json
 
 The filters are the same as for `taskd task list`. The command counts the

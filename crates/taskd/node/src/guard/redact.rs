@@ -65,6 +65,16 @@ impl Viewer<'_> {
             || self.views(&task.spec)
     }
 
+    /// Describes the caller to the leader, whose search examines only the content that [`redact`] retains.
+    pub(super) fn for_search(self) -> Option<proto::search::Viewer> {
+        let grants = &self.rights.grants;
+        (self.rights.role < Role::Operator).then(|| proto::search::Viewer {
+            owner: self.owner.map(str::to_owned),
+            has_role: self.has_role(),
+            jobs: grants.view.iter().chain(grants.approve.iter()).map(str::to_owned).collect(),
+        })
+    }
+
     fn has_role(self) -> bool {
         self.rights.role > Role::Denied
     }
@@ -78,7 +88,9 @@ pub(super) fn redact(response: &mut ApiResponse, caller: Viewer<'_>) {
         | ApiResponse::Retry(Ok(task))
         | ApiResponse::RunNow(Ok(task))
         | ApiResponse::Acknowledge(Ok(task)) => view(task, caller),
-        ApiResponse::List(Ok(page)) => page.tasks.iter_mut().for_each(|task| view(task, caller)),
+        ApiResponse::List(Ok(page)) | ApiResponse::Search(Ok(page)) => {
+            page.tasks.iter_mut().for_each(|task| view(task, caller))
+        }
         ApiResponse::Watch(Ok(tasks)) => tasks.iter_mut().for_each(|task| view(task, caller)),
         ApiResponse::Schedule(Ok(found)) => schedule(found, caller),
         ApiResponse::Schedules(Ok(page)) => {
@@ -99,7 +111,7 @@ pub(super) fn hide(response: &mut ApiResponse, caller: Viewer<'_>) {
         ApiResponse::Watch(found) => {
             conceal(found, |tasks| !tasks.iter().all(|task| caller.sees(task)), NO_TASK)
         }
-        ApiResponse::List(Ok(page)) => {
+        ApiResponse::List(Ok(page)) | ApiResponse::Search(Ok(page)) => {
             page.tasks.retain(|task| caller.sees(task));
             page.total = None;
         }
@@ -136,6 +148,7 @@ fn conceal<T>(found: &mut Result<T, ApiError>, is_hidden: impl FnOnce(&T) -> boo
 fn view(task: &mut TaskView, caller: Viewer<'_>) {
     if is_configured(&task.spec) {
         configured(&mut task.spec, caller);
+        task.preview = None;
     }
     if !caller.owns(&task.spec) {
         private_options(&mut task.spec);
@@ -145,6 +158,7 @@ fn view(task: &mut TaskView, caller: Viewer<'_>) {
     }
     spec(&mut task.spec);
     task.params.clear();
+    task.preview = None;
     task.checkpoint = None;
     task.result = None;
     task.error = None;

@@ -56,6 +56,7 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::CompareTasks { via, tasks: Vec::new() }, Submitter),
         (ApiRequest::Show { via, id: id.clone() }, Reader),
         (ApiRequest::List { via, filter: ListFilter::default() }, Reader),
+        (ApiRequest::Search { via, filter: ListFilter::default(), conditions: Box::default() }, Reader),
         (ApiRequest::Why { via, id: id.clone() }, Reader),
         (ApiRequest::Cancel { via, id: id.clone() }, Operator),
         (ApiRequest::Retry { via, id: id.clone() }, Operator),
@@ -150,6 +151,15 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         ),
         // For callers other than operators, these calls cover only their own tasks.
         (ApiRequest::BulkIgnoringDependencies { via, order: count.clone() }, Reader),
+        (
+            ApiRequest::BulkSearch {
+                via,
+                order: count.clone(),
+                conditions: Box::default(),
+                ignore_dependencies: false,
+            },
+            Reader,
+        ),
         (ApiRequest::Bulk { via, order: count }, Reader),
     ]
 }

@@ -20,7 +20,7 @@ const ROLES: [&str; 4] = ["operator", "submitter", "reader", "none"];
 const GRANTS: [&str; 4] = ["none", "work", "submit", "run"];
 
 /// The requests that start a particular task, each with the name of its call.
-const REQUESTS: [(&str, Request); 13] = [
+const REQUESTS: [(&str, Request); 14] = [
     ("submit", Request::Submit),
     ("retry", Request::Retry),
     ("retry_with_dependents", Request::Retry),
@@ -29,6 +29,7 @@ const REQUESTS: [(&str, Request); 13] = [
     ("retry_ignoring_dependencies", Request::RetryDependency),
     ("bulk", Request::Bulk),
     ("bulk_ignoring_dependencies", Request::Bulk),
+    ("bulk_search", Request::Bulk),
     ("bulk_group", Request::Group),
     ("schedule_order", Request::AddSchedule),
     ("schedule_order", Request::Resume),
@@ -46,7 +47,7 @@ const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause
 const START_NOTHING: &str = "show list why cancel watch schedule schedules output status handover set_priority vips vip_why \
     config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
     run signal send_message acknowledge notify_targets trends failures adopt_archive set_maintenance maintenance tokens \
-    remove_outbox preview_cancel run_now";
+    remove_outbox preview_cancel run_now search";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
@@ -198,7 +199,9 @@ impl Case {
             Request::Submit => self.submission(),
             Request::Retry => json!({ "id": self.id, "with_dependents": false }),
             Request::RetryDependency => json!({ "id": self.dependency, "with_dependents": true }),
-            Request::Bulk => json!({ "order": order }),
+            Request::Bulk => {
+                json!({ "order": order, "conditions": { "text": self.id }, "ignore_dependencies": false })
+            }
             Request::Group => {
                 let groups = root.send("failures", json!({ "kind": self.spec["kind"] })).await;
                 let id: proto::failures::GroupId =

@@ -22,6 +22,7 @@ use proto::permit::{Action, Permit};
 use proto::rollback::{AcceptRollback, RollbackAccepted};
 use proto::runner::OutputChunk;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
+use proto::search::Conditions;
 use proto::status::ClusterStatus;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskState, TaskView};
 use proto::token::TokenList;
@@ -117,6 +118,8 @@ impl Api for Fake {
                     params: Default::default(),
                     acknowledged: None,
                     archived: false,
+                    preview: None,
+                    workflow: None,
                 };
                 known.insert(id, view);
                 Submitted::Accepted { id }
@@ -141,6 +144,7 @@ impl Api for Fake {
             next: None,
             tasks: matching.into_iter().take(filter.limit.unwrap_or(50) as usize).collect(),
             total: Some(total),
+            incomplete: false,
             warnings: Vec::new(),
         })
     }
@@ -340,6 +344,27 @@ impl Api for Fake {
 
     async fn failures(self, _: Context, _: Via, _: Option<String>) -> Result<FailureList, ApiError> {
         Ok(FailureList::default())
+    }
+
+    async fn search(
+        self,
+        _: Context,
+        _: Via,
+        _: ListFilter,
+        _: Box<Conditions>,
+    ) -> Result<TaskPage, ApiError> {
+        Err(ApiError::new(ApiErrorKind::Conflict, "this node cannot search"))
+    }
+
+    async fn bulk_search(
+        self,
+        _: Context,
+        _: Via,
+        _: BulkOrder,
+        _: Box<Conditions>,
+        _: bool,
+    ) -> Result<BulkDone, ApiError> {
+        Ok(BulkDone::default())
     }
 
     async fn bulk_group(self, _: Context, _: Via, _: BulkOrder, _: GroupScope) -> Result<BulkDone, ApiError> {

@@ -9,14 +9,14 @@ use crate::support::{Cluster, SOON, free_addresses};
 
 /// An HTTP client with a token.
 #[derive(Clone, Copy)]
-pub(super) struct Caller<'a> {
-    pub(super) address: &'a str,
-    pub(super) token: &'a str,
+pub(crate) struct Caller<'a> {
+    pub(crate) address: &'a str,
+    pub(crate) token: &'a str,
 }
 
 impl Caller<'_> {
     /// Sends a request, checks the status of the response, and returns its body.
-    pub(super) async fn text(self, request: &str, body: &Value, status: u16) -> String {
+    pub(crate) async fn text(self, request: &str, body: &Value, status: u16) -> String {
         let header = format!("Authorization: Bearer {}", self.token);
         let text = if body.is_null() { String::new() } else { body.to_string() };
         let response = ask_with(self.address, request, &[&header], &text).await;
@@ -24,20 +24,20 @@ impl Caller<'_> {
         response.body
     }
 
-    pub(super) async fn get(self, path: &str) -> Value {
+    pub(crate) async fn get(self, path: &str) -> Value {
         serde_json::from_str(&self.text(&format!("GET {path}"), &Value::Null, 200).await).unwrap()
     }
 
-    pub(super) async fn post(self, path: &str, body: Value, status: u16) -> Value {
+    pub(crate) async fn post(self, path: &str, body: Value, status: u16) -> Value {
         serde_json::from_str(&self.text(&format!("POST {path}"), &body, status).await).unwrap()
     }
 
     /// Starts a job, and returns the ID of the run.
-    pub(super) async fn start(self, job: &str, body: Value) -> String {
+    pub(crate) async fn start(self, job: &str, body: Value) -> String {
         self.post(&format!("/v1/jobs/{job}/runs"), body, 201).await["id"].as_str().unwrap().to_owned()
     }
 
-    pub(super) async fn wait(self, id: &str) -> Value {
+    pub(crate) async fn wait(self, id: &str) -> Value {
         self.post("/v1/tasks/wait", json!({ "ids": [id], "wait_ms": 25_000 }), 200).await
     }
 }

@@ -82,5 +82,5 @@ async fn waiting_for_a_batch_reports_failures_by_name() {
     let id = ran.stdout.lines().next().unwrap();
     assert_eq!(row(&ran.stderr, "copy")[1..4], ["1", &id[..12], "failed"]);
     let listed = cluster.cli(&["task", "list"]).await.stdout;
-    assert!(matches!(row(&listed, id)[4..], ["copy", duration] if duration.ends_with('s')), "{listed}");
+    assert!(matches!(row(&listed, id)[4..], ["copy", duration, ..] if duration.ends_with('s')), "{listed}");
 }

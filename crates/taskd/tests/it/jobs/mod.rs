@@ -1,6 +1,6 @@
 //! Jobs, tasks on all nodes, and notifications.
 
-mod access;
+pub(crate) mod access;
 mod all_nodes;
 mod backfill;
 mod canary;

@@ -62,6 +62,15 @@ async fn one_cluster(release: &Release, programs: [PathBuf; 3]) {
             let retry = ["task", "retry", "--ignore-dependencies", "ffffffff", "--addr", &new.address];
             run_release(Path::new(TASKD), &retry).await.refused(1, &[&next.id, "upgrade it first"]);
         }
+        // A released leader or node would ignore the search, and list or cancel all tasks.
+        if next.program != Path::new(TASKD) {
+            for node in &cluster.nodes {
+                for command in [&["list"][..], &["cancel", "--yes"], &["retry", "--yes"]] {
+                    let args = [&["task"], command, &["--search", "4711", "--addr", &node.address]].concat();
+                    run_release(Path::new(TASKD), &args).await.refused(1, &["upgrade"]);
+                }
+            }
+        }
         let errands = (0..3).flat_map(|via| (0..3).map(move |on| (via, on)));
         let errands = errands.map(|(via, on)| errand(&cluster, &programs[on], via, on));
         let broken: Vec<String> = join_all(errands).await.into_iter().flatten().collect();

@@ -5,13 +5,13 @@ use std::time::Duration;
 use axum::Router;
 use axum::routing::{get, post};
 use client::rpc;
-use proto::api::{ListFilter, Via};
+use proto::api::{ListFilter, TaskPage, Via};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::job::JobName;
 use proto::operate::Annotation;
 use proto::schedule::ScheduleName;
 use proto::task::TaskView;
-use proto::{NodeId, TaskId};
+use proto::{NodeId, TaskId, search, workflow};
 use serde::Deserialize;
 use view::Timeline;
 
@@ -50,6 +50,33 @@ struct Conditions {
     name: Option<String>,
     /// Only tasks of this kind.
     kind: Option<String>,
+    /// Only tasks whose kind, name, job, keys or arguments contain this text, ignoring case.
+    #[cfg_attr(test, param(min_length = 1), schema(min_length = 1))]
+    search: Option<String>,
+    /// Only the members of the group with this `id` from `GET /v1/failures`.
+    #[cfg_attr(
+        test,
+        param(pattern = "^[A-Za-z0-9._-]{1,64}:[0-9a-fA-F]{16}$"),
+        schema(pattern = "^[A-Za-z0-9._-]{1,64}:[0-9a-fA-F]{16}$")
+    )]
+    failure_group: Option<String>,
+    /// Only workflows.
+    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[serde(default)]
+    workflows: Flag,
+    /// Only workflows in this state: `running`, `waiting` or `suspended`.
+    #[cfg_attr(
+        test,
+        param(pattern = "^(running|waiting|suspended)$"),
+        schema(pattern = "^(running|waiting|suspended)$")
+    )]
+    workflow_state: Option<String>,
+    /// Only workflows with this version.
+    workflow_version: Option<u32>,
+    /// Only tasks that are not decisions of a workflow.
+    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[serde(default)]
+    without_decisions: Flag,
     /// Only tasks with an attempt on this node.
     node: Option<NodeId>,
     /// Only tasks that require these labels: `KEY=VALUE`, separated by commas.
@@ -89,6 +116,24 @@ struct Conditions {
     limit: Option<u32>,
 }
 
+impl Conditions {
+    /// Returns the conditions that a [`ListFilter`] does not have.
+    fn for_search(&self) -> ApiResult<Box<search::Conditions>> {
+        let failure_group = self.failure_group.as_deref().map(str::parse).transpose();
+        let workflow_state = self.workflow_state.as_deref().map(str::parse).transpose();
+        Ok(Box::new(search::Conditions {
+            text: self.search.clone(),
+            failure_group: failure_group.map_err(Problem::invalid)?,
+            workflows: self.workflows.0,
+            workflow_state: workflow_state.map_err(Problem::invalid)?,
+            workflow_version: self.workflow_version,
+            // A decision is a step.
+            without_decisions: self.without_decisions.0 && !self.without_steps.0,
+            viewer: None,
+        }))
+    }
+}
+
 impl From<Conditions> for ListFilter {
     fn from(conditions: Conditions) -> Self {
         Self {
@@ -117,15 +162,26 @@ impl From<Conditions> for ListFilter {
 
 /// Lists tasks, newest first, without payloads.
 ///
-/// A page can be empty even if more pages follow. The last page has no `next` cursor.
+/// A page can be empty even if more pages follow. The last page has no `next` cursor. A page with `incomplete` is from a search
+/// that has reached its limits for one request.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/tasks",
     params(Conditions),
-    responses((status = 200, description = "A page of tasks", body = proto::api::TaskPage)),
+    responses((status = 200, description = "A page of tasks", body = TaskPage)),
 ))]
 async fn list(caller: Caller, QueryParams(conditions): QueryParams<Conditions>) -> ApiResult<JsonResponse> {
-    let page = caller.call(READ_WITHIN, rpc!(list(conditions.into()))).await?;
+    let (search, filter) = (conditions.for_search()?, ListFilter::from(conditions));
+    let without_decisions = search.without_decisions;
+    if *search != (search::Conditions { without_decisions, ..Default::default() }) {
+        return Ok(JsonResponse::new(&caller.call(READ_WITHIN, rpc!(search(filter, search))).await?));
+    }
+    // The released call also works with a leader before 0.5.0.
+    let mut page: TaskPage = caller.call(READ_WITHIN, rpc!(list(filter))).await?;
+    if without_decisions {
+        page.tasks.retain(|task| !workflow::is_decision(&task.spec));
+        page.total = None;
+    }
     Ok(JsonResponse::new(&page))
 }
 
@@ -300,10 +356,13 @@ struct Bulk {
 ))]
 async fn bulk(caller: Caller, Body(bulk): Body<Bulk>) -> ApiResult<JsonResponse> {
     let Bulk { action, filter, expect, as_of_ms, ignore_dependencies } = bulk;
+    let search = filter.for_search()?;
     let order = BulkOrder { action, filter: filter.into(), expect, owner: None, as_of_ms };
     let done = caller
         .call(BULK_WITHIN, |api, context| async move {
-            if ignore_dependencies {
+            if !search.is_empty() {
+                api.bulk_search(context, Via::Client, order, search, ignore_dependencies).await
+            } else if ignore_dependencies {
                 api.bulk_ignoring_dependencies(context, Via::Client, order).await
             } else {
                 api.bulk(context, Via::Client, order).await

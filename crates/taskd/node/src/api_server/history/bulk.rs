@@ -3,6 +3,7 @@
 //! With `history` in its filter, a retry proceeds in pages. The first page covers the task log, and each further one covers a page of
 //! the archive. In this order, a task that is purged in the meantime is not missed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::TaskId;
@@ -10,9 +11,12 @@ use proto::api::{ApiError, ApiErrorKind, ListFilter, Via};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, append, omit, reason};
 use proto::failures::GroupScope;
 use proto::level::Feature;
+use proto::search::Conditions;
 use proto::task::{TaskState, TaskView};
 use tarpc::context::Context;
+use task_spec::search::{Matcher, Verdict};
 
+use super::search::examine;
 use super::{CORRUPT_FILES, History, has_corrupt_files, timed};
 use crate::api_server::ApiServer;
 use crate::api_server::forward::{CallKind, at_leader};
@@ -29,12 +33,33 @@ pub(in crate::api_server) enum BulkCall {
     Plain,
     IgnoringDependencies,
     Group(GroupScope),
+    Search { conditions: Box<Conditions>, ignore_dependencies: bool },
 }
 
 impl BulkCall {
     fn is_retry(&self, order: &BulkOrder) -> bool {
         order.action == BulkAction::Retry
             && !matches!(self, Self::Group(scope) if scope.acknowledge.is_some())
+    }
+
+    const fn ignores_dependencies(&self) -> bool {
+        matches!(self, Self::IgnoringDependencies | Self::Search { ignore_dependencies: true, .. })
+    }
+
+    /// Returns the conditions on archived tasks in addition to the filter.
+    fn selector(&self, order: &BulkOrder) -> Result<archive::Selector, ApiError> {
+        let conditions = match self {
+            Self::Plain | Self::IgnoringDependencies => Conditions::default(),
+            Self::Group(scope) => {
+                Conditions { failure_group: Some(scope.id.clone()), ..Conditions::default() }
+            }
+            Self::Search { conditions, .. } => Conditions::clone(conditions),
+        };
+        let (matcher, owner) = (Matcher::new(conditions)?, order.owner.clone());
+        Ok(Arc::new(move |task: &TaskView| {
+            (owner.is_none() || task.spec.owner.as_deref() == owner.as_deref())
+                && examine(&matcher, task) == Verdict::Match
+        }))
     }
 }
 
@@ -88,6 +113,11 @@ impl ApiServer {
                     BulkCall::Group(scope) => {
                         client.bulk_group(context, Via::Peer, order, scope.clone()).await
                     }
+                    BulkCall::Search { conditions, ignore_dependencies } => {
+                        client
+                            .bulk_search(context, Via::Peer, order, conditions.clone(), *ignore_dependencies)
+                            .await
+                    }
                 }
             }
         )
@@ -106,6 +136,9 @@ impl History {
             BulkCall::Plain => self.live.bulk(live).await?,
             BulkCall::IgnoringDependencies => self.live.bulk_ignoring_dependencies(live).await?,
             BulkCall::Group(scope) => self.live.bulk_group(live, scope.clone()).await?,
+            BulkCall::Search { conditions, ignore_dependencies } => {
+                self.live.bulk_search(live, Conditions::clone(conditions), *ignore_dependencies).await?
+            }
         };
         let Some(archive) = self.archive.as_ref().filter(|_| call.is_retry(order)) else { return Ok(done) };
         done.warnings.extend(missing_records(archive, &order.filter));
@@ -148,7 +181,7 @@ impl History {
         let tasks = dispatcher::dependencies_first(tasks, |task| (task.id, &task.spec));
         let next = done.next.take();
         let options = dispatcher::RestoreOptions {
-            ignore_dependencies: *call == BulkCall::IgnoringDependencies,
+            ignore_dependencies: call.ignores_dependencies(),
             has_more_pages: next.is_some(),
             gaps: archive.status().gaps,
         };
@@ -189,10 +222,7 @@ impl History {
         // The archive orders the outcomes of a task by time, so a new outcome must not precede the one that it replaces.
         let end_ms = done.as_of_ms.saturating_add(1).min(self.now_ms);
         filter.ended_until_ms = Some(filter.ended_until_ms.map_or(end_ms, |ms| ms.min(end_ms)));
-        let mut page = archive.list_owned(filter, order.owner.as_deref().map(Into::into)).await?;
-        if let BulkCall::Group(scope) = call {
-            page.tasks.retain(|task| dispatcher::failure_group(task) == Some(scope.id.digest));
-        }
+        let page = archive.search(filter, call.selector(order)?).await?;
         let retained = self.live.retained(page.tasks.iter().map(|task| task.id).collect()).await?;
         let mut tasks = Vec::new();
         for (task, _) in page.tasks.into_iter().zip(retained).filter(|(_, is_retained)| !is_retained) {

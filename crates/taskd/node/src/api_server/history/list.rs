@@ -7,13 +7,11 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use proto::api::{ApiError, ApiErrorKind, ListFilter, TaskPage};
 use proto::job::{JobList, JobName, RunSummary};
+use proto::search::page_tasks;
 use proto::task::TaskView;
 use proto::{FRAME_BYTES_MAX, TaskId};
 
 use super::{History, LOOKUP_TIMEOUT, details_timeout, encoded_bytes, timed};
-
-/// The maximum number of tasks on a page.
-const PAGE_TASKS_MAX: u32 = 1_000;
 
 /// The size from which no further task is added to a page, in bytes.
 const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
@@ -35,14 +33,24 @@ impl History {
         let Some(archive) = self.archive.as_ref().filter(|_| filter.history) else {
             return self.live.list(filter).await;
         };
-        let limit = filter.limit.map_or(PAGE_TASKS_MAX, |limit| limit.clamp(1, PAGE_TASKS_MAX));
+        let limit = page_tasks(&filter);
         // In this order, a task that is purged in the meantime is on both pages instead of neither.
         let live = self.live.list(filter.clone()).await?;
-        let mut archived = timed(LOOKUP_TIMEOUT, archive.list(filter)).await?;
+        let archived = timed(LOOKUP_TIMEOUT, archive.list(filter)).await?;
+        self.add_archived(live, archived, limit).await
+    }
+
+    /// Adds the tasks that exist only in the archive to a page of retained tasks that begins at the same cursor.
+    pub(super) async fn add_archived(
+        &self,
+        live: TaskPage,
+        mut archived: TaskPage,
+        limit: usize,
+    ) -> Result<TaskPage, ApiError> {
         let mut retained =
             self.live.retained(archived.tasks.iter().map(|task| task.id).collect()).await?.into_iter();
         archived.tasks.retain(|_| retained.next() != Some(true));
-        merge(live, archived, limit as usize)
+        merge(live, archived, limit)
     }
 
     /// Lists jobs. To fit into a response, the list of all jobs has the parameters of only the latest run of each.
@@ -107,11 +115,15 @@ fn merge(live: TaskPage, archived: TaskPage, limit: usize) -> Result<TaskPage, A
         tasks.truncate(count);
         end = tasks.last().map(position);
     }
+    let mut warnings = live.warnings;
+    warnings.retain(|warning| !archived.warnings.contains(warning));
+    warnings.extend(archived.warnings);
     Ok(TaskPage {
         tasks,
         total: None,
         next: end.map(|(ms, id)| format!("e{ms}-{id}")),
-        warnings: archived.warnings,
+        warnings,
+        incomplete: false,
     })
 }
 
@@ -166,6 +178,7 @@ mod tests {
             total: None,
             next,
             warnings: Vec::new(),
+            incomplete: false,
         }
     }
 

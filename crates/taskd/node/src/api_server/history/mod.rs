@@ -10,10 +10,12 @@
 //! | `waits` | `watch` and `wait` |
 //! | `output` | the output of purged tasks and lost nodes |
 //! | `list` | lists that include the archive, and the recent runs of jobs |
+//! | `search` | searches that include the archive |
 
 mod bulk;
 mod list;
 mod output;
+mod search;
 mod waits;
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The checks that depend on the arguments of a call.
 
 use access::Role;
-use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Need, Submission, Via, need};
+use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Need, Submission, Via, need};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::schedule::{Origin, ScheduleName, ScheduleOrder};
 use proto::task::{TaskSpec, TaskView};
@@ -157,13 +157,19 @@ where
                 grants::limit_trends(rights, self.who(), query)?;
             }
             ApiRequest::List { filter, .. } if role == Role::Denied => {
-                grants::check_list(self.who(), filter)?;
-                if let Some(job) = filter.job.as_ref().filter(|job| !rights.sees_job(job.as_str())) {
-                    authorize::job(&self.permit(rights), job)?;
+                self.admit_list(rights, context, filter).await?;
+            }
+            ApiRequest::Search { filter, conditions, .. } => {
+                if role == Role::Denied {
+                    self.admit_list(rights, context, filter).await?;
                 }
-                if let Some(run) = filter.run {
-                    self.visible_task(rights, context, &run.to_string()).await?;
+                conditions.viewer = self.viewer(rights).for_search();
+            }
+            ApiRequest::BulkSearch { order, conditions, .. } => {
+                if role < Role::Operator {
+                    self.admit_bulk(rights, order)?;
                 }
+                conditions.viewer = self.viewer(rights).for_search();
             }
             ApiRequest::WorkerSync { session, request, .. } => {
                 if role < Role::Operator {
@@ -219,6 +225,23 @@ where
             *id = task.id.to_string();
         }
         Ok(owner(&self.connection.caller).map(Into::into))
+    }
+
+    /// Checks that a caller without a role lists only a job or a run that it may see.
+    async fn admit_list(
+        &self,
+        rights: &Rights,
+        context: Context,
+        filter: &ListFilter,
+    ) -> Result<(), ApiError> {
+        grants::check_list(self.who(), filter)?;
+        if let Some(job) = filter.job.as_ref().filter(|job| !rights.sees_job(job.as_str())) {
+            authorize::job(&self.permit(rights), job)?;
+        }
+        if let Some(run) = filter.run {
+            self.visible_task(rights, context, &run.to_string()).await?;
+        }
+        Ok(())
     }
 
     fn admit_bulk(&self, rights: &Rights, order: &mut BulkOrder) -> Result<(), ApiError> {

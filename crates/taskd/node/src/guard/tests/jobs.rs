@@ -58,7 +58,13 @@ fn respond(request: ApiRequest) -> ApiResponse {
         ApiRequest::List { filter, .. } => {
             let mut tasks = tasks();
             tasks.retain(|task| filter.kind.as_ref().is_none_or(|kind| *kind == task.spec.kind));
-            ApiResponse::List(Ok(TaskPage { tasks, total: Some(5), next: None, warnings: Vec::new() }))
+            ApiResponse::List(Ok(TaskPage {
+                tasks,
+                total: Some(5),
+                next: None,
+                warnings: Vec::new(),
+                incomplete: false,
+            }))
         }
         ApiRequest::Schedule { .. } => {
             ApiResponse::Schedule(Err(ApiError::new(ApiErrorKind::NotFound, "none")))
