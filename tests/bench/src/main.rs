@@ -87,6 +87,8 @@ enum What {
     },
     /// The archive: throughput with and without it, and queries and memory with 500,000 and 5,000,000 records
     History(history::Options),
+    /// Searches of 200,000 live and 5,000,000 archived tasks, and the latency of other tasks meanwhile
+    Search(history::search::Options),
     /// A leader change with a million tasks in the queue, and the memory that they take
     Recovery {
         #[command(flatten)]
@@ -159,6 +161,7 @@ fn run(what: &What) -> Result<()> {
         What::Growth { cluster, rounds } => growth::run(workspace, cluster, *rounds),
         What::Jobs { cluster, rounds, taskd } => jobs::run(workspace, cluster, *rounds, taskd.clone()),
         What::History(options) => history::run(workspace, options),
+        What::Search(options) => history::search::run(workspace, options),
         What::Recovery { cluster, tasks, rounds } => recovery::run(workspace, cluster, *tasks, *rounds),
         What::Capacity(options) => capacity::run(workspace, options),
         What::Scale { sizes } => scale::run(workspace, sizes),
@@ -198,6 +201,7 @@ mod tests {
             "bench growth --rounds 2",
             "bench jobs --rounds 1 --taskd taskd",
             "bench history --only queries --records 100000 --rounds 1 --taskd taskd",
+            "bench search --tasks 1000 --records 5000 --period-records 1000 --rounds 1 --taskd taskd",
             "bench vip --rounds 2",
             "bench vip-machines --dev --slow-disks --rounds 1 --only taskd,untuned",
         ] {

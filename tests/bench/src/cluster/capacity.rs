@@ -22,7 +22,7 @@ use crate::table::{self, Bound, Goal};
 /// The name of each kind of task, and the length of its second argument. The first one is a number.
 const SHAPES: [(&str, usize); 2] = [("Two small arguments", 8), ("1 KiB of arguments", 1_024)];
 /// The size of the SDKs' batches.
-const BATCH_TASKS: usize = 1_000;
+pub(super) const BATCH_TASKS: usize = 1_000;
 const FAIRNESS_KEYS: u32 = 100;
 /// The default of `tasks.queue_tasks_max`.
 const QUEUE_TASKS_MAX: f64 = 1e6;
@@ -138,7 +138,7 @@ fn measure(cluster: &Cluster, text_bytes: usize, tasks: u32) -> Result<Cost> {
 }
 
 /// Submits the documents that the SDKs send. Each task has a random ID and its own arguments.
-fn submit(node: &Node, numbers: &[u32], text_bytes: usize) -> Result<()> {
+pub(super) fn submit(node: &Node, numbers: &[u32], text_bytes: usize) -> Result<()> {
     let random = RandomState::new();
     let documents = numbers.iter().map(|number| {
         let id = format!("{:016x}{:016x}", random.hash_one((number, 0)), random.hash_one((number, 1)));

@@ -6,13 +6,13 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use harness::cluster::{Cluster, STOP_WITHIN};
 use harness::{Interrupt, process};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tooling::shell;
 
-use super::WITHIN;
+use super::{WITHIN, visitors};
 use crate::cluster::requests::{has_archived, status, taskd};
 
 /// The time between two records. Five million records span 17 days.
@@ -29,6 +29,18 @@ pub(super) const WORD_RECORDS: u64 = 10;
 
 /// The name of the template tasks and of the template job.
 const NAME: &str = "template";
+
+/// The kind of the template of worker tasks.
+const WORKER_KIND: &str = "shop.refund";
+
+/// The tasks of a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mix {
+    /// Runs, commands and no-ops, each with a name.
+    Named,
+    /// Worker tasks without names, each with its [`customer`] among its arguments.
+    Workers,
+}
 
 /// A generated history.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +65,10 @@ pub(super) fn scramble(number: u64) -> u64 {
 
 pub(super) fn id(record: u64) -> String {
     format!("{:016x}{:016x}", scramble(record), scramble(!record))
+}
+
+pub(super) fn customer(record: u64) -> String {
+    format!("customer-{record:07}")
 }
 
 /// Returns one of the rare words.
@@ -106,6 +122,7 @@ impl Template {
 
 #[derive(Debug)]
 struct Generator {
+    mix: Mix,
     history: History,
     /// The cluster's `tasks` directory.
     dir: PathBuf,
@@ -113,10 +130,11 @@ struct Generator {
     command: Template,
     failure: Template,
     run: Template,
+    worker: Template,
 }
 
 /// Replaces the tasks in the archive of a single node with generated ones. The node is stopped afterward, and has no index.
-pub(super) fn fill(cluster: &mut Cluster, archive: &Path, records: u64) -> Result<History> {
+pub(super) fn fill(cluster: &mut Cluster, archive: &Path, records: u64, mix: Mix) -> Result<History> {
     cluster.start(Duration::from_secs(60))?;
     let file = cluster.dir().join("cluster.toml");
     fs::write(&file, format!("[job.{NAME}.step]\nonly = {{ kind = 'noop' }}\n"))?;
@@ -125,7 +143,8 @@ pub(super) fn fill(cluster: &mut Cluster, archive: &Path, records: u64) -> Resul
     for task in [["--kind", "noop"], ["--", "true"], ["--", "false"]] {
         taskd(cluster, &[&["task", "submit", "--name", NAME], &task[..]].concat())?;
     }
-    let archived = || Ok(has_archived(&status(&cluster.nodes[0])?, 5)?.then_some(()));
+    run_worker_task(cluster.nodes[0].http())?;
+    let archived = || Ok(has_archived(&status(&cluster.nodes[0])?, 6)?.then_some(()));
     cluster.interrupt.poll("the templates to be archived", WITHIN, archived)?;
     let dir = archive
         .join(status(&cluster.nodes[0])?["cluster"].as_str().context("the cluster has no ID")?)
@@ -137,12 +156,14 @@ pub(super) fn fill(cluster: &mut Cluster, archive: &Path, records: u64) -> Resul
 
     let now_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
     let generator = Generator {
+        mix,
         history: History { records, first_ms: now_ms - 3_600_000 - records * SPACING_MS },
         dir,
         noop: Template::find(&rows, |row| row["kind"] == "noop" && row["run"].is_null())?,
         command: Template::find(&rows, |row| row["kind"] == "exec" && row["state"] == "succeeded")?,
         failure: Template::find(&rows, |row| row["state"] == "failed")?,
         run: Template::find(&rows, |row| row["is_run"] == true)?,
+        worker: Template::find(&rows, |row| row["kind"] == WORKER_KIND)?,
     };
     thread::scope(|scope| {
         let (generator, interrupt) = (&generator, &cluster.interrupt);
@@ -153,6 +174,26 @@ pub(super) fn fill(cluster: &mut Cluster, archive: &Path, records: u64) -> Resul
         Vec::from_iter((0..WRITERS).map(start)).into_iter().try_for_each(shell::join)
     })?;
     Ok(generator.history)
+}
+
+/// Submits the template of worker tasks, and runs it as a worker.
+fn run_worker_task(node: &str) -> Result<()> {
+    let post = |path: &str, body: &Value| -> Result<Value> {
+        Ok(serde_json::from_slice(&visitors::call(node, path, Some(&body.to_string()))?)?)
+    };
+    let payload = json!({ "args": [NAME, 1999], "kwargs": { "currency": "EUR" } });
+    post("/v1/tasks", &json!({ "kind": WORKER_KIND, "worker": true, "retries": 5, "payload": payload }))?;
+    let path = format!("/v1/workers/{:032x}/sync", 1);
+    let mut sync = json!({ "name": "w", "kinds": [WORKER_KIND], "slots": 1, "wait_ms": 1_000 });
+    for seq in 1..60 {
+        sync["seq"] = seq.into();
+        if let Some(start) = post(&path, &sync)?["starts"].get(0) {
+            sync["ends"] = json!([{ "attempt": start["attempt"], "outcome": "succeeded" }]);
+            (sync["seq"], sync["leaving"]) = (json!(seq + 1), json!(true));
+            return post(&path, &sync).map(drop);
+        }
+    }
+    bail!("the template of worker tasks did not start")
 }
 
 impl Generator {
@@ -185,10 +226,11 @@ impl Generator {
         Ok(())
     }
 
-    /// Writes a run (1%), a failed command (1%), a successful command (8%) or a no-op. Each task has a unique name.
+    /// Writes a worker task, or else a run (1%), a failed command (1%), a successful command (8%) or a no-op with a unique name.
     fn write_row(&self, to: &mut String, record: u64) {
         let word_every = self.history.records / (WORDS * WORD_RECORDS);
         let (template, name) = match record % 100 {
+            _ if self.mix == Mix::Workers => (&self.worker, customer(record)),
             _ if record % word_every == 1 && record / word_every < WORDS * WORD_RECORDS => {
                 (&self.command, format!("import-{}-{record}", word(record / word_every % WORDS)))
             }

@@ -2,6 +2,7 @@
 
 mod generate;
 mod queries;
+pub(crate) mod search;
 mod throughput;
 
 use std::path::PathBuf;

@@ -9,7 +9,7 @@ use harness::cluster::Cluster;
 use harness::{stats, usage};
 use serde_json::Value;
 
-use super::generate::{self, History, JOBS, WORD_RECORDS, WORDS};
+use super::generate::{self, History, JOBS, Mix, WORD_RECORDS, WORDS};
 use super::{Comparison, Target, WITHIN, use_archive, visitors};
 use crate::cluster::requests::{has_archived, status};
 
@@ -41,7 +41,7 @@ pub(super) fn measure(mut clusters: [Cluster; 2], sizes: [u64; 2], rounds: u32) 
     let (mut histories, mut rate, mut file_bytes) = (Vec::new(), [0.0; 2], [0.0; 2]);
     for (side, (cluster, records)) in clusters.iter_mut().zip(sizes).enumerate() {
         let (archive, begun) = (use_archive(cluster, "1s")?, Instant::now());
-        histories.push(generate::fill(cluster, &archive, records)?);
+        histories.push(generate::fill(cluster, &archive, records, Mix::Named)?);
         println!("generated {records} records in {}", stats::human(begun.elapsed()));
         file_bytes[side] = size(&archive)? as f64 / records as f64;
         let took = rebuild(cluster, records)?;
@@ -83,7 +83,7 @@ pub(super) fn measure(mut clusters: [Cluster; 2], sizes: [u64; 2], rounds: u32) 
 }
 
 /// Starts the node, and returns the time until it has indexed the archive.
-fn rebuild(cluster: &mut Cluster, records: u64) -> Result<Duration> {
+pub(super) fn rebuild(cluster: &mut Cluster, records: u64) -> Result<Duration> {
     let (begun, interrupt) = (Instant::now(), cluster.interrupt.clone());
     cluster.nodes[0].start()?;
     cluster.nodes[0].wait_leader(Duration::from_secs(60), &interrupt)?;
