@@ -1,7 +1,8 @@
 // The mock's archive: a scene with a month of history, and the responses to history and trend queries.
 import { EVIL, random, scenes, task } from "./scenes.mjs";
 
-const HOUR = 3_600_000;
+const MINUTE = 60_000;
+const HOUR = 60 * MINUTE;
 const DAY = 24 * HOUR;
 const SCANNED_MAX = 20; // tasks per page of the history, so that a selective filter yields many empty pages
 
@@ -22,7 +23,7 @@ export function archived() {
   const dice = random(11);
   const archive = Array.from({ length: 1_400 }, (_, at) => archivedTask(dice, 2 + at / 2));
   Object.assign(archive.at(-1).spec, { name: "oldest", kind: EVIL });
-  return { ...scene, archive, status: () => ({ ...scene.status(), archive: { url: "s3://history/taskd" } }) };
+  return { ...scene, archive, status: () => ({ ...scene.status(), archive: { url: "s3://history/taskd", oldest_ms: archive.at(-1).finished_ms } }) };
 }
 
 /** Returns the finished tasks of a period, last finished first. */
@@ -36,18 +37,23 @@ export function historyPage(cluster, query) {
   return { tasks, total: null, next: from + SCANNED_MAX < all.length ? String(from + SCANNED_MAX) : null };
 }
 
+const assignedAt = ({ attempts, submitted_ms }) => attempts.at(-1)?.assigned_ms ?? submitted_ms;
+
 function figures(at_ms, tasks) {
-  const durations = tasks.filter(({ state }) => state === "succeeded").map((one) => one.finished_ms - one.submitted_ms).sort((one, two) => one - two);
+  const durations = tasks.filter(({ state }) => state === "succeeded").map((one) => one.finished_ms - assignedAt(one)).sort((one, two) => one - two);
+  const waits = tasks.map((one) => Math.max(0, assignedAt(one) - one.submitted_ms)).sort((one, two) => one - two);
   const cancelled = tasks.filter(({ state }) => state === "cancelled").length;
   const usage = tasks.map(({ attempts }) => attempts.at(-1)?.usage).filter(Boolean);
-  const percentile = (share) => durations[Math.floor(share * durations.length)] ?? null;
+  const percentile = (values, share) => values[Math.floor(share * values.length)] ?? null;
   return {
     at_ms,
     succeeded: durations.length,
     failed: tasks.length - durations.length - cancelled,
     cancelled,
-    p50_ms: percentile(0.5),
-    p95_ms: percentile(0.95),
+    p50_ms: percentile(durations, 0.5),
+    p95_ms: percentile(durations, 0.95),
+    wait_p50_ms: percentile(waits, 0.5),
+    wait_p95_ms: percentile(waits, 0.95),
     cpu_mean_ms: usage.length > 0 ? usage.reduce((sum, { cpu_ms }) => sum + cpu_ms, 0) / usage.length : null,
     peak_memory_bytes: usage.length > 0 ? Math.max(...usage.map(({ peak_memory_bytes }) => peak_memory_bytes)) : null,
   };
@@ -56,19 +62,22 @@ function figures(at_ms, tasks) {
 const GROUPINGS = { job: ({ rules }) => rules?.job, schedule: ({ origin }) => origin?.schedule, kind: ({ kind, rules }) => !rules?.job && kind };
 
 export function trends(cluster, query) {
-  const until_ms = Math.ceil((query.until_ms ?? Date.now()) / HOUR) * HOUR;
-  const since_ms = Math.floor((query.since_ms ?? until_ms - 7 * DAY) / HOUR) * HOUR;
-  const step_ms = Math.ceil((until_ms - since_ms) / HOUR / 200) * HOUR;
+  const unit = query.step_ms ? MINUTE : HOUR;
+  const until_ms = Math.ceil((query.until_ms ?? Date.now()) / unit) * unit;
+  const since_ms = Math.floor((query.since_ms ?? until_ms - 7 * DAY) / unit) * unit;
+  const shortest = Math.max(unit, (until_ms - since_ms) / 200);
+  const step_ms = [1, 2, 5, 10, 15, 20, 30].map((minutes) => minutes * MINUTE).find((step) => step >= shortest) ?? Math.ceil(shortest / HOUR) * HOUR;
   const all = finished(cluster, since_ms, until_ms).reverse();
   const startOf = ({ finished_ms }) => since_ms + Math.floor((finished_ms - since_ms) / step_ms) * step_ms;
+  const pointsOf = (tasks) => [...new Set(tasks.map(startOf))].map((start) => figures(start, tasks.filter((one) => startOf(one) === start)));
   const series = Object.entries(GROUPINGS).filter(([by]) => (query.by ?? by) === by).flatMap(([by, nameOf]) => {
     const names = [...new Set(all.map(({ spec }) => nameOf(spec)))].filter((name) => name && (query.name ?? name) === name).sort();
     return names.map((name) => {
       const tasks = all.filter(({ spec }) => nameOf(spec) === name);
-      const starts = query.name ? [...new Set(tasks.map(startOf))] : [];
-      return { by, name, total: figures(since_ms, tasks), points: starts.map((start) => figures(start, tasks.filter((one) => startOf(one) === start))) };
+      return { by, name, total: figures(since_ms, tasks), points: query.name ? pointsOf(tasks) : [] };
     });
   });
   const notes = since_ms < Date.now() - 20 * DAY ? ["successful tasks that are older than 20 days were deleted because of the size limit"] : [];
-  return { since_ms, until_ms, step_ms, series, notes };
+  const together = query.name || all.length === 0 ? undefined : { total: figures(since_ms, all), points: pointsOf(all) };
+  return { since_ms, until_ms, step_ms, all: together, series, notes };
 }

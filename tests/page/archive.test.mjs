@@ -140,12 +140,15 @@ test("dates are whole days in the user's time zone, and invalid ones are reporte
 });
 
 test("charts load on demand, follow the theme and the width, and have a table", { skip: real }, async () => {
-  const page = await browser.page(`${browser.at("archived")}#trends?days=30`);
+  const page = await browser.page(browser.at("archived"));
+  await page.locator(".nodes").waitFor();
+  assert.ok(await page.evaluate(() => !performance.getEntriesByType("resource").some(({ name }) => name.includes("uplot"))));
+  await page.goto(`${browser.at("archived")}#trends?days=30`);
   await page.locator(".note", { hasText: "size limit" }).waitFor();
   await page.getByRole("link", { name: EVIL }).waitFor();
   assert.deepEqual(await unfit(page), []);
-  assert.ok(await page.evaluate(() => !performance.getEntriesByType("resource").some(({ name }) => name.includes("uplot"))));
   await page.getByRole("link", { name: "backup" }).last().click();
+  await page.locator("h1", { hasText: "backup" }).waitFor();
   await page.getByText("Show the data as a table").click();
   assert.equal(await page.locator(".points tbody tr").count(), 29);
   for (const [colorScheme, width] of [["light", 1400], ["dark", 400]]) {

@@ -9,10 +9,12 @@ import { setTimeout as pause } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
 import { archived, historyPage, trends } from "./archive.mjs";
+import { oncall } from "./oncall.mjs";
 import { pipelines, runView } from "./pipelines.mjs";
 import { scenes as plainScenes, task as newTask } from "./scenes.mjs";
+import { effectsOf, failureList, groupAction, matchesSearch, NEW_FILTERS, previewOf } from "./search.mjs";
 
-const scenes = { ...plainScenes, pipelines, archived };
+const scenes = { ...plainScenes, pipelines, archived, oncall };
 
 const FOLDER = new URL("../../crates/taskd/web/page/", import.meta.url);
 const TYPES = { html: "text/html; charset=utf-8", js: "text/javascript", css: "text/css", svg: "image/svg+xml" };
@@ -31,7 +33,7 @@ class Problem extends Error {
 class Cluster {
   constructor(name) {
     const { status, ...scene } = scenes[name]();
-    Object.assign(this, { leaderless: false, role: "operator", level: 3, jobs: [] }, scene, { status });
+    Object.assign(this, { leaderless: false, role: "operator", level: 5, jobs: [] }, scene, { status });
     this.listeners = new Set();
     this.log = [];
     this.asked = {}; // how often each path was called, for tests
@@ -79,6 +81,8 @@ class Cluster {
   matches(task, query) {
     const { state, name, node, kind, schedule, job, run, without_steps, unacknowledged } = query;
     if (this.level < 3 && (without_steps || unacknowledged)) throw new Problem(409, "jobs require feature level 3", "conflict");
+    if (this.level < 5 && NEW_FILTERS.some((name) => name in query)) throw new Problem(409, "the leader cannot search; upgrade it", "conflict");
+    if (!matchesSearch(task, query)) return false;
     const { rules } = task.spec;
     if ((job && rules?.job !== job) || (run && rules?.step?.run !== run) || (without_steps && rules?.step) || (unacknowledged && task.acknowledged)) return false;
     return (!state || state.split(",").includes(task.state)) && (!name || (task.spec.name ?? "").includes(name)) &&
@@ -99,9 +103,9 @@ class Cluster {
     const found = [];
     let at = from;
     for (; at < this.tasks.length && found.length < limit && at - from < VISITS_MAX; at++) {
-      if (this.matches(this.tasks[at], query)) found.push(brief(this.tasks[at]));
+      if (this.matches(this.tasks[at], query)) found.push({ ...brief(this.tasks[at]), preview: previewOf(this.tasks[at]) });
     }
-    const bare = !query.name && !query.node && !query.kind && !query.schedule;
+    const bare = !query.name && !query.node && !query.kind && !query.schedule && !NEW_FILTERS.some((name) => name in query);
     const total = bare ? this.tasks.filter((task) => this.matches(task, query)).length : null;
     return { tasks: found, total, next: at < this.tasks.length ? `s${at}` : null };
   }
@@ -113,10 +117,16 @@ class Cluster {
     return brief(task);
   }
 
+  runNow(task) {
+    const affected = task.run ? task.run.steps.flatMap(({ tasks }) => tasks) : [task];
+    for (const delayed of affected.filter(({ state }) => ["scheduled", "retrying"].includes(state))) this.set(delayed, "queued");
+    return brief(task);
+  }
+
   bulk({ action, filter = {}, expect }) {
     if (filter.state?.split(",").some((state) => !CAN[action].includes(state))) throw new Problem(400, `${action} does not apply to a state in the filter`);
     const chosen = this.tasks.filter((task) => this.matches(task, filter) && CAN[action].includes(task.state));
-    if (expect === undefined) return { matched: chosen.length, done: 0, refused: [], refused_more: 0, as_of_ms: Date.now() };
+    if (expect === undefined) return { matched: chosen.length, done: 0, refused: [], refused_more: 0, as_of_ms: Date.now(), ...effectsOf(chosen) };
     if (chosen.length > expect) throw new Problem(409, `${chosen.length} tasks now match, expected ${expect}; try again`, "conflict");
     const refused = chosen.splice(0, chosen.length > 3 ? 1 : 0).map(({ id }) => ({ id, message: "the task has already finished" }));
     const change = { what: "cluster", words: `${chosen.length} tasks: ${action}` };
@@ -130,7 +140,7 @@ class Cluster {
     return { id, state, reason: reason ?? "the last attempt failed, and the task has no retries", remedy: null, ...why };
   }
 
-  timeline({ id, state, submitted_ms, finished_ms, attempts, spec }) {
+  timeline({ id, state, submitted_ms, finished_ms, attempts, spec, events }) {
     const timeline = [{ at_ms: submitted_ms, what: "submitted", by: spec.owner }, { at_ms: submitted_ms, what: "queued" }];
     for (const { number, node, assigned_ms, ended_ms, end } of attempts) {
       timeline.push({ at_ms: assigned_ms, what: "assigned", attempt: number, node });
@@ -138,7 +148,7 @@ class Cluster {
     }
     if (state === "cancelled") timeline.push({ at_ms: finished_ms, what: "cancel_asked", by: "user:ada", through: "n2" });
     if (finished_ms) timeline.push({ at_ms: finished_ms, what: "ended", detail: state });
-    return { id, state, timeline: timeline.map((event) => ({ clock: "leader", ...event })), gaps: [] };
+    return { id, state, timeline: timeline.map((event) => ({ clock: "leader", ...event })), gaps: [], steps: events };
   }
 }
 
@@ -176,9 +186,10 @@ async function call(cluster, request, response, path, query) {
   }
   if (what === "vips") return { revision: 3, services: cluster.vips, nodes: [], drained: {}, events: [], answered_by: "n2", notes: [] };
   if (cluster.leaderless) throw new Problem(503, "the cluster has no leader; no changes were made", "no_leader");
+  if (what === "nodes" && verb === "maintenance") return { in_maintenance: request.method !== "DELETE", waiting_for: [], warnings: [] };
   if (what === "nodes") return { paused: null, nodes: cluster.nodes };
   if (what === "workers") return cluster.workers ?? { workers: [], total: 0, kinds: [], oldest_result_ms: null };
-  if (what === "failures") return { groups: [], total: 0 };
+  if (what === "failures") return order ? groupAction(cluster, await body(request)) : failureList(cluster, query);
   if (what === "trends" && !cluster.archive) throw new Problem(409, "no archive is configured", "conflict");
   if (what === "trends") return trends(cluster, query);
   if (what === "jobs" && !id) return { jobs: cluster.jobs };
@@ -204,6 +215,9 @@ async function call(cluster, request, response, path, query) {
   const task = cluster.find(id);
   if (verb === "output") return output(cluster, task, request, response, query);
   if (verb === "why" || verb === "timeline") return cluster[verb](task);
+  if (verb === "cancel-preview" && cluster.level < 5) throw new Problem(409, "the leader has no previews; upgrade it", "conflict");
+  if (verb === "cancel-preview") return { matched: 1, ...effectsOf([task]) };
+  if (verb === "run-now") return cluster.runNow(task);
   if (verb === "acknowledge") return brief(Object.assign(task, { acknowledged: { by: who, at_ms: Date.now(), ...(await body(request)) } }));
   if (verb) return cluster.change(task, verb);
   const { output: _, why, run, ...view } = task;
@@ -283,7 +297,7 @@ export async function start(port = 0) {
     server.closeAllConnections();
     return new Promise((resolve) => server.close(resolve));
   };
-  return { url: `http://127.0.0.1:${server.address().port}`, cluster, close };
+  return { url: `http://127.0.0.1:${server.address().port}`, cluster, reset: () => clusters.clear(), close };
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {

@@ -332,7 +332,7 @@ test("Friday's failures are listed and red on Monday", { skip: real }, async () 
   const page = await browser.page(browser.at("calm"));
   const titles = (heading) => page.locator(`h2:text("${heading}") + .problems a.open`);
   await titles("a later run succeeded").first().waitFor();
-  assert.deepEqual(await titles("Needs attention").allTextContents(), ["payroll", "invoices"]);
+  assert.deepEqual(await titles("Needs attention").allTextContents(), ["invoices", "payroll"]);
   const bars = page.locator("tr", { hasText: recovered.name }).locator(".runs rect");
   const fills = await bars.evaluateAll((all) => all.map((bar) => getComputedStyle(bar).fill));
   const red = await page.locator(".problems .what .bad").first().evaluate((word) => getComputedStyle(word).color);

@@ -27,6 +27,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     test(&tests, "page.test.mjs", &[])?;
     test(&tests, "jobs.test.mjs", &[])?;
     test(&tests, "archive.test.mjs", &[])?;
+    test(&tests, "oncall.test.mjs", &[])?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_archive(cluster, &tests))?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;

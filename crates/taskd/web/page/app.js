@@ -13,19 +13,20 @@ import { patch, search } from "./rows.js";
 import { revealStep } from "./run.js";
 import { schedule } from "./schedules.js";
 import { isFinal } from "./states.js";
-import { delegated, draw, drawNow, led, painter, s } from "./store.js";
+import { delegated, draw, drawNow, isList, led, painter, s } from "./store.js";
 import { showOutput, task } from "./task.js";
 import { tasks } from "./tasks.js";
-import { currentTrends, trends } from "./trends.js";
+import { areTrendsLive, currentChart, trends } from "./trends.js";
 import { vip } from "./vip.js";
 import { workers } from "./workers.js";
+import { workflows } from "./workflows.js";
 import { render } from "./vendor/lit-html.js";
 
 const REFRESH = 10_000; // what no change names, such as when a node was heard
 const ARCHIVE_REFRESH = 60_000; // reading the archive is expensive, and its content rarely changes
 
 const $ = (id) => document.getElementById(id);
-const views = { tasks, task, schedule, vip, workers, jobs, job, trends };
+const views = { tasks, workflows, task, schedule, vip, workers, jobs, job, trends };
 const DELEGATED_VIEWS = ["jobs", "job", "task"];
 
 painter(() => {
@@ -35,7 +36,7 @@ painter(() => {
   render(notice(), $("notice"));
   $("main").className = s.lost ? "stale" : led() ? "" : "leaderless";
   showOutput();
-  showCharts(currentTrends());
+  showCharts(currentChart());
   revealStep();
   say($("sentence")?.textContent.trim() ?? "");
 });
@@ -58,8 +59,8 @@ function route() {
   if (other) Object.assign(s, { task: null, schedule: null, vip: null, job: null, form: null, run: null, step: null, trends: null, outputQuery: "" });
   if (other || filter.step !== s.filter.step || filter.item !== s.filter.item) s.try = 0;
   Object.assign(s, { view: view in views ? view : "", filter });
-  if (s.view === "tasks") search();
-  if (other) seek(...(s.view === "" ? OVERVIEW : ["nodes", "schedules", ...(s.view === "tasks" ? [] : [s.view])]));
+  if (isList()) search();
+  if (other) seek(...(s.view === "" ? OVERVIEW : ["nodes", "schedules", ...(isList() ? [] : [s.view])]));
   else if (s.run) seek("step");
   else if (s.view === "trends") seek("trends");
   return other;
@@ -108,9 +109,10 @@ const heard = {
   change(change) {
     changed(change);
     patch(change);
-    if (change.what === "task" && ["tasks", "workers"].includes(s.view)) want(s.view);
+    const isTask = change.what === "task" || change.what === "decision";
+    if (isTask && (isList() || s.view === "workers")) want(s.view);
     if (s.view === "task" && s.task?.view.id === change.task) want("task");
-    if (s.run && !isFinal(s.run.task.state) && change.what === "task") want("run");
+    if (s.run && !isFinal(s.run.task.state) && isTask) want("run");
     if (["jobs", "job"].includes(s.view) && (showsRun(change.task) || change.state === "blocked")) want(s.view);
     if (s.view === "vip" && change.what === "vip") want("vip");
     if (s.view === "schedule" && (change.what === "schedule" || isFinal(change.state))) want("schedule");
@@ -144,7 +146,7 @@ reads("me", async () => {
 /** Returns the time between two refreshes of the current view. A delegated caller has no event stream and relies on these. */
 function refreshInterval() {
   const state = s.view === "task" ? s.task?.view.state : undefined;
-  if (s.view === "trends" ? !s.trends?.failure : s.task?.view.archived && led()) return ARCHIVE_REFRESH;
+  if (s.view === "trends" ? !areTrendsLive() : s.task?.view.archived && led()) return ARCHIVE_REFRESH;
   if (delegated()) return !led() || (state && !isFinal(state)) ? 1_000 : 3_000;
   return ["workers", "job"].includes(s.view) || state === "running" || (s.schedule?.backfill && !s.schedule.backfill.finished_ms) ? 3_000 : REFRESH;
 }

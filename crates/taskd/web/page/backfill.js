@@ -1,10 +1,11 @@
 // The backfill of a schedule: the dialog that previews and starts one, and its progress.
-import { part, post, remove } from "./api.js";
+import { get, part, post, remove } from "./api.js";
+import { previewEffects } from "./effects.js";
 import { count, plural } from "./format.js";
 import { newId } from "./form.js";
 import { agreed, attempt, orders, tell } from "./orders.js";
 import { named, order, progress, toSchedule, toTasks } from "./parts.js";
-import { sign, state } from "./states.js";
+import { CAN, sign, state } from "./states.js";
 import { s } from "./store.js";
 import { html, nothing, render } from "./vendor/lit-html.js";
 
@@ -89,8 +90,16 @@ orders.backfillTick = () => attempt(async () => {
   if (origin) openDialog(origin.schedule, new Date(origin.tick_ms).toISOString().replace(".000", ""));
 });
 
+/** Returns the effects of cancelling the unfinished runs of a schedule's backfill.
+ * @type {(name: string) => Promise<string[]>} */
+async function backfillEffects(name) {
+  /** @type {TaskPage} */
+  const { tasks } = await get("tasks", { schedule: name, state: CAN.cancel.join() });
+  return previewEffects(tasks.filter(({ spec }) => spec.origin?.backfill).map(({ id }) => id));
+}
+
 orders.cancelBackfill = (name) => attempt(async () => {
-  if (!(await agreed("Cancel this backfill?", "Its unfinished runs are cancelled, and no further ones start.", "Cancel backfill", true))) return;
+  if (!(await agreed("Cancel this backfill?", "Its unfinished runs are cancelled, and no further ones start.", "Cancel backfill", true, await backfillEffects(name)))) return;
   await remove(`schedules/${part(name)}/backfill`);
   tell(`Backfill of schedule ${name} cancelled`);
 });

@@ -27,22 +27,30 @@ const DURATION_STEPS = [
   ...multiples(DAY, WHOLE_STEPS),
 ];
 
+// The time axis has no ticks within a minute, whose labels would repeat.
+const TIME_STEPS = [...DURATION_STEPS.filter((step) => step >= MINUTE && step < DAY), ...multiples(DAY, [1, 2, 3, 7, 15, 30, 60, 90, 180, 365])];
+
+/** A chart of the median and the 95th percentile. `absent` describes a point without them.
+ * @type {(p50: "p50_ms" | "wait_p50_ms", p95: "p95_ms" | "wait_p95_ms", absent: string) => Kind} */
+const percentiles = (p50, p95, absent) => ({
+  steps: DURATION_STEPS,
+  label: (ms) => (ms === 0 ? "0" : precise(ms)),
+  describe: ({ [p50]: median, [p95]: high }) => (typeof median === "number" && typeof high === "number" ? `p50 ${precise(median)}, p95 ${precise(high)}` : absent),
+  series(_, color, points) {
+    /** @param {string} stroke */
+    const line = (stroke) => ({ stroke, width: 1.5, spanGaps: true, points: { show: points.length <= MARKERS_MAX, size: 5, fill: stroke } });
+    return [
+      { read: (point) => point[p95], ...line(color("fill")), dash: [5, 4] },
+      { read: (point) => point[p50], ...line(color("ink")) },
+    ];
+  },
+});
+
 /** The kinds of charts, by the `data-chart` attribute of their element. Later series are drawn over earlier ones.
  * @type {Record<string, Kind>} */
 const KINDS = {
-  durations: {
-    steps: DURATION_STEPS,
-    label: (ms) => (ms === 0 ? "0" : precise(ms)),
-    describe: ({ p50_ms, p95_ms }) => (typeof p50_ms === "number" && typeof p95_ms === "number" ? `p50 ${precise(p50_ms)}, p95 ${precise(p95_ms)}` : "no successful tasks"),
-    series(_, color, points) {
-      /** @param {string} stroke */
-      const line = (stroke) => ({ stroke, width: 1.5, spanGaps: true, points: { show: points.length <= MARKERS_MAX, size: 5, fill: stroke } });
-      return [
-        { read: (point) => point.p95_ms, ...line(color("fill")), dash: [5, 4] },
-        { read: (point) => point.p50_ms, ...line(color("ink")) },
-      ];
-    },
-  },
+  durations: percentiles("p50_ms", "p95_ms", "no successful tasks"),
+  waits: percentiles("wait_p50_ms", "wait_p95_ms", "no task started"),
   outcomes: {
     steps: WHOLE_STEPS,
     label: count,
@@ -73,7 +81,7 @@ function load() {
 
 /** @type {Map<Element, Plot>} */
 const plots = new Map(); // by element
-/** @type {{ trend: LoadedTrends | null, elements: HTMLElement[] }} */
+/** @type {{ trend: ChartData | null, elements: HTMLElement[] }} */
 let shown = { trend: null, elements: [] };
 
 const sizes = new ResizeObserver((entries) => {
@@ -81,7 +89,7 @@ const sizes = new ResizeObserver((entries) => {
 });
 
 /** Draws `trend` into the chart elements of the page, unless it is already shown. Call this after rendering.
- * @type {(trend: LoadedTrends | null) => void} */
+ * @type {(trend: ChartData | null) => void} */
 export function showCharts(trend) {
   const elements = /** @type {HTMLElement[]} */ ([...document.querySelectorAll("[data-chart]")]);
   if (trend === shown.trend && elements[0] === shown.elements[0]) return;
@@ -101,7 +109,7 @@ async function rebuild() {
   for (const element of shown.elements) {
     element.textContent = uPlot ? "" : "The chart could not be loaded. The table below contains the same data.";
     if (!uPlot) continue;
-    plots.set(element, create(uPlot, element, /** @type {Trends} */ (shown.trend)));
+    plots.set(element, create(uPlot, element, /** @type {ChartData} */ (shown.trend)));
     sizes.observe(element);
   }
 }
@@ -115,8 +123,8 @@ function resolve(element, token) {
   return color;
 }
 
-/** @type {(uPlot: Library, element: HTMLElement, trend: Trends) => Plot} */
-function create(uPlot, element, { since_ms, until_ms, step_ms, series: [{ points }] }) {
+/** @type {(uPlot: Library, element: HTMLElement, trend: ChartData) => Plot} */
+function create(uPlot, element, { since_ms, until_ms, step_ms, points, marked_ms, select }) {
   const kind = KINDS[/** @type {string} */ (element.dataset.chart)];
   /** @type {(token: string) => string} */
   const color = (token) => resolve(element, token);
@@ -138,6 +146,20 @@ function create(uPlot, element, { since_ms, until_ms, step_ms, series: [{ points
     readout.textContent = point ? `${moment(point.at_ms)}: ${kind.describe(point)}` : "";
   }
 
+  /** @type {(plot: Plot) => void} */
+  function drawMark({ ctx, bbox, valToPos }) {
+    if (!marked_ms) return;
+    ctx.fillStyle = color("mark");
+    ctx.fillRect(valToPos(marked_ms, "x", true) - devicePixelRatio, bbox.top, 2 * devicePixelRatio, bbox.height);
+  }
+
+  /** A click selects the nearest boundary of a step. A touch only reads the values.
+   * @type {(plot: Plot) => void} */
+  const selectOnClick = (plot) => plot.over.addEventListener("pointerup", ({ pointerType, button, offsetX }) => {
+    const index = Math.min(starts.length - 1, Math.round((plot.posToVal(offsetX, "x") - first) / step_ms));
+    if (pointerType === "mouse" && button === 0) select(first + index * step_ms);
+  });
+
   const axis = { stroke: color("dim"), font: FONT, ticks: { show: false }, grid: { stroke: color("line"), width: 1 } };
   /** @type {(ms: number) => string} */
   const timeLabel = (ms) => (hour(ms) === "00:00" ? calendar(ms) : hour(ms));
@@ -148,13 +170,13 @@ function create(uPlot, element, { since_ms, until_ms, step_ms, series: [{ points
     padding: [10, 20, 0, 0],
     legend: { show: false },
     cursor: { y: false, points: { show: false }, drag: { x: false, y: false } },
-    hooks: { setCursor: [describeNearest] },
+    hooks: { setCursor: [describeNearest], draw: [drawMark], ready: [selectOnClick] },
     scales: {
       x: { range: () => [first, first + starts.length * step_ms] },
       y: { range: (_, _min, max) => [0, Math.max(1, max * 1.1)] },
     },
     axes: [
-      { ...axis, size: 28, space: 64, grid: { show: false }, values: (_, ticks) => ticks.map(timeLabel) },
+      { ...axis, size: 28, space: 64, incrs: TIME_STEPS, grid: { show: false }, values: (_, ticks) => ticks.map(timeLabel) },
       { ...axis, size: 76, space: 36, incrs: kind.steps, values: (_, ticks) => ticks.map(kind.label) },
     ],
     series: [{}, ...series],

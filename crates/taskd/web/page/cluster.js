@@ -13,7 +13,7 @@ const PROBE_PAUSE = 60_000; // time after which filters that the cluster rejecte
 const FAILURE_PAGES_MAX = 5;
 
 /** The number of items in each list of the overview. */
-export const PROBLEMS_SHOWN = 6;
+export const PROBLEMS_SHOWN = 8;
 
 let rejectedAt = 0;
 
@@ -41,24 +41,25 @@ export function hasRecovered({ spec, finished_ms }) {
   return Boolean(recent?.some(({ state, at_ms }) => state === "succeeded" && at_ms >= finished_ms));
 }
 
+/** Lists the latest unacknowledged failures, for a leader that cannot group them. */
+export async function recentFailures() {
+  const failed = [];
+  let cursor;
+  // Acknowledged failures, or those of a schedule that has recovered, can fill whole pages.
+  for (let page = 0; page < FAILURE_PAGES_MAX; page += 1) {
+    const { tasks, next } = await listTasks({ state: BAD.join(), limit: 100, cursor }, { without_steps: true, unacknowledged: true });
+    failed.push(...tasks);
+    cursor = next;
+    if (cursor && !s.schedules) await LISTS.schedules();
+    if (!cursor || failed.filter((task) => !hasRecovered(task)).length > PROBLEMS_SHOWN) break;
+  }
+  return { failed, hasMore: Boolean(cursor) };
+}
+
 const LISTS = {
   nodes: async () => (s.nodes = (await get("nodes")).nodes),
   vips: async () => (s.vips = (await get("vips")).services),
   schedules: async () => (s.schedules = (await get("schedules")).schedules),
-  async failed() {
-    if (s.failed && pointed(".problems")) return later("failed");
-    const failed = [];
-    let cursor;
-    // Acknowledged failures, or those of a schedule that has recovered, can fill whole pages.
-    for (let page = 0; page < FAILURE_PAGES_MAX; page += 1) {
-      const { tasks, next } = await listTasks({ state: BAD.join(), limit: 100, cursor }, { without_steps: true, unacknowledged: true });
-      failed.push(...tasks);
-      cursor = next;
-      if (cursor && !s.schedules) await LISTS.schedules();
-      if (!cursor || failed.filter((task) => !hasRecovered(task)).length > PROBLEMS_SHOWN) break;
-    }
-    Object.assign(s, { failed, hasOlderFailures: Boolean(cursor) });
-  },
   past: async () => past((await listTasks({ ended_since_ms: now() - 6 * 3_600_000, limit: 40 }, { without_steps: true })).tasks),
 };
 
@@ -69,7 +70,7 @@ export const pointed = (selector) => matchMedia("(hover: hover)").matches && doc
 export const later = (name) => setTimeout(want, PACE, name);
 
 /** Lists that the overview shows. */
-export const OVERVIEW = ["vips", "nodes", "schedules", "failed", "maintenance"];
+export const OVERVIEW = ["vips", "nodes", "schedules", "failed", "maintenance", "workflowCounts"];
 
 /** Other modules add what they show: the list of tasks, one task. */
 export const reads = (name, read) => (LISTS[name] = read);
@@ -132,21 +133,23 @@ export async function readOne(name) {
 
 const NAMED = {
   task: ["nodes"],
+  decision: ["workflowCounts"],
   node: ["nodes", "vips"],
   leader: ["nodes", "vips"],
   vip: ["vips"],
   schedule: ["schedules"],
-  cluster: ["nodes", "failed", "tasks"],
+  cluster: ["nodes", "failed", "workflowCounts"],
 };
 
 /** Takes a change in: it stands among the events, and what it names is read again. */
 export function changed(change) {
-  if (isNews(change)) remember([change]);
+  if (isNews(change) && change.what === "decision") s.decisions = [change, ...s.decisions].slice(0, CHANGES_MAX);
+  else if (isNews(change)) remember([change]);
   if (s.view === "") want(...(NAMED[change.what] ?? []));
   if (change.what !== "task") return;
   const failed = s.failed?.find((task) => task.id === change.task);
   if (failed) failed.state = change.state ?? failed.state;
-  if (s.view === "" && (failed || BAD.includes(change.state))) want("failed");
+  if (s.view === "" && (failed || change.state === "retrying" || BAD.includes(change.state))) want("failed");
 }
 
 /** That a task was submitted and runs is told thousands of times a day, and hides the rest. */

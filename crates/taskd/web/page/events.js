@@ -2,7 +2,7 @@
 import { brief, clock } from "./format.js";
 import { named, toTask } from "./parts.js";
 import { BAD, sign } from "./states.js";
-import { s } from "./store.js";
+import { feed, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
@@ -16,11 +16,12 @@ function mark({ what, state }) {
 }
 
 export function events() {
-  const all = s.held ?? s.changes;
+  const all = s.held ?? feed();
   if (all.length === 0 && !s.known.past) return nothing;
-  const newer = s.held ? s.changes.findIndex((change) => change === s.held[0]) : 0;
+  const newer = s.held ? feed().findIndex((change) => change === s.held[0]) : 0;
   return html`<section class="events">
-    <h2>Events <button class="quiet" data-do="hold" aria-pressed=${s.held ? "true" : "false"}>${newer > 0 ? `Paused (${newer} new)` : "Pause"}</button></h2>
+    <h2>Events <button class="quiet" data-do="hold" aria-pressed=${s.held ? "true" : "false"}>${newer > 0 ? `Paused (${newer} new)` : "Pause"}</button>
+      ${s.decisions.length > 0 ? html`<button class="quiet" data-do="decisions" aria-pressed=${s.showsDecisions ? "true" : "false"}>Show decisions</button>` : nothing}</h2>
     ${all.length === 0 ? html`<p class="dim">No recent events.</p>` : nothing}
     <ol>${repeat(all.slice(0, SHOWN), ({ id }) => id, (change) => {
       const sort = mark(change);

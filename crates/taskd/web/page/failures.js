@@ -1,10 +1,12 @@
-// The failure groups of the Workers view, and the actions on a group.
-import { get, post } from "./api.js";
+// The failure groups: their table in the Workers view, and the actions on a group.
+import { get, now, post } from "./api.js";
 import { omissions } from "./bulk.js";
 import { pointed } from "./cluster.js";
-import { count, plural } from "./format.js";
+import { countedEffects } from "./effects.js";
+import { count, plural, when } from "./format.js";
 import { agreed, attempt, became, orders, tell } from "./orders.js";
-import { head, named, order, some, toTask } from "./parts.js";
+import { head, named, order, some, toTask, toTasks } from "./parts.js";
+import { BAD } from "./states.js";
 import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
@@ -16,11 +18,36 @@ const ACTIONS = {
   acknowledge: ["Acknowledge", "Failed tasks will no longer be listed as needing attention. Their state does not change."],
 };
 
+/** The kinds that many unrelated jobs, schedules and commands share. */
+const SHARED_KINDS = ["job", "exec"];
+
+/** @type {(group: FailureGroup) => string} */
+export const groupName = ({ source, kind }) => source ?? kind;
+
+/** Returns the URL of a group's tasks. Without its ID, or with an older leader, the list has the failures of the whole kind.
+ * @type {(group: FailureGroup) => string} */
+export const toMembers = ({ id, kind, failed_ms }) => toTasks(id && failed_ms ? { group: id } : { kind, state: [...BAD, "retrying"].join() });
+
+/** Lists the groups. A list of all kinds has only the largest groups of each, which could omit a job that has failed once.
+ * @type {() => Promise<FailureList>} */
+async function listGroups() {
+  /** @type {FailureList} */
+  const { groups, total } = await get("failures");
+  if (total <= groups.length) return { groups, total };
+  /** @type {FailureList[]} */
+  const shared = await Promise.all(SHARED_KINDS.map((kind) => get("failures", { kind })));
+  const all = [...groups.filter(({ kind }) => !SHARED_KINDS.includes(kind)), ...shared.flatMap((list) => list.groups)];
+  return { groups: all.sort((one, two) => two.failed + two.retrying - one.failed - one.retrying), total };
+}
+
 /** @type {() => Promise<void>} */
 export async function readFailures() {
-  /** @type {FailureList} */
-  const list = await get("failures");
-  if (pointed(".failures")) {
+  const list = await listGroups().catch((/** @type {Problem} */ error) => {
+    // A leader of an older release has no failure groups.
+    if (![404, 409].includes(error.status)) throw error;
+    return null;
+  });
+  if (list && pointed(".failures")) {
     // Rows must not change places under the pointer.
     const positions = new Map(s.failures?.groups.map(({ id }, index) => [id, index]));
     list.groups.sort((one, two) => (positions.get(one.id) ?? list.total) - (positions.get(two.id) ?? list.total));
@@ -41,7 +68,8 @@ async function apply(action, id) {
   if (!group || matched === 0) return tell(`The group has no tasks to ${action}`);
   const [verb, effect] = ACTIONS[action];
   const label = `${verb} ${plural(matched, "task")}`;
-  if (!(await agreed(`${label}?`, html`<b>${group.kind}</b>: ${named(group.error)}<br />${effect}`, label, action === "cancel"))) return;
+  const details = html`<b>${named(groupName(group))}</b>: ${named(group.error)}<br />${effect}`;
+  if (!(await agreed(`${label}?`, details, label, action === "cancel", action === "cancel" ? countedEffects(counted) : []))) return;
   tell(`Processing ${plural(matched, "task")}…`);
   /** @type {BulkDone} */
   const result = await post("failures/bulk", { ...request, expect: matched, as_of_ms });
@@ -54,10 +82,21 @@ orders.acknowledgeGroup = (id) => attempt(() => apply("acknowledge", id));
 
 /** @type {(group: FailureGroup) => Html} */
 const buttons = ({ id, owner, retrying, failed }) => id === null ? nothing : html`<div class="acts">
-  ${order("retryGroup", id, "Retry", owner)}
+  ${order("retryGroup", id, failed > 0 ? "Retry" : "Run now", owner)}
   ${retrying > 0 ? order("cancelGroup", id, "Cancel", owner) : nothing}
   ${failed > 0 ? order("acknowledgeGroup", id, "Acknowledge", owner) : nothing}
 </div>`;
+
+/** Describes the group whose tasks are listed, and offers its actions.
+ * @type {(id: string) => Html} */
+export function groupHeading(id) {
+  const group = s.failures?.groups.find((one) => one.id === id);
+  return html`<div class="gate">
+    <p>Failure group ${group ? html`<b>${named(groupName(group))}</b>: ${named(group.error)}` : html`<code>${id}</code>`}</p>
+    ${group ? buttons(group) : nothing}
+    <a class="all" href="#tasks">All tasks</a>
+  </div>`;
+}
 
 /** @type {() => Html} */
 export function failures() {
@@ -67,10 +106,11 @@ export function failures() {
   return html`<section>
     <h2>Failures</h2>
     <table class="failures">
-      ${head(["Error"], ["Owner", "wide"], ["Retrying", "number"], ["Failed", "number"], [html`<span class="unseen">Actions</span>`])}
+      ${head(["Error"], ["Owner", "wide"], ["Latest", "wide number"], ["Retrying", "number"], ["Failed", "number"], [html`<span class="unseen">Actions</span>`])}
       <tbody>${repeat(shown, ({ id, example }) => id ?? example, (group) => html`<tr>
-        <th scope="row"><a class="open" href=${toTask(group.example)} title="Open an example task">${named(group.error)}</a><div class="dim">${group.kind}</div></th>
+        <th scope="row"><a class="open" href=${toMembers(group)} title="List the tasks">${named(group.error)}</a><div class="dim">${named(groupName(group))}</div></th>
         <td class="wide dim">${named(group.owner ?? "–")}</td>
+        <td class="wide number"><a class="all" href=${toTask(group.example)}>${group.failed_ms ? when(group.failed_ms, now()) : "example"}</a></td>
         <td class="number">${count(group.retrying)}</td>
         <td class="number">${count(group.failed)}</td>
         <td>${buttons(group)}</td>

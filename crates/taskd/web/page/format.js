@@ -8,22 +8,23 @@ export const count = (number) => grouped.format(number);
 
 export const plural = (number, word, words = `${word}s`) => `${count(number)} ${number === 1 ? word : words}`;
 
-/** 27 s, 4 min, 2 h 10 min, 19 d: never more than two units. */
+/** Formats a duration with at most two units: 27 s, 4 min, 5 h 52 min, 19 d 3 h. */
 export function span(ms) {
-  const s = Math.max(0, Math.round(ms / 1000));
-  if (s === 0) return "<1 s";
-  if (s < 90) return `${s} s`;
-  if (s < 5400) return `${Math.round(s / 60)} min`;
-  if (s < 2 * 86_400) return `${Math.floor(s / 3600)} h ${Math.floor((s % 3600) / 60)} min`;
-  return `${Math.round(s / 86_400)} d`;
+  const seconds = Math.max(0, Math.round(ms / 1000));
+  const minutes = Math.round(seconds / 60);
+  if (seconds === 0) return "<1 s";
+  if (seconds < 90) return `${seconds} s`;
+  if (minutes < 60) return `${minutes} min`;
+  return minutes < 48 * 60 ? twoUnits(minutes, 60, "h", "min") : twoUnits(Math.round(minutes / 60), 24, "d", "h");
 }
+
+const twoUnits = (amount, ratio, large, small) => `${count(Math.floor(amount / ratio))} ${large}${amount % ratio ? ` ${amount % ratio} ${small}` : ""}`;
 
 /** Formats a measured duration with more precision than `span`: 340 ms, 1.25 s, 4 min 12 s, 2 h 10 min. */
 export function precise(ms) {
   if (ms < 1_000) return `${Math.round(ms)} ms`;
   if (ms < 59_950) return `${Number((ms / 1_000).toPrecision(3))} s`;
-  const [amount, large, small] = ms < 3_599_500 ? [Math.round(ms / 1_000), "min", "s"] : [Math.round(ms / 60_000), "h", "min"];
-  return `${count(Math.floor(amount / 60))} ${large}${amount % 60 ? ` ${amount % 60} ${small}` : ""}`;
+  return ms < 3_599_500 ? twoUnits(Math.round(ms / 1_000), 60, "min", "s") : span(ms);
 }
 
 /** Formats a size in binary units: 512 B, 1.5 MiB, 240 GiB. */

@@ -2,14 +2,26 @@
 import { now } from "./api.js";
 import { clock, plural, span, zone } from "./format.js";
 import { splitSummary } from "./messages.js";
-import { copy, named, toTask } from "./parts.js";
+import { copy, named, toTask, toTasks } from "./parts.js";
 import { state, tone } from "./states.js";
-import { delegated, s, staleSince } from "./store.js";
+import { delegated, isList, s, staleSince } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 
 const tab = (href, name, current) => html`<a href=${href} aria-current=${current ? "page" : "false"}>${name}</a>`;
 
 const inJobs = () => s.view.startsWith("job") || Boolean(s.task?.view.spec?.rules?.job);
+
+const inWorkflows = () => s.view === "workflows" || Boolean(s.task?.view.spec?.rules?.workflow);
+
+function find(event) {
+  event.preventDefault();
+  location.hash = toTasks({ q: event.target.elements.text.value.trim() });
+}
+
+/** The lists have a search field of their own. */
+const finder = () => (!s.status || delegated() || isList() ? nothing : html`<form class="finder" @submit=${find}>
+  <input type="search" name="text" placeholder="Find a task" aria-label="Find a task" autocomplete="off" spellcheck="false" />
+</form>`);
 
 export const top = () => html`
   <a class="name" href="#">taskd</a>
@@ -17,12 +29,14 @@ export const top = () => html`
   <nav aria-label="Main">
     ${delegated() ? tab("#jobs", "Jobs", true) : s.me || s.status || s.lost || s.refused ? html`${tab("#", "Overview", !s.view)}
     ${tab("#jobs", "Jobs", inJobs())}
-    ${tab("#tasks", "Tasks", s.view.startsWith("task") && !inJobs())}
+    ${tab("#tasks", "Tasks", s.view.startsWith("task") && !inJobs() && !inWorkflows())}
+    ${tab("#workflows", "Workflows", inWorkflows())}
     ${tab("#trends", "Trends", s.view === "trends")}
     ${tab("#workers", "Workers", s.view === "workers")}` : nothing}
   </nav>
-  ${s.status ? html`<span class="wide">served by ${s.status.answered_by}</span>` : nothing}
-  <time class="wide">${clock(now())} ${zone}</time>
+  ${finder()}
+  ${s.status ? html`<span class="wide optional">served by ${s.status.answered_by}</span>` : nothing}
+  <time class="wide optional">${clock(now())} ${zone}</time>
   ${s.me ? html`<button class="quiet who" data-do="login">${s.me.who.replace(/^\w+:/, "")}${delegated() ? nothing : html`<span class="wide"> (${s.me.role})</span>`}</button>` : nothing}
   ${delegated() ? nothing : html`<button class="quiet wide" data-do="keys" aria-label="Keyboard shortcuts">?</button>`}`;
 

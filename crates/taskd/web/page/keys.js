@@ -3,7 +3,7 @@ import { step as stepMatch } from "./find.js";
 import { orders } from "./orders.js";
 import { toView } from "./parts.js";
 import { found } from "./rows.js";
-import { delegated, drawNow, s } from "./store.js";
+import { delegated, drawNow, isList, s } from "./store.js";
 
 const TYPING = 200; // a search waits until the typist pauses
 
@@ -12,17 +12,18 @@ let typing = 0;
 /** Puts a field of the filters into the address, from where it is read. */
 function apply({ name, value }) {
   clearTimeout(typing);
-  if (!["tasks", "trends"].includes(s.view) || (s.filter[name] ?? "") === value) return;
-  history.replaceState(null, "", toView(s.view, { ...s.filter, [name]: value }));
+  if (!(isList() || s.view === "trends") || (s.filter[name] ?? "") === value) return;
+  // A date replaces the comparison of a trend.
+  history.replaceState(null, "", toView(s.view, { ...s.filter, at: "", [name]: value }));
   dispatchEvent(new Event("hashchange"));
 }
 
 document.addEventListener("input", ({ target }) => {
   // A date is invalid while it is being typed.
   if (target.form?.matches(".dates") && target.validity.valid) return apply(target);
-  if (!target.form?.matches(".filters")) return;
+  if (!target.form?.matches(".filters") || !target.validity.valid) return;
   clearTimeout(typing);
-  typing = setTimeout(apply, target.type === "search" ? TYPING : 0, target);
+  typing = setTimeout(apply, target.matches("input") ? TYPING : 0, target);
 });
 document.addEventListener("submit", (event) => event.target.matches(".filters, .dates") && event.preventDefault());
 
@@ -51,7 +52,7 @@ const aimed = () => (found.marked.size > 0 || found.every ? "" : here());
 
 function search() {
   if (delegated()) return;
-  if (s.view !== "tasks") location.hash = "#tasks";
+  if (!isList()) location.hash = "#tasks";
   // The view is drawn once the address has changed.
   setTimeout(() => {
     drawNow();
@@ -62,7 +63,7 @@ function search() {
 function leave() {
   if (s.notice) return orders.close();
   if (found.marked.size > 0 || found.every) return orders.none();
-  if (["", "jobs", "tasks", "workers"].includes(s.view) || (s.view === "trends" && !s.filter.name)) return;
+  if (["", "jobs", "tasks", "workflows", "workers"].includes(s.view) || (s.view === "trends" && !s.filter.name)) return;
   if (s.walked) history.back();
   else location.hash = { task: "#tasks", job: "#jobs", trends: "#trends" }[s.view] ?? "#";
 }
@@ -76,7 +77,7 @@ const keys = {
   "/": () => (document.getElementById("job-search") ? document.getElementById("job-search").select() : search()),
   j: () => step(1),
   k: () => step(-1),
-  x: () => s.view === "tasks" && here() && orders.mark(here()),
+  x: () => isList() && here() && orders.mark(here()),
   r: onRow("retry"),
   c: onRow("cancel"),
   f: () => document.getElementById("find")?.select(),

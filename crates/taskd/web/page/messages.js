@@ -28,13 +28,29 @@ export function splitSummary(summary) {
  * @type {(reason: string) => string} */
 export const capitalized = (reason) => reason.replace(COMMON_WORD, (word) => word.charAt(0).toUpperCase() + word.slice(1));
 
+/** Capitalizes and terminates a message that does not start with a name.
+ * @type {(message: string) => string} */
+export const sentence = (message) => `${message.charAt(0).toUpperCase()}${message.slice(1).replace(/\.$/, "")}.`;
+
+/** Returns true if the source of a failure group is a job or a schedule.
+ * @type {(source?: string) => boolean} */
+export const isPlannedSource = (source = "") => /^(job|schedule) /.test(source);
+
+/** Returns true if an effect of a cancellation is that cleanups run.
+ * @type {(effect: string) => boolean} */
+export const isCleanupEffect = (effect) => /\bcleanups?\b/.test(effect);
+
+/** Returns true if a hint ends a delay.
+ * @type {(hint?: string) => boolean} */
+export const isRunNow = (hint = "") => hint.includes("taskd task run-now ");
+
 /** Returns true if a hint is a command, and not a sentence.
  * @type {(hint: string) => boolean} */
 export const isCommand = (hint) => hint.startsWith("taskd ");
 
-/** Returns true if a hint shows, retries or signals a run.
+/** Returns true if a hint shows, retries, expedites or signals a run.
  * @type {(hint: string) => boolean} */
-export const isRunAction = (hint) => /^taskd (job status \w+|task retry \w+|task signal .+)$/.test(hint);
+export const isRunAction = (hint) => /^taskd (job status \w+|task retry \w+|task run-now \w+|task signal .+)$/.test(hint);
 
 /** Splits the hint for a suspended workflow into its advice and the ID of the task that has the traceback.
  * @type {(hint: string) => { hint: string, decision: string | undefined }} */

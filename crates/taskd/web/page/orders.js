@@ -2,16 +2,17 @@
 import { get, part, post } from "./api.js";
 import { allPages, omissions } from "./bulk.js";
 import { OVERVIEW, seek } from "./cluster.js";
+import { countedEffects, effectList, previewEffects } from "./effects.js";
 import { count, isRun, plural, title } from "./format.js";
 import { named, toJob, toTask } from "./parts.js";
-import { able, filter, found, mark, renew, searchFurther, unmark } from "./rows.js";
+import { able, found, mark, renew, searchFurther, unmark } from "./rows.js";
 import { CAN } from "./states.js";
-import { delegated, draw, drawNow, jobGrants, may, s } from "./store.js";
+import { delegated, draw, drawNow, feed, jobGrants, may, s } from "./store.js";
 import { html, nothing, render } from "./vendor/lit-html.js";
 
 const NEWS_MS = 8_000;
 const AT_ONCE = 4; // single orders on their way
-const DONE = { retry: "requeued", cancel: "cancelled", acknowledge: "acknowledged" };
+const DONE = { retry: "requeued", cancel: "cancelled", acknowledge: "acknowledged", "run-now": "queued" };
 
 const $ = (id) => document.getElementById(id);
 
@@ -36,11 +37,15 @@ export async function attempt(work, job) {
   seek(...(s.view ? [s.view] : OVERVIEW));
 }
 
-/** Asks before something is ended or begun in numbers. The first button is the harmless one, since it has the focus. */
-export function agreed(question, words, yes, bad) {
+/** Asks before something is ended or begun in numbers. The first button is the harmless one, since it has the focus.
+ * `effects` are sentences about other work that would also end. */
+export async function agreed(question, words, yes, bad, effects = []) {
   const dialog = $("ask");
+  // A second request can finish its count while the first is being confirmed.
+  if (dialog.open) return false;
   render(html`<h2 id="ask-title">${question}</h2>
     <p>${words}</p>
+    ${effectList(effects)}
     <form method="dialog"><button>Go back</button> <button value="yes" class=${bad ? "bad" : ""}>${yes}</button></form>`, dialog);
   return confirmed(dialog);
 }
@@ -58,23 +63,36 @@ const WORDS = {
 };
 
 /** Returns the copies of a task that the views hold. */
-const copies = (id) => [s.task?.view, ...(s.failed ?? []), found.ids.get(id)].filter((task) => task?.id === id);
+const copies = (id) => [s.task?.view, s.step?.task, ...(s.failed ?? []), found.ids.get(id)].filter((task) => task?.id === id);
 
-const jobOf = (id) => copies(id).map((task) => task.job ?? task.spec?.rules?.job).find(Boolean);
+const jobOf = (id) => copies(id).map((task) => task.job ?? task.spec?.rules?.job ?? task.spec?.rules?.step?.job).find(Boolean);
 
-const sureOfRun = () => agreed("Cancel this run?", "Running steps are terminated, and no further steps start, except for cleanups. You can resume the run later.", "Cancel this run", true);
-
-const sure = (what, tasks) => {
+const sure = (what, tasks, effects) => {
   const verb = what === "cancel" ? "Cancel" : "Retry";
-  return agreed(`${verb} ${tasks}?`, WORDS[what], `${verb} ${tasks}`, what === "cancel");
+  return agreed(`${verb} ${tasks}?`, WORDS[what], `${verb} ${tasks}`, what === "cancel", effects);
 };
+
+/** Asks before one task, run or workflow is cancelled. `task` is its view or its row, if one is loaded. */
+async function sureOfOne(id, task) {
+  const effects = await previewEffects([id]);
+  if (task?.workflow || task?.spec?.rules?.workflow) return agreed("Cancel this workflow?", "Running steps are terminated, and the workflow does not continue.", "Cancel this workflow", true, effects);
+  if (!task?.job && !(task?.spec && isRun(task.spec))) return sure("cancel", "this task", effects);
+  return agreed("Cancel this run?", "Running steps are terminated, and no further steps start, except for cleanups. You can resume the run later.", "Cancel this run", true, effects);
+}
+
+async function sureOfSelected(chosen) {
+  tell(`Checking ${plural(chosen.length, "task")}…`);
+  const effects = await previewEffects(chosen.map(({ id }) => id));
+  tell(null);
+  return sure("cancel", plural(chosen.length, "task"), effects);
+}
 
 /** Retries or cancels one task, all that match, or what is selected and can have it. */
 async function change(what, id) {
   if (id) return one(what, id);
   if (found.every) return all(what);
   const chosen = able(what);
-  if (chosen.length === 0 || (what === "cancel" && !(await sure(what, plural(chosen.length, "task"))))) return;
+  if (chosen.length === 0 || (what === "cancel" && !(await sureOfSelected(chosen)))) return;
   const refused = [];
   // Dependencies are retried before their dependents, which would be rejected otherwise.
   const ordered = what === "retry" && chosen.some(({ after }) => after.length > 0);
@@ -108,7 +126,7 @@ async function one(what, id, options = {}) {
   const known = copies(id);
   if (known[0]?.archived) return tell(`Cannot ${what} this task: it exists only in the archive`);
   if (known[0] && !CAN[what].includes(known[0].state)) return tell(`Cannot ${what} this task: its state is ${known[0].state.replace("_", " ")}`);
-  if (what === "cancel" && !(await (known[0]?.spec && isRun(known[0].spec) ? sureOfRun() : sure(what, "this task")))) return;
+  if (what === "cancel" && !(await sureOfOne(id, known[0]))) return;
   let changed;
   try {
     changed = await post(`tasks/${id}/${what}`, options);
@@ -126,10 +144,16 @@ async function one(what, id, options = {}) {
   tell(`${words}. ${plural(dependents, "dependent task remains", "dependent tasks remain")} cancelled`, { offer });
 }
 
+/** Ends the delay of a task, or the backoff of a run's steps. */
+async function runNow(id) {
+  const { spec, state } = await post(`tasks/${id}/run-now`);
+  tell(isRun(spec) && state === "running" ? `${title(spec, id)} continues now` : `${title(spec, id)} was queued`);
+}
+
 /** Returns the request for the listed tasks that allow an action, or null if none of the selected states does. */
 function bulkRequest(action) {
-  const state = s.filter.state ? s.filter.state.split(",").filter((name) => CAN[action].includes(name)).join() : undefined;
-  return state === "" ? null : { action, filter: { ...filter(), state } };
+  const state = found.filter.state?.split(",").filter((name) => CAN[action].includes(name)).join();
+  return state === "" ? null : { action, filter: { ...found.filter, state } };
 }
 
 async function all(what) {
@@ -139,7 +163,7 @@ async function all(what) {
   const { matched, as_of_ms } = counted;
   if (matched === 0 && omissions(counted).length > 0) return became(what, counted, withHistory);
   if (matched === 0) return tell(`No matching tasks can be ${what === "retry" ? "retried" : "cancelled"}`);
-  if (!(await sure(what, plural(matched, "task")))) return;
+  if (!(await sure(what, plural(matched, "task"), what === "cancel" ? countedEffects(counted) : []))) return;
   tell(`Processing ${plural(matched, "task")}…`);
   became(what, await post("tasks/bulk", { ...order, expect: matched, as_of_ms }), withHistory);
 }
@@ -256,6 +280,7 @@ export const orders = {
     tell("Dependent tasks requeued");
   }),
   cancel: (id) => attempt(() => change("cancel", id), jobOf(id)),
+  runNow: (id) => attempt(() => (id ? runNow(id) : change("run-now")), jobOf(id)),
   acknowledge: (id) => attempt(() => acknowledge(id), jobOf(id)),
   runAgain(job) {
     const { id, spec } = s.task.view;
@@ -284,12 +309,15 @@ export const orders = {
       const request = bulkRequest(action);
       return [action, request ? (await post("tasks/bulk", request)).matched : 0];
     };
-    found.every = Object.fromEntries(await Promise.all(["retry", "cancel"].map(number)));
+    const counted = JSON.stringify(found.filter);
+    const every = Object.fromEntries(await Promise.all(["retry", "cancel"].map(number)));
+    if (JSON.stringify(found.filter) === counted) found.every = every;
   },
   none: unmark,
   refresh: () => renew(true),
   searchFurther,
-  hold: () => (s.held = s.held ? null : s.changes),
+  hold: () => (s.held = s.held ? null : feed()),
+  decisions: () => Object.assign(s, { showsDecisions: !s.showsDecisions, held: null }),
   whole: (name) => s.whole.add(name),
   try: (number) => (s.try = Number(number)),
   keys: () => $("keys").showModal(),

@@ -1,13 +1,15 @@
 // The overview: what waits for a person, what goes on by itself, and the figures.
 import { now } from "./api.js";
-import { hasNewFilters, hasRecovered, lastLine, PROBLEMS_SHOWN as SHOWN } from "./cluster.js";
+import { PROBLEMS_SHOWN as SHOWN } from "./cluster.js";
 import { events } from "./events.js";
-import { count, plural, span, title, when } from "./format.js";
-import { advice, ended, named, noTask, order, retry, toSchedule, toTask, toTasks, toVip } from "./parts.js";
+import { count, plural, span, when } from "./format.js";
+import { advice, named, noTask, order, toSchedule, toTasks, toVip } from "./parts.js";
 import { nodes, vips } from "./places.js";
+import { failureRows, latestFailure } from "./problems.js";
 import { schedules } from "./schedules.js";
 import { BAD, ofVip, sign } from "./states.js";
 import { led, s } from "./store.js";
+import { suspendedRows } from "./workflows.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
@@ -24,13 +26,13 @@ export const overview = () => html`
 
 /** What is wrong besides the sentence: first what waits for a person, then what goes on by itself. */
 const problems = () => {
-  const yours = [...orders(), ...troubles(), ...failures(false)];
-  const allFailed = html`<a href=${toTasks({ state: BAD.join() })}>View all ${count(sum(...BAD))} failed tasks</a>`;
+  const yours = [...orders(), ...troubles(), ...suspendedRows(), ...failureRows("open")];
+  const allFailed = html`<a class="all" href=${toTasks({ state: BAD.join() })}>View all ${count(sum(...BAD))} failed tasks</a>`;
   const itself = [...fences(), ...moves(), ...waits()];
   return html`<section class="wrong">
-    ${list("Needs attention", yours, allFailed, s.hasOlderFailures)}
-    ${list("In progress", itself, `and ${count(itself.length - SHOWN)} more`)}
-    ${list("Failed, but a later run succeeded", failures(true), allFailed)}
+    ${list("Needs attention", yours, s.hasOlderFailures && allFailed)}
+    ${list("In progress", itself)}
+    ${list("Failed, but a later run succeeded", failureRows("recovered"))}
     ${s.status.notes.length > 0 ? html`<h2>Notes</h2><ul class="problems">${s.status.notes.map((note) => html`<li class="note">${named(note)}</li>`)}</ul>` : nothing}
   </section>`;
 };
@@ -54,20 +56,6 @@ const troubles = () => [
     { id: `schedule-${name}`, sign: "conflict", subject: html`<a class="open" href=${toSchedule(name)}>${name}</a>`, what: advice(trouble) })),
 ];
 
-/** Unacknowledged failures of any age: those whose schedule has succeeded since, or the others. */
-const failures = (isRecovered) => {
-  const open = (s.failed ?? []).filter((task) => !task.acknowledged && hasRecovered(task) === isRecovered);
-  return open.map((task, at) => ({
-    id: task.id,
-    task: task.id,
-    sign: task.state,
-    subject: html`<a class="open" href=${toTask(task.id)}>${named(title(task.spec, task.id))}</a>`,
-    what: BAD.includes(task.state) ? html`<span class="bad">${task.state.replace("_", " ")}</span>${ended(task, at < SHOWN && lastLine(task))}` : `was retried (${task.state})`,
-    at: when(task.finished_ms, now()),
-    act: BAD.includes(task.state) && html`${retry(task)} ${hasNewFilters() ? order("acknowledge", task.id, "Acknowledge", task.spec.owner, task.spec.rules?.job) : nothing}`,
-  }));
-};
-
 /** Attempts on nodes that are not heard of; counts down between two answers. */
 const fences = () => s.status.fences.map(({ node, attempts, run_again, over_in_ms }, at) => ({
   id: `fence-${node}-${at}`,
@@ -86,20 +74,23 @@ const moves = () => [
     { id: `node-${node}`, sign: "draining", subject: node, what: html`is draining: ${plural(attempts, "task")} still running${drain?.said.reason ? html`; ${named(drain.said.reason)}` : nothing}`, at: drain?.deadline_ms && when(drain.deadline_ms, now()) })),
 ];
 
+/** The groups that are being retried. An older leader reports only the number of such tasks. */
 const waits = () => {
   const { retrying } = s.status.tasks;
-  if (!retrying) return [];
+  if (!retrying || !s.problems || s.problems.some(({ group }) => group)) return failureRows("retrying");
   return [{ id: "retrying", sign: "retrying", subject: html`<a class="open" href=${toTasks({ state: "retrying" })}>${plural(retrying, "task")}</a>`, what: "failed and will be retried after a delay" }];
 };
 
-function list(name, items, all, hasMore = false) {
-  if (items.length === 0 && !hasMore) return nothing;
+function list(name, items, others) {
+  if (items.length === 0 && !others) return nothing;
+  const shown = s.whole.has(name) ? items : items.slice(0, SHOWN);
+  const more = shown.length < items.length && html`<button class="quiet more" data-do="whole" value=${name}>Show ${count(items.length - shown.length)} more</button>`;
   return html`<h2>${name}</h2>
     <ul class="problems">
-      ${repeat(items.slice(0, SHOWN), ({ id }) => id, (item) => html`<li data-id=${item.task ?? nothing}>
+      ${repeat(shown, ({ id }) => id, (item) => html`<li data-id=${item.task ?? nothing}>
         <b>${sign(item.sign)}<span class="clamp">${item.subject}</span></b> <span class="what">${item.what}</span> <time>${item.at || nothing}</time> ${item.act ? html`<div class="acts">${item.act}</div>` : nothing}
       </li>`)}
-      ${items.length > SHOWN || hasMore ? html`<li class="more">${all}</li>` : nothing}
+      ${more || others ? html`<li class="more">${more || nothing} ${others || nothing}</li>` : nothing}
     </ul>`;
 }
 
@@ -112,16 +103,19 @@ function figures() {
   const slots = (key) => ready.reduce((all, node) => all + node[key], 0);
   const failed = sum(...BAD);
   const waiting = sum("scheduled", "blocked", "retrying");
-  const latest = Math.max(0, ...(s.failed ?? []).map((task) => task.finished_ms));
+  const latest = latestFailure();
+  // The status counts a started workflow as running, although it uses no slot.
+  const workflows = s.workflowCounts?.started ?? 0;
   return html`<ul class="figures" aria-label="Tasks">
-    ${figure(sum("running", "cancelling"), "running", "running,cancelling", ready.length > 0 && `${count(slots("used"))} of ${count(slots("slots"))} slots`)}
-    ${figure(sum("queued"), "queued", "queued", waiting > 0 && `${count(waiting)} waiting`)}
-    ${figure(failed, "failed", BAD.join(), failed > 0 && latest > 0 && `latest ${when(latest, now())}`, "bad")}
-    ${figure(sum("succeeded"), "succeeded", "succeeded", log && `task log ${Math.round((100 * log.live_bytes) / log.budget_bytes)}% full`)}
+    ${figure(Math.max(0, sum("running", "cancelling") - workflows), "running", toTasks({ state: "running,cancelling" }), ready.length > 0 && `${count(slots("used"))} of ${count(slots("slots"))} slots`)}
+    ${figure(sum("queued"), "queued", toTasks({ state: "queued" }), waiting > 0 && `${count(waiting)} waiting`)}
+    ${figure(failed, "failed", toTasks({ state: BAD.join() }), failed > 0 && latest > 0 && `latest ${when(latest, now())}`, "bad")}
+    ${figure(sum("succeeded"), "succeeded", toTasks({ state: "succeeded" }), log && `task log ${Math.round((100 * log.live_bytes) / log.budget_bytes)}% full`)}
+    ${workflows > 0 ? figure(workflows, workflows === 1 ? "workflow" : "workflows", "#workflows", "open, using no slots") : nothing}
   </ul>`;
 }
 
-const figure = (number, word, states, more, loud = "") => html`<li>
-  <a href=${toTasks({ state: states })}><b class=${number ? loud : "dim"}>${count(number)}</b> ${word}</a>
+const figure = (number, word, href, more, loud = "") => html`<li>
+  <a href=${href}><b class=${number ? loud : "dim"}>${count(number)}</b> ${word}</a>
   <small>${more || nothing}</small>
 </li>`;

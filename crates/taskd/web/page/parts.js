@@ -1,6 +1,7 @@
 // Small pieces that several views share.
 import { count, end, isRun, moment } from "./format.js";
 import { capitalized, isCommand } from "./messages.js";
+import { CAN } from "./states.js";
 import { led, may, s } from "./store.js";
 import { html, nothing as none, svg } from "./vendor/lit-html.js";
 
@@ -9,6 +10,8 @@ export const last = (list) => list[list.length - 1];
 export const toTask = (id) => `#task?id=${id.slice(0, 12)}`;
 export const toView = (view, filter) => `#${view}?${new URLSearchParams(Object.entries(filter).filter(([, value]) => value))}`;
 export const toTasks = (filter) => toView("tasks", filter);
+/** Returns the URL of the current list with changed filters. */
+export const toList = (change) => toView(s.view, { ...s.filter, ...change });
 export const toHistory = (filter) => toTasks({ history: "1", ...filter });
 export const toTrends = (filter) => toView("trends", filter);
 export const toJob = (name) => `#job?${new URLSearchParams({ name })}`;
@@ -20,10 +23,11 @@ export const toSchedule = (name) => `#schedule?${new URLSearchParams({ name })}`
 export const named = (text) => html`<bdi>${text}</bdi>`;
 
 /** The parameters of a run on one line, for lists. The tick of a backfill precedes them. */
-export const paramList = (params = {}, tick_ms = 0) => {
-  const text = [tick_ms && `for ${moment(tick_ms)}`, ...Object.entries(params).map((pair) => pair.join("="))].filter(Boolean).join(" ");
-  return text ? html`<span class="params dim" title=${text}>${named(text)}</span>` : none;
-};
+export const paramList = (params = {}, tick_ms = 0) =>
+  preview([tick_ms && `for ${moment(tick_ms)}`, ...Object.entries(params).map((pair) => pair.join("="))].filter(Boolean).join(" "));
+
+/** The arguments of a task on one line. */
+export const preview = (text) => (text ? html`<span class="params dim" title=${text}>${named(text)}</span>` : none);
 
 /** Column heads: `["Last seen", "wide number"]` is a name and its classes. */
 export const head = (...columns) =>
@@ -37,6 +41,12 @@ export function order(what, value, name, owner, job) {
 
 /** A button that retries a task, or resumes a run. */
 export const retry = ({ id, spec }) => order("retry", id, isRun(spec) ? "Resume" : "Retry", spec.owner, spec.rules?.job);
+
+/** Returns true if a task waits for its start time or for a retry. The sleep of a run is not such a delay. */
+export const isDelayed = ({ state, spec, archived }) => CAN["run-now"].includes(state) && !spec.rules?.step?.gate && !archived;
+
+/** A button that ends the delay of a task, or the backoff of a run's steps. */
+export const runNow = ({ id, spec }) => order("runNow", id, "Run now", spec.owner, spec.rules?.job ?? spec.rules?.step?.job);
 
 /** Links to the history and the trend of a job or a schedule. */
 export const archiveLinks = (by, name) => html`<a class="button" href=${toHistory({ [by]: name })}>History</a> <a class="button" href=${toTrends({ by, name })}>Trend</a>`;

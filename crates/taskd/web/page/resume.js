@@ -1,5 +1,7 @@
 // An operator's controls for a run: resuming it with options, and cancelling it without its cleanups.
 import { post } from "./api.js";
+import { previewEffects } from "./effects.js";
+import { isCleanupEffect } from "./messages.js";
 import { agreed, attempt, orders, tell } from "./orders.js";
 import { head, named, order } from "./parts.js";
 import { CAN, isFinal, sign } from "./states.js";
@@ -22,7 +24,8 @@ export function operatorActions({ id, state, spec, archived }) {
 
 orders.cancelWithoutCleanup = (id) => attempt(async () => {
   const details = "Running steps and cleanups are terminated, and no further ones start. Whatever the run has set up remains in effect.";
-  if (!(await agreed("Cancel this run and skip its cleanups?", details, "Cancel without cleanup", true))) return;
+  const effects = (await previewEffects([id])).filter((effect) => !isCleanupEffect(effect));
+  if (!(await agreed("Cancel this run and skip its cleanups?", details, "Cancel without cleanup", true, effects))) return;
   await post(`runs/${id}/cancel-without-cleanup`);
   tell("The run is being cancelled without its cleanups");
 });

@@ -4,18 +4,23 @@ import { hasNewFilters, later, listTasks, pointed, reads, want } from "./cluster
 import { dateRange } from "./dates.js";
 import { end, title } from "./format.js";
 import { CAN } from "./states.js";
-import { draw, s } from "./store.js";
+import { draw, isList, s } from "./store.js";
 
 const PAGE = 100;
 const EMPTY_PAGES_MAX = 50; // in a row, after which a search of the history waits for the user
+const SEARCH_MS_MAX = 5_000; // time for which an incomplete search continues before it waits for the user
+const SEARCH_INTERVAL_MS = 5_000; // between two refreshes of a search, which costs more than a list
 const ID = /^[0-9a-f]{4,32}$/;
 
 export const found = {
   key: null, // the filter that these tasks match
+  filter: {}, // the same as the API has applied it, for bulk actions
   rows: [],
   ids: new Map(), // the same rows by id
   next: null, // cursor of the next page
   emptyPages: 0, // consecutive pages that had a cursor but no tasks
+  searchedMs: 0, // the time spent on incomplete pages since the user last continued the search
+  isSlow: false, // true if a page was incomplete; such a list is not refreshed automatically
   readAt: 0, // the time of the first page
   total: null, // how many match, if the leader knows
   busy: null, // aborts the request that runs
@@ -32,9 +37,10 @@ export const found = {
 const outcome = (how) => how?.failed?.message ?? end(how);
 
 /** What a row shows; the whole task would fill the memory at a hundred thousand rows. */
-const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finished_ms, progress, note, run_started_ms, acknowledged, archived, params }) => ({
-  id, state, submitted_ms, finished_ms, progress, archived, params,
+const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finished_ms, not_before_ms, progress, note, run_started_ms, acknowledged, archived, params, preview, workflow }) => ({
+  id, state, submitted_ms, finished_ms, not_before_ms, progress, archived, params, preview, workflow,
   title: title(spec, id),
+  isGate: Boolean(spec.rules?.step?.gate),
   owner: spec.owner,
   job: spec.rules?.job,
   after: spec.rules?.after ?? [],
@@ -45,7 +51,11 @@ const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finishe
   end: outcome(attempts.findLast((attempt) => attempt.end)?.end) || note || "",
 });
 
-const conditions = ({ q, state, node, kind, schedule, job, run }) => ({ name: q, state, node, kind, schedule, job, run });
+const conditions = ({ q, state, node, kind, schedule, job, run, group, workflow_state, version }) => ({
+  search: q?.trim(), state, node, kind, schedule, job, run,
+  failure_group: group,
+  ...(s.view === "workflows" && { workflows: true, workflow_state, workflow_version: version ? Number(version) : undefined }),
+});
 
 /** True if the list shows the history: finished tasks, including archived ones. It is not updated automatically. */
 export const isHistory = () => Boolean(s.filter.history);
@@ -57,12 +67,31 @@ function historyFilter() {
 }
 
 /** True if the filter selects by something that steps have and runs lack. Such a list always includes steps. */
-export const selectsSteps = () => Boolean(s.filter.node || s.filter.kind || s.filter.run);
+export const selectsSteps = () => Boolean(s.view === "workflows" || s.filter.node || s.filter.kind || s.filter.run || s.filter.group);
 
-const stepFilter = () => (s.filter.steps || selectsSteps() ? {} : { without_steps: true });
+/** True if the list includes steps. A search does so by default, because it would otherwise miss their arguments. */
+export const showsSteps = () => selectsSteps() || (s.filter.steps ? s.filter.steps === "1" : Boolean(s.filter.q?.trim()));
 
-/** The filter in the words of the API, for orders to all that match. */
-export const filter = () => Object.fromEntries(Object.entries({ ...conditions(s.filter), ...(hasNewFilters() && stepFilter()) }).filter(([, value]) => value));
+/** True if the list can contain decisions, and the user has not requested them. A failing decision is a member of its group. */
+const hidesDecisions = () => showsSteps() && s.view === "tasks" && !s.filter.decisions && !s.filter.group;
+
+const stepFilter = () => (showsSteps() ? {} : { without_steps: true });
+
+const listFilter = () => ({ ...conditions(s.filter), without_decisions: hidesDecisions() || undefined });
+
+/** Requests a page, and returns it with the filter that was applied. A leader before release 0.5 can search only names. */
+async function request(filter, cursor, signal) {
+  const optional = stepFilter();
+  try {
+    const response = await listTasks({ ...filter, ...historyFilter(), cursor, limit: PAGE }, optional, signal);
+    const applied = Object.entries({ ...filter, ...(hasNewFilters() && optional) }).filter(([, value]) => value || value === 0);
+    return { ...response, filter: Object.fromEntries(applied) };
+  } catch (error) {
+    if (error.status !== 409 || !filter.search) throw error;
+    const response = await request({ ...filter, search: undefined, name: filter.search }, cursor, signal);
+    return { ...response, warnings: [...(response.warnings ?? []), "only names were searched, because the leader runs an older release"] };
+  }
+}
 
 async function page(cursor) {
   found.busy?.abort();
@@ -71,18 +100,23 @@ async function page(cursor) {
   try {
     const { problem } = isHistory() ? dateRange() : {};
     if (problem) throw new Error(problem);
-    const [{ tasks, total, next, warnings = [] }, named] = await Promise.all([
-      listTasks({ ...conditions(s.filter), ...historyFilter(), cursor, limit: PAGE }, stepFilter(), abort.signal),
-      cursor || !ID.test(s.filter.q ?? "") ? null : byId(s.filter.q, abort.signal),
+    const requested = listFilter();
+    const startedAt = Date.now();
+    const [{ tasks, total, next, incomplete, filter, warnings = [] }, named] = await Promise.all([
+      request(requested, cursor, abort.signal),
+      cursor || !ID.test(requested.search ?? "") ? null : byId(requested.search, abort.signal),
     ]);
     if (found.key !== key || abort.signal.aborted) return;
-    if (!found.fresh) scrollTo(0, 0);
-    const rows = tasks.filter(({ id }) => id !== named?.id && !(cursor && found.ids.has(id))).map(brief);
-    if (!cursor) Object.assign(found, { rows: named ? [brief(named)] : [], ids: new Map(), emptyPages: 0, readAt: now() });
-    found.emptyPages = rows.length > 0 ? 0 : found.emptyPages + 1;
-    found.rows.push(...rows);
+    if (!found.fresh) {
+      scrollTo(0, 0);
+      unmark(); // the rows of the previous filter could still be selected
+    }
+    if (!cursor) Object.assign(found, { filter, rows: [], ids: new Map(), emptyPages: 0, searchedMs: 0, isSlow: false, readAt: now() });
+    if (named) add({ ...brief(named), isIdMatch: true });
+    for (const task of tasks) add({ ...brief(task), isIdMatch: false });
+    found.emptyPages = tasks.length > 0 ? 0 : found.emptyPages + 1;
+    if (incomplete) Object.assign(found, { searchedMs: found.searchedMs + Date.now() - startedAt, isSlow: true });
     found.warnings = [...new Set([...(cursor ? found.warnings : []), ...warnings])];
-    for (const row of found.rows.slice(-rows.length - 1)) found.ids.set(row.id, row);
     Object.assign(found, { next, total: named ? null : total, problem: "", fresh: true });
   } catch (error) {
     if (abort.signal.aborted) return;
@@ -95,42 +129,59 @@ async function page(cursor) {
   }
 }
 
+/** Appends a row, or updates it if it is already listed. */
+function add(row) {
+  if (found.ids.has(row.id)) return Object.assign(found.ids.get(row.id), row);
+  found.rows.push(row);
+  found.ids.set(row.id, row);
+}
+
+/** Returns true if selecting all matching tasks selects this row. No filter matches an ID. */
+export const matchesFilter = ({ archived, isIdMatch }) => !archived && !isIdMatch;
+
 /** Ids are no names, so they are looked up apart. */
 const byId = (id, signal) => get(`tasks/${id}`, {}, signal).catch(() => null);
 
 /** Fetches until `count` rows are there, page by page; a leader looks at a few thousand tasks for each page. */
 export function need(count) {
-  if (s.view !== "tasks" || found.busy || found.problem || !found.next || isSuspended() || found.rows.length >= count) return;
+  if (!isList() || found.busy || found.problem || !found.next || isSuspended() || found.rows.length >= count) return;
   page(found.next).then(() => need(count));
 }
 
-/** True if a search of the history has stopped before its end, because it has found nothing for many pages. */
-export const isSuspended = () => isHistory() && Boolean(found.next) && found.emptyPages >= EMPTY_PAGES_MAX;
+/** True if a search has stopped before its end, because it has taken too long or has found nothing for many pages. */
+export const isSuspended = () => Boolean(found.next) && (found.searchedMs >= SEARCH_MS_MAX || (isHistory() && found.emptyPages >= EMPTY_PAGES_MAX));
 
 /** Continues a suspended search. */
-export const searchFurther = () => (found.emptyPages = 0);
+export const searchFurther = () => Object.assign(found, { emptyPages: 0, searchedMs: 0 });
+
+/** True if the list is refreshed only on request. */
+export const isSnapshot = () => isHistory() || found.isSlow;
 
 /** Begins with another filter. What was found before stays until there is something new to show. */
 export function search() {
-  const key = JSON.stringify([conditions(s.filter), stepFilter(), isHistory() && [s.filter.from, s.filter.to]]);
+  const key = JSON.stringify([listFilter(), stepFilter(), isHistory() && [s.filter.from, s.filter.to]]);
   // A link reads the history again, whereas Back returns to the rows that were left.
-  if (found.key === key && (!isHistory() || history.state)) return want("tasks");
+  if (found.key === key && (!isHistory() || history.state)) return want(s.view);
   Object.assign(found, { key, fresh: false, problem: "", next: null, every: null });
   found.marked.clear();
   found.first = page();
 }
 
 /** Rows wait while one is selected, has the focus or is pointed at, and while the reader is further down: none of them moves. */
-reads("tasks", async () => {
-  if (s.view !== "tasks" || found.busy) return;
+async function refresh() {
+  if (!isList() || found.busy) return;
+  if (s.filter.group) want("failed");
   if (!found.fresh) return page();
   if (found.problem) return retry();
-  if (isHistory()) return;
+  if (isSnapshot() || (found.filter.search && now() - found.readAt < SEARCH_INTERVAL_MS)) return;
   const selected = found.marked.size > 0 || found.every;
   found.waits = selected || scrollY > 200 || pointed(".tasks tbody") || document.querySelector(".tasks tbody :focus") !== null;
   if (!found.waits) await page();
-  else if (!selected) later("tasks");
-});
+  else if (!selected) later(s.view);
+}
+
+reads("tasks", refresh);
+reads("workflows", refresh);
 
 /** A page that failed is asked for again. */
 function retry() {
@@ -140,7 +191,7 @@ function retry() {
 
 /** After an order everybody wants to see what became of it; `every` row may have changed. */
 export function renew(every) {
-  if (s.view === "tasks" && (every || scrollY < 200)) page();
+  if (isList() && (every || scrollY < 200)) page();
 }
 
 /** A change that a loaded row shows at once, without a request. */
@@ -152,7 +203,7 @@ export function patch({ task, state }) {
 export function mark(id, range) {
   const to = found.rows.findIndex((row) => row.id === id);
   const from = range ? found.rows.findIndex((row) => row.id === found.anchor) : to;
-  if (found.every) found.marked = new Map(found.rows.filter((row) => !row.archived).map((row) => [row.id, row])); // all but this one
+  if (found.every) found.marked = new Map(found.rows.filter(matchesFilter).map((row) => [row.id, row])); // all but this one
   found.every = null;
   const on = !found.marked.has(id);
   for (const row of found.rows.slice(Math.min(from < 0 ? to : from, to), Math.max(from, to) + 1)) {
@@ -168,4 +219,4 @@ export function unmark() {
 }
 
 /** The selected rows that can have an order. */
-export const able = (what) => [...found.marked.values()].filter(({ state }) => CAN[what].includes(state));
+export const able = (what) => [...found.marked.values()].filter(({ state, isGate }) => CAN[what].includes(state) && !(what === "run-now" && isGate));

@@ -1,8 +1,9 @@
-// The steps of a run, as a graph or as a timeline.
+// The steps of a run, as a graph, a timeline or a list of events.
 import { get, now, part } from "./api.js";
 import { reads, seek } from "./cluster.js";
 import { bytes, clock, count, duration, plural } from "./format.js";
 import { fanOut, graph, role } from "./graph.js";
+import { journal, stepEvents } from "./journal.js";
 import { depths, lookup } from "./layout.js";
 import { factList, head, loading, named } from "./parts.js";
 import { isFinal, sign, state } from "./states.js";
@@ -36,17 +37,21 @@ export function steps() {
   // A task on all nodes has a single step, whose panel shows everything.
   const all = s.run.steps;
   if (s.run.task.spec.rules?.fan_out || all.length === 0) return nothing;
-  const asTimeline = s.filter.as === "timeline";
-  /** @type {(name: string, as: string, current: boolean) => Html} */
-  const tab = (name, as, current) => html`<a class="select" href=${toSelection({ as })} aria-current=${current ? "true" : "false"}>${name}</a>`;
+  /** @type {Record<string, [label: string, render: (all: StepView[]) => Html]>} */
+  const presentations = { graph: ["Graph", stepGraph], timeline: ["Timeline", timeline], ...(stepEvents().length > 0 && { events: ["Events", journal] }) };
+  // The steps of a workflow have an order, but no dependencies.
+  const preferred = s.run.task.spec.rules?.workflow && presentations.events ? "events" : "graph";
+  const current = Object.hasOwn(presentations, s.filter.as) ? s.filter.as : preferred;
+  const tabs = Object.entries(presentations).map(([as, [label]]) =>
+    html`<a class="select" href=${toSelection({ as: as === preferred ? "" : as })} aria-current=${as === current ? "true" : "false"}>${label}</a>`);
   return html`<section class="steps">
     <div class="heading">
       <h2>${plural(all.length, "step")}</h2>
-      <nav aria-label="Presentation of the steps">${tab("Graph", "", !asTimeline)} ${tab("Timeline", "timeline", asTimeline)}</nav>
+      <nav aria-label="Presentation of the steps">${tabs}</nav>
       <p class="totals">${STATES.map((name) => total(all, name))}</p>
     </div>
     ${nodeProgress(all)}
-    ${asTimeline ? timeline(all) : stepGraph(all)}
+    ${presentations[current][1](all)}
   </section>`;
 }
 
@@ -164,7 +169,7 @@ export function revealStep() {
   const selected = document.querySelector('.steps [aria-current="step"]');
   if (selected === revealed) return;
   revealed = selected;
-  const frame = selected?.closest(".graph, .timeline");
+  const frame = selected?.closest(".graph, .timeline, .journal");
   if (!selected || !frame) return;
   const [inner, outer] = [selected.getBoundingClientRect(), frame.getBoundingClientRect()];
   /** @type {(start: "left" | "top", end: "right" | "bottom") => number} */

@@ -39,6 +39,9 @@ const STATES = {
   allowed: ["times", "quiet"],
   waiting: ["clock", "quiet"],
   suspended: ["alert", "warn"],
+  received: ["moved", ""],
+  // trends
+  worse: ["alert", "warn"],
   // nodes
   ready: ["check", "quiet"],
   member: ["check", "quiet"],
@@ -79,7 +82,7 @@ export const BAD = ["failed", "dead", "timed_out", "lost"];
 export const isFinal = (name) => name === "succeeded" || name === "cancelled" || BAD.includes(name);
 
 /** What an order can be given for. */
-export const CAN = { retry: [...BAD, "cancelled"], cancel: ["scheduled", "blocked", "queued", "running", "retrying"] };
+export const CAN = { retry: [...BAD, "cancelled"], cancel: ["scheduled", "blocked", "queued", "running", "retrying"], "run-now": ["scheduled", "retrying"] };
 
 /** A state of a later release is shown by its name alone. */
 const known = (name) => STATES[name] ?? ["dash", "quiet"];

@@ -8,9 +8,9 @@ import { reads } from "./cluster.js";
 import { count, duration, plural } from "./format.js";
 import { gateDetails, gateState } from "./gates.js";
 import { fanOut, role } from "./graph.js";
-import { advice, bar, head, named, progress, toTask } from "./parts.js";
+import { advice, bar, head, isDelayed, named, progress, runNow, toTask } from "./parts.js";
 import { BAD, isFinal, state } from "./states.js";
-import { s } from "./store.js";
+import { delegated, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
@@ -36,7 +36,8 @@ export function selectedStep() {
 /** Returns the icon and the label that describe the state of a step.
  * @type {(view: StepView) => { state: string, label: string }} */
 export function stepState(view) {
-  const shown = gateState(view) ?? { state: view.state, label: view.state };
+  const name = view.total === 1 && view.tasks[0]?.state === "retrying" ? "retrying" : view.state;
+  const shown = gateState(view) ?? { state: name, label: name };
   return view.failure_allowed ? { state: "allowed", label: `${shown.label} (allowed)` } : shown;
 }
 
@@ -139,7 +140,7 @@ export function stepPanel() {
 }
 
 /** @type {(task: TaskView) => Html} */
-const details = ({ id }) => html`<a class="raw" href=${toTask(id)}>Task details</a>`;
+const details = (task) => html`${isDelayed(task) && !delegated() ? runNow(task) : nothing} <a class="raw" href=${toTask(task.id)}>Task details</a>`;
 
 /** @type {(view: StepView, task: TaskView) => Html} */
 function taskPanel({ step, tasks }, task) {

@@ -7,9 +7,13 @@ export const s = {
   nodes: null,
   vips: null,
   schedules: null,
-  failed: null, // the newest tasks that ended badly
-  hasOlderFailures: false, // true if `failed` is incomplete
+  problems: null, // the open failures, in the order of the overview
+  failed: null, // the tasks that have been read for them
+  hasOlderFailures: false, // true if `problems` is incomplete
+  workflowCounts: null, // the started and the suspended workflows
   changes: [], // what happened, newest first
+  decisions: [], // the routine decisions of workflows, newest first
+  showsDecisions: false, // true if the events include them
   held: null, // the same, while the reader holds it
   known: {}, // when each of these was answered
   view: "",
@@ -36,6 +40,12 @@ export const s = {
 /** True while the cluster has a leader that answers, without which nothing can be ordered. */
 export const led = () => !s.lost && !s.unavailable && s.status?.health !== "no_leader";
 
+/** True if the view is the list of tasks or of workflows. */
+export const isList = () => s.view === "tasks" || s.view === "workflows";
+
+/** Returns the events that the overview shows, newest first. */
+export const feed = () => (s.showsDecisions ? [...s.changes, ...s.decisions].sort((one, two) => two.at_ms - one.at_ms) : s.changes);
+
 /** Returns the caller's grants for jobs, each as a phrase such as "run backup, db-*". */
 export const jobGrants = () => ["run", "view", "approve"].filter((grant) => s.me?.[grant]?.length > 0).map((grant) => `${grant} ${s.me[grant].join(", ")}`);
 
@@ -45,7 +55,7 @@ export const delegated = () => s.me?.role === "denied" && jobGrants().length > 0
 /** True if a grant of the caller covers the job. */
 export const granted = (job, grant = "run") => (s.me?.[grant] ?? []).some((pattern) => (pattern.endsWith("*") ? job.startsWith(pattern.slice(0, -1)) : job === pattern));
 
-const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "task", "schedule", "workers", "jobs", "job", "trends"];
+const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "workflows", "task", "schedule", "workers", "jobs", "job", "trends"];
 
 /** Since when what is shown may be old: when its oldest part was answered; 0 while all of it is fresh. */
 export function staleSince() {

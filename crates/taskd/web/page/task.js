@@ -5,9 +5,9 @@ import { reads, seek } from "./cluster.js";
 import { again, command, quote } from "./command.js";
 import { clock, duration, isReboot, isRun, moment, plural, span, title, when } from "./format.js";
 import { approvalFacts, openSignals, workflowFacts } from "./gates.js";
-import { isRunAction, splitSuspensionHint } from "./messages.js";
+import { isRunAction, isRunNow, splitSuspensionHint } from "./messages.js";
 import { show } from "./output.js";
-import { advice, archivedTag, copy, factList, loading, named, nothing as empty, order, progress, retry, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
+import { advice, archivedTag, copy, factList, isDelayed, loading, named, nothing as empty, order, progress, retry, runNow, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
 import { operatorActions } from "./resume.js";
 import { isSuspended, parameters, runNote, steps, workspace } from "./run.js";
 import { BAD, CAN, state } from "./states.js";
@@ -21,7 +21,7 @@ reads("task", async () => {
   const [view, why, timeline] = await Promise.all([read(""), read("/why"), read("/timeline")]);
   if (view.failure && ![400, 404, 409].includes(view.failure.status)) throw view.failure;
   if (s.filter.id !== id) return;
-  s.task = { view, why: why.failure ? {} : why, timeline: timeline.timeline ?? [], gaps: timeline.gaps ?? [] };
+  s.task = { view, why: why.failure ? {} : why, timeline: timeline.timeline ?? [], steps: timeline.steps ?? [], gaps: timeline.gaps ?? [] };
   if (view.spec && isRun(view.spec)) seek("run");
 });
 
@@ -35,7 +35,7 @@ export function task() {
   const redundant = run && isRunAction(why.remedy ?? "");
   return html`<article data-id=${id}>
     <header>
-      <h1 tabindex="-1"><small>${spec.rules?.workflow ? "Workflow" : run ? "Run" : spec.rules?.step ? "Step" : "Task"}</small> ${named(called(view))}</h1> ${state(isSuspended() ? "suspended" : view.state)} ${view.archived ? archivedTag : nothing}
+      <h1 tabindex="-1"><small>${spec.rules?.workflow ? "Workflow" : run ? "Run" : spec.rules?.step ? "Step" : "Task"}</small> ${named(called(view))}</h1> ${state(shownState(view))} ${view.archived ? archivedTag : nothing}
       <span class="acts">${actions(view)}</span>
     </header>
     ${isSuspended() ? suspension(why) : why.reason ? html`<p class="why">${advice(why.reason, redundant ? null : why.remedy)}</p>` : nothing}
@@ -58,6 +58,7 @@ function actions(view) {
   const submit = live && again(spec);
   return html`
     ${step ? html`<a class="button" href=${toStep(step)}>View run</a>` : nothing}
+    ${(isDelayed(view) && !(step && delegated())) || hasRetryingSteps() ? runNow(view) : nothing}
     ${live && CAN.retry.includes(view.state) && !step ? retry(view) : nothing}
     ${live && CAN.cancel.includes(view.state) && !(step && delegated()) ? order("cancel", id, "Cancel", spec.owner, job) : nothing}
     ${operatorActions(view)}
@@ -65,6 +66,16 @@ function actions(view) {
     ${job && view.finished_ms && canStart(job) && !hasHiddenParams() ? html`<button data-do="runAgain" value=${job}>Run again…</button>` : nothing}
     ${!job && view.finished_ms && hasTick(spec) ? order("backfillTick", id, "Run again…", spec.owner) : nothing}
     ${submit ? copy(submit, "Copy as command") : nothing}`;
+}
+
+/** Only the hint reveals the retrying steps of a child workflow. */
+const hasRetryingSteps = () => Boolean(s.run) && (isRunNow(s.task.why.remedy ?? "") || s.run.steps.some(({ tasks }) => tasks.some((one) => one.state === "retrying")));
+
+/** A started workflow is `running` even while it only waits for a time, a signal or a message. */
+function shownState({ state: name, spec }) {
+  if (isSuspended()) return "suspended";
+  const open = (s.run?.steps ?? []).filter((view) => view.state === "running");
+  return name === "running" && spec.rules?.workflow && open.length > 0 && open.every(({ tasks }) => tasks[0]?.gate) ? "waiting" : name;
 }
 
 /** Returns true if a backfill can repeat the task. A trigger or a boot is not a scheduled time. */
@@ -154,6 +165,6 @@ function story(run) {
       <time>${clock(at_ms)}</time>
       <span class=${by ? "" : "dim"}>${attempt ? `attempt ${attempt} ` : ""}${WHAT[what] ?? what}${node ? ` on ${node}` : ""}${detail ? html`: ${named(detail)}` : nothing}${by ? html` by ${named(by)}` : nothing}${through ? ` via ${through}` : ""}</span>
     </li>`)}</ol>
-    ${gaps.map((gap) => html`<p class="dim">Not retained: ${gap}</p>`)}
+    ${gaps.map((gap) => html`<p class="dim">Not shown: ${named(gap)}</p>`)}
   </section>`;
 }

@@ -1,107 +1,138 @@
-// The list of tasks: search, filters, orders for many, and only those rows that can be seen.
+// The list of tasks or workflows: search, filters, orders for many, and only those rows that can be seen.
 import { now } from "./api.js";
 import { hasNewFilters } from "./cluster.js";
 import { dateFields } from "./dates.js";
+import { groupHeading } from "./failures.js";
 import { clock, count, moment, plural, span, when } from "./format.js";
-import { archivedTag, named, nothing as empty, noTask, order, paramList, progress, toHistory, toTask, toTasks } from "./parts.js";
-import { able, found, isHistory, isSuspended, need, selectsSteps } from "./rows.js";
-import { BAD, isFinal, state } from "./states.js";
-import { draw, s } from "./store.js";
+import { archivedTag, named, nothing as empty, noTask, order, paramList, preview, progress, toList, toTask, toView } from "./parts.js";
+import { able, found, isHistory, isSnapshot, isSuspended, matchesFilter, need, selectsSteps, showsSteps } from "./rows.js";
+import { BAD, CAN, isFinal, state } from "./states.js";
+import { draw, isList, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
-const FILTERS = [
-  ["All", ""],
-  ["Failed", BAD.join()],
-  ["Running", "running,cancelling"],
-  ["Queued", "queued"],
-  ["Waiting", "scheduled,blocked,retrying"],
-  ["Succeeded", "succeeded"],
-  ["Cancelled", "cancelled"],
-];
 const SPARE = 8; // rows above and below the window, so that scrolling and stepping find some
 
-export function tasks() {
+const TASKS = {
+  noun: "task",
+  choices: [
+    { label: "All" },
+    { label: "Failed", state: BAD.join() },
+    { label: "Running", state: "running,cancelling" },
+    { label: "Queued", state: "queued" },
+    { label: "Waiting", state: "scheduled,blocked,retrying" },
+    { label: "Succeeded", state: "succeeded" },
+    { label: "Cancelled", state: "cancelled" },
+  ],
+  fields: () => html`${select("node", "All nodes", (s.nodes ?? []).map(({ node }) => node))}
+    ${select("kind", "All kinds", [...(s.nodes ?? []).flatMap((node) => node.kinds), ...(s.workflowCounts?.kinds ?? [])].sort())}
+    ${select("schedule", "All schedules", (s.schedules ?? []).map(({ name }) => name))}
+    ${select("job", "All jobs", [])} ${select("run", "All runs", [])}`,
+  headings: html`<th scope="col" class="wide short">Node</th><th scope="col" class="wide number short">Attempts</th>`,
+  cells: ({ node, tries }) => html`<td class="wide" title=${node ?? nothing}>${node ?? nothing}</td><td class="wide number">${tries || nothing}</td>`,
+  none: noTask,
+};
+
+export const tasks = () => list(TASKS);
+
+const heading = ({ noun }) => `${noun[0].toUpperCase()}${noun.slice(1)}`;
+
+/** Renders a list. The layout has what differs between tasks and workflows. */
+export function list(layout) {
   const [first, till] = windowed();
   need(till + 100);
   return html`<section class="tasks ${isHistory() ? "history" : ""}">
-    <h1 class="unseen">Tasks</h1>
-    ${modes()}
-    <div class="bar-top">${filters()} ${selection()}</div>
-    ${found.rows.length > 0 ? table(first, till) : none()}
-    ${isSuspended() ? html`<p class="more dim">Older tasks have not been searched yet. <button data-do="searchFurther">Search further</button></p>` : nothing}
+    <h1 class="unseen">${heading(layout)}s</h1>
+    ${s.filter.group ? groupHeading(s.filter.group) : modes(layout)}
+    <div class="bar-top">${filters(layout)} ${selection(layout)}</div>
+    ${found.warnings.map((warning) => html`<p class="warning" role="status">${state("missed", "Warning")}: ${named(warning)}.</p>`)}
+    ${found.rows.length > 0 ? table(layout, first, till) : none(layout)}
+    ${isSuspended() ? html`<p class="more dim">Older ${layout.noun}s have not been searched yet. <button data-do="searchFurther">Search further</button></p>` : nothing}
   </section>`;
 }
 
-/** Returns true if finished tasks can match this value of the state filter. */
-const canBeFinal = (states) => !states || states.split(",").some(isFinal);
+/** Returns true if finished tasks can match these filters. */
+const canBeFinal = ({ state: states, workflow_state }) => !workflow_state && (!states || states.split(",").some(isFinal));
 
-/** The switch between current tasks and the history, which keeps the filters that apply to both. */
-function modes() {
+/** The history keeps the filters that apply to finished tasks. */
+const toListHistory = () => toList({ history: "1", ...(!canBeFinal(s.filter) && { state: "", workflow_state: "" }) });
+
+/** The switch between current tasks and the history. */
+function modes(layout) {
   if (!hasNewFilters() && !isHistory()) return nothing;
-  const { state: states } = s.filter;
   const link = (name, href, current) => html`<a href=${href} aria-current=${current ? "true" : "false"}>${name}</a>`;
   return html`<div class="modes">
-    <nav aria-label="Task list">
-      ${link("Current", toTasks({ ...s.filter, history: "", from: "", to: "" }), !isHistory())}
-      ${link("History", toHistory({ ...s.filter, state: canBeFinal(states) && states }), isHistory())}
+    <nav aria-label="${heading(layout)} list">
+      ${link("Current", toList({ history: "", from: "", to: "" }), !isHistory())}
+      ${link("History", toListHistory(), isHistory())}
     </nav>
     ${isHistory() ? dateFields() : nothing}
     ${isHistory() && !s.status.archive ? html`<p class="dim">No archive is configured (<code>archive.url</code>), so purged tasks are not listed.</p>` : nothing}
-    ${found.warnings.map((warning) => html`<p role="status">Warning: ${warning}.</p>`)}
   </div>`;
 }
 
-function filters() {
+/** A filter with a list of values. It is omitted if there is nothing to choose. */
+export const select = (name, all, values) => values.length > 1 || s.filter[name] ? html`<select name=${name} aria-label=${all}>
+  <option value="">${all}</option>
+  ${[...new Set([...values, s.filter[name]].filter(Boolean))].map((value) => html`<option value=${value} ?selected=${s.filter[name] === value}>${value}</option>`)}
+</select>` : nothing;
+
+function filters(layout) {
   const counts = s.status?.tasks ?? {};
   const sum = (names) => names.reduce((all, name) => all + (counts[name] ?? 0), 0);
-  const choice = ([name, states]) => html`<a href=${toTasks({ ...s.filter, state: states })} aria-current=${(s.filter.state ?? "") === states ? "true" : "false"}>
-    ${name} ${isHistory() ? nothing : html`<small>${count(sum(states ? states.split(",") : Object.keys(counts)))}</small>`}</a>`;
-  const kinds = [...new Set([...(s.nodes ?? []).flatMap((node) => node.kinds), s.filter.kind].filter(Boolean))].sort();
-  const select = (name, all, values) => values.length > 1 || s.filter[name] ? html`<select name=${name} aria-label=${all}>
-    <option value="">${all}</option>
-    ${[...new Set([...values, s.filter[name]].filter(Boolean))].map((value) => html`<option value=${value} ?selected=${s.filter[name] === value}>${value}</option>`)}
-  </select>` : nothing;
+  // The status counts all tasks, which would read as the number of matches.
+  const hasCounts = layout === TASKS && !isHistory() && !s.filter.q && !s.filter.group;
+  const choice = ({ label, state: states = "", workflow_state = "" }) => html`<a href=${toList({ state: states, workflow_state })}
+    aria-current=${(s.filter.state ?? "") === states && (s.filter.workflow_state ?? "") === workflow_state ? "true" : "false"}>
+    ${label} ${hasCounts ? html`<small>${count(sum(states ? states.split(",") : Object.keys(counts)))}</small>` : nothing}</a>`;
   return html`<form class="filters" role="search">
     <span class="search">
-      <input id="search" type="search" name="q" .value=${s.filter.q ?? ""} placeholder="Name or ID" aria-label="Search tasks" autocomplete="off" spellcheck="false" /><kbd class="wide">/</kbd>
+      <input id="search" type="search" name="q" .value=${s.filter.q ?? ""} placeholder="Argument, name, key or ID" aria-label="Search ${layout.noun}s" autocomplete="off" spellcheck="false" /><kbd class="wide">/</kbd>
     </span>
-    <nav aria-label="State">${FILTERS.filter(([, states]) => !isHistory() || canBeFinal(states)).map(choice)}</nav>
-    <span class="selects">${select("node", "All nodes", (s.nodes ?? []).map(({ node }) => node))}
-    ${select("kind", "All kinds", kinds)}
-    ${select("schedule", "All schedules", (s.schedules ?? []).map(({ name }) => name))}
-    ${select("job", "All jobs", [])} ${select("run", "All runs", [])}</span>
+    <nav aria-label="State">${layout.choices.filter((one) => !isHistory() || canBeFinal(one)).map(choice)}</nav>
+    <span class="selects">${layout.fields()}</span>
   </form>`;
 }
 
+/** Describes the result of the search. */
+function summary({ noun }) {
+  const { rows, total, next, busy, fresh, problem, readAt, waits } = found;
+  if (problem) return named(problem);
+  if (fresh && isSuspended()) return html`${state("missed", "The search is incomplete")}: ${plural(rows.length, noun)} so far`;
+  if ((busy && !fresh) || (rows.length === 0 && next)) return "Searching…";
+  if (rows.length === 0) return nothing;
+  const number = typeof total !== "number" && next ? `${count(rows.length)} or more ${noun}s` : plural(total ?? rows.length, noun);
+  if (isSnapshot()) return html`${number}<span class="wide"> as of ${clock(readAt)}, ${isHistory() ? "last finished" : "newest"} first</span>`;
+  return `${number}, newest first${waits ? "; updates paused" : ""}`;
+}
+
 /** One line above the list that is always there, so that rows stay where they are. */
-function selection() {
-  const { rows, marked, every, total, next, busy } = found;
+function selection(layout) {
+  const { rows, marked, every, total, next } = found;
   if (!every && marked.size === 0) {
-    const known = total ?? (next ? `${count(rows.length)} or more` : rows.length);
-    const words = typeof known === "string" ? `${known} tasks` : plural(known, "task");
-    const searching = (busy && !found.fresh) || (rows.length === 0 && next && !isSuspended());
-    const sorted = isHistory() ? html`${words}<span class="wide"> as of ${clock(found.readAt)}, last finished first</span>` : `${words}, newest first${found.waits ? "; updates paused" : ""}`;
-    return html`<p class="selection dim"><span role="status">${found.problem ? named(found.problem) : searching ? "Searching…" : rows.length > 0 ? sorted : nothing}</span> ${stepsLink()}
-      ${isHistory() ? html`<button class="quiet" data-do="refresh">Refresh</button>` : nothing}</p>`;
+    return html`<p class="selection dim"><span role="status">${summary(layout)}</span> ${layout === TASKS ? stepLinks() : nothing}
+      ${isSnapshot() ? html`<button class="quiet" data-do="refresh">Refresh</button>` : nothing}</p>`;
   }
-  const act = (what, name) => {
+  const act = (what, name, action = what) => {
     const number = every ? every[what] : able(what).length;
-    return number > 0 ? order(what, "", `${name} ${count(number)}`) : nothing;
+    return number > 0 ? order(action, "", `${name} ${count(number)}`) : nothing;
   };
-  // Bulk operations do not apply to the history.
-  const more = every || isHistory() || (total !== null && marked.size >= total) || (total === null && !next && marked.size >= rows.length);
+  // Bulk operations do not apply to the history, and would exceed the rows of an incomplete search.
+  const more = every || isHistory() || isSuspended() || (total !== null && marked.size >= total) || (total === null && !next && marked.size >= rows.length);
   return html`<p class="selection">
-    <b>${every && total === null ? "All matching tasks" : count(every ? total : marked.size)} selected</b> ${act("retry", "Retry")} ${act("cancel", "Cancel")}
+    <b>${every && total === null ? `All matching ${layout.noun}s` : count(every ? total : marked.size)} selected</b>
+    ${act("retry", "Retry")} ${act("run-now", "Run now", "runNow")} ${act("cancel", "Cancel")}
     ${more ? nothing : html`<button class="quiet" data-do="every">Select all${total === null ? "" : ` ${count(total)}`}<span class="wide"> matching</span></button>`}
     <button class="quiet" data-do="none">Clear<span class="wide"> selection</span></button>
   </p>`;
 }
 
-/** A link that includes or excludes the tasks that runs have created for their steps. */
-function stepsLink() {
-  if (!hasNewFilters() || selectsSteps()) return nothing;
-  return html`<a class="all" href=${toTasks({ ...s.filter, steps: s.filter.steps ? "" : "1" })}>${s.filter.steps ? "Hide steps" : "Show steps"}</a>`;
+/** The links that include or exclude the steps of runs, and the decisions of workflows. */
+function stepLinks() {
+  if (!hasNewFilters() || s.filter.group) return nothing;
+  const link = (noun, isShown, change) => html`<a class="all" href=${toList(change)}>${isShown ? "Hide" : "Show"} ${noun}</a>`;
+  return html`${selectsSteps() ? nothing : link("steps", showsSteps(), { steps: showsSteps() ? "0" : "1" })}
+    ${showsSteps() ? link("decisions", s.filter.decisions, { decisions: s.filter.decisions ? "" : "1" }) : nothing}`;
 }
 
 let high = 32; // of one row, as it was measured last
@@ -118,7 +149,7 @@ function windowed() {
 }
 
 addEventListener("scroll", () => {
-  if (s.view !== "tasks") return;
+  if (!isList()) return;
   const before = from;
   const [, till] = windowed();
   if (from !== before) draw();
@@ -126,37 +157,54 @@ addEventListener("scroll", () => {
 }, { passive: true });
 addEventListener("resize", draw);
 
-function table(first, till) {
+function table(layout, first, till) {
   const gap = (rows) => (rows > 0 ? html`<tr class="gap" aria-hidden="true"><td .style=${`height:${rows * high}px`}></td></tr>` : nothing);
   return html`<table aria-rowcount=${found.next ? -1 : found.rows.length + 1}>
     <thead><tr>
-      <th scope="col"><span class="unseen">Selected</span></th><th scope="col">State</th><th scope="col">Task</th>
-      <th scope="col" class="wide">Node</th><th scope="col" class="wide number">Attempts</th><th scope="col" class="number">${isHistory() ? "Finished" : "Submitted"}</th>
-      <th scope="col" class="wide number">Duration</th><th scope="col" class="wide">Details</th>
+      <th scope="col"><span class="unseen">Selected</span></th><th scope="col">State</th><th scope="col">${heading(layout)}</th>
+      ${layout.headings}<th scope="col" class="number time">${isHistory() ? "Finished" : "Submitted"}</th>
+      <th scope="col" class="wide number took">Duration</th><th scope="col" class="wide">Details</th>
     </tr></thead>
-    <tbody>${gap(first)}${repeat(found.rows.slice(first, till), ({ id }) => id, row(first))}${gap(found.rows.length - till)}</tbody>
+    <tbody>${gap(first)}${repeat(found.rows.slice(first, till), ({ id }) => id, row(layout, first))}${gap(found.rows.length - till)}</tbody>
   </table>
   <p class="dim more">${found.next && !found.problem && !isSuspended() ? "Loading more…" : nothing}</p>`;
 }
 
-const row = (first) => (task, at) => {
+/** A started workflow is `running` even while it waits or is suspended. */
+const shownState = (task) => (task.state === "running" && ["waiting", "suspended"].includes(task.workflow?.state) ? task.workflow.state : task.state);
+
+function details(task) {
+  const { id, end, workflow, not_before_ms } = task;
+  const shown = shownState(task);
+  if (BAD.includes(shown)) return html`${task.acknowledged ? html`<span class="dim">(acknowledged)</span> ` : nothing}${named(end)}`;
+  if (shown === "suspended") return named(end);
+  if (shown === "waiting" && workflow.waiting_for) return html`for ${named(workflow.waiting_for)}${workflow.until_ms ? html`<span class="dim">, until ${when(workflow.until_ms, now())}</span>` : nothing}`;
+  if (CAN["run-now"].includes(shown) && !task.isGate) {
+    return html`${order("runNow", id, "Run now", task.owner, task.job)} ${not_before_ms > now() ? html`<span class="dim">due in ${span(not_before_ms - now())}</span>` : nothing} ${named(end)}`;
+  }
+  return task.progress && !task.finished_ms ? progress(task.progress) : nothing;
+}
+
+const row = (layout, first) => (task, at) => {
   const { id, began, finished_ms } = task;
-  const on = !task.archived && (Boolean(found.every) || found.marked.has(id));
+  const on = found.every ? matchesFilter(task) : found.marked.has(id);
   return html`<tr data-id=${id} aria-rowindex=${first + at + 2} class=${on ? "on" : ""}>
     <td>${task.archived ? nothing : html`<input type="checkbox" data-do="mark" value=${id} aria-label="Select ${task.title}" .checked=${on} />`}</td>
-    <td>${state(task.state)}</td>
-    <td><span class="title"><a class="open" href=${toTask(id)} title=${id}>${named(task.title)}</a>${paramList(task.params)}${task.archived ? archivedTag : nothing}</span></td>
-    <td class="wide">${task.node ?? nothing}</td>
-    <td class="wide number">${task.tries || nothing}</td>
+    <td>${state(shownState(task))}</td>
+    <td><span class="title"><a class="open" href=${toTask(id)} title=${id}>${named(task.title)}</a>${task.preview && task.preview !== task.title ? preview(task.preview) : paramList(task.params)}${
+      task.isIdMatch ? html`<span class="tag">ID match</span>` : nothing}${task.archived ? archivedTag : nothing}</span></td>
+    ${layout.cells(task)}
     <td class="number">${isHistory() ? finished_ms && moment(finished_ms) : when(task.submitted_ms, now())}</td>
     <td class="wide number">${began ? span((finished_ms ?? now()) - began) : nothing}</td>
-    <td class="wide">${BAD.includes(task.state) ? html`${task.acknowledged ? html`<span class="dim">(acknowledged)</span> ` : nothing}${named(task.end)}` : task.progress && !finished_ms ? progress(task.progress) : nothing}</td>
+    <td class="wide">${details(task)}</td>
   </tr>`;
 };
 
-function none() {
+function none(layout) {
   if (found.busy || !found.fresh || found.next) return nothing;
-  const filtered = Object.entries(s.filter).some(([name, value]) => value && name !== "steps" && name !== "history");
-  if (filtered) return empty("No matching tasks.", html`<a href=${isHistory() ? toHistory({}) : "#tasks"}>Show all</a>`);
-  return isHistory() ? empty("No tasks have finished yet.") : noTask();
+  const filtered = Object.entries(s.filter).some(([name, value]) => value && !["steps", "decisions", "history"].includes(name));
+  if (!filtered) return isHistory() ? empty(`No ${layout.noun}s have finished yet.`) : layout.none();
+  const mayBeArchived = s.filter.q && !isHistory() && s.status?.archive;
+  return empty(`No matching ${layout.noun}s.`, mayBeArchived ? html`<a href=${toListHistory()}>Search the archive</a>`
+    : html`<a href=${toView(s.view, { history: s.filter.history })}>Show all</a>`);
 }

@@ -15,11 +15,7 @@ const LAG_HIGH = 60_000;
 
 reads("workers", async () => {
   s.workers = await get("workers");
-  await readFailures().catch((/** @type {Problem} */ error) => {
-    // A leader or a node of an older release has no failure groups.
-    if (![404, 409].includes(error.status)) throw error;
-    s.failures = null;
-  });
+  await readFailures();
 });
 
 /** @type {(verb: "pause" | "resume") => (kind: string) => Promise<void>} */

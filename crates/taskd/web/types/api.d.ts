@@ -34,6 +34,7 @@ interface Attempt {
 }
 
 interface TaskSpec {
+  kind: string;
   idempotency_key?: string | null;
   origin?: { schedule: string; tick_ms: number; backfill?: boolean } | null;
   owner?: string | null;
@@ -49,6 +50,7 @@ interface TaskView {
   run_started_ms?: number | null;
   params?: Record<string, string>;
   archived?: boolean;
+  acknowledged?: object | null;
   finished_ms?: number | null;
   note?: string | null;
   progress?: Progress | null;
@@ -60,6 +62,16 @@ interface TaskPage {
   tasks: TaskView[];
   next?: string | null;
   warnings?: string[];
+}
+
+/** An event of a step in the timeline of a run. */
+interface StepEvent {
+  at_ms: number;
+  step: string;
+  what: string;
+  state?: string | null;
+  detail?: string | null;
+  by?: string | null;
 }
 
 interface Why {
@@ -194,6 +206,8 @@ interface Figures {
   cancelled: number;
   p50_ms?: number | null;
   p95_ms?: number | null;
+  wait_p50_ms?: number | null;
+  wait_p95_ms?: number | null;
   cpu_mean_ms?: number | null;
   peak_memory_bytes?: number | null;
 }
@@ -209,6 +223,7 @@ interface Trends {
   since_ms: number;
   until_ms: number;
   step_ms: number;
+  all?: { total: Figures; points: Figures[] };
   series: Series[];
   functions?: Series[];
   notes: string[];
@@ -230,11 +245,13 @@ interface KindView {
 interface FailureGroup {
   id: string | null;
   kind: string;
+  source?: string;
   owner: string | null;
   error: string;
   retrying: number;
   failed: number;
   example: string;
+  failed_ms?: number;
 }
 
 interface FailureList {
@@ -251,6 +268,7 @@ interface BulkDone {
   with_cancelled_dependents?: string[];
   omitted?: Record<string, number>;
   warnings?: string[];
+  effects?: string[];
   next?: string;
 }
 
@@ -290,6 +308,7 @@ interface WorkerList {
   kinds: KindView[];
   workers: WorkerView[];
   total: number;
+  workflows?: number;
   oldest_result_ms?: number | null;
 }
 

@@ -19,6 +19,11 @@ declare module "*/api.js" {
 }
 
 declare module "*/cluster.js" {
+  export function hasNewFilters(): boolean;
+  export function hasRecovered(task: TaskView): boolean;
+  export function lastLine(task: TaskView): string | false | undefined;
+  export function later(name: string): void;
+  export function recentFailures(): Promise<{ failed: TaskView[]; hasMore: boolean }>;
   export function pointed(selector: string): boolean;
   export function reads(name: string, read: () => Promise<unknown>): void;
   export function want(...names: string[]): void;
@@ -43,12 +48,13 @@ declare module "*/format.js" {
   export function precise(ms: number): string;
   export function span(ms: number): string;
   export function succeeded(how: AttemptEnd): boolean;
+  export function title(spec: TaskSpec, id: string): string;
   export function when(ms: number, now: number): string;
 }
 
 declare module "*/orders.js" {
   export const orders: Record<string, (value: string) => unknown>;
-  export function agreed(question: string, details: string | Html, yes: string, bad: boolean): Promise<boolean>;
+  export function agreed(question: string, details: string | Html, yes: string, bad: boolean, effects?: string[]): Promise<boolean>;
   export function attempt(work: () => Promise<void>): Promise<void>;
   export function became(action: string, result: BulkDone, withHistory?: BulkPage): void;
   export function confirmed(dialog: HTMLDialogElement): Promise<boolean>;
@@ -63,15 +69,19 @@ declare module "*/parts.js" {
   export function advice(reason: string, remedy?: string): Html;
   export function archiveLinks(by: string, name: string): Html;
   export function bar(from: number, to: number, bad: unknown, waited?: number): Html;
+  export function ended(task: TaskView, lastLine?: string | false): Html;
   export function factList(all: [name: string, fact: unknown][]): Html;
   export function head(...columns: (string | Html)[][]): Html;
+  export function isDelayed(task: TaskView): boolean;
   export function last<T>(list: T[]): T | undefined;
   export function loading(what: string): Html;
   export function named(text: string | number | undefined): Html;
   export function nothing(why: string | Html, more?: string | Html): Html;
-  export function order(action: string, value: string, label: string, owner?: string | null): Html;
+  export function order(action: string, value: string, label: string, owner?: string | null, job?: string | null): Html;
   export function paramList(params?: Record<string, string>, tick_ms?: number): Html;
   export function progress(progress: Progress): Html;
+  export function retry(task: TaskView): Html;
+  export function runNow(task: TaskView): Html;
   export function some<T>(name: string, all: T[], urgent: (one: T) => boolean): [shown: T[], more: Html];
   export function toHistory(filter: Query): string;
   export function toJob(name: string): string;
@@ -97,6 +107,50 @@ declare module "*/states.js" {
   export function isFinal(name: string): boolean;
   export function sign(name: string): Html;
   export function state(name: string, word?: string | Html): Html;
+}
+
+/** A link above a list that selects a state. */
+interface ListChoice {
+  label: string;
+  state?: string;
+  workflow_state?: string;
+}
+
+/** The parts in which the lists of tasks and workflows differ. */
+interface ListLayout {
+  noun: string;
+  choices: ListChoice[];
+  fields(): Html;
+  headings: Html;
+  cells(row: { workflow?: { version?: number } }): Html;
+  none(): Html;
+}
+
+declare module "*/tasks.js" {
+  export function list(layout: ListLayout): Html;
+  export function select(name: string, all: string, values: string[]): Html;
+}
+
+/** A failure group with its example, or one failed task. The flags stay fixed until the overview reorders its rows. */
+interface OpenFailure {
+  key: string;
+  group?: FailureGroup;
+  task?: TaskView;
+  isSingle: boolean;
+  isRetrying: boolean;
+}
+
+type ProblemSection = "open" | "retrying" | "recovered";
+
+/** A row in a list of the overview. `task` is the target of keyboard shortcuts. */
+interface ProblemRow {
+  id: string;
+  task?: string;
+  sign: string;
+  subject: Html;
+  what: Html | string;
+  at?: string;
+  act?: Html | false;
 }
 
 /** A scheduled run that a new run repeats. */
@@ -128,21 +182,44 @@ interface LoadedStep {
   why: Why | null;
 }
 
+/** The content of the charts. `select` is called with the time that the user clicks. */
+interface ChartData {
+  since_ms: number;
+  until_ms: number;
+  step_ms: number;
+  points: Figures[];
+  marked_ms?: number;
+  select(at_ms: number): void;
+}
+
+interface Comparison {
+  before: Trends;
+  after: Trends;
+}
+
 /** A response to a request for trends, with the key of the request. */
-type LoadedTrends = { key: string } & ((Trends & { failure?: undefined }) | { failure: Problem; since_ms?: undefined });
+type LoadedTrends = { key: string } & (
+  | (Trends & { failure?: undefined; chart?: ChartData; sides?: Comparison })
+  | { failure: Problem; since_ms?: undefined; chart?: undefined }
+);
 
 declare module "*/store.js" {
   export const s: {
     me: { who: string; role: string } | null;
-    status: { archive?: object | null; maintenance?: string[] } | null;
+    status: { level?: number | null; archive?: { oldest_ms?: number | null } | null; maintenance?: string[] } | null;
     known: Partial<Record<string, number>>;
     view: string;
     filter: Record<string, string>;
     schedules: ScheduleView[] | null;
-    task: { view: TaskView } | null;
+    task: { view: TaskView; steps: StepEvent[] } | null;
     try?: number | null;
     workers: WorkerList | null;
     failures: FailureList | null;
+    problems: OpenFailure[] | null;
+    failed: TaskView[] | null;
+    hasOlderFailures: boolean;
+    workflowCounts: { started: number; suspended: TaskView[]; hasMore: boolean; kinds: string[] } | null;
+    whole: Set<string>;
     trends: LoadedTrends | null;
     jobs: OrFailure<JobList> | null;
     job: OrFailure<JobView> | null;
@@ -182,7 +259,11 @@ declare module "*/vendor/uplot/uPlot.esm.js" {
   export default class uPlot {
     static paths: { bars(options: { size: number[] }): unknown };
     constructor(options: Options, data: (number | null)[][], element: HTMLElement);
+    bbox: { top: number; height: number };
+    ctx: CanvasRenderingContext2D;
     cursor: { left: number };
+    over: HTMLElement;
+    valToPos: (value: number, scale: string, inCanvasPixels: boolean) => number;
     destroy(): void;
     posToVal(position: number, scale: string): number;
     setSize(size: { width: number; height: number }): void;
