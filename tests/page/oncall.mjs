@@ -18,7 +18,7 @@ export function call(kind, state, kwargs, { ago, waited = 0, took = 0.01, end = 
 }
 
 function order(number, state, workflow, more) {
-  const run = { params: {}, steps: [], workflow: { version: workflow.version, restarts: 0, unread_signals: [], unread_messages: {} } };
+  const run = { params: {}, steps: [] };
   const ago = 352 + number - 9_001;
   const made = call("shop.order", state, { order: number }, { ago, rules: { workflow: true }, workflow, run, run_started_ms: Date.now() - ago * MINUTE, ...more });
   return Object.assign(made, { attempts: [], attempt_count: 0 });
@@ -26,7 +26,7 @@ function order(number, state, workflow, more) {
 
 /** Returns a workflow that has received a message and whose last step is retrying, followed by its steps and a decision. */
 function activeOrder() {
-  const parent = order(9_001, "running", { state: "running", version: 2 });
+  const parent = order(9_001, "running", { state: "running", version: 2 }, { why: { reason: "step ship is waiting for a retry" } });
   const step = (name, state, more) => call("shop.step", state, { step: name }, { ago: 5, rules: { step: { run: parent.id, step: name, index: 0 } }, ...more });
   const charge = step("charge", "succeeded");
   const ship = step("ship", "retrying", { end: { failed: { message: "CarrierError: no label" } }, not_before_ms: Date.now() + 352 * MINUTE, effects: [REFUND_EFFECT] });

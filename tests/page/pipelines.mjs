@@ -46,7 +46,7 @@ export function runView({ run, output, why, ...task }, query) {
     }));
     const having = (state) => all.filter((one) => one.state === state);
     const offset = Number(query.offset ?? 0);
-    const listed = query.step ? all.slice(offset, step.name === query.step ? offset + 1_000 : 0) : ["failed", "running", "succeeded"].flatMap(having).slice(0, 20);
+    const listed = query.step ? all.slice(offset, step.name === query.step ? offset + 1_000 : 0) : ["failed", "retrying", "queued", "running", "succeeded"].flatMap(having).slice(0, 20);
     const [running, succeeded, failed] = ["running", "succeeded", "failed"].map((state) => having(state).length);
     return { step, state, total: all.length, running, succeeded, failed, started_ms: all[0]?.started_ms, finished_ms: all.at(-1)?.finished_ms, tasks: listed };
   });

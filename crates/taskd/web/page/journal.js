@@ -42,7 +42,7 @@ export function journal() {
       aria-current=${event.step === selected ? "step" : nothing}>${named(event.step)}</a></th>
     <td>${label(event)}</td>
     <td class="dim" title=${event.detail ?? nothing}>${named(event.detail ?? "")}${event.by ? html` from ${named(event.by)}` : nothing}</td>
-    <td class="wide number dim">+${precise(event.at_ms - startedAt)}</td>
+    <td class="wide number dim">${event.at_ms > startedAt ? `+${precise(event.at_ms - startedAt)}` : nothing}</td>
   </tr>`;
   return html`${shown.length < all.length ? html`<button class="quiet more" data-do="whole" value="journal">Show ${count(all.length - shown.length)} earlier events</button>` : nothing}
     <div class="journal"><table>

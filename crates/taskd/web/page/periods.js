@@ -5,7 +5,7 @@ import { dateFields, dateRange, dayOf } from "./dates.js";
 import { hour } from "./format.js";
 import { toTrends } from "./parts.js";
 import { s } from "./store.js";
-import { html, nothing } from "./vendor/lit-html.js";
+import { html } from "./vendor/lit-html.js";
 
 const [MINUTE, HOUR, DAY] = [60_000, 3_600_000, 86_400_000];
 const MINUTES_RETAINED_MS = 3 * DAY; // older periods have hourly figures
@@ -90,11 +90,11 @@ function comparisonFields() {
   const onTime = ({ target }) => target.value && target.validity.valid && compareAt(new Date(target.value).getTime());
   /** @param {On<HTMLSelectElement>} event */
   const onSide = ({ target }) => at && compareAt(at, target.value);
-  return html`<div class="dates">
+  return html`<div class="dates compare">
     <label>Compare before and after <input type="datetime-local" min=${EARLIEST} max="2199-12-31T23:59" .value=${at ? `${dayOf(at)}T${hour(at)}` : ""} @input=${onTime} /></label>
     ${at ? html`<select aria-label="Length of each period" @change=${onSide}>
       ${[...SIDES].map(([minutes, label]) => html`<option value=${minutes} .selected=${minutes === side()}>${label} each</option>`)}
-    </select>` : nothing}
+    </select>` : html`<span class="wide">or click a chart</span>`}
   </div>`;
 }
 

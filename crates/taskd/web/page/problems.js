@@ -105,7 +105,7 @@ function groupRow(group, example, showsOutput) {
 }
 
 /** @type {(problem: OpenFailure) => ProblemSection} */
-const sectionOf = ({ task, isRetrying }) => (isRetrying ? "retrying" : task && hasRecovered(task) ? "recovered" : "open");
+const sectionOf = ({ task, isRetrying }) => (isRetrying ? "retrying" : task?.finished_ms && hasRecovered(task) ? "recovered" : "open");
 
 /** Returns the rows of failures that need attention, that are being retried, or whose schedule has since succeeded.
  * @type {(section: ProblemSection) => ProblemRow[]} */
