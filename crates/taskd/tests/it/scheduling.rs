@@ -120,10 +120,10 @@ async fn what_waits_says_why_and_ends_when_it_has_to() {
     for (priority, word) in [("-5", "last"), ("0", "second"), ("7", "first"), ("0", "third")] {
         waiting.push(cluster.submit(&["--priority", priority, "--", "sh", "-c", &say(word)]).await);
     }
-    let at = humantime_at(Duration::from_secs(3_590));
+    let at = humantime_at(Duration::from_secs(3_620));
     let later = cluster.submit(&["--at", &at, "--", "true"]).await;
     let why = cluster.cli(&["task", "why", &later]).await;
-    assert!(why.stdout.starts_with("scheduled: the task will start in 35"), "{why:?}");
+    assert!(why.stdout.starts_with("scheduled: the task will start in 1 h"), "{why:?}");
     let behind = cluster.submit(&["--after", &later[..12], "--", "true"]).await;
     let shown = cluster.cli(&["task", "show", &behind]).await;
     assert!(shown.stdout.contains(&format!("task {later} succeeds (pending)")), "{shown:?}");

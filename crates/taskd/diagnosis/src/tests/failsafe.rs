@@ -83,7 +83,10 @@ fn a_pending_node_is_reported_after_a_minute_or_without_a_sponsor() {
     assert_eq!(diagnose(&input).health, Health::Healthy);
     input.pending_for.insert(node("n3"), s(61.0));
     let summary = diagnose(&input).summary;
-    assert!(summary.contains("n3 cannot take over") && summary.contains("pending for 61"), "{summary}");
+    assert!(
+        summary.contains("n3 cannot take over") && summary.contains("pending for 1 min 1 s"),
+        "{summary}"
+    );
 
     let diagnosis = diagnose(&with_roster(healthy(), |it| {
         it.pending = it.roster.clone();
