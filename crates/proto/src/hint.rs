@@ -53,6 +53,8 @@ pub enum Hint {
     /// End the drain of a node. The dispatcher does not know whether the drain is part of a maintenance.
     Undrain(NodeId),
 
+    /// Show the progress and the attempts of a running task.
+    Show(TaskId),
     /// Explain the task that this one waits for.
     Explain(TaskId),
     /// Show the steps of a run.
@@ -162,6 +164,7 @@ impl fmt::Display for Hint {
                  maintenance, if any"
             ),
 
+            Self::Show(task) => write!(f, "taskd task show {task}"),
             Self::Explain(task) => write!(f, "taskd task why {task}"),
             Self::JobStatus(run) => write!(f, "taskd job status {run}"),
             Self::ClusterStatus => f.write_str("taskd cluster status"),

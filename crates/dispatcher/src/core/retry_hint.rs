@@ -32,6 +32,8 @@ impl Core {
         match self.engine.root_cause(task) {
             // A resumed run creates new tasks for its steps, so no retry restores the dependents of an old one.
             Some(cause) if cause.step_of().is_some() => Some(Hint::Explain(cause.id())),
+            // The search for the cause has reached its limit, or reused IDs form a cycle.
+            Some(cause) if self.engine.root_cause(cause).is_some() => Some(Hint::Explain(cause.id())),
             Some(cause) => hint_of(cause),
             None => self.own_retry_hint(task, with_dependents),
         }

@@ -64,6 +64,9 @@ impl Core {
         if hint.is_none() && task.state() != TaskState::Cancelling {
             hint = self.retry_hint(task, dependents > 0);
         }
+        if hint.is_none() && task.state() == TaskState::Running && task.run.is_none() {
+            hint = Some(Hint::Show(task.id()));
+        }
         let advice = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);
         Why { id: task.id(), state: task.state(), reason, remedy: advice, cause, cancelled_dependents }

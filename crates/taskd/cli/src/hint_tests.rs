@@ -30,6 +30,7 @@ fn samples() -> Vec<Hint> {
         Hint::ResumeCluster,
         Hint::ResumeKind(kind()),
         Hint::Undrain(node()),
+        Hint::Show(task),
         Hint::Explain(task),
         Hint::JobStatus(task),
         Hint::ClusterStatus,

@@ -15,9 +15,9 @@ use super::world::{BLOCKER, LONG_MS, World};
 /// An attempt that will finish needs no action, even on a drained node.
 pub(super) fn healthy_attempt(world: &mut World) {
     let subject = world.start_and_hold();
-    assert_eq!(world.hint(subject), None);
+    world.read(Hint::Show(subject), "Running");
     let node = world.drain("n0", None);
-    assert_eq!(world.hint(subject), None);
+    assert_eq!(world.hint(subject), Some(Hint::Show(subject).to_string()));
     world.operate(OperateOrder::Undrain { node });
     world.release(SUBJECT);
 }
