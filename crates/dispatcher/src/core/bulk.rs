@@ -13,7 +13,9 @@ use proto::failures::{GroupAction, GroupScope};
 use proto::level::Feature;
 use proto::operate::Annotation;
 use proto::permit::Permit;
+use proto::search::Conditions;
 use proto::task::TaskState;
+use proto::workflow::WorkflowState;
 use task_engine::{Now, Unmet, deferral, stamp};
 use task_store::{Cursor, Database, Task};
 use text::count;
@@ -34,6 +36,7 @@ pub(crate) struct Bulk {
     permit: Option<Arc<Permit>>,
     /// The tasks that a search has found and that have yet to be checked, if the request is restricted to them.
     selected: Option<Vec<TaskId>>,
+    conditions: Option<Box<Conditions>>,
     states: BTreeSet<TaskState>,
     stage: Stage,
     /// Tasks that matched and have yet to be changed, by their position in the order of submission.
@@ -104,6 +107,7 @@ impl Bulk {
             scope: None,
             permit: None,
             selected: None,
+            conditions: None,
             states,
             stage: Stage::Search(None),
             found,
@@ -121,9 +125,9 @@ impl Bulk {
         Self { permit, ..self }
     }
 
-    /// Limits the request to the `selected` tasks, if that is set.
-    pub(crate) fn among(self, selected: Option<Vec<TaskId>>) -> Self {
-        Self { selected, ..self }
+    /// Limits the request to the `selected` tasks, if that is set. A search with `conditions` has found them.
+    pub(crate) fn among(self, selected: Option<Vec<TaskId>>, conditions: Option<Box<Conditions>>) -> Self {
+        Self { selected, conditions, ..self }
     }
 
     /// Returns true if the request has changed tasks, or is about to.
@@ -151,17 +155,18 @@ impl Bulk {
             Some(scope) => {
                 is_in_group(db, task, scope, GroupAction::of(&self.order, scope), self.done.as_of_ms)
             }
-            None => as_of.is_some_and(|ms| ms <= self.done.as_of_ms) && !self.matches_since_count(task),
+            None => as_of.is_some_and(|ms| ms <= self.done.as_of_ms) && !self.matches_since_count(db, task),
         };
         is_selected && self.matches_owner(task)
     }
 
-    /// Returns true if a task existed at the count on which a cancellation is based, but reached the filter's states or node later.
-    fn matches_since_count(&self, task: &Task) -> bool {
+    /// Returns true if a task existed at the count on which a cancellation is based, but began to match later.
+    fn matches_since_count(&self, db: &Database, task: &Task) -> bool {
         let applies = self.order.action == BulkAction::Cancel && self.scope.is_none();
         self.order.as_of_ms.filter(|ms| applies && task.submitted_ms <= *ms).is_some_and(|ms| {
             let mut earlier = task.attempts.iter().filter(|it| it.assigned_ms <= ms);
             !self.states.contains(&task.state_at(ms))
+                || self.conditions.as_deref().is_some_and(|it| may_have_joined(db, task, it, ms))
                 || self.order.filter.node.as_ref().is_some_and(|node| !earlier.any(|it| it.node == *node))
         })
     }
@@ -244,8 +249,9 @@ impl Core {
             if !bulk.matches(self.db(), task) {
                 let is_member =
                     cancelled_group.is_some_and(|group| self.db().failure_group(task) == Some(group));
-                joined +=
-                    u64::from((is_member || bulk.matches_since_count(task)) && bulk.matches_owner(task));
+                joined += u64::from(
+                    (is_member || bulk.matches_since_count(self.db(), task)) && bulk.matches_owner(task),
+                );
                 return;
             }
             // A step is retried through its run.
@@ -386,6 +392,18 @@ pub(crate) fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet
     } else {
         requested
     })
+}
+
+/// Returns true if a task may have entered the failure group or the workflow state of a search after `as_of_ms`.
+fn may_have_joined(db: &Database, task: &Task, conditions: &Conditions, as_of_ms: u64) -> bool {
+    let is_later = |ms: Option<u64>| ms.is_some_and(|ms| ms > as_of_ms);
+    let changes_state = |step: &Task| match conditions.workflow_state {
+        Some(WorkflowState::Running) => step.gate().is_some() && is_later(step.finished_ms),
+        Some(WorkflowState::Suspended) => step.is_decision() && is_later(db.failing_since_ms(step)),
+        _ => is_later(step.finished_ms.or(Some(step.submitted_ms))),
+    };
+    conditions.failure_group.is_some() && is_later(db.failing_since_ms(task))
+        || conditions.workflow_state.is_some() && db.steps_of(task).any(changes_state)
 }
 
 /// Returns true if an action that was counted at `as_of_ms` applies to the task.

@@ -77,7 +77,7 @@ impl Driver {
                 Some(scope) => Bulk::for_group(&self.core, now, request.order.clone(), scope),
                 None => Bulk::new(&self.core, now, request.order.clone(), request.unmet),
             }
-            .map(|bulk| bulk.among(selected).restricted_to(permit))
+            .map(|bulk| bulk.among(selected, request.conditions.clone()).restricted_to(permit))
         } else {
             Err(ApiError::new(
                 ApiErrorKind::Full,

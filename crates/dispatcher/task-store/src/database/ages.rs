@@ -19,7 +19,7 @@ impl Ages {
             return (task.state() == TaskState::Queued && task.run.is_none()).then(|| task.idle_since_ms());
         }
         let is_queued = matches!(task.state(), TaskState::Queued | TaskState::Retrying);
-        is_queued.then(|| task.submitted_ms.max(task.retried_ms).max(task.start_ms().unwrap_or(0)))
+        is_queued.then(|| task.first_due_ms().max(task.retried_ms))
     }
 
     /// Moves a task from one [`key`](Self::key) to another.

@@ -1,5 +1,6 @@
 //! The error by which a failing task is grouped.
 
+use proto::schedule::ScheduleSpec;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskState};
 
 use super::keys::digest;
@@ -41,7 +42,9 @@ impl Task {
         let job = || Some(format!("job {}", self.spec.rules().job.as_ref()?));
         let schedule = || Some(format!("schedule {}", self.spec.origin.as_ref()?.schedule));
         let command = || {
-            let payload: ExecPayload = serde_json::from_slice(&self.spec.payload).ok()?;
+            // Only an archived record contains a larger payload, and it has to be in the same group as before.
+            let inline = Some(&self.spec.payload).filter(|it| it.len() <= ScheduleSpec::PAYLOAD_BYTES_MAX)?;
+            let payload: ExecPayload = serde_json::from_slice(inline).ok()?;
             let executable = payload.argv.first()?.rsplit('/').next()?;
             Some(format!("command {}", text::excerpt(executable, EXECUTABLE_BYTES_MAX)))
         };

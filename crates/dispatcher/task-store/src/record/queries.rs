@@ -83,10 +83,11 @@ impl Task {
         self.not_before_ms.unwrap_or_else(|| self.first_due_ms())
     }
 
-    /// Returns the task's start time, or the time of an attempt if an operator has started the task earlier.
-    fn first_due_ms(&self) -> u64 {
+    /// Returns the task's start time, or the earlier time at which an operator has ended its delay.
+    pub(crate) fn first_due_ms(&self) -> u64 {
         let due_ms = self.submitted_ms.max(self.start_ms().unwrap_or(0));
-        self.attempts.first().map_or(due_ms, |attempt| due_ms.min(attempt.assigned_ms))
+        let assigned_ms = self.attempts.first().map(|attempt| attempt.assigned_ms);
+        assigned_ms.into_iter().chain(self.not_before_ms).fold(due_ms, u64::min)
     }
 
     /// Returns the time from which the task's position in the queue is calculated, in milliseconds since 1970. A worker task does
@@ -94,7 +95,7 @@ impl Task {
     /// a backlog that produces more of them.
     pub fn ranks_from_ms(&self) -> u64 {
         if self.is_for_worker() && !self.spec.rules().after.is_empty() && self.attempt_count == 0 {
-            return self.first_due_ms().min(self.waits_since_ms());
+            return self.first_due_ms();
         }
         self.waits_since_ms()
     }

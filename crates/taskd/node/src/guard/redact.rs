@@ -4,6 +4,7 @@
 use access::Role;
 use proto::api::{ApiError, ApiErrorKind, ApiResponse, Why};
 use proto::failures::FailureGroup;
+use proto::gate::Gate;
 use proto::job::{self, JobName, JobView, RunSummary, RunView};
 use proto::schedule::ScheduleView;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskView};
@@ -219,6 +220,9 @@ fn failures(group: &mut FailureGroup, caller: Viewer<'_>) {
 
 fn run(run: &mut RunView, caller: Viewer<'_>) {
     view(&mut run.task, caller);
+    if !caller.owns(&run.task.spec) {
+        run.steps.iter_mut().flat_map(|step| &mut step.tasks).for_each(|task| signal_key(&mut task.gate));
+    }
     if caller.reads(&run.task.spec) {
         return;
     }
@@ -319,9 +323,17 @@ fn private_options(spec: &mut TaskSpec) {
     spec.idempotency_key = None;
     if let Some(rules) = &mut spec.rules {
         rules.on_failure = None;
+        rules.step.iter_mut().for_each(|step| signal_key(&mut step.gate));
         // The SDKs derive these keys from the task's arguments.
         if let Some(keys) = &mut rules.keys {
             (keys.rate_key, keys.fair, keys.unique) = (None, None, None);
         }
+    }
+}
+
+/// Removes the idempotency key of the signal that a gate has received.
+fn signal_key(gate: &mut Option<Box<Gate>>) {
+    if let Some(received) = gate.as_mut().and_then(|gate| gate.received.as_mut()) {
+        received.key = None;
     }
 }

@@ -36,6 +36,7 @@ fn a_delayed_task_precedes_later_submissions_under_the_next_leader_and_runs_once
         assert_eq!(run_now(&mut leader, id), Ok(TaskState::Queued));
         leader.pass(100);
     }
+    assert_eq!(leader.core.workers(leader.now(), false).kinds[0].oldest_ms, Some(300));
     let later = leader.submit(task(&[]));
     leader.commit(usize::MAX);
     leader.fail_over();

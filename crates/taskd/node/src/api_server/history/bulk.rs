@@ -38,8 +38,11 @@ pub(in crate::api_server) enum BulkCall {
 
 impl BulkCall {
     fn is_retry(&self, order: &BulkOrder) -> bool {
-        order.action == BulkAction::Retry
-            && !matches!(self, Self::Group(scope) if scope.acknowledge.is_some())
+        order.action == BulkAction::Retry && !self.acknowledges()
+    }
+
+    const fn acknowledges(&self) -> bool {
+        matches!(self, Self::Group(scope) if scope.acknowledge.is_some())
     }
 
     const fn ignores_dependencies(&self) -> bool {
@@ -85,6 +88,10 @@ impl ApiServer {
         if call.is_retry(&order) {
             let old_leader =
                 self.leader_supports(Feature::ArchivedRetries, "report purged or archived tasks");
+            done.warnings.extend(old_leader.err().map(|error| error.message));
+        } else if order.expect.is_none() && done.matched > 0 && !call.acknowledges() {
+            let old_leader =
+                self.leader_supports(Feature::CancelPreviews, "report what else a cancellation ends");
             done.warnings.extend(old_leader.err().map(|error| error.message));
         }
         Ok(done)

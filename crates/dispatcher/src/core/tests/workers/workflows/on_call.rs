@@ -3,8 +3,9 @@
 use proto::TaskId;
 use proto::api::ListFilter;
 use proto::bulk::{BulkAction, BulkOrder};
+use proto::search::Conditions;
 use proto::task::{Condition, TaskState};
-use proto::workflow::Work;
+use proto::workflow::{Work, WorkflowState};
 use task_engine::Unmet;
 use task_engine::testing::workers::{KIND, task};
 
@@ -74,4 +75,26 @@ fn the_count_of_a_cancellation_names_what_else_ends() {
         "the dependents are selected"
     );
     assert_eq!(shop.task(step).state(), TaskState::Retrying);
+}
+
+#[test]
+fn a_workflow_that_began_to_wait_after_the_count_is_not_cancelled() {
+    let mut shop = Shop::new();
+    let listed = shop.submit(workflow());
+    shop.decide(run(vec![sleep("nap", 3_600_000)]));
+    let late = shop.submit(workflow());
+    let as_of_ms = Some(shop.leader.ms);
+    shop.pass(500);
+    shop.decide(run(vec![sleep("nap", 3_600_000)]));
+
+    let (now, core) = (shop.leader.now(), &mut shop.leader.core);
+    let filter = ListFilter::default();
+    let order = BulkOrder { action: BulkAction::Cancel, filter, expect: Some(2), owner: None, as_of_ms };
+    let waiting = Conditions { workflow_state: Some(WorkflowState::Waiting), ..Conditions::default() };
+    let bulk = Bulk::new(core, now, order, Unmet::Reject).unwrap();
+    let mut bulk = bulk.among(Some(vec![listed, late]), Some(Box::new(waiting)));
+    let done = (0..10).find_map(|_| core.advance(now, &mut bulk)).unwrap().unwrap();
+    assert!(done.warnings[0].contains("after the count were not cancelled (1)"), "{done:?}");
+    shop.settle();
+    assert_eq!([listed, late].map(|id| shop.task(id).state()), [TaskState::Cancelled, TaskState::Running]);
 }
