@@ -82,7 +82,7 @@ const ROWS: &[Row] = rows![
     capacity::per_node_quota: ANYWHERE,
     capacity::queued_quota: IN_WORKFLOWS,
     capacity::bytes_quota: IN_WORKFLOWS,
-    capacity::log_full_of_retries: &[(Alone, Node), (Alone, Worker), (Job, Worker)],
+    capacity::log_full_of_retries: &[(Alone, Worker), (Job, Worker)],
     capacity::log_reserved_for_results: &[(Chain, Worker)],
     capacity::busy_nodes: ON_NODES,
     capacity::busy_workers: ON_WORKERS,

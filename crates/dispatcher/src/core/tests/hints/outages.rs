@@ -36,10 +36,13 @@ pub(super) fn node_fault(world: &mut World) {
     let advice = "free up disk space".to_owned();
     let fault = NodeFault { words: "has a full disk".to_owned(), remedy: advice.clone(), since_ms: 0 };
     world.node().capacity.fault = Some(fault);
+    world.node().capacity.draining = true;
+    world.pass(1_000);
     world.start();
     let node = world.node().id.clone();
     world.expect(Hint::FixNode { node, advice });
     world.node().capacity.fault = None;
+    world.node().capacity.draining = false;
 }
 
 pub(super) fn disconnected_node(world: &mut World) {

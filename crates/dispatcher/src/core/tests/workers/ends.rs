@@ -71,7 +71,7 @@ fn each_attempt_that_a_worker_has_run_is_timed_once() {
     let spec = task(&[]);
     let kind = spec.kind.clone();
     leader.submit(spec);
-    for (outcome, ms) in [(WorkerOutcome::Declined, 100), (WorkerOutcome::Succeeded, 250)] {
+    for (outcome, ms) in [(WorkerOutcome::Declined, 100), (WorkerOutcome::Succeeded, 300)] {
         leader.pass(600);
         let attempt = leader.starts(&mut worker)[0];
         leader.pass(ms);
@@ -79,5 +79,5 @@ fn each_attempt_that_a_worker_has_run_is_timed_once() {
         leader.sync(&mut worker);
     }
     let timed = leader.core.engine.take_tally().0.worker_attempts;
-    assert_eq!(timed, [(kind, vec![std::time::Duration::from_millis(250)])].into());
+    assert_eq!(timed, [(kind, vec![std::time::Duration::from_millis(300)])].into());
 }

@@ -46,10 +46,10 @@ fn a_delayed_task_precedes_later_submissions_under_the_next_leader_and_runs_once
         worker.succeed(attempt, "1");
     }
     leader.sync(&mut worker);
+    assert_eq!(run_now(&mut leader, ids[0]), Err(ApiErrorKind::Conflict), "it has finished");
     leader.ms += HOUR_MS;
     leader.pass(200);
     assert_eq!(leader.starts(&mut worker), []);
-    assert_eq!(run_now(&mut leader, ids[0]), Err(ApiErrorKind::Conflict));
 }
 
 #[test]
