@@ -63,7 +63,7 @@ export function oncall() {
     call("shop.mail", "failed", { to: `user-${at}@example.com` }, { ago: 1 + at / 50, end: { failed: { message: `SMTPError: connection ${at} refused` } } }));
   const workflows = [
     active,
-    order(9_002, "running", { state: "suspended", version: 1 }, { note: "KeyError: 'carrier'" }),
+    order(9_002, "running", { state: "suspended", version: 1 }, { run: { params: {}, steps: [], note: "KeyError: 'carrier'" } }),
     order(9_003, "running", { state: "waiting", waiting_for: "signal paid", until_ms: Date.now() + 90 * MINUTE, version: 2 }),
     order(9_004, "running", { state: "waiting", waiting_for: "sleep cooldown", version: 1 }),
     order(9_005, "succeeded", { version: 1 }),

@@ -50,7 +50,7 @@ export function runView({ run, output, why, ...task }, query) {
     const [running, succeeded, failed] = ["running", "succeeded", "failed"].map((state) => having(state).length);
     return { step, state, total: all.length, running, succeeded, failed, started_ms: all[0]?.started_ms, finished_ms: all.at(-1)?.finished_ms, tasks: listed };
   });
-  return { task, params: run.params, round: 0, steps };
+  return { task: { ...task, note: run.note ?? task.note }, params: run.params, round: 0, steps };
 }
 
 export function pipelines() {

@@ -184,6 +184,9 @@ function detail(key, load) {
   return details.get(key);
 }
 
+/** The error of a suspended workflow, which only its run reports. It is read again after the workflow has made progress. */
+export const suspensionError = ({ id, progress }) => detail(`${id} suspended ${progress?.message}`, async () => (await get(`runs/${id}`)).task.note);
+
 /** The last line that a task wrote, which often says what went wrong. */
 export const lastLine = ({ id, attempts, spec }) =>
   attempts.length > 0 && !spec.rules?.worker && detail(`${id} ${attempts.length}`, async () => {

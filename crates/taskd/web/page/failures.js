@@ -87,13 +87,13 @@ const buttons = ({ id, owner, retrying, failed }) => id === null ? nothing : htm
   ${failed > 0 ? order("acknowledgeGroup", id, "Acknowledge", owner) : nothing}
 </div>`;
 
-/** Describes the group whose tasks are listed, and offers its actions.
+/** Describes the group whose tasks are listed, and offers its actions unless other filters omit some members.
  * @type {(id: string) => Html} */
 export function groupHeading(id) {
   const group = s.failures?.groups.find((one) => one.id === id);
   return html`<div class="gate">
     <p>Failure group ${group ? html`<b>${named(groupName(group))}</b>: ${named(group.error)}` : html`<code>${id}</code>`}</p>
-    ${group ? buttons(group) : nothing}
+    ${group && Object.keys(s.filter).length === 1 ? buttons(group) : nothing}
     <a class="all" href="#tasks">All tasks</a>
   </div>`;
 }

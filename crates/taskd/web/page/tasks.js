@@ -1,6 +1,6 @@
 // The list of tasks or workflows: search, filters, orders for many, and only those rows that can be seen.
 import { now } from "./api.js";
-import { hasNewFilters } from "./cluster.js";
+import { hasNewFilters, suspensionError } from "./cluster.js";
 import { dateFields } from "./dates.js";
 import { groupHeading } from "./failures.js";
 import { clock, count, moment, plural, span, when } from "./format.js";
@@ -177,7 +177,7 @@ function details(task) {
   const { id, end, workflow, not_before_ms } = task;
   const shown = shownState(task);
   if (BAD.includes(shown)) return html`${task.acknowledged ? html`<span class="dim">(acknowledged)</span> ` : nothing}${named(end)}`;
-  if (shown === "suspended") return named(end);
+  if (shown === "suspended") return named(suspensionError(task) ?? "");
   if (shown === "waiting" && workflow.waiting_for) return html`for ${named(workflow.waiting_for)}${workflow.until_ms ? html`<span class="dim">, until ${when(workflow.until_ms, now())}</span>` : nothing}`;
   if (CAN["run-now"].includes(shown) && !task.isGate) {
     return html`${order("runNow", id, "Run now", task.owner, task.job)} ${not_before_ms > now() ? html`<span class="dim">due in ${span(not_before_ms - now())}</span>` : nothing} ${named(end)}`;

@@ -47,7 +47,7 @@ function chartData(trends) {
   if (points.length === 0) return undefined;
   const { since_ms, until_ms, step_ms } = trends;
   // The time before a new cluster's first task would squeeze its few points into a corner.
-  const start = comparedAt() ? since_ms : Math.max(since_ms, Math.min(historyStart(), points[0].at_ms, until_ms - STEPS_MIN * step_ms));
+  const start = Math.max(since_ms, Math.min(historyStart(), points[0].at_ms, until_ms - STEPS_MIN * step_ms, (comparedAt() ?? Infinity) - step_ms));
   return { since_ms: start, until_ms, step_ms, points, marked_ms: comparedAt(), select: compareAt };
 }
 

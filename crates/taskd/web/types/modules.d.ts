@@ -24,6 +24,7 @@ declare module "*/cluster.js" {
   export function lastLine(task: TaskView): string | false | undefined;
   export function later(name: string): void;
   export function recentFailures(): Promise<{ failed: TaskView[]; hasMore: boolean }>;
+  export function suspensionError(workflow: TaskView): string | null | undefined;
   export function pointed(selector: string): boolean;
   export function reads(name: string, read: () => Promise<unknown>): void;
   export function want(...names: string[]): void;
