@@ -15,7 +15,6 @@ use proto::{AttemptId, TaskId};
 use task_engine::{InStart, InView, Incomplete};
 use tokio::time::{Instant, timeout_at};
 
-use crate::core::LargePayload;
 use crate::storage::{BodyFailure, Log};
 
 /// Number of bodies that one request reads or writes concurrently. The log combines concurrent writes and limits the traffic.
@@ -120,6 +119,14 @@ pub(crate) async fn read_previews(incomplete: Incomplete<TaskPage, usize>, log: 
         }
     }
     page
+}
+
+/// A payload that is too large for its task's record.
+#[derive(Debug)]
+pub(crate) enum LargePayload {
+    /// The content of an entry.
+    Loaded(Vec<u8>),
+    Stored(BodyRef),
 }
 
 /// Reads the large payloads of tasks for a search.

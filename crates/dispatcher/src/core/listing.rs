@@ -1,6 +1,5 @@
 //! The parts of lists and searches that need the engine or the controller of runs.
 
-use coord::log::BodyRef;
 use proto::TaskId;
 use proto::api::{ApiError, ListFilter, TaskPage};
 use proto::arguments::preview;
@@ -10,20 +9,13 @@ use task_engine::Incomplete;
 use task_store::{Cursor, Slice, Task};
 
 use super::Core;
+use crate::bodies::LargePayload;
 
 /// Number of rows at the beginning of a page whose separately stored payloads are read for their previews.
 const PREVIEW_ROWS_MAX: usize = 50;
 
 /// Size of the largest separately stored payload that is read for a preview, in bytes. It takes one request to ZooKeeper.
 const PREVIEW_BYTES_MAX: u64 = 64 * 1_024;
-
-/// A payload that is too large for its task's record.
-#[derive(Debug)]
-pub(crate) enum LargePayload {
-    /// The content of an entry.
-    Loaded(Vec<u8>),
-    Stored(BodyRef),
-}
 
 impl Core {
     /// Adds the statuses of workflows to a page. The returned bodies are the payloads for the previews of these rows.
