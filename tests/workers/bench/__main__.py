@@ -22,9 +22,9 @@ from harness.sdks import CLIENTS
 
 from . import report
 from .memory import pss_mib
-from .setups import POOL_PROCESSES, SYSTEMS, Setup, pool_setups, setups
+from .setups import POOL_PROCESSES, SYSTEMS, Setup, celery_setups, pool_setups, setups
 
-PARTS = ("threads", "pools")
+PARTS = ("threads", "pools", "celery")
 # Each sample takes CPU time from the workers.
 MEMORY_INTERVAL_S = 1.0
 
@@ -46,7 +46,8 @@ def parse_arguments() -> argparse.Namespace:
         nargs="+",
         choices=PARTS,
         default=PARTS,
-        help="comparisons to run; `pools` compares the process pool with Celery's prefork",
+        help="comparisons to run; `pools` compares the process pool with Celery's prefork, and `celery` runs "
+        "one Celery application on taskd and on Redis",
     )
     parser.add_argument("--rounds", type=count, default=5, help="rounds, each on fresh servers")
     parser.add_argument(
@@ -56,7 +57,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--backlog", type=count, default=12000, help="tasks in taskd's backlog; the slower peers have fewer"
     )
-    parser.add_argument("--pool-backlog", type=count, default=4000, help="tasks in each backlog of `pools`")
+    parser.add_argument(
+        "--pool-backlog", type=count, default=4000, help="tasks in each backlog of `pools` and `celery`"
+    )
     parser.add_argument("--samples", type=count, default=1000, help="measurements of the latency")
     parser.add_argument("--only", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="systems to run")
     parser.add_argument("--taskd", type=Path, help="binary to measure instead of TASKD_BIN or a new build")
@@ -121,6 +124,11 @@ def measure(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
         return dict(json.loads(read_line(setup, client)))
 
 
+def measure_celery(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
+    with started(setup, options, options.pool_backlog, options.tasks, options.samples) as (client, _):
+        return dict(json.loads(read_line(setup, client)))
+
+
 def measure_pool(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
     with started(setup, options, options.pool_backlog) as (client, workers):
         assert client.child.stdout
@@ -167,6 +175,11 @@ def main() -> None:
             compileall.compile_dir(source, quiet=2)
         rounds = run_rounds(pool_setups(), measure_pool, options)
         sections.append((f"{POOL_PROCESSES} processes with one task each", rounds, report.POOL_GOALS))
+    if "celery" in options.parts:
+        for acks in ("default", "acks_late"):
+            rounds = run_rounds(celery_setups(acks), measure_celery, options)
+            title = f"One Celery application ({acks}) in {POOL_PROCESSES} processes"
+            sections.append((title, rounds, report.CELERY_GOALS))
 
     versions = [
         run([options.taskd, "--version"]).strip(),

@@ -23,6 +23,7 @@ Goals = Mapping[str, tuple[str, float] | None]
 RELATIONS = {"At least": operator.ge, "At most": operator.le, "Below": operator.lt}
 GOALS: Goals = {"one_by_one": ("At least", 1.5), "drain": ("At least", 5), "p50": ("Below", 1), "p99": None}
 POOL_GOALS: Goals = {"drain": ("At least", 3), "memory": ("At most", 1)}
+CELERY_GOALS: Goals = {"one_by_one": None, "drain": ("At least", 3), "p50": None, "p99": ("Below", 1)}
 
 
 def spread(values: Sequence[float], style: str) -> str:

@@ -20,6 +20,8 @@ class Setup:
     # The arguments of `python -m` for each command that runs workers.
     workers: list[str]
     env: Mapping[str, str] = field(default_factory=dict)
+    # The module in `bench.systems`, unless it is the system's own.
+    application: str | None = None
 
     @property
     def name(self) -> str:
@@ -27,7 +29,7 @@ class Setup:
 
     @property
     def module(self) -> str:
-        return f"bench.systems.with_{self.system.lower()}"
+        return f"bench.systems.{self.application or f'with_{self.system.lower()}'}"
 
     @property
     def backlog_share(self) -> float:
@@ -44,6 +46,17 @@ def pool_setups() -> list[Setup]:
         Setup("taskd", "process pool", [f"{TASKD} --pool process --concurrency {POOL_PROCESSES}"]),
         Setup("Celery", "prefork", [prefork]),
         Setup("Celery", "tuned prefork", [prefork]),
+    ]
+
+
+def celery_setups(acks: str) -> list[Setup]:
+    """Returns the configurations that run the same Celery application. `acks` is `acks_late` or `default`."""
+    taskd = f"taskd_worker run --celery {{module}} --log-level warning --concurrency {POOL_PROCESSES}"
+    prefork = f"{CELERY} --pool prefork -c {POOL_PROCESSES}"
+    return [
+        Setup("taskd", acks, [taskd], {"BENCH_SERVER": "taskd"}, "celery_unchanged"),
+        Setup("Celery", acks, [prefork], {"BENCH_SERVER": "redis"}, "celery_unchanged"),
+        Setup("Celery", f"{acks}, tuned", [prefork], {"BENCH_SERVER": "redis"}, "celery_unchanged"),
     ]
 
 

@@ -98,6 +98,10 @@ class App:
         self._startup_hooks: list[Callable[[], object]] = []
         self._shutdown_hooks: list[Callable[[], object]] = []
         self._task_hooks: list[Callable[[Context], AbstractContextManager[object]]] = []
+        # The labels that the app's workers have in addition to those of `--label`.
+        self._labels: dict[str, str] = {}
+        # True if a task that must run alone can follow other tasks in a process of the process pool.
+        self._reuses_processes = False
 
     def __repr__(self) -> str:
         return f"<App {self.name}>"

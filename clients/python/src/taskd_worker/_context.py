@@ -16,6 +16,9 @@ from ._errors import Fail, TaskFailed, failure_of
 _CHECKPOINT_BYTES_MAX = 4096
 _MESSAGE_BYTES_MAX = 512
 
+# The error type of an attempt that has exceeded the limit of `Context._set_time_limit`.
+TIME_LIMIT_ERROR = "TimeLimit"
+
 Report = Callable[["Context", dict[str, Any]], None]
 
 
@@ -128,6 +131,10 @@ class Context:
         if message is not None:
             message = " ".join(_json.truncated(message, _MESSAGE_BYTES_MAX).splitlines())
         self._report(self, {"percent": None if percent is None else int(percent), "message": message})
+
+    def _set_time_limit(self, seconds: float) -> None:
+        """Makes the worker stop the attempt after this time. Unlike a timeout, that fails the task."""
+        self._report(self, {"time_limit": seconds})
 
 
 def _ignore(_: object) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from . import _django_db, _json, _sentry, _trace
 from ._context import Context, current
 from ._errors import Fail, Interrupted, Retry, Snooze
-from ._handler import RETRY_ALL, Declined, Invocation
+from ._handler import RETRY_ALL, Declined, Ended, Invocation
 from ._log import logger, warn_once
 from ._span import AttemptSpan
 
@@ -101,6 +101,8 @@ class _Attempt:
                 return False
             if isinstance(error, Declined):
                 self._decline(error)
+            elif isinstance(error, Ended):
+                self.end = error.end
             elif error is not None:
                 self._fail(error)
             return True

@@ -23,6 +23,13 @@ class Declined(Exception):
     """This version of the application does not define the task. Another worker may."""
 
 
+class Ended(Exception):
+    """Carries the end of an attempt whose handler has already logged and reported the outcome."""
+
+    def __init__(self, end: dict[str, Any]) -> None:
+        self.end = end
+
+
 class RetryPolicy:
     """Classifies exceptions according to `retry_on`."""
 

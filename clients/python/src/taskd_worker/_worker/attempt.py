@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from .. import _json
+from .._context import TIME_LIMIT_ERROR
 from .._execution import End
 from .._span import Outline
 from .channel import TEXT_BYTES_MAX, Key
@@ -33,6 +34,8 @@ class Attempt:
         self.progress_timeout: float = (start.get("progress_timeout_ms") or math.inf) / 1000
         self.progress_deadline = now + self.progress_timeout
         self.run_deadline: float = now + (start.get("run_timeout_ms") or math.inf) / 1000
+        self.time_limit: float | None = None
+        """The limit in seconds that the handler has set, after which the task is not retried."""
         self.stop_grace_ms: int | None = start.get("stop_grace_ms")
         self.is_isolation_known = "isolate" in start
         """False for nodes before 0.4, which do not report that a task must not be repeated."""
@@ -67,6 +70,9 @@ class Attempt:
         if self.outcome not in TIMEOUTS:
             return {"outcome": self.outcome}
         traceback = own.get("error", {}).get("traceback") or self.stack or self.process.dump
+        if self.time_limit:
+            end = ended("failed", f"the task exceeded its time limit of {self.time_limit:g} s", traceback)
+            return {**end, "error": {**end["error"], "type": TIME_LIMIT_ERROR}, "permanent": True}
         return ended(self.outcome, f"the task was stopped because {STOP_REASONS[self.outcome]}", traceback)
 
     def crashed(self, cause: str) -> End:

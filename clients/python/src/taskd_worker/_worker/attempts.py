@@ -97,6 +97,10 @@ class Attempts:
         match name:
             case "end":
                 self._on_end(attempt, value)
+            case "report" if "time_limit" in value:
+                attempt.time_limit = value["time_limit"]
+                attempt.run_deadline = min(attempt.run_deadline, clock() + value["time_limit"])
+                self._next_check = min(self._next_check, attempt.deadline())
             case "report":
                 attempt.progress_deadline = clock() + attempt.progress_timeout
                 self._session.report(key, value)

@@ -10,7 +10,7 @@
 | First process   | `pool, name`                        | The pool that the app selects, without `--pool`   |
 | Fork parent     | `exited, serial, code`              | A forked process has exited                       |
 | Handler process | `forked, pid`                       | The process has its own group and guard           |
-|                 | `report, key, fields`               | Progress or a checkpoint                          |
+|                 | `report, key, fields`               | Progress, a checkpoint or a time limit            |
 |                 | `log, key, line`                    | A captured log record, or captured output         |
 |                 | `span, key, outline`                | A span has started, or with None, has ended early |
 |                 | `stopping, key, stack`              | The handler has received the request to stop      |

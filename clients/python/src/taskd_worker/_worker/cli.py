@@ -23,6 +23,11 @@ _SLOTS_MAX = 4096
 _LABELS_MAX = 32
 _NAME_BYTES_MAX = 256
 
+_SHUTDOWN_SECONDS = 25.0
+
+# Celery's worker waits without a limit, because an interrupted task without `acks_late` does not run again.
+_CELERY_SHUTDOWN_SECONDS = 86_400.0
+
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = _parser()
@@ -33,14 +38,20 @@ def main(argv: Sequence[str] | None = None) -> int:
         output.write("")
     if getattr(args, "action", None) == "schema":
         return outbox_commands.run(args, "")
-    if (args.target is None) == (args.django is None):
-        parser.error("specify either MODULE:APP or --django SETTINGS")
-    if args.target and args.backend:
+    if sum(map(bool, [args.target, args.django, args.celery])) != 1:
+        parser.error("specify either MODULE:APP, --django SETTINGS or --celery APP")
+    if args.backend and not args.django:
         parser.error("--backend requires --django")
     if getattr(args, "action", None) == "cancel" and not (args.kind or args.invalid or args.all):
         parser.error("select the rows with --kind, --invalid or --all")
     if args.command in ("relay", "outbox"):
         return outbox_commands.run(args, _name(args))
+    if args.celery:
+        if args.pool == "thread" or args.processes:
+            parser.error("--celery requires the process pool: set the number of processes with --concurrency")
+        args.pool = "process"
+    if args.shutdown_timeout is None:
+        args.shutdown_timeout = _CELERY_SHUTDOWN_SECONDS if args.celery else _SHUTDOWN_SECONDS
     if args.processes is None:
         args.processes = 1
     elif args.pool is None:
@@ -87,6 +98,8 @@ def _run(args: argparse.Namespace) -> int:
             "memory_max": args.max_memory_per_process,
             "target": args.target,
             "django": args.django,
+            "celery": args.celery,
+            "name": _name(args),
             "backend": args.backend or "default",
             "queues": args.queue,
             "concurrency": args.concurrency,
@@ -127,6 +140,7 @@ def _parser() -> argparse.ArgumentParser:
             metavar="SETTINGS",
             help="run the tasks of the Django project with this settings module",
         )
+        add("--celery", metavar="APP", help="run the Celery application that `celery -A APP` selects")
         add("--backend", metavar="ALIAS", help="entry of Django's TASKS setting (default: default)")
         add("--log-level", choices=["debug", "info", "warning", "error"], type=str.lower, default="info")
     for command in (run, dev):
@@ -177,8 +191,7 @@ def _parser() -> argparse.ArgumentParser:
             "--shutdown-timeout",
             metavar="DURATION",
             type=_duration,
-            default=25.0,
-            help="time that tasks have to finish after SIGTERM (default: 25s)",
+            help="time that tasks have to finish after SIGTERM (default: 25s, or 1d with --celery)",
         )
         add(
             "--kill-grace",

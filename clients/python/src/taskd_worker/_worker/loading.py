@@ -1,6 +1,7 @@
 """Imports the application in a handler process."""
 
 import importlib
+import importlib.util
 import logging
 import os
 import sys
@@ -22,23 +23,25 @@ class LoadError(Exception):
 
 
 def load(config: dict[str, Any]) -> App:
-    app = _django_app(config) if config["django"] else _named_app(config["target"])
+    app = _app(config)
     if not 0 < len(app._tasks) <= _KINDS_MAX:
         raise LoadError(
             f"the app {app.name} defines {len(app._tasks)} tasks, but a worker needs 1 to {_KINDS_MAX}; "
             "its module must import the modules that use @app.task"
         )
     reject_green_threads(config)
-    modules = [config["django"] or config["target"].partition(":")[0]]
+    modules = [config["django"] or (config["celery"] or config["target"]).partition(":")[0]]
     modules += [str(task.__module__) for task in app._tasks.values()]
     origin.packages.update(module.partition(".")[0] for module in modules)
     return app
 
 
 def load_outbox(config: dict[str, Any]) -> tuple[Outbox, Settings]:
-    app = _django_app(config, runs_tasks=False) if config["django"] else _named_app(config["target"])
+    app = _app(config, runs_tasks=False)
     if app._outbox is None:
         hint = "set the backend's option OUTBOX" if config["django"] else "its module must create an Outbox"
+        if config["celery"]:
+            hint = 'set broker_transport_options["outbox"]'
         raise LoadError(f"the app {app.name} has no outbox: {hint}")
     return app._outbox, configure(app, config)
 
@@ -62,10 +65,10 @@ def configure(app: App, config: dict[str, Any]) -> Settings:
 def _configure_logging(config: dict[str, Any]) -> None:
     """Logs to standard error, unless the application has configured logging."""
     logger().setLevel(config["log_level"])
-    if not config["django"]:
+    if config["target"]:
         logging.basicConfig(format=logs.FORMAT, level=max(logs.log.level, logging.INFO))
     elif not logs.log.hasHandlers():
-        # A root handler would repeat the messages that Django's own handlers print.
+        # A root handler would repeat the messages that the handlers of Django or Celery print.
         handler = logging.StreamHandler()
         handler.setFormatter(logging.Formatter(logs.FORMAT))
         logs.log.addHandler(handler)
@@ -89,6 +92,8 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
     return {
         "kinds": kinds,
         "at_most_once": {kind for kind in kinds if app._tasks[kind]._spec.values.get("on_lost") == "fail"},
+        "labels": app._labels,
+        "reuses_processes": app._reuses_processes,
         "schedules": app._schedules,
         "has_outbox": app._outbox is not None,
         "has_shutdown_hooks": bool(app._shutdown_hooks),
@@ -110,9 +115,16 @@ def reject_green_threads(config: dict[str, Any]) -> None:
 
 def _kinds(app: App, config: dict[str, Any]) -> list[str]:
     try:
-        return app._kinds(config["queues"])
+        # Celery's queues are labels, because any task can be sent to any queue.
+        return app._kinds(() if config["celery"] else config["queues"])
     except ValueError as error:
         raise LoadError(str(error)) from None
+
+
+def _app(config: dict[str, Any], runs_tasks: bool = True) -> App:
+    if config["celery"]:
+        return _celery_app(config, runs_tasks)
+    return _django_app(config, runs_tasks) if config["django"] else _named_app(config["target"])
 
 
 def _named_app(target: str) -> App:
@@ -123,7 +135,7 @@ def _named_app(target: str) -> App:
     return app
 
 
-def _django_app(config: dict[str, Any], runs_tasks: bool = True) -> App:
+def _django_app(config: dict[str, Any], runs_tasks: bool) -> App:
     os.environ["DJANGO_SETTINGS_MODULE"] = config["django"]
     django = _import("django")
     _import(config["django"])
@@ -133,6 +145,22 @@ def _django_app(config: dict[str, Any], runs_tasks: bool = True) -> App:
     try:
         return worker_app(config["backend"], config["queues"]) if runs_tasks else get_app(config["backend"])
     except django.core.exceptions.ImproperlyConfigured as error:
+        raise LoadError(str(error)) from None
+
+
+def _celery_app(config: dict[str, Any], runs_tasks: bool) -> App:
+    if importlib.util.find_spec("celery") is None:
+        raise LoadError("--celery requires Celery: run `pip install 'taskd-worker[celery]'`")
+    celery, target = _import("celery"), config["celery"]
+    try:
+        from ..celery import _startup
+
+        # Without a colon, the last part can also be an attribute.
+        _import(target.partition(":")[0] if ":" in target else target.partition(".")[0])
+        if not runs_tasks:
+            return _startup.load(target)[1].app
+        return _startup.worker_app(target, config["queues"], config["name"], config["log_level"])
+    except celery.exceptions.ImproperlyConfigured as error:
         raise LoadError(str(error)) from None
 
 

@@ -25,6 +25,7 @@ def run(args: argparse.Namespace, name: str) -> int:
     config = {
         "target": args.target,
         "django": args.django,
+        "celery": args.celery,
         "backend": args.backend or "default",
         "log_level": args.log_level.upper(),
         "dev_url": None,

@@ -42,6 +42,8 @@ class Placement:
         """The assignments without a process. They occupy slots, which bound their number."""
         self.at_most_once: Collection[str] = ()
         """The kinds that are defined with `on_lost="fail"`."""
+        self.reuses_processes = False
+        """True if only a disconnect tolerance gives an attempt a process that has run no other task."""
         self._session = session
         self._pool = pool
         self._suspects: dict[str, None] = {}
@@ -50,6 +52,8 @@ class Placement:
 
     def add(self, start: dict[str, Any], now: float) -> None:
         key = (start["attempt"]["task"], start["attempt"]["number"])
+        if self.reuses_processes:
+            start["isolate"] = False
         isolate = start.get("isolate")
         if isolate is None:
             isolate = key[0] in self._suspects or start["kind"] in self.at_most_once

@@ -107,6 +107,11 @@ class Session:
             self._identity["problems"] = problems
             self._encoded_identity = None
 
+    def set_labels(self, labels: Mapping[str, str]) -> None:
+        if labels != self._identity["labels"]:
+            self._identity["labels"] = labels
+            self._encoded_identity = None
+
     def report(self, key: Key, fields: Mapping[str, Any]) -> None:
         self.held[key].update(fields)
         self._unreported[key] = None

@@ -228,7 +228,9 @@ class Supervisor:
                 self._is_relay_outdated = False
                 self._relay.stop()
             self._session.kinds = description["kinds"]
+            self._session.set_labels({**self._config.labels, **description["labels"]})
             self._placement.at_most_once = description["at_most_once"]
+            self._placement.reuses_processes = description["reuses_processes"]
             if description["has_shutdown_hooks"]:
                 self._pool.exit_seconds = _HOOK_SECONDS
             if self._link is None:

@@ -1,0 +1,216 @@
+"""The result backend."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from celery import states
+from celery.backends.base import BaseBackend
+from celery.exceptions import TimeoutError as CeleryTimeoutError
+from celery.result import result_from_tuple
+from kombu.exceptions import EncodeError
+
+from .._backoff import Backoff
+from .._errors import RequestError, ResultExpired
+from .._log import warn_once
+from . import _chords, _codec, _delivery, _records, _slots, _states
+from ._cluster import OUTAGE_SECONDS, Cluster, Json, cluster_of, now_ms
+
+# The first pause while a task is not published yet, such as the end of a chain.
+_POLL_SECONDS_MIN = 0.005
+
+_WAIT_SECONDS_MAX = 25.0
+
+# A wait reads the states of this many tasks for each of its intervals.
+_TASKS_PER_INTERVAL = 500
+
+# Half of a checkpoint, which also contains the exception and the other metadata.
+_SHORT_TRACEBACK_CHARACTERS = 2048
+
+Callback = Callable[..., object] | None
+
+
+class Backend(BaseBackend):  # type: ignore[misc]
+    """The value of Celery's setting `result_backend`."""
+
+    supports_native_join = True
+    supports_autoexpire = True
+
+    @property
+    def _cluster(self) -> Cluster:
+        return cluster_of(self.app.conf.broker_transport_options)
+
+    def as_uri(self, include_password: bool = False) -> str:
+        return f"taskd://{self._cluster.name}"
+
+    def _store_result(
+        self,
+        task_id: str,
+        result: Any,
+        state: str,
+        traceback: str | None = None,
+        request: Any = None,
+        **_: Any,
+    ) -> Any:
+        meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
+        self._store(str(task_id), {**meta, "task_id": str(task_id)})
+        return result
+
+    def _get_task_meta_for(self, task_id: str) -> Json:
+        id = str(task_id)
+        state = _states.read(self._cluster, self, {id: 0})[id]
+        if state.is_expired:
+            warn_once("a result is no longer retained, so its state is PENDING: see tasks.retention_bytes")
+        meta: Json = self.meta_from_decoded(state.meta)
+        return meta
+
+    def _forget(self, task_id: str) -> None:
+        entry = {"status": _states.FORGOTTEN, "at": now_ms()}
+        _records.append(self._cluster, _records.state_key(str(task_id)), entry)
+
+    def _save_group(self, group_id: str, result: Any) -> Any:
+        packed = _codec.pack(self.encode(result.as_tuple()), self.content_type)
+        _records.append(self._cluster, f"group {group_id}", packed)
+        return result
+
+    def _delete_group(self, group_id: str) -> None:
+        _records.append(self._cluster, f"group {group_id}", {})
+
+    def _restore_group(self, group_id: str) -> Json | None:
+        slot = _slots.last(self._cluster, f"group {group_id}")
+        packed = _records.read(self._cluster, slot) if slot else None
+        return {"result": result_from_tuple(self.decode(_codec.unpack(packed)), self.app)} if packed else None
+
+    def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
+        _chords.start(self._cluster, self, self.app.GroupResult(*header_result_args), body)
+
+    def add_to_chord(self, chord_id: str, result: Any) -> None:
+        if (delivery := _delivery.current()) is None:
+            raise NotImplementedError("taskd supports add_to_chord only in the thread that runs the task")
+        delivery.added += _chords.leaves_of(result)
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        """Stores the outcome of a member that ignores its result, because the chord needs it."""
+        if not request.id:
+            return
+        id = str(request.id)
+        if delivery := _delivery.of(id):
+            is_stored = delivery.entry is not None and delivery.entry["status"] == state
+        else:
+            is_stored = _states.read(self._cluster, self, {id: 0}, progress=False, hidden=True)[id].is_ready
+        if not is_stored:
+            self._store(id, {"status": state, "result": self.encode_result(result, state)}, hidden=True)
+
+    def wait_for_pending(
+        self,
+        result: Any,
+        timeout: float | None = None,
+        interval: float | None = 0.5,
+        on_message: Callback = None,
+        on_interval: Callback = None,
+        callback: Callback = None,
+        propagate: bool = True,
+        **_: Any,
+    ) -> Any:
+        self._ensure_not_eager()
+        for _id, meta in self.get_many([result.id], timeout, interval, on_message, on_interval):
+            result._maybe_set_cache(meta)
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def wait_for(self, task_id: str, timeout: float | None = None, **options: Any) -> Json:
+        return next(self.get_many([task_id], timeout, **options))[1]
+
+    def get_many(
+        self,
+        task_ids: Iterable[Any],
+        timeout: float | None = None,
+        interval: float | None = 0.5,
+        on_message: Callback = None,
+        on_interval: Callback = None,
+        **_: Any,
+    ) -> Iterator[tuple[Any, Json]]:
+        """Yields each task when its state is ready. Raises `ResultExpired` if its result has been purged."""
+        ids = {str(id): id for id in task_ids}
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        reported: dict[str, object] = {}
+        try:
+            for id, meta in self._watch(ids, deadline, interval or 0.5, bool(on_message), on_interval):
+                meta = self.meta_from_decoded({"task_id": id, **meta})
+                version = (meta["status"], repr(meta["result"])) if on_message else None
+                if on_message and meta["status"] != states.PENDING and reported.get(id) != version:
+                    reported[id] = version
+                    on_message(meta)
+                if meta["status"] in states.READY_STATES:
+                    yield ids[id], meta
+        except RequestError as error:
+            if time.monotonic() < deadline or (error.status or 500) < 500:
+                raise
+            raise CeleryTimeoutError(f"The operation timed out: {error}") from error
+
+    def _watch(
+        self, ids: Iterable[str], deadline: float, interval: float, progress: bool, on_interval: Callback
+    ) -> Iterator[tuple[str, Json]]:
+        """Yields the metadata of each task repeatedly, until it is ready."""
+        pending = dict.fromkeys(ids, 0)
+        backoff, interval_end = Backoff(_POLL_SECONDS_MIN, interval), time.monotonic() + interval
+        while pending:
+            cluster = self._cluster.until(min(deadline, time.monotonic() + OUTAGE_SECONDS))
+            awaited = None
+            for id, state in _states.read(cluster, self, pending, progress=progress).items():
+                if state.is_expired:
+                    raise ResultExpired(id)
+                if state.is_ready:
+                    del pending[id]
+                else:
+                    pending[id] = state.next_start or pending[id]
+                    awaited = (id, state.unfinished.id) if state.unfinished else awaited
+                yield id, state.meta
+            now = time.monotonic()
+            if not pending:
+                return
+            if on_interval and now >= min(interval_end, deadline):
+                interval_end = now + interval
+                on_interval()
+            if now >= deadline:
+                raise CeleryTimeoutError("The operation timed out.")
+            if awaited is None:
+                time.sleep(backoff.next_delay(deadline - now))
+                continue
+            # A wait ends with the task, but a record or progress can appear at any time.
+            seconds = min(interval * math.ceil(len(pending) / _TASKS_PER_INTERVAL), _WAIT_SECONDS_MAX)
+            id, task_id = awaited
+            entry = _states.result_of(cluster.outcomes([task_id], min(seconds, deadline - now)).get(task_id))
+            if entry.get("status") == states.SUCCESS and not entry.get("hidden"):
+                del pending[id]
+                yield id, _states.meta_of(self, entry)
+
+    def _store(self, id: str, meta: Json, **flags: bool) -> None:
+        try:
+            entry = self._entry(meta, flags)
+        except EncodeError:
+            # The list of a task's children alone can exceed the limit.
+            entry = self._entry({**meta, "children": []}, flags)
+        delivery = _delivery.of(id)
+        if delivery is None:
+            _records.append(self._cluster, _records.state_key(id), entry)
+            return
+        # Celery's other backends also keep a success, for example if a hook fails afterward.
+        if delivery.entry and delivery.entry["status"] == states.SUCCESS != meta["status"]:
+            return
+        delivery.entry = entry
+        delivery.short_entry = None
+        if len(traceback := meta.get("traceback") or "") > _SHORT_TRACEBACK_CHARACTERS:
+            shortened = "[...]\n" + traceback[-_SHORT_TRACEBACK_CHARACTERS:]
+            delivery.short_entry = self._entry({**meta, "traceback": shortened}, flags)
+        # The end of the attempt stores the other states.
+        if meta["status"] not in states.READY_STATES and meta["status"] != states.RETRY:
+            _states.save_checkpoint(self._cluster, delivery)
+            delivery.context.progress(message=f"{meta['status']} {meta['result']!r}")
+
+    def _entry(self, meta: Json, flags: dict[str, bool]) -> Json:
+        entry = {**_states.entry_of(self, meta), **flags}
+        _codec.limited(entry, "the result")
+        return entry

@@ -1,0 +1,129 @@
+"""Runs `beat_schedule` as schedules of the cluster.
+
+Each tick is an internal task that publishes the entry as `celery beat` would, so the entry's arguments,
+options and routes come from the code that the workers run.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import uuid
+from collections.abc import Collection
+from typing import Any
+
+from celery import beat, schedules
+from celery.exceptions import ImproperlyConfigured
+
+from .._context import Context
+from .._errors import Fail, RequestError
+from .._handler import Declined
+from .._log import logger
+from . import _codec, _delivery
+from ._cluster import INTERNAL_PRIORITY, Cluster, display_name, now_ms
+from ._delivery import Delivery
+
+# An entry that workers have declined this often, which takes about seven minutes, has been removed from the
+# application. In a rolling deployment, a new worker takes the tick first.
+_DECLINES_MAX = 60
+
+_RETRIES = 10
+_INTERVAL_SECONDS_MAX = 366 * 86_400
+
+
+class Beat:
+    def __init__(self, cluster: Cluster, app: Any) -> None:
+        """Declares the schedules. Raises `ImproperlyConfigured` for an entry that the cluster cannot run."""
+        self._cluster = cluster
+        self._app = app
+        self._entries: dict[str, Any] = {}
+        if not cluster.runs_beat:
+            return
+        if not str(app.conf.beat_scheduler).startswith("celery.beat"):
+            logger().warning("beat_scheduler is %s, so `celery beat` has to run", app.conf.beat_scheduler)
+            return
+        scheduler = beat.Scheduler(app)
+        for entry in scheduler.schedule.values():
+            self._declare(entry)
+
+    def run(self, context: Context) -> None:
+        if context.origin is None:
+            raise Fail(f"only a schedule can create tasks of the kind {context.kind}")
+        if (entry := self._entries.get(context.origin.schedule)) is None:
+            self._remove(context, context.origin.schedule)
+            return
+        tick, options = context.origin.tick, dict(entry.options)
+        # In cron, either the day of the month or the day of the week has to match. Celery requires both.
+        if isinstance(entry.schedule, schedules.crontab) and not context.origin.triggered:
+            weekday = tick.astimezone(self._app.timezone).isoweekday() % 7
+            if len(entry.schedule.day_of_month) < 31 and weekday not in entry.schedule.day_of_week:
+                return
+        # Ticks accumulate while no worker is connected, and their tasks must expire as if they had been sent.
+        if isinstance(options.get("expires"), int | float):
+            options["expires"] -= max(now_ms() / 1000 - tick.timestamp(), 0)
+            if options["expires"] <= 0:
+                return
+        # An attempt that runs again after a crash publishes the same message.
+        digest = hashlib.sha256(context.id.encode()).digest()
+        options.setdefault("task_id", str(uuid.UUID(bytes=digest[:16], version=4)))
+        _delivery.begin(Delivery(context))
+        due = beat.ScheduleEntry(**{**dict(entry), "options": options, "app": self._app})
+        beat.Scheduler(self._app, lazy=True).apply_async(due, advance=False)
+
+    def _declare(self, entry: Any) -> None:
+        text = f"{self._cluster.name}-{entry.name}"
+        words = re.sub(r"[^a-z0-9]+", "-", text.lower())[:54].strip("-")
+        name = f"{words}-{hashlib.sha256(text.encode()).hexdigest()[:8]}"
+        task = {
+            "kind": self._cluster.beat_kind,
+            "worker": True,
+            "name": display_name(f"beat {entry.name}"),
+            "priority": INTERNAL_PRIORITY,
+            "retries": _RETRIES,
+        }
+        zone = getattr(self._app.timezone, "key", "UTC")
+        if not hasattr(self._app.timezone, "key") and not self._app.uses_utc_timezone():
+            raise _unsupported(entry, "the machine's local time zone, so set timezone")
+        body = _codec.dumps({"cron": _cron(entry), "zone": zone, "task": task}).encode()
+        self._entries[name] = entry
+        self._cluster.app._scheduled[name] = lambda: body
+
+    def _remove(self, context: Context, name: str) -> None:
+        """Declines a tick without an entry, and eventually removes its schedule."""
+        path = f"/v1/schedules/{name}"
+        try:
+            if context.attempt <= _DECLINES_MAX:
+                self._cluster.request("GET", path)
+                raise Declined(f"this version of beat_schedule has no entry for the schedule {name}")
+            self._cluster.request("DELETE", path)
+            logger().info("removed the schedule %s, which is no longer in beat_schedule", name)
+        except RequestError as error:
+            if error.status != 404:
+                raise
+
+
+def _cron(entry: Any) -> str:
+    schedule = entry.schedule
+    if type(schedule) is schedules.schedule:
+        if schedule.seconds % 1 or not 1 <= schedule.seconds <= _INTERVAL_SECONDS_MAX:
+            raise _unsupported(entry, f"an interval of {schedule.seconds:g} s instead of whole seconds")
+        return f"@every {schedule.seconds:.0f}s"
+    if type(schedule) is not schedules.crontab:
+        raise _unsupported(entry, f"a schedule of the type {type(schedule).__name__}")
+    if schedule.nowfun:
+        raise _unsupported(entry, "nowfun")
+    days = _field(schedule.day_of_month, 31)
+    weekdays = _field(schedule.day_of_week, 7) if days == "*" else "*"
+    months = _field(schedule.month_of_year, 12)
+    return f"{_field(schedule.minute, 60)} {_field(schedule.hour, 24)} {days} {months} {weekdays}"
+
+
+def _field(values: Collection[int], count: int) -> str:
+    return "*" if len(values) == count else ",".join(map(str, sorted(values)))
+
+
+def _unsupported(entry: Any, feature: str) -> ImproperlyConfigured:
+    return ImproperlyConfigured(
+        f"the entry {entry.name!r} of beat_schedule uses {feature}; the cluster cannot run it. "
+        'To keep it, set broker_transport_options["beat"] to False and run `celery beat`'
+    )

@@ -1,0 +1,222 @@
+"""Completes chords.
+
+A *join* is a task that waits for up to 64 members of a header, and then publishes the body. A larger or
+nested header has a tree of joins, in which the inner ones return their members' results. The members store
+nothing for the chord, so a member that crashes or is cancelled cannot leave it waiting.
+
+A join runs in *rounds*, each of which is a task that carries the results collected so far. A round depends on
+the unfinished members, which keeps the cluster from purging their results. It polls only while a member is
+not published yet, such as the end of a chain.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any
+
+from celery import states
+from celery.exceptions import ChordError
+from celery.result import ResultSet
+from kombu import serialization
+from kombu.exceptions import EncodeError
+
+from .. import _json
+from .._context import Context
+from .._errors import RequestError, ResultExpired, Snooze
+from .._log import logger
+from . import _codec, _delivery, _slots, _states
+from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, now_ms
+from ._delivery import Delivery
+
+# The cluster's limit for the dependencies of one task.
+_MEMBERS_MAX = 64
+
+_POLL_SECONDS_MIN = 0.05
+
+# A join fails only if the cluster is unavailable or full, so it has the maximum.
+_RETRIES = 1000
+
+
+def start(cluster: Cluster, backend: Any, header: Any, body: Any) -> None:
+    """Submits the joins of a chord. Celery publishes the header afterward."""
+    leaves = leaves_of(header)
+    # An attempt that runs again after a crash submits the same joins.
+    identity = " ".join([_delivery.next_token(f"chord {body.id}"), *leaves])
+    key = f"chord {hashlib.sha256(identity.encode()).hexdigest()}"
+    name = display_name(f"chord for {body.name}")
+    content_type, encoding, data = serialization.dumps(body, backend.app.conf.task_serializer)
+    parent = backend.app.current_worker_task
+    last = leaves[-1] if leaves else None
+    continuation = {
+        "body": {**_codec.pack(data, content_type), "type": content_type, "encoding": encoding},
+        "parent_id": last,
+        "root_id": (parent.request.root_id or parent.request.id) if parent else last,
+    }
+    members = _members(cluster, backend, key, name, header.results)
+    _submit_first(cluster, backend, {"key": key, "name": name, **continuation}, members)
+
+
+def leaves_of(result: Any) -> list[str]:
+    if isinstance(result, ResultSet):
+        return [id for child in result.results for id in leaves_of(child)]
+    return [str(result.id)]
+
+
+def run(cluster: Cluster, backend: Any, context: Context) -> str | None:
+    """Runs one round, and returns its result."""
+    join = _json.loads(context._start["payload"])
+    _delivery.begin(Delivery(context, origin=join["key"]))
+    previous = backend.decode(_codec.unpack(join["members"]))
+    members, unfinished = _collect(cluster, backend, previous)
+    try:
+        if missing := [member["id"] for member in members if "status" not in member]:
+            _continue(cluster, backend, join, members if members != previous else None, missing, unfinished)
+            return None
+        return _complete(backend, join, _combine(members))
+    except (ChordError, EncodeError) as error:
+        return _complete(backend, join, _failure(backend, None, error))
+
+
+def _members(cluster: Cluster, backend: Any, key: str, name: str, results: Sequence[Any]) -> list[Json]:
+    """Returns at most `_MEMBERS_MAX` members for `results`, and submits the inner joins among them."""
+
+    def inner(inner_key: str, members: list[Json], is_part: bool) -> Json:
+        _submit_first(cluster, backend, {"key": inner_key, "name": name}, members)
+        return {"id": inner_key, "is_part": is_part}
+
+    members = []
+    for index, result in enumerate(results):
+        if isinstance(result, ResultSet):
+            nested = f"{key}/{index}"
+            members.append(inner(nested, _members(cluster, backend, nested, name, result.results), False))
+        else:
+            members.append({"id": str(result.id)})
+    while (count := len(members)) > _MEMBERS_MAX:
+        starts = range(0, count, _MEMBERS_MAX)
+        members = [inner(f"{key}/{at} of {count}", members[at : at + _MEMBERS_MAX], True) for at in starts]
+    return members
+
+
+def _submit_first(cluster: Cluster, backend: Any, join: Json, members: list[Json]) -> None:
+    join = {**join, "round": 0, "members": _pack(backend, members)}
+    _submit(cluster, join, {"delay": f"{round(_POLL_SECONDS_MIN * 1000)}ms"}, cluster.open_transaction())
+
+
+def _submit(cluster: Cluster, join: Json, timing: Json, connection: Any = None) -> None:
+    task = {
+        "kind": cluster.chord_kind,
+        "name": join["name"],
+        "priority": INTERNAL_PRIORITY,
+        "retries": _RETRIES,
+        "payload": _codec.limited(join, f"the state of the {join['name']}"),
+        **timing,
+    }
+    cluster.submit(_slots.task_id(cluster, join["key"], join["round"]), task, connection)
+
+
+def _pack(backend: Any, members: list[Json]) -> Json:
+    return _codec.pack(backend.encode(members), backend.content_type)
+
+
+def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list[Json], list[str]]:
+    """Returns the members with the outcomes that are now known, and the IDs of their unfinished tasks."""
+    starts = {member["id"]: member.get("start", 0) for member in previous if "status" not in member}
+    found = _states.read(cluster, backend, starts, progress=False, hidden=True)
+    members: list[Json] = []
+    added, unfinished = [], []
+    for member in previous:
+        if "status" in member:
+            members.append(member)
+            continue
+        state = found[member["id"]]
+        added += [
+            {"id": id} for slot in state.slots for id in _states.result_of(slot.outcome).get("added", ())
+        ]
+        if state.is_ready:
+            culprit = state.meta.get("culprit", member["id"])
+            member = {**member, "id": culprit, "status": state.meta["status"], "result": state.meta["result"]}
+        elif state.is_expired:
+            member = _failure(backend, member["id"], ResultExpired(member["id"]))
+        elif state.next_start:
+            member = {**member, "start": state.next_start}
+        if "status" not in member and state.unfinished:
+            unfinished.append(state.unfinished.id)
+        members.append(member)
+    return members + added, unfinished
+
+
+def _continue(
+    cluster: Cluster,
+    backend: Any,
+    join: Json,
+    changed: list[Json] | None,
+    missing: list[str],
+    unfinished: list[str],
+) -> None:
+    """Submits the next round, or raises `Snooze`. Raises `ChordError` if a member never appears."""
+    following = {**join, "round": join["round"] + 1}
+    if changed:
+        following["members"] = _pack(backend, changed)
+    if len(unfinished) == len(missing) <= _MEMBERS_MAX:
+        try:
+            _submit(cluster, following, {"after": dict.fromkeys(unfinished, "always")})
+            return
+        except RequestError as error:
+            # The cluster rejects a dependency on a row of the outbox.
+            if error.status not in (400, 404, 409):
+                raise
+    if changed:
+        _submit(cluster, following, {"delay": f"{round(_POLL_SECONDS_MIN * 1000)}ms"})
+        return
+    delivery, conf = _delivery.current(), backend.app.conf
+    assert delivery is not None
+    waited = (now_ms() - delivery.context._start["submitted_ms"]) / 1000
+    limit = conf.get("result_chord_expires") or backend.expires
+    limit = limit.total_seconds() if isinstance(limit, timedelta) else limit
+    if limit and waited > limit and not unfinished:
+        raise ChordError(f"the member {missing[0]} has no result after {waited:.0f} s")
+    raise Snooze(min(max(waited / 4, _POLL_SECONDS_MIN), conf.result_chord_retry_interval))
+
+
+def _combine(members: list[Json]) -> Json:
+    """Returns the first failed member, or a member with the list of all results."""
+    results: list[Any] = []
+    for member in members:
+        if member["status"] in states.PROPAGATE_STATES:
+            return member
+        results += member["result"] if member.get("is_part") else [member["result"]]
+    return {"id": None, "status": states.SUCCESS, "result": results}
+
+
+def _failure(backend: Any, id: str | None, error: Exception) -> Json:
+    return {"id": id, "status": states.FAILURE, "result": backend.prepare_exception(error)}
+
+
+def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
+    """Returns the outcome of an inner join, or passes that of the whole header to the body."""
+    if "body" not in join:
+        meta = {"status": outcome["status"], "result": outcome["result"]}
+        if outcome["status"] != states.SUCCESS:
+            meta["culprit"] = outcome["id"]
+        return _codec.limited(_states.entry_of(backend, meta), "the list of a chord's results")
+    app, packed = backend.app, join["body"]
+    accept = serialization.prepare_accept_content(app.conf.accept_content)
+    body = app.signature(
+        serialization.loads(_codec.unpack(packed), packed["type"], packed["encoding"], accept)
+    )
+    try:
+        if outcome["status"] != states.SUCCESS:
+            cause = backend.exception_to_python(outcome["result"])
+            source = f"Dependency {outcome['id']} raised" if outcome["id"] else "Join error:"
+            raise ChordError(f"{source} {cause!r}") from cause
+        ids = {name: body.options.get(name) or join[name] for name in ("parent_id", "root_id")}
+        try:
+            body.apply_async((outcome["result"],), **ids)
+        except Exception as error:
+            raise ChordError(f"Callback error: {error!r}") from error
+    except ChordError as error:
+        logger().error("the %s has failed: %s", join["name"], error)
+        backend.chord_error_from_stack(body, error)
+    return None

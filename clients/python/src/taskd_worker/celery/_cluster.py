@@ -1,0 +1,155 @@
+"""An application's connection to the cluster, and the names that it uses there."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import hashlib
+import importlib
+import math
+import re
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from celery.exceptions import ImproperlyConfigured
+
+from .. import _context, _json, _kinds
+from .._app import App
+from .._errors import RequestError
+from .._outbox import Outbox, admission, rows
+from .._transport import Request
+from . import _codec
+
+# The keys of `broker_transport_options`.
+OPTIONS = ("name", "url", "token", "ca_file", "priorities", "outbox", "beat")
+
+# The time for which a task or a waiting client retries a request. Abandoning it would break a chain.
+OUTAGE_SECONDS = 300.0
+
+# The internal tasks are short, and other work waits for them.
+INTERNAL_PRIORITY = 100
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
+_NOT_IN_KIND = re.compile(r"[^A-Za-z0-9._-]")
+
+Json = dict[str, Any]
+
+
+class Cluster:
+    def __init__(
+        self,
+        name: str = "celery",
+        url: str | None = None,
+        token: str | None = None,
+        ca_file: str | None = None,
+        priorities: str | None = None,
+        outbox: Any = None,
+        beat: bool = True,
+    ) -> None:
+        if not (isinstance(name, str) and _NAME.fullmatch(name)):
+            raise ValueError(f"invalid name {name!r}: expected up to 32 letters, digits, '.', '_' or '-'")
+        if priorities not in (None, "redis", "rabbitmq"):
+            raise ValueError(f'invalid priorities {priorities!r}: expected "redis" or "rabbitmq"')
+        self.name = name
+        self.priorities = priorities
+        self.runs_beat = beat
+        self.app = App(name, url=url, token=token, ca_file=ca_file, capture_logs=True)
+        self.beat_kind = self.kind("taskd.beat")
+        self.callback_kind = self.kind("taskd.on_failure")
+        self.chord_kind = self.kind("taskd.chord")
+        self.record_kind = self.kind("taskd.record")
+        self._deadline: float | None = None
+        self._django_alias = outbox if isinstance(outbox, str) and ":" not in outbox else None
+        if self._django_alias:
+            django_outbox = importlib.import_module("taskd_worker.django._outbox")
+            django_outbox.check(outbox)
+            Outbox(self.app, functools.partial(django_outbox.connect, outbox))
+        elif outbox is not None:
+            Outbox(self.app, outbox)
+
+    def kind(self, task_name: str) -> str:
+        return _kind(self.name, task_name.removeprefix(f"{self.name}."))
+
+    def label(self, queue: str) -> dict[str, str]:
+        """Returns the label that the queue's tasks require, and that its workers have."""
+        return {_kind(self.name, queue): "queue"}
+
+    def until(self, deadline: float) -> Cluster:
+        """Returns a copy that retries its requests until `deadline`, according to `time.monotonic`."""
+        other = copy.copy(self)
+        other._deadline = deadline
+        return other
+
+    def request(self, method: str, path: str, body: object = None, wait: float = 0) -> Json:
+        return self._send(method, path, "" if body is None else _codec.dumps(body), wait)
+
+    def submit(self, id: str, task: Json, connection: Any = None) -> bool:
+        """Submits a worker task, or adds it to the outbox on `connection`. Returns false if the ID exists."""
+        task = {"worker": True, **task}
+        document = _codec.dumps(task)
+        if connection is None:
+            return not self._send("PUT", f"/v1/tasks/{id}", document)["existing"]
+        if self.app._outbox is None:
+            raise ImproperlyConfigured('taskd_outbox requires broker_transport_options["outbox"]')
+        admission.check(task)
+        self.app._outbox._inserter.insert(connection, [rows.encode(id, task["kind"], task, document)])
+        return True
+
+    def open_transaction(self) -> Any:
+        """Returns Django's connection to the outbox's database if it is in an atomic block, or None."""
+        if self._django_alias is None:
+            return None
+        connection = importlib.import_module("django.db").connections[self._django_alias]
+        return connection if connection.in_atomic_block else None
+
+    def view(self, id: str) -> Json | None:
+        """Returns a task, or None if it is unknown or purged, or belongs to another owner."""
+        try:
+            return self.request("GET", f"/v1/tasks/{id}")
+        except RequestError as error:
+            if error.status != 404:
+                raise
+            return None
+
+    def outcomes(self, ids: Sequence[str], wait: float = 0) -> dict[str, Json]:
+        """Returns the outcome of each finished task, and an empty one for each unknown task."""
+        body = {"ids": ids, "wait_ms": math.ceil(wait * 1000)}
+        response = self.request("POST", "/v1/tasks/wait", body, wait)
+        found: dict[str, Json] = {id: {} for id in response.get("unknown", ())}
+        found.update((task["id"], task) for task in response.get("tasks", ()))
+        return found
+
+    def _send(self, method: str, path: str, body: str, wait: float = 0) -> Json:
+        deadline = self._deadline
+        if deadline is None and _context.current.get():
+            deadline = time.monotonic() + OUTAGE_SECONDS
+        return self.app._client.request(Request(method, path, body.encode(), wait, deadline))
+
+
+def cluster_of(transport_options: Mapping[str, Any]) -> Cluster:
+    """Returns the instance that all users of these options share. Raises `ImproperlyConfigured`."""
+    try:
+        return _shared(*((key, transport_options[key]) for key in OPTIONS if key in transport_options))
+    except (TypeError, ValueError) as error:
+        raise ImproperlyConfigured(f"broker_transport_options: {error}") from None
+
+
+def display_name(text: str) -> str:
+    return _json.truncated(" ".join(text.split()), 128)
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+@functools.cache
+def _shared(*options: tuple[str, Any]) -> Cluster:
+    return Cluster(**dict(options))
+
+
+@functools.lru_cache(maxsize=4096)
+def _kind(prefix: str, name: str) -> str:
+    if _NOT_IN_KIND.search(name):
+        name = f"{_NOT_IN_KIND.sub('_', name)}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+    return _kinds.shortened(prefix, name)

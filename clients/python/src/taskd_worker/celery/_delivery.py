@@ -1,0 +1,60 @@
+"""The state of the attempt that is running, as the transport and the backend need it."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections import Counter
+from contextvars import ContextVar
+from typing import Any
+
+from .._context import Context
+from ._message import Message
+
+
+class Delivery:
+    def __init__(self, context: Context, message: Message | None = None, origin: str | None = None) -> None:
+        """`origin` is the same for all attempts that would publish the same messages."""
+        self.context = context
+        self.message = message
+        """None in an internal task."""
+        self.changed_headers: dict[str, Any] = {}
+        """The headers that retries have changed since the message was stored."""
+        self.entry: dict[str, Any] | None = None
+        """The latest state that the task has stored for itself."""
+        self.short_entry: dict[str, Any] | None = None
+        """`entry` with only the end of its traceback, if that is long."""
+        self.retry: Message | None = None
+        """The message of `Task.retry`, which is held back until the task has returned."""
+        self.added: list[str] = []
+        """The IDs that the task has added to its chord."""
+        self._origin = origin or f"{context.id}/{message.retries if message else 0}"
+        self._publications: Counter[str] = Counter()
+
+
+_current: ContextVar[Delivery | None] = ContextVar("taskd_worker.celery.delivery", default=None)
+
+
+def begin(delivery: Delivery) -> Delivery:
+    """Makes a delivery current. It needs no reset, because each attempt has its own context variables."""
+    _current.set(delivery)
+    return delivery
+
+
+def current() -> Delivery | None:
+    return _current.get()
+
+
+def of(celery_id: object) -> Delivery | None:
+    """Returns the current delivery if it runs the task with this ID."""
+    delivery = _current.get()
+    return delivery if delivery and delivery.message and delivery.message.id == str(celery_id) else None
+
+
+def next_token(celery_id: str) -> str:
+    """Returns the token of a publication. An attempt that runs again after a crash gets the same ones."""
+    delivery = _current.get()
+    if delivery is None:
+        return os.urandom(8).hex()
+    delivery._publications[celery_id] += 1
+    return hashlib.sha256(f"{delivery._origin}/{delivery._publications[celery_id]}".encode()).hexdigest()[:16]

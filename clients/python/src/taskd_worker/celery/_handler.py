@@ -1,0 +1,251 @@
+"""Runs messages through Celery's `Request` and tracer, as its prefork pool does.
+
+Both are internal to Celery. This module and `_startup` are the only ones that use the worker's internals.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import time
+from collections.abc import Callable
+from contextlib import nullcontext
+from typing import Any, NoReturn
+
+import celery
+from billiard.einfo import ExceptionInfo
+from celery import signals, states
+from celery.app import trace
+from celery.exceptions import Reject, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
+from celery.utils.imports import symbol_by_name
+from celery.worker import state as worker_state
+from kombu import serialization
+from kombu.exceptions import ContentDisallowed, DecodeError
+
+from .. import _json
+from .._context import TIME_LIMIT_ERROR, Context
+from .._errors import Fail, Interrupted
+from .._execution import End, describe_error
+from .._handler import Declined
+from . import _codec, _delivery, _options, _publishing, _revocation, _states
+from ._cluster import Cluster, now_ms
+from ._delivery import Delivery
+from ._message import Message
+from ._soft_limit import soft_limit
+
+_logger = logging.getLogger("celery.worker.strategy")
+
+# The pause before a task that has raised `Reject(requeue=True)` runs again, which prevents a busy loop.
+_REQUEUE_MS = 100
+
+
+class Consumer:
+    """Runs an application's messages. It is also the sender of the worker's signals."""
+
+    # Celery's Django integration reads this.
+    pool_cls = "prefork"
+
+    def __init__(self, cluster: Cluster, app: Any, hostname: str) -> None:
+        self.app = app
+        self.hostname = hostname
+        self._cluster = cluster
+        self._accept = serialization.prepare_accept_content(app.conf.accept_content)
+
+    def build_tracers(self) -> None:
+        for name, task in self.app.tasks.items():
+            task.__trace__ = trace.build_tracer(name, task, self.app.loader, self.hostname, app=self.app)
+
+    def run(self, context: Context) -> End:
+        message, task = self._read(context)
+        checkpoint = context.checkpoint or {}
+        # After a final failure, an operator has retried the task, which then starts from the beginning.
+        checkpoint = {} if checkpoint.get("final") else checkpoint
+        delivery = _delivery.begin(_resumed(context, message, checkpoint))
+        if _options.differs_from_assumption(message, self.app, task):
+            _publishing.append(self._cluster, message)
+            return {"outcome": "succeeded"}
+        is_repeated = context.attempt != checkpoint.get("attempt", 0) + 1
+        message.properties["delivery_info"]["redelivered"] = is_repeated
+        requeues: list[bool] = []
+        try:
+            request = self._request(message, task, requeues.append)
+        except (ContentDisallowed, DecodeError) as problem:
+            _logger.error("cannot decode %s[%s]: %r", message.task, message.id, problem)
+            task.backend.mark_as_failure(message.id, problem)
+            return self._failed(delivery, problem)
+        if not self._receive(request, message):
+            return self._succeeded(delivery)
+        try:
+            state, error = self._trace(context, request, task)
+        except Interrupted:
+            raise
+        except BaseException as cause:  # noqa: BLE001 - a process of Celery's pool would have exited
+            return {"outcome": "lost", "error": describe_error(cause)}
+        if retry := delivery.retry:
+            if state == states.RETRY and (end := self._retried(delivery, retry, task, error)):
+                return end
+            _publishing.append(self._cluster, retry)
+        if any(requeues):
+            return {"outcome": "failed", "snoozed": True, "retry_after_ms": _REQUEUE_MS}
+        if state in (states.FAILURE, states.REJECTED):
+            return self._failed(delivery, error)
+        return self._succeeded(delivery)
+
+    def run_callback(self, context: Context) -> None:
+        """Reports what a task could not report itself: a crash, a hard time limit or a revocation."""
+        outcome = context._start.get("failure") or next(iter(context._start.get("inputs", ())), None)
+        if outcome is None:
+            raise Fail(f"{context.kind} is a failure callback, which cannot be submitted directly")
+        error = outcome.get("error") or {}
+        is_reported = outcome["state"] == "failed" and error.get("type", "") not in ("", TIME_LIMIT_ERROR)
+        is_revocation = "failure" not in context._start
+        if is_reported or (is_revocation and outcome["state"] != "cancelled"):
+            return
+        message, task = self._read(context)
+        view = self._cluster.view(outcome["id"]) or {}
+        message.headers.update(_json.loads(view.get("checkpoint") or "{}").get("headers", {}))
+        _delivery.begin(Delivery(context))
+        requeues: list[bool] = []
+        request = self._request(message, task, requeues.append)
+        if is_revocation:
+            terminated = _json.loads(context._start["payload"])["terminated"]
+            request._announce_revoked("terminated" if terminated else "revoked", terminated, None, False)
+        elif error.get("type") == TIME_LIMIT_ERROR:
+            _report_timeout(request, request.time_limits[0] or task.time_limit)
+            if any(requeues):
+                _publishing.append(self._cluster, message)
+        else:
+            _report_loss(request, error.get("message") or "the worker was lost", requeues)
+
+    def _read(self, context: Context) -> tuple[Message, Any]:
+        message = Message.decode(context._start["payload"])
+        if (task := self.app.tasks.get(message.task)) is None:
+            raise Declined(f"this version of the app does not define {message.task}")
+        return message, task
+
+    def _request(self, message: Message, task: Any, on_reject: Callable[[bool], None]) -> Any:
+        return symbol_by_name(task.Request)(
+            message.to_kombu(self._accept),
+            on_reject=lambda _logger, _errors, requeue: on_reject(requeue),
+            hostname=self.hostname,
+            app=self.app,
+            task=task,
+            utc=self.app.uses_utc_timezone(),
+        )
+
+    def _receive(self, request: Any, message: Message) -> bool:
+        """Returns false if the message has expired or is revoked."""
+        if _logger.isEnabledFor(logging.INFO):
+            data = {"id": request.id, "name": request.name, "args": request.argsrepr}
+            data.update(kwargs=request.kwargsrepr, eta=request.eta)
+            _logger.info(trace.LOG_RECEIVED, data, extra={"data": data})
+        if _revocation.is_revoked(self._cluster, message):
+            request._announce_revoked("revoked", False, None, False)
+            return False
+        if request.revoked():
+            # Other processes would not know the ID either.
+            worker_state.revoked.discard(request.id)
+            return False
+        signals.task_received.send(sender=self, request=request)
+        return True
+
+    def _trace(self, context: Context, request: Any, task: Any) -> tuple[str, Any]:
+        """Runs the task, and returns its state and its exception."""
+        hard, soft = request.time_limits
+        if hard := hard or task.time_limit:
+            context._set_time_limit(hard)
+        soft = soft or task.soft_time_limit
+
+        def expire() -> NoReturn:
+            request.on_timeout(True, soft)
+            raise SoftTimeLimitExceeded
+
+        request.on_accepted(os.getpid(), time.monotonic())
+        fields = {**request.request_dict, "is_eager": False, **(request._payload[2] or {})}
+        try:
+            with soft_limit(soft, expire) if soft else nullcontext():
+                returned, info, runtime, text = task.__trace__(
+                    request.id, request.args, request.kwargs, fields
+                )
+        except Reject as error:
+            request.on_failure(ExceptionInfo())
+            return states.REJECTED, error
+        request.on_success((1, returned, runtime) if info else (0, text, runtime))
+        return (info.state, info.retval) if info else (states.SUCCESS, None)
+
+    def _succeeded(self, delivery: Delivery) -> End:
+        result = {**(delivery.entry or {}), **({"added": delivery.added} if delivery.added else {})}
+        return (
+            {"outcome": "succeeded", "result": _codec.dumps(result)} if result else {"outcome": "succeeded"}
+        )
+
+    def _failed(self, delivery: Delivery, error: BaseException) -> End:
+        delivery.changed_headers = {}
+        _states.save_checkpoint(self._cluster, delivery, final=True)
+        return {"outcome": "failed", "permanent": True, "error": describe_error(error)}
+
+    def _retried(self, delivery: Delivery, retry: Message, task: Any, reason: Any) -> End | None:
+        """Returns the end that makes the retry the task's next attempt, or None if it needs a new task."""
+        context, stored = delivery.context, Message.decode(delivery.context._start["payload"])
+        if delivery.added or not self._is_same_call(stored, retry):
+            return None
+        delivery.changed_headers = {k: v for k, v in retry.headers.items() if stored.headers.get(k) != v}
+        try:
+            _states.save_checkpoint(self._cluster, delivery, attempt=context.attempt)
+        except (TypeError, ValueError):
+            return None
+        eta = retry.eta(self.app)
+        return {
+            "outcome": "failed",
+            "permanent": False,
+            "error": describe_error(reason.exc if isinstance(reason.exc, BaseException) else reason),
+            "retry_after_ms": max(math.ceil(eta.timestamp() * 1000) - now_ms(), 0) if eta else 0,
+            "snoozed": context.retries_left <= (_options.LOST_RETRIES if task.acks_late else 0),
+        }
+
+    def _is_same_call(self, stored: Message, retry: Message) -> bool:
+        def describe(message: Message) -> object:
+            options = [message.properties.get(name) for name in ("priority", "taskd_options")]
+            return message.queue, options, message.to_kombu().decode()
+
+        try:
+            return bool(describe(stored) == describe(retry))
+        except Exception:  # noqa: BLE001 - the application defines the equality of its arguments
+            return False
+
+
+def _resumed(context: Context, message: Message, checkpoint: dict[str, Any]) -> Delivery:
+    changed = checkpoint.get("headers", {})
+    message.headers.update(changed)
+    delivery = Delivery(context, message)
+    delivery.changed_headers = changed
+    return delivery
+
+
+def _report_timeout(request: Any, seconds: float) -> None:
+    request.on_timeout(False, seconds)
+    if celery.VERSION < (5, 7):
+        # `on_failure` sends the signal and requeues the message. It must not repeat the rest.
+        request._context.update(errbacks=None, chain=None, chord=None)
+        try:
+            raise TimeLimitExceeded(seconds)
+        except TimeLimitExceeded:
+            request.on_failure(ExceptionInfo())
+
+
+def _report_loss(request: Any, reason: str, requeues: list[bool]) -> None:
+    try:
+        raise WorkerLostError(reason)
+    except WorkerLostError as error:
+        info = ExceptionInfo()
+        request.on_failure(info)
+        # Celery would requeue the message forever, but the cluster has used up the retries for lost attempts.
+        if any(requeues):
+            request.task.backend.mark_as_failure(
+                request.id, error, request=request._context, store_result=request.store_errors
+            )
+            call = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs}
+            signals.task_failure.send(
+                request.task, exception=error, traceback=info.traceback, einfo=info, **call
+            )

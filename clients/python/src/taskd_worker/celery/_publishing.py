@@ -1,0 +1,54 @@
+"""Submits Celery's messages as tasks."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from .. import _json
+from .._log import logger
+from . import _codec, _delivery, _options, _revocation, _slots
+from ._cluster import Cluster, Json
+from ._message import Message
+
+
+def publish(cluster: Cluster, message: Message) -> None:
+    """Submits a message, unless it is a retry of the running task, whose handler decides how to continue."""
+    connection = message.properties.pop("taskd_outbox", None)
+    if (delivery := _delivery.of(message.id)) and delivery.message and delivery.message.task == message.task:
+        # Celery does not pass unknown options on to a retry.
+        if options := delivery.message.properties.get("taskd_options"):
+            message.properties.setdefault("taskd_options", options)
+        if delivery.retry is None and message.retries == delivery.message.retries + 1:
+            delivery.retry = message
+            return
+    append(cluster, message, cluster.open_transaction() if connection is None else connection)
+
+
+def append(cluster: Cluster, message: Message, connection: Any = None) -> None:
+    """Submits a message in the next free slot of its ID, or adds it to the outbox on `connection`."""
+    app, definition = _options.definition_of(message.task)
+    message.token = _delivery.next_token(message.id)
+    message.assumes_acks_late = None if definition else bool(app.conf.task_acks_late)
+    task = _options.fields(cluster, message, app, definition)
+    task["payload"] = _codec.limited(message.encode(), f"the message for {message.task}")
+    # An ID that Celery has just generated is unused, which saves a request.
+    last = None if _slots.is_random(message.id) else _slots.last(cluster, message.id)
+    number = 0
+    if last:
+        # The outbox does not report that a slot is taken.
+        number = last.number if connection is None else last.number + 1
+    while not cluster.submit(id := _slots.task_id(cluster, message.id, number), task, connection):
+        view = cluster.view(id)
+        if view and _token_of(view) == message.token:
+            return
+        if view and _revocation.blocks_publication(view):
+            logger().warning("discarding %s[%s], because its ID has been revoked", message.task, message.id)
+            _revocation.announce(cluster, id, message)
+            return
+        last = _slots.last(cluster, message.id)
+        number = max(number + 1, last.number if last else 0)
+
+
+def _token_of(view: Json) -> object:
+    payload = _json.loads(view.get("spec", {}).get("payload") or "{}")
+    return payload.get("celery", {}).get("token")

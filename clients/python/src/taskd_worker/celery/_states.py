@@ -1,0 +1,175 @@
+"""Stores and reads Celery's states of tasks.
+
+A state is stored as an *entry*: its status, its time, and the metadata in the result serializer's format.
+
+| State                                         | Location                   |
+|-----------------------------------------------|----------------------------|
+| The last state of a task that returns         | The result of its task     |
+| Progress, a retry or a failure                | The checkpoint of its task |
+| Any other, or one that exceeds the checkpoint | A record                   |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from celery import states
+from celery.exceptions import TaskRevokedError, WorkerLostError
+
+from .. import _json
+from .._errors import RequestError
+from . import _codec, _delivery, _records, _slots
+from ._cluster import Cluster, Json, now_ms
+from ._delivery import Delivery
+from ._slots import Slot
+
+# The status of the entry that `AsyncResult.forget` stores.
+FORGOTTEN = "FORGOTTEN"
+
+# The time that the failure callback has to report a crash or a timeout, which may lead to a retry. After it,
+# readers derive the failure from the task.
+_CALLBACK_MS = 60_000
+
+
+class State(NamedTuple):
+    meta: Json
+    """Celery's metadata. An exception is in its encoded form."""
+    slots: list[Slot]
+    """The tasks of the Celery ID."""
+    is_expired: bool = False
+
+    @property
+    def is_ready(self) -> bool:
+        return self.meta["status"] in states.READY_STATES
+
+    @property
+    def unfinished(self) -> Slot | None:
+        return self.slots[-1] if self.slots and self.slots[-1].outcome is None else None
+
+    @property
+    def next_start(self) -> int | None:
+        """The first slot that can still make a state ready, so that the purge of others has no effect."""
+        if not self.slots:
+            return None
+        number, _, outcome = self.slots[-1]
+        return number + 1 if outcome and outcome["state"] == "succeeded" else number
+
+
+def entry_of(backend: Any, meta: Json) -> Json:
+    return {
+        "status": meta["status"],
+        "at": now_ms(),
+        **_codec.pack(backend.encode(meta), backend.content_type),
+    }
+
+
+def result_of(outcome: Json | None) -> Json:
+    """Returns the result of a task, which is empty unless it has succeeded."""
+    result: Json = _json.loads((outcome or {}).get("result") or "{}")
+    return result
+
+
+def meta_of(backend: Any, entry: Json) -> Json:
+    meta: Json = backend.decode(_codec.unpack(entry))
+    return meta
+
+
+def save_checkpoint(cluster: Cluster, delivery: Delivery, **fields: object) -> None:
+    """Saves the delivery's entry with `fields`. Raises `ValueError` if the fields alone are too large."""
+    assert delivery.message is not None
+    fields = {"headers": delivery.changed_headers, **fields}
+    for entry in (delivery.entry, delivery.short_entry or delivery.entry):
+        with suppress(TypeError, ValueError):
+            delivery.context.save_checkpoint({**fields, "entry": entry})
+            return
+    delivery.context.save_checkpoint(fields)
+    if delivery.entry:
+        _records.append(cluster, _records.state_key(delivery.message.id), delivery.entry)
+
+
+def read(
+    cluster: Cluster, backend: Any, starts: Mapping[str, int], *, progress: bool = True, hidden: bool = False
+) -> dict[str, State]:
+    """Returns the state of each Celery ID, ignoring the slots before the given one.
+
+    `progress` includes the states of unfinished tasks, and `hidden` the ignored results that a chord needs.
+    """
+    slots = _slots.scan(cluster, {**starts, **{_records.state_key(id): 0 for id in starts}})
+    found = {}
+    for id in starts:
+        tasks, records = slots[id], slots[_records.state_key(id)]
+        own = _own_entry(cluster, backend, id, tasks, progress)
+        record = _records.read(cluster, records[-1]) if records else None
+        entry = _latest(
+            *(each if each and (hidden or not each.get("hidden")) else None for each in (own, record))
+        )
+        meta = meta_of(backend, entry) if entry else {"status": states.PENDING, "result": None}
+        outcome = (tasks or records)[-1].outcome if tasks or records else None
+        is_purged = (outcome or {}).get("unavailable") == "expired"
+        found[id] = State(meta, tasks, is_purged and meta["status"] not in states.READY_STATES)
+    return found
+
+
+def _latest(own: Json | None, record: Json | None) -> Json | None:
+    """Chooses between the entry that a task has stored for itself, and one that was stored for it."""
+    if own and record and record["status"] != FORGOTTEN:
+        is_final = own["status"] in states.READY_STATES and record["status"] not in states.READY_STATES
+        if is_final or own["status"] == states.SUCCESS:
+            return own
+    latest = max(filter(None, (record, own)), key=lambda entry: int(entry["at"]), default=None)
+    return None if latest and latest["status"] == FORGOTTEN else latest
+
+
+def _own_entry(
+    cluster: Cluster, backend: Any, celery_id: str, tasks: list[Slot], progress: bool
+) -> Json | None:
+    if (delivery := _delivery.of(celery_id)) and delivery.entry:
+        return delivery.entry
+    if not tasks:
+        return None
+    _, id, outcome = tasks[-1]
+    if outcome is None:
+        return _progress_entry(cluster, tasks) if progress else None
+    if outcome.get("unavailable") == "forbidden":
+        raise RequestError(
+            f"cannot read the result of task {celery_id}, which another token has published: "
+            "use one token for the publishers and the workers of an application",
+            403,
+        )
+    if outcome["state"] == "cancelled":
+        return _derived(backend, states.REVOKED, TaskRevokedError("revoked"))
+    if outcome["state"] == "succeeded":
+        result = result_of(outcome)
+        return result if "status" in result else None
+    if not (view := cluster.view(id)):
+        return None
+    checkpoint, error = _checkpoint(view), outcome.get("error") or {}
+    if checkpoint.get("final") and outcome["state"] == "failed":
+        entry: Json | None = checkpoint.get("entry")
+        return entry
+    if now_ms() - view.get("finished_ms", 0) < _CALLBACK_MS:
+        return None
+    return _derived(backend, states.FAILURE, WorkerLostError(error.get("message") or outcome["state"]))
+
+
+def _progress_entry(cluster: Cluster, tasks: list[Slot]) -> Json | None:
+    view = cluster.view(tasks[-1].id)
+    entry: Json = _checkpoint(view or {}).get("entry") or {}
+    if not entry and len(tasks) > 1:
+        # The previous task may have published this one as its retry.
+        entry = result_of(tasks[-2].outcome)
+    # A ready state is that of an earlier execution.
+    return entry if "status" in entry and entry["status"] not in states.READY_STATES else None
+
+
+def _derived(backend: Any, status: str, error: Exception) -> Json:
+    """Returns an entry that any ready record overrides."""
+    meta = {"status": status, "result": backend.prepare_exception(error), "traceback": None, "children": []}
+    return {**entry_of(backend, meta), "at": 0}
+
+
+def _checkpoint(view: Json) -> Json:
+    checkpoint: Json = _json.loads(view.get("checkpoint") or "{}")
+    return checkpoint

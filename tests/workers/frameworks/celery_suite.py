@@ -1,0 +1,116 @@
+"""A pytest plugin that runs Celery's integration tests with `taskd-worker` in place of Celery's test worker.
+
+`SUITE_SHARD`, such as `0/2`, selects a part of the tests. With `TASKD_URL`, the tests run on taskd, and this
+module is also the worker's application.
+
+Celery's test worker is a thread of the test process, and some tests observe its signals, its log and its
+state. The worker therefore relays those observations through the Redis server that the tests' tasks use.
+"""
+
+import contextlib
+import logging
+import os
+import pickle
+import subprocess
+import sys
+import threading
+import zlib
+
+import kombu
+from celery import signals
+from celery.app.backends import BACKEND_ALIASES
+from celery.contrib.testing import app as testing
+from celery.contrib.testing import worker
+from celery.worker import state
+from celery.worker.request import Request
+from t.integration import tasks
+
+TRANSPORT = "taskd_worker.celery:Transport"
+TIMEOUT_S = 60
+
+# A quarter of the tests skip themselves unless the backend's name starts with `redis`.
+BACKEND = "redis-replacement"
+BACKEND_ALIASES[BACKEND] = "taskd_worker.celery:Backend"
+
+
+def pytest_configure():
+    if "TASKD_URL" in os.environ:
+        os.environ["TEST_BACKEND"] = BACKEND
+        testing.DEFAULT_TEST_CONFIG["broker_transport"] = TRANSPORT
+        worker.start_worker = start_worker
+
+
+def pytest_collection_modifyitems(items):
+    shard, count = map(int, os.environ["SUITE_SHARD"].split("/"))
+    # The tests of a class can depend on each other.
+    items[:] = [item for item in items if zlib.crc32(item.parent.nodeid.encode()) % count == shard]
+
+
+@contextlib.contextmanager
+def start_worker(app, **_):
+    worker.setup_app_for_worker(app, "error", None)
+    threading.Thread(target=replay_observations, args=(app,), daemon=True).start()
+    command = [
+        sys.executable,
+        "-m",
+        "taskd_worker",
+        "run",
+        "--celery",
+        f"{__name__}:app",
+        "--concurrency",
+        "1",
+    ]
+    with open(os.environ["SUITE_WORKER_LOG"], "ab") as log:
+        process = subprocess.Popen(command, stdout=log, stderr=log)
+    try:
+        assert app.send_task("celery.ping").get(timeout=TIMEOUT_S) == "pong"
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+def replay_observations(app):
+    redis = tasks.get_redis_connection()
+    while True:
+        kind, value = pickle.loads(redis.blpop("observations")[1])
+        if kind == "received":
+            signals.task_received.send(sender=None, request=Request(kombu.Message(**value), app=app))
+        elif kind == "succeeded":
+            state.successful_requests.add(value)
+        else:
+            logging.getLogger(value["name"]).handle(logging.makeLogRecord(value))
+        redis.rpush("replayed", "")
+
+
+def relay(kind, value):
+    with tasks.get_redis_connection() as redis:
+        redis.rpush("observations", pickle.dumps((kind, value)))
+        redis.blpop("replayed", TIMEOUT_S)
+
+
+class LogRelay(logging.Handler):
+    def emit(self, record):
+        relay("logged", {**vars(record), "exc_info": None})
+
+
+def on_received(request, **_):
+    names = ("body", "content_type", "content_encoding", "headers", "properties", "delivery_info")
+    relay("received", {name: getattr(request.message, name) for name in names})
+
+
+def on_success(sender, **_):
+    relay("succeeded", sender.request.id)
+
+
+def __getattr__(name):
+    if name != "app":
+        raise AttributeError(name)
+    config = {"broker_transport": TRANSPORT, "result_backend": BACKEND, "result_extended": True}
+    app = globals()["app"] = testing.TestApp(config=config, enable_logging=True)
+    app.register_task(tasks.ClassBasedAutoRetryTask)
+    signals.task_received.connect(on_received)
+    signals.task_success.connect(on_success)
+    for logger in ("celery.app.trace", "celery.worker.strategy"):
+        logging.getLogger(logger).addHandler(LogRelay())
+    return app

@@ -1,0 +1,504 @@
+"""The Celery application in `frameworks/celery_shop.py`, on a node and in `taskd-worker run --celery`."""
+
+import contextlib
+import importlib
+import json
+import os
+import signal
+import sqlite3
+import sys
+import uuid
+from collections.abc import Iterator
+from datetime import datetime, timezone
+from pathlib import Path
+from typing import Any
+
+import pytest
+from harness.cluster import Cluster, Node, short_fence, single_node
+from harness.processes import DEADLINE_S, Process, free_port, poll, run
+from harness.sdks import CLIENTS
+from taskd_worker import RequestError, ResultExpired
+
+celery: Any = importlib.import_module("celery")
+errors: Any = importlib.import_module("celery.exceptions")
+kombu_errors: Any = importlib.import_module("kombu.exceptions")
+shop: Any = importlib.import_module("frameworks.celery_shop")
+
+PYTHONPATH = os.pathsep.join([str(Path(__file__).parent), str(CLIENTS / "python/src")])
+WORKER = [sys.executable, "-m", "taskd_worker"]
+APP = ["--celery", "frameworks.celery_shop"]
+SETTINGS = {"coordination.session_timeout": "20s"}
+
+
+class Site:
+    """A node, the workers of the application, and the directory in which their tasks leave events."""
+
+    def __init__(self, stack: contextlib.ExitStack, directory: Path, node: Node, **options: object) -> None:
+        self.directory = directory
+        self.node = node
+        self.options = {**shop.app.conf.broker_transport_options, "url": node.url, **options}
+        self._stack = stack
+
+    def start(self, *arguments: str, settings: dict[str, object] | None = None, **env: str) -> Process:
+        options = {key: value for key, value in self.options.items() if key != "outbox"}
+        env["SHOP_SETTINGS"] = json.dumps({"broker_transport_options": options, **(settings or {})})
+        log = self.directory / f"worker-{uuid.uuid4().hex[:8]}.log"
+        worker = Process([*WORKER, "run", *APP, *arguments], log, env={"PYTHONPATH": PYTHONPATH, **env})
+        self._stack.callback(worker.close)
+        return worker
+
+    def worker(self, *arguments: str, settings: dict[str, object] | None = None, **env: str) -> Process:
+        worker = self.start("--concurrency", "2", *arguments, settings=settings, **env)
+        worker.until("the worker connects", lambda: "is connected" in worker.output())
+        return worker
+
+    @contextlib.contextmanager
+    def selected(self) -> Iterator["Site"]:
+        """Directs the application in this process to the site."""
+        previous = shop.app.conf.broker_transport_options
+        shop.app.conf.broker_transport_options = self.options
+        shop.app._after_fork()
+        try:
+            yield self
+        finally:
+            shop.app.conf.broker_transport_options = previous
+
+    def events(self, prefix: str = "") -> list[str]:
+        path = self.directory / "events"
+        return (
+            [line for line in path.read_text().splitlines() if line.startswith(prefix)]
+            if path.exists()
+            else []
+        )
+
+    def wait_for(self, prefix: str, count: int = 1) -> list[str]:
+        poll(f"the event {prefix!r}", lambda: len(self.events(prefix)) >= count)
+        return self.events(prefix)
+
+    def open(self, gate: str) -> None:
+        (self.directory / gate).touch()
+
+    def task(self, result: Any) -> Any:
+        return self.node.get(f"/v1/tasks/{result.id.replace('-', '')}")
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory, taskd: Path) -> Iterator[Site]:
+    directory = tmp_path_factory.mktemp("celery")
+    with contextlib.ExitStack() as stack:
+        node = stack.enter_context(contextlib.closing(single_node(taskd, directory, SETTINGS)))
+        site = Site(stack, directory, node)
+        site.worker("--name", "main", "--kill-grace", "200ms")
+        yield site
+
+
+@pytest.fixture
+def site(shared: Site) -> Iterator[Site]:
+    with shared.selected():
+        yield shared
+
+
+@pytest.fixture
+def other(shared: Site, stack: contextlib.ExitStack, tmp_path: Path) -> Site:
+    """Another application on the shared node. It has no workers."""
+    return stack.enter_context(
+        Site(stack, tmp_path, shared.node, name=f"app{uuid.uuid4().hex[:8]}").selected()
+    )
+
+
+def get(result: Any) -> Any:
+    return result.get(timeout=DEADLINE_S)
+
+
+def tag() -> str:
+    return uuid.uuid4().hex
+
+
+def test_a_task_has_its_name_its_id_and_readable_arguments(site: Site) -> None:
+    result = shop.add.delay("größe", y="!")
+    assert get(result) == "größe!"
+    spec = site.task(result)["spec"]
+    payload = json.loads(spec["payload"])
+    assert (spec["kind"], spec["name"]) == ("shop.add", "shop.add")
+    assert (payload["args"], payload["kwargs"]) == (["größe"], {"y": "!"})
+    value = [datetime.now(timezone.utc), uuid.uuid4(), b"\xff", float("inf"), "\ud800"]
+    assert get(shop.echo.delay(value)) == value
+
+
+def test_a_task_without_acks_late_needs_no_new_process(site: Site) -> None:
+    assert len({get(shop.pid.delay()) for _ in range(6)}) <= 2
+
+
+def test_a_failure_raises_the_original_exception_and_joins_a_failure_group(site: Site) -> None:
+    for detail in ("tea", "x" * 10_000):
+        result = shop.fail.apply_async([detail], link_error=shop.errback.s())
+        with pytest.raises(shop.OutOfStock) as raised:
+            get(result)
+        assert raised.value.args == (detail,)
+        assert "raise OutOfStock" in result.traceback
+        assert site.events(f"errback {result.id}") == [f"errback {result.id} OutOfStock"]
+    assert "OutOfStock" in str(site.node.get("/v1/failures?kind=shop.fail")["groups"][0]["error"])
+
+
+def test_retries_are_attempts_of_one_task(site: Site) -> None:
+    recovered, exhausted = shop.flaky.delay(2), shop.flaky.delay(3)
+    assert get(recovered) == 2
+    assert len(site.node.attempts(site.task(recovered)["id"])) == 3
+    assert len(site.events(f"on_retry {recovered.id}")) == 2
+    with pytest.raises(shop.OutOfStock, match="2"):
+        get(exhausted)
+
+    waiting = shop.flaky.delay(1, countdown=3600)
+    poll("the retry", lambda: waiting.state == "RETRY")
+    assert isinstance(waiting.result, shop.OutOfStock)
+    assert site.task(waiting)["state"] == "retrying"
+    waiting.revoke()
+    assert waiting.state == "REVOKED"
+
+
+def test_a_result_follows_retries_with_other_arguments(site: Site) -> None:
+    assert get(shop.count_down.delay(6)) == 6
+
+
+def test_a_reused_id_runs_again(site: Site) -> None:
+    for id in (tag(), str(uuid.uuid4())):
+        assert [get(shop.echo.apply_async([number], task_id=id)) for number in range(6)] == list(range(6))
+
+
+def test_an_eta_waits_in_the_cluster_and_an_expired_task_is_revoked(site: Site) -> None:
+    later, expired = shop.add.apply_async((1, 1), countdown=3600), shop.add.apply_async((1, 1), expires=-1)
+    assert site.task(later)["state"] == "scheduled"
+    [scheduled] = shop.app.control.inspect().scheduled()["celery@main"]
+    assert (scheduled["request"]["id"], scheduled["request"]["args"]) == (later.id, [1, 1])
+    with pytest.raises(errors.TaskRevokedError, match="expired"):
+        get(expired)
+    assert site.events(f"task_revoked {expired.id}")[0].endswith("expired=True")
+    later.revoke()
+    assert site.wait_for(f"task_revoked {later.id}")[0].endswith("terminated=False expired=False")
+    assert later.state == "REVOKED"
+
+
+@pytest.mark.parametrize("size", [10, 10_000])
+def test_progress_is_visible_while_the_task_runs(site: Site, size: int) -> None:
+    gate, meta = tag(), {"text": "x" * size}
+    result = shop.hold.delay(gate, meta)
+    poll("progress", lambda: result.state == "PROGRESS")
+    assert result.info == meta
+    assert [task["id"] for task in shop.app.control.inspect().active()["celery@main"]] == [result.id]
+    states = []
+
+    def on_message(message: Any) -> None:
+        states.append(message["status"])
+        site.open(gate)
+
+    assert result.get(timeout=DEADLINE_S, on_message=on_message) == gate
+    assert states == ["PROGRESS", "SUCCESS"]
+
+
+def test_time_limits(site: Site) -> None:
+    soft = shop.hold.apply_async([tag()], soft_time_limit=0.1)
+    hard = shop.hold.apply_async([gate := tag()], time_limit=0.3, link_error=shop.errback.s())
+    assert get(soft) == "soft"
+    with pytest.raises(errors.TimeLimitExceeded):
+        get(hard)
+    assert site.wait_for(f"task_failure {hard.id}") == [f"task_failure {hard.id} TimeLimitExceeded"]
+    assert site.wait_for(f"timeout {hard.id}") == [f"timeout {hard.id} soft=False"]
+    assert len(site.events(f"errback {hard.id}")) == len(site.events(f"start {gate}")) == 1
+
+
+def test_revoke_stops_a_running_task_only_with_terminate(site: Site) -> None:
+    finishing, retrying = shop.hold.delay(first := tag()), shop.poll.delay(second := tag())
+    for result, gate in ((finishing, first), (retrying, second)):
+        site.wait_for(f"start {gate}")
+        result.revoke()
+        site.open(gate)
+    assert get(finishing) == first
+    with pytest.raises(errors.TaskRevokedError):
+        get(retrying)
+    assert len(site.events(f"start {second}")) == 1
+
+    terminated = shop.hold.delay(gate := tag())
+    site.wait_for(f"start {gate}")
+    terminated.revoke(terminate=True)
+    assert site.wait_for(f"task_revoked {terminated.id}")[0].endswith("terminated=True expired=False")
+    assert terminated.state == "REVOKED"
+
+
+def test_a_revoked_step_of_a_chain_never_runs(site: Site) -> None:
+    result = (shop.hold.si(gate := tag()) | shop.note.si(event := tag())).delay()
+    result.revoke()
+    site.open(gate)
+    site.wait_for(f"task_revoked {result.id}")
+    assert result.state == "REVOKED"
+    assert not site.events(event)
+
+
+def test_only_a_task_with_acks_late_runs_again_after_a_crash(site: Site) -> None:
+    once = shop.crash.apply_async([first := tag()], link_error=shop.errback.s())
+    with pytest.raises(errors.WorkerLostError, match="SIGKILL"):
+        get(once)
+    assert site.wait_for(f"errback {once.id}") == [f"errback {once.id} WorkerLostError"]
+    assert site.events(f"start {first}") == [f"start {first}"]
+
+    second, child = tag(), str(uuid.uuid4())
+    assert get(shop.crash_after_publishing.delay(second, child)) == second
+    assert len(site.events(f"start {second}")) == 2
+    poll("the child", lambda: site.task(shop.app.AsyncResult(child))["state"] == "succeeded")
+    assert get(shop.add.delay(1, 1)) == 2
+    assert len(site.events(f"child {second}")) == 1
+
+
+def test_the_definition_applies_even_if_the_publisher_lacks_it(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop.app.finalize()
+    for app in list(celery._state._get_active_apps()):
+        monkeypatch.delitem(app._tasks, "shop.crash_late", raising=False)
+    assert get(shop.app.send_task("shop.crash_late", [name := tag()])) == name
+
+
+def test_limits_become_options_of_the_cluster(site: Site) -> None:
+    result = shop.limited.apply_async(["acme"], priority=3, taskd_options={"fair": "{account}"})
+    assert get(result) == "acme"
+    spec = site.task(result)["spec"]
+    assert spec["priority"] == -30
+    assert spec["rules"]["limits"] == [{"key": "shop.account/acme", "max": 1}]
+    assert spec["rules"]["keys"] == {"fair": "acme", "rate": {"count": 1, "period_ms": 500}}
+    with pytest.raises(TypeError, match="unknown key 'unique'"):
+        shop.add.apply_async((1, 1), taskd_options={"unique": "x"})
+
+
+def test_chords(site: Site) -> None:
+    add, echo = shop.add, shop.echo
+    wide = celery.chord((add.s(number, 1) for number in range(70)), echo.s())()
+    nested = celery.chord([add.s(1, 1) | add.s(1), shop.note.s("ignored"), shop.flaky.s(1)], echo.s())()
+    assert get(wide) == list(range(1, 71))
+    assert get(nested) == [3, "ignored", 1]
+
+
+@pytest.mark.parametrize("member", ["fail", "crash", "chain", "cancelled"])
+def test_a_chord_fails_with_any_member(site: Site, member: str) -> None:
+    failing = {
+        "fail": shop.fail.s(),
+        "crash": shop.crash.s(tag()),
+        "chain": shop.fail.s() | shop.echo.s(),
+        "cancelled": shop.add.s(1, 1).set(countdown=3600),
+    }[member]
+    result = celery.chord([shop.add.s(1, 1), failing], shop.echo.s().on_error(shop.errback.s()))()
+    if member == "cancelled":
+        site.node.post(f"/v1/tasks/{site.task(result.parent[1])['id']}/cancel", {})
+    with pytest.raises(errors.ChordError, match=f"Dependency {result.parent[1].id} raised"):
+        result.get(timeout=DEADLINE_S, follow_parents=False)
+    assert site.wait_for(f"errback {result.id}") == [f"errback {result.id} ChordError"]
+
+
+def test_values_beyond_the_limit_fail_clearly(site: Site) -> None:
+    with pytest.raises(kombu_errors.EncodeError, match=r"shop\.echo is too large"):
+        shop.echo.delay("x" * 300_000)
+    with pytest.raises(kombu_errors.EncodeError, match="result is too large"):
+        get(shop.fill.delay(300_000))
+    with pytest.raises(errors.ChordError, match="too large"):
+        get(celery.chord([shop.fill.s(200_000)] * 2, shop.echo.s())())
+    assert list(map(len, get(celery.group([shop.fill.s(250_000)] * 10)()))) == [250_000] * 10
+
+
+def test_stored_states_groups_and_forgetting(site: Site) -> None:
+    unknown = shop.app.AsyncResult(tag())
+    assert unknown.state == "PENDING"
+    with pytest.raises(errors.TimeoutError):
+        unknown.get(timeout=0.05)
+    shop.app.backend.store_result(unknown.id, None, "SENT")
+    assert unknown.state == "SENT"
+    assert get(shop.add.apply_async((1, 2), task_id=unknown.id)) == 3
+    unknown.forget()
+    assert unknown.state == "PENDING"
+
+    group = celery.group([shop.add.s(1, 1), shop.add.s(2, 2)])()
+    group.save()
+    assert get(shop.app.GroupResult.restore(group.id)) == [2, 4]
+    group.delete()
+    assert shop.app.GroupResult.restore(group.id) is None
+
+
+def test_accept_content_is_enforced(site: Site) -> None:
+    with pytest.raises(kombu_errors.ContentDisallowed):
+        get(shop.note.apply_async([event := tag()], serializer="pickle", ignore_result=False))
+    assert not site.events(event)
+
+
+def test_control(site: Site) -> None:
+    control = shop.app.control
+    assert control.ping() == [{"celery@main": {"ok": "pong"}}]
+    assert control.ping(["celery@absent"]) == []
+    assert "shop.add" in control.inspect().registered()["celery@main"]
+    with pytest.raises(NotImplementedError, match="'pool_grow'"):
+        control.pool_grow()
+
+
+def test_queues_beat_signals_and_warnings(other: Site) -> None:
+    ordinary, routed = shop.add.delay(1, 1), shop.mail.delay()
+    settings: dict[str, object] = {"worker_prefetch_multiplier": 1, "accept_content": ["json", "pickle"]}
+    worker = other.worker("--queue", "mail,reports", settings=settings, SHOP_BEAT="", C_FORCE_ROOT="1")
+    assert get(routed) == "sent"
+    assert get(
+        shop.add.apply_async([(1,), (2,)], queue="reports", serializer="pickle", compression="zlib")
+    ) == [1, 2]
+    assert "worker_prefetch_multiplier has no effect" in worker.output()
+
+    def schedules() -> dict[str, Any]:
+        listed = other.node.get("/v1/schedules")["schedules"]
+        return {each["spec"]["cron"]: each["spec"]["zone"] for each in listed}
+
+    poll("the schedules", lambda: len(schedules()) == 2)
+    assert schedules() == {"@every 1s": "Europe/Berlin", "0,30 7 * * 1,2,3,4,5": "Europe/Berlin"}
+    with shop.app.connection() as connection:
+        length = connection.default_channel.queue_declare
+        poll("a tick in the default queue", lambda: length("celery", passive=True).message_count > 1)
+    assert ordinary.state == "PENDING"
+
+    worker.signal(signal.SIGTERM)
+    worker.finish()
+    lifecycle = [
+        "init",
+        "ready",
+        "process_init",
+        "process_init",
+        "process_shutdown",
+        "process_shutdown",
+        "shutdown",
+    ]
+    assert other.events("worker_") == [f"worker_{name}" for name in lifecycle]
+    for schedule in other.node.get("/v1/schedules")["schedules"]:
+        other.node.cli("schedule", "remove", schedule["name"])
+    assert shop.app.control.purge() > 1
+    assert ordinary.state == "REVOKED"
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"broker_transport": "memory"}, "must set broker_transport"),
+        pytest.param({"result_backend": "rpc://"}, "rpc:// needs a broker", marks=pytest.mark.long),
+        pytest.param(
+            {"broker_transport_options": {"url": "htp://a"}}, "invalid taskd URL", marks=pytest.mark.long
+        ),
+        pytest.param(
+            {"beat_schedule": {"a": {"task": "b", "schedule": 0.5}}}, "whole seconds", marks=pytest.mark.long
+        ),
+        pytest.param({"task_default_rate_limit": "1/y"}, "has invalid options", marks=pytest.mark.long),
+    ],
+)
+def test_an_unusable_configuration_stops_the_worker(
+    other: Site, settings: dict[str, object], message: str
+) -> None:
+    worker = other.start(settings=settings)
+    assert worker.wait() == 1
+    assert message in worker.output()
+    assert "Traceback" not in worker.output()
+
+
+def test_another_release_of_celery_is_rejected(other: Site) -> None:
+    (other.directory / "sitecustomize.py").write_text("import celery\ncelery.__version__ = '5.4.0'\n")
+    worker = other.start(PYTHONPATH=f"{other.directory}{os.pathsep}{PYTHONPATH}")
+    assert worker.wait() == 1
+    assert "supports Celery 5.6 and 5.7, but Celery 5.4.0 is installed" in worker.output()
+
+
+def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(other: Site) -> None:
+    path = str(other.directory / "shop.sqlite")
+    other.options["outbox"] = lambda: sqlite3.connect(path)
+    with other.selected(), contextlib.closing(sqlite3.connect(path)) as connection:
+        connection.executescript(
+            run([*WORKER, "outbox", "schema", "--sqlite"], env={"PYTHONPATH": PYTHONPATH})
+        )
+        shop.note.apply_async(["rolled back"], taskd_outbox=connection)
+        connection.rollback()
+        result = shop.add.apply_async((1, 2), taskd_outbox=connection)
+        connection.commit()
+        assert result.state == "PENDING"
+        other.worker(SHOP_DATABASE=path)
+        assert get(result) == 3
+        assert not other.events("rolled back")
+
+
+@pytest.mark.long
+def test_an_unreachable_cluster_is_an_operational_error(other: Site) -> None:
+    other.options["url"] = f"http://127.0.0.1:{free_port()}"
+    with other.selected(), pytest.raises(kombu_errors.OperationalError, match="Check TASKD_URL"):
+        shop.add.delay(1, 1)
+
+
+@pytest.mark.long
+def test_chains_and_chords_survive_a_worker_kill_and_a_node_restart(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    node = single_node(taskd, tmp_path, {**SETTINGS, **short_fence(5)})
+    stack.callback(node.close)
+    site = stack.enter_context(Site(stack, tmp_path, node).selected())
+    worker = site.worker("--concurrency", "4")
+    chain = (shop.hold_late.s("a") | shop.add.s("!")).delay()
+    chord = celery.chord([shop.echo.s("b"), shop.hold_late.s("c") | shop.add.s("!")], shop.echo.s())()
+    lost = celery.chord([shop.echo.s("d"), shop.hold.s("e")], shop.echo.s())()
+    site.wait_for("start", 3)
+    worker.close()
+    node.stop(signal.SIGKILL)
+    node.start()
+    for gate in "ace":
+        site.open(gate)
+    site.worker()
+    assert (get(chain), get(chord)) == ("a!", ["b", "c!"])
+    with pytest.raises(errors.ChordError, match="WorkerLostError"):
+        lost.get(timeout=DEADLINE_S, follow_parents=False)
+    assert sorted(site.events("start")) == ["start a", "start a", "start c", "start c", "start e"]
+
+
+@pytest.mark.long
+def test_a_chord_outlasts_the_retention_of_results(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.retention_age": "3s"})
+    stack.callback(node.close)
+    site = stack.enter_context(Site(stack, tmp_path, node).selected())
+    site.worker("--concurrency", "4")
+    direct = celery.chord([shop.echo.s(1), shop.hold.s("a")], shop.echo.s())()
+    chained = celery.chord([shop.echo.s(2), shop.hold.s("a") | shop.echo.s()], shop.echo.s())()
+    purged = shop.echo.delay(3)
+
+    def is_purged() -> bool:
+        with node.open(f"/v1/tasks/{purged.id.replace('-', '')}") as response:
+            return response.status == 404
+
+    poll("the purge", is_purged, 3 * DEADLINE_S)
+    assert purged.state == "PENDING"
+    with pytest.raises(ResultExpired):
+        get(purged)
+    site.open("a")
+    assert get(celery.result.ResultSet([direct, chained])) == [[1, "a"], [2, "a"]]
+
+
+@pytest.mark.long
+def test_a_token_with_grants_is_sufficient(stack: contextlib.ExitStack, tmp_path: Path, taskd: Path) -> None:
+    cluster = Cluster(stack, taskd, tmp_path, "shop", SETTINGS)
+    site = stack.enter_context(
+        Site(stack, tmp_path, cluster.nodes[0], token=cluster.workflow_token).selected()
+    )
+    site.worker(SHOP_BEAT="")
+    assert get(celery.chord([shop.limited.s("a"), shop.flaky.s(1)], shop.echo.s())()) == ["a", 1]
+    with pytest.raises(errors.WorkerLostError):
+        get(shop.crash.delay(tag()))
+    later = shop.add.apply_async((1, 1), countdown=3600)
+    later.revoke()
+    site.wait_for(f"task_revoked {later.id}")
+    site.wait_for("tick", 2)
+    with pytest.raises(kombu_errors.OperationalError, match="require the role reader"):
+        shop.app.control.ping()
+
+    with Site(stack, tmp_path, site.node, token=cluster.submit_token).selected():
+        result = (shop.add.s(1, 1) | shop.add.s(1)).delay()
+        with pytest.raises(RequestError, match="use one token"):
+            get(result)
+    with (
+        Site(stack, tmp_path, site.node, token="wrong").selected(),
+        pytest.raises(kombu_errors.OperationalError),
+    ):
+        shop.add.delay(1, 1)
