@@ -17,7 +17,7 @@ SUITES = Path(__file__).parent
 FILES = ["t/integration/test_tasks.py", "t/integration/test_canvas.py"]
 PACKAGES = ["pydantic", "pytest==9.1.1", "pytest-rerunfailures==16.7", "pytest-timeout==2.4.0", "redis"]
 # The tests mostly wait, so the parts run concurrently, each with its own servers.
-SHARDS = 3
+SHARDS = 2
 RUN_S = 3000
 PASSED_SHARE_MIN = 0.95
 
@@ -26,18 +26,16 @@ def python_with(version: str) -> Path:
     return virtual_env(f"celery-{version}", f"celery=={version}", *PACKAGES)
 
 
-def start(
-    stack: contextlib.ExitStack, directory: Path, version: str, shard: int, taskd: Path | None
-) -> Process:
-    """Starts one part of the tests, on Redis unless `taskd` is given."""
+def start_servers(stack: contextlib.ExitStack, directory: Path, shard: int, taskd: Path | None) -> dict[str, str]:
+    """Returns the environment for one part of the tests, which run on Redis unless `taskd` is given."""
     directory.mkdir()
-    python, port = python_with(version), start_redis(stack, directory)
+    port = start_redis(stack, directory)
     env = {
         "PYTHONPATH": os.pathsep.join([str(SUITES / "frameworks"), str(CLIENTS / "python/src")]),
         "REDIS_HOST": "127.0.0.1",
         "REDIS_PORT": str(port),
+        "SUITE_DIRECTORY": str(directory),
         "SUITE_SHARD": f"{shard}/{SHARDS}",
-        "SUITE_WORKER_LOG": str(directory / "worker.log"),
         "TEST_BROKER": f"redis://127.0.0.1:{port}",
         "TEST_BACKEND": f"redis://127.0.0.1:{port}",
     }
@@ -45,7 +43,12 @@ def start(
         node = single_node(taskd, directory, {"coordination.session_timeout": "20s"})
         stack.callback(node.close)
         env["TASKD_URL"] = node.url
-    options = ["-v", "-p", "celery_suite", "-p", "no:cacheprovider", "--force-reruns=1", "--timeout=120"]
+    return env
+
+
+def start_tests(stack: contextlib.ExitStack, version: str, env: dict[str, str]) -> Process:
+    python, directory = python_with(version), Path(env["SUITE_DIRECTORY"])
+    options = ["-v", "--tb=short", "--assert=plain", "-p", "celery_suite", "-p", "no:cacheprovider", "--force-reruns=1", "--timeout=120"]
     command = [str(python), "-m", "pytest", *options, f"--junit-xml={directory / 'report.xml'}", *FILES]
     source = source_package(python, "celery", version)
     process = Process(command, directory / "pytest.log", cwd=source, env=env, group=True)
@@ -67,9 +70,13 @@ def passed(processes: list[Process]) -> set[str]:
 def test_celerys_tests_pass_on_taskd_as_on_redis(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, version: str
 ) -> None:
-    redis = [start(stack, tmp_path / f"redis-{shard}", version, shard, None) for shard in range(SHARDS)]
-    ours = [start(stack, tmp_path / f"taskd-{shard}", version, shard, taskd) for shard in range(SHARDS)]
-    on_redis, on_taskd = passed(redis), passed(ours)
+    environments = [
+        start_servers(stack, tmp_path / f"{name}-{shard}", shard, binary)
+        for name, binary in (("redis", None), ("taskd", taskd))
+        for shard in range(SHARDS)
+    ]
+    processes = [start_tests(stack, version, env) for env in environments]
+    on_redis, on_taskd = passed(processes[:SHARDS]), passed(processes[SHARDS:])
     on_both = on_redis & on_taskd
     print(f"\nCelery {version}: {len(on_both)} of the {len(on_redis)} tests that pass on Redis pass on taskd")
     print(*sorted(on_redis - on_taskd), f"logs in {tmp_path}", sep="\n")

@@ -14,7 +14,6 @@ import pickle
 import subprocess
 import sys
 import threading
-import zlib
 
 import kombu
 from celery import signals
@@ -24,6 +23,8 @@ from celery.contrib.testing import worker
 from celery.worker import state
 from celery.worker.request import Request
 from t.integration import tasks
+
+pytest_plugins = ["celery.contrib.pytest"]
 
 TRANSPORT = "taskd_worker.celery:Transport"
 TIMEOUT_S = 60
@@ -42,8 +43,7 @@ def pytest_configure():
 
 def pytest_collection_modifyitems(items):
     shard, count = map(int, os.environ["SUITE_SHARD"].split("/"))
-    # The tests of a class can depend on each other.
-    items[:] = [item for item in items if zlib.crc32(item.parent.nodeid.encode()) % count == shard]
+    items[:] = items[shard::count]
 
 
 @contextlib.contextmanager
@@ -60,7 +60,7 @@ def start_worker(app, **_):
         "--concurrency",
         "1",
     ]
-    with open(os.environ["SUITE_WORKER_LOG"], "ab") as log:
+    with open(os.path.join(os.environ["SUITE_DIRECTORY"], "worker.log"), "ab") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log)
     try:
         assert app.send_task("celery.ping").get(timeout=TIMEOUT_S) == "pong"

@@ -12,7 +12,7 @@ not published yet, such as the end of a chain.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -39,9 +39,11 @@ _POLL_SECONDS_MIN = 0.05
 _RETRIES = 1000
 
 
-def start(cluster: Cluster, backend: Any, header: Any, body: Any) -> None:
-    """Submits the joins of a chord. Celery publishes the header afterward."""
-    leaves = leaves_of(header)
+def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any, is_published: bool) -> None:
+    """Submits the joins of a chord. `is_published` is true if members may have been published already."""
+    leaves = [id for result in header for id in leaves_of(result)]
+    # The outbox must work without the cluster.
+    starts = {} if is_published or cluster.open_transaction() else _unused_slots(cluster, leaves)
     # An attempt that runs again after a crash submits the same joins.
     identity = " ".join([_delivery.next_token(f"chord {body.id}"), *leaves])
     key = f"chord {hashlib.sha256(identity.encode()).hexdigest()}"
@@ -54,7 +56,7 @@ def start(cluster: Cluster, backend: Any, header: Any, body: Any) -> None:
         "parent_id": last,
         "root_id": (parent.request.root_id or parent.request.id) if parent else last,
     }
-    members = _members(cluster, backend, key, name, header.results)
+    members = _members(cluster, backend, key, name, header, starts)
     _submit_first(cluster, backend, {"key": key, "name": name, **continuation}, members)
 
 
@@ -79,7 +81,16 @@ def run(cluster: Cluster, backend: Any, context: Context) -> str | None:
         return _complete(backend, join, _failure(backend, None, error))
 
 
-def _members(cluster: Cluster, backend: Any, key: str, name: str, results: Sequence[Any]) -> list[Json]:
+def _unused_slots(cluster: Cluster, ids: Sequence[str]) -> dict[str, int]:
+    """Returns the next slot of each ID that has been used, as when a frozen chord is applied again."""
+    last = {id: slots[-1] for id, slots in _slots.scan(cluster, dict.fromkeys(ids, 0)).items() if slots}
+    # A revoked member is not published.
+    return {id: slot.number + ((slot.outcome or {}).get("state") != "cancelled") for id, slot in last.items()}
+
+
+def _members(
+    cluster: Cluster, backend: Any, key: str, name: str, results: Sequence[Any], starts: Mapping[str, int]
+) -> list[Json]:
     """Returns at most `_MEMBERS_MAX` members for `results`, and submits the inner joins among them."""
 
     def inner(inner_key: str, members: list[Json], is_part: bool) -> Json:
@@ -90,9 +101,11 @@ def _members(cluster: Cluster, backend: Any, key: str, name: str, results: Seque
     for index, result in enumerate(results):
         if isinstance(result, ResultSet):
             nested = f"{key}/{index}"
-            members.append(inner(nested, _members(cluster, backend, nested, name, result.results), False))
+            members.append(
+                inner(nested, _members(cluster, backend, nested, name, result.results, starts), False)
+            )
         else:
-            members.append({"id": str(result.id)})
+            members.append({"id": str(result.id), "start": starts.get(str(result.id), 0)})
     while (count := len(members)) > _MEMBERS_MAX:
         starts = range(0, count, _MEMBERS_MAX)
         members = [inner(f"{key}/{at} of {count}", members[at : at + _MEMBERS_MAX], True) for at in starts]
