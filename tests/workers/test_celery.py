@@ -456,19 +456,17 @@ def test_chains_and_chords_survive_a_worker_kill_and_a_node_restart(
 def test_a_chord_outlasts_the_retention_of_results(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
-    node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.retention_age": "3s"})
+    node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.retention_age": "1s"})
     stack.callback(node.close)
     site = stack.enter_context(Site(stack, tmp_path, node).selected())
     site.worker("--concurrency", "4")
     direct = celery.chord([shop.echo.s(1), shop.hold.s("a")], shop.echo.s())()
     chained = celery.chord([shop.echo.s(2), shop.hold.s("a") | shop.echo.s()], shop.echo.s())()
-    purged = shop.echo.delay(3)
-
-    def is_purged() -> bool:
-        with node.open(f"/v1/tasks/{purged.id.replace('-', '')}") as response:
-            return response.status == 404
-
-    poll("the purge", is_purged, 3 * DEADLINE_S)
+    purged = shop.add.delay(1, 2)
+    # Unlike a request for the task, a list does not retain it.
+    poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.add")["tasks"])
+    assert get(shop.echo.delay(3)) == 3
+    poll("the purge of a later result", lambda: len(node.get("/v1/tasks?kind=shop.echo")["tasks"]) <= 1, 3 * DEADLINE_S)
     assert purged.state == "PENDING"
     with pytest.raises(ResultExpired):
         get(purged)

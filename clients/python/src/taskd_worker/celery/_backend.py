@@ -107,7 +107,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         if (delivery := _delivery.current()) is None:
-            raise NotImplementedError("taskd supports add_to_chord only in the thread that runs the task")
+            raise NotImplementedError("taskd supports add_to_chord only in the process that runs the task")
         delivery.added += _chords.leaves_of(result)
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:

@@ -37,12 +37,15 @@ class Beat:
         self._cluster = cluster
         self._app = app
         self._entries: dict[str, Any] = {}
-        if not cluster.runs_beat:
+        if not (cluster.runs_beat and app.conf.beat_schedule):
             return
         if not str(app.conf.beat_scheduler).startswith("celery.beat"):
             logger().warning("beat_scheduler is %s, so `celery beat` has to run", app.conf.beat_scheduler)
             return
-        scheduler = beat.Scheduler(app)
+        scheduler = beat.Scheduler(app, lazy=True)
+        scheduler.merge_inplace(app.conf.beat_schedule)
+        if app.conf.result_backend:
+            scheduler.install_default_entries(scheduler.schedule)
         for entry in scheduler.schedule.values():
             self._declare(entry)
 
@@ -66,9 +69,9 @@ class Beat:
         # An attempt that runs again after a crash publishes the same message.
         digest = hashlib.sha256(context.id.encode()).digest()
         options.setdefault("task_id", str(uuid.UUID(bytes=digest[:16], version=4)))
-        _delivery.begin(Delivery(context))
         due = beat.ScheduleEntry(**{**dict(entry), "options": options, "app": self._app})
-        beat.Scheduler(self._app, lazy=True).apply_async(due, advance=False)
+        with _delivery.running(Delivery(context)):
+            beat.Scheduler(self._app, lazy=True).apply_async(due, advance=False)
 
     def _declare(self, entry: Any) -> None:
         text = f"{self._cluster.name}-{entry.name}"

@@ -69,7 +69,11 @@ def leaves_of(result: Any) -> list[str]:
 def run(cluster: Cluster, backend: Any, context: Context) -> str | None:
     """Runs one round, and returns its result."""
     join = _json.loads(context._start["payload"])
-    _delivery.begin(Delivery(context, origin=join["key"]))
+    with _delivery.running(Delivery(context, origin=join["key"])):
+        return _run(cluster, backend, join)
+
+
+def _run(cluster: Cluster, backend: Any, join: Json) -> str | None:
     previous = backend.decode(_codec.unpack(join["members"]))
     members, unfinished = _collect(cluster, backend, previous)
     try:

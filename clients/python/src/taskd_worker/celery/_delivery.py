@@ -5,7 +5,8 @@ from __future__ import annotations
 import hashlib
 import os
 from collections import Counter
-from contextvars import ContextVar
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from .._context import Context
@@ -16,6 +17,7 @@ class Delivery:
     def __init__(self, context: Context, message: Message | None = None, origin: str | None = None) -> None:
         """`origin` is the same for all attempts that would publish the same messages."""
         self.context = context
+        self.pid = os.getpid()
         self.message = message
         """None in an internal task."""
         self.changed_headers: dict[str, Any] = {}
@@ -32,28 +34,34 @@ class Delivery:
         self._publications: Counter[str] = Counter()
 
 
-_current: ContextVar[Delivery | None] = ContextVar("taskd_worker.celery.delivery", default=None)
+# A process runs one attempt at a time, so this also applies to the threads that its task starts.
+_current: Delivery | None = None
 
 
-def begin(delivery: Delivery) -> Delivery:
-    """Makes a delivery current. It needs no reset, because each attempt has its own context variables."""
-    _current.set(delivery)
-    return delivery
+@contextmanager
+def running(delivery: Delivery) -> Iterator[Delivery]:
+    global _current
+    _current = delivery
+    try:
+        yield delivery
+    finally:
+        _current = None
 
 
 def current() -> Delivery | None:
-    return _current.get()
+    # A process that the task has forked cannot report to the attempt.
+    return _current if _current and _current.pid == os.getpid() else None
 
 
 def of(celery_id: object) -> Delivery | None:
     """Returns the current delivery if it runs the task with this ID."""
-    delivery = _current.get()
+    delivery = current()
     return delivery if delivery and delivery.message and delivery.message.id == str(celery_id) else None
 
 
 def next_token(celery_id: str) -> str:
     """Returns the token of a publication. An attempt that runs again after a crash gets the same ones."""
-    delivery = _current.get()
+    delivery = current()
     if delivery is None:
         return os.urandom(8).hex()
     delivery._publications[celery_id] += 1

@@ -61,12 +61,15 @@ class Consumer:
         checkpoint = context.checkpoint or {}
         # After a final failure, an operator has retried the task, which then starts from the beginning.
         checkpoint = {} if checkpoint.get("final") else checkpoint
-        delivery = _delivery.begin(_resumed(context, message, checkpoint))
+        is_repeated = context.attempt != checkpoint.get("attempt", 0) + 1
+        message.properties["delivery_info"]["redelivered"] = is_repeated
+        with _delivery.running(_resumed(context, message, checkpoint)) as delivery:
+            return self._deliver(delivery, message, task)
+
+    def _deliver(self, delivery: Delivery, message: Message, task: Any) -> End:
         if _options.differs_from_assumption(message, self.app, task):
             _publishing.append(self._cluster, message)
             return {"outcome": "succeeded"}
-        is_repeated = context.attempt != checkpoint.get("attempt", 0) + 1
-        message.properties["delivery_info"]["redelivered"] = is_repeated
         requeues: list[bool] = []
         try:
             request = self._request(message, task, requeues.append)
@@ -77,7 +80,7 @@ class Consumer:
         if not self._receive(request, message):
             return self._succeeded(delivery)
         try:
-            state, error = self._trace(context, request, task)
+            state, error = self._trace(delivery.context, request, task)
         except Interrupted:
             raise
         except BaseException as cause:  # noqa: BLE001 - a process of Celery's pool would have exited
@@ -105,18 +108,18 @@ class Consumer:
         message, task = self._read(context)
         view = self._cluster.view(outcome["id"]) or {}
         message.headers.update(_json.loads(view.get("checkpoint") or "{}").get("headers", {}))
-        _delivery.begin(Delivery(context))
         requeues: list[bool] = []
-        request = self._request(message, task, requeues.append)
-        if is_revocation:
-            terminated = _json.loads(context._start["payload"])["terminated"]
-            request._announce_revoked("terminated" if terminated else "revoked", terminated, None, False)
-        elif error.get("type") == TIME_LIMIT_ERROR:
-            _report_timeout(request, request.time_limits[0] or task.time_limit)
-            if any(requeues):
-                _publishing.append(self._cluster, message)
-        else:
-            _report_loss(request, error.get("message") or "the worker was lost", requeues)
+        with _delivery.running(Delivery(context)):
+            request = self._request(message, task, requeues.append)
+            if is_revocation:
+                terminated = _json.loads(context._start["payload"])["terminated"]
+                request._announce_revoked("terminated" if terminated else "revoked", terminated, None, False)
+            elif error.get("type") == TIME_LIMIT_ERROR:
+                _report_timeout(request, request.time_limits[0] or task.time_limit)
+                if any(requeues):
+                    _publishing.append(self._cluster, message)
+            else:
+                _report_loss(request, error.get("message") or "the worker was lost", requeues)
 
     def _read(self, context: Context) -> tuple[Message, Any]:
         message = Message.decode(context._start["payload"])

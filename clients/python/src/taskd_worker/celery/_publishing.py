@@ -32,7 +32,8 @@ def append(cluster: Cluster, message: Message, connection: Any = None) -> None:
     task = _options.fields(cluster, message, app, definition)
     task["payload"] = _codec.limited(message.encode(), f"the message for {message.task}")
     # An ID that Celery has just generated is unused, which saves a request.
-    last = None if _slots.is_random(message.id) else _slots.last(cluster, message.id)
+    is_new = _slots.is_random(message.id) and not _delivery.of(message.id)
+    last = None if is_new else _slots.last(cluster, message.id)
     number = 0
     if last:
         # The outbox does not report that a slot is taken.
