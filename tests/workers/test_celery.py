@@ -239,6 +239,8 @@ def test_only_a_task_with_acks_late_runs_again_after_a_crash(site: Site) -> None
         get(once)
     assert site.wait_for(f"errback {once.id}") == [f"errback {once.id} WorkerLostError"]
     assert site.events(f"start {first}") == [f"start {first}"]
+    site.node.cli("task", "retry", once.id)
+    poll("the result of the manual retry", lambda: shop.app.AsyncResult(once.id).result == first)
 
     second, child = tag(), str(uuid.uuid4())
     assert get(shop.crash_after_publishing.delay(second, child)) == second
@@ -422,6 +424,24 @@ def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(other: Site
 
 
 @pytest.mark.long
+def test_the_schedule_of_a_deleted_entry_is_removed(other: Site) -> None:
+    def schedules() -> list[str]:
+        return sorted(each["spec"]["cron"] for each in other.node.get("/v1/schedules")["schedules"])
+
+    old = other.worker(
+        settings={"beat_schedule": {"old": {"task": "shop.note", "schedule": 2, "args": ["old"]}}}
+    )
+    other.wait_for("old")
+    old.signal(signal.SIGTERM)
+    old.finish()
+    patch = "from taskd_worker.celery import _beat\n_beat._DECLINES_MAX = 2\n"
+    (other.directory / "sitecustomize.py").write_text(patch)
+    assert schedules() == ["@every 2s"]
+    other.worker(PYTHONPATH=f"{other.directory}{os.pathsep}{PYTHONPATH}")
+    poll("the removal", lambda: not schedules())
+
+
+@pytest.mark.long
 def test_an_unreachable_cluster_is_an_operational_error(other: Site) -> None:
     other.options["url"] = f"http://127.0.0.1:{free_port()}"
     with other.selected(), pytest.raises(kombu_errors.OperationalError, match="Check TASKD_URL"):
@@ -466,7 +486,11 @@ def test_a_chord_outlasts_the_retention_of_results(
     # Unlike a request for the task, a list does not retain it.
     poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.add")["tasks"])
     assert get(shop.echo.delay(3)) == 3
-    poll("the purge of a later result", lambda: len(node.get("/v1/tasks?kind=shop.echo")["tasks"]) <= 1, 3 * DEADLINE_S)
+    poll(
+        "the purge of a later result",
+        lambda: len(node.get("/v1/tasks?kind=shop.echo")["tasks"]) <= 1,
+        3 * DEADLINE_S,
+    )
     assert purged.state == "PENDING"
     with pytest.raises(ResultExpired):
         get(purged)

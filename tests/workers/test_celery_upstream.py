@@ -26,7 +26,9 @@ def python_with(version: str) -> Path:
     return virtual_env(f"celery-{version}", f"celery=={version}", *PACKAGES)
 
 
-def start_servers(stack: contextlib.ExitStack, directory: Path, shard: int, taskd: Path | None) -> dict[str, str]:
+def start_servers(
+    stack: contextlib.ExitStack, directory: Path, shard: int, taskd: Path | None
+) -> dict[str, str]:
     """Returns the environment for one part of the tests, which run on Redis unless `taskd` is given."""
     directory.mkdir()
     port = start_redis(stack, directory)
@@ -48,7 +50,17 @@ def start_servers(stack: contextlib.ExitStack, directory: Path, shard: int, task
 
 def start_tests(stack: contextlib.ExitStack, version: str, env: dict[str, str]) -> Process:
     python, directory = python_with(version), Path(env["SUITE_DIRECTORY"])
-    options = ["-v", "--tb=short", "--assert=plain", "-p", "celery_suite", "-p", "no:cacheprovider", "--force-reruns=1", "--timeout=120"]
+    options = [
+        "-v",
+        "--tb=short",
+        "--assert=plain",
+        "-p",
+        "celery_suite",
+        "-p",
+        "no:cacheprovider",
+        "--force-reruns=1",
+        "--timeout=120",
+    ]
     command = [str(python), "-m", "pytest", *options, f"--junit-xml={directory / 'report.xml'}", *FILES]
     source = source_package(python, "celery", version)
     process = Process(command, directory / "pytest.log", cwd=source, env=env, group=True)

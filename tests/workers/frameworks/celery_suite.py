@@ -16,6 +16,7 @@ import sys
 import threading
 
 import kombu
+import pytest
 from celery import signals
 from celery.app.backends import BACKEND_ALIASES
 from celery.contrib.testing import app as testing
@@ -34,7 +35,8 @@ BACKEND = "redis-replacement"
 BACKEND_ALIASES[BACKEND] = "taskd_worker.celery:Backend"
 
 
-def pytest_configure():
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests():
     if "TASKD_URL" in os.environ:
         os.environ["TEST_BACKEND"] = BACKEND
         testing.DEFAULT_TEST_CONFIG["broker_transport"] = TRANSPORT

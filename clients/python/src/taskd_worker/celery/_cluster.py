@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import functools
 import hashlib
-import importlib
 import math
 import re
 import time
@@ -62,9 +61,10 @@ class Cluster:
         self._deadline: float | None = None
         self._django_alias = outbox if isinstance(outbox, str) and ":" not in outbox else None
         if self._django_alias:
-            django_outbox = importlib.import_module("taskd_worker.django._outbox")
+            from ..django import _outbox as django_outbox
+
             django_outbox.check(outbox)
-            Outbox(self.app, functools.partial(django_outbox.connect, outbox))
+            Outbox(self.app, functools.partial(django_outbox.connect, self._django_alias))
         elif outbox is not None:
             Outbox(self.app, outbox)
 
@@ -100,7 +100,9 @@ class Cluster:
         """Returns Django's connection to the outbox's database if it is in an atomic block, or None."""
         if self._django_alias is None:
             return None
-        connection = importlib.import_module("django.db").connections[self._django_alias]
+        from django.db import connections
+
+        connection = connections[self._django_alias]
         return connection if connection.in_atomic_block else None
 
     def view(self, id: str) -> Json | None:

@@ -102,6 +102,9 @@ def read(
         tasks, records = slots[id], slots[_records.state_key(id)]
         own = _own_entry(cluster, backend, id, tasks, progress)
         record = _records.read(cluster, records[-1]) if records else None
+        if own and record and record["status"] != states.PENDING and _is_tombstone(cluster, tasks):
+            # As in Celery, a stored state remains until the revoked message is published.
+            own = None
         entry = _latest(
             *(each if each and (hidden or not each.get("hidden")) else None for each in (own, record))
         )
@@ -162,6 +165,13 @@ def _progress_entry(cluster: Cluster, tasks: list[Slot]) -> Json | None:
         entry = result_of(tasks[-2].outcome)
     # A ready state is that of an earlier execution.
     return entry if "status" in entry and entry["status"] not in states.READY_STATES else None
+
+
+def _is_tombstone(cluster: Cluster, tasks: list[Slot]) -> bool:
+    """Returns true if the last slot was taken by the revocation of a task that was not yet published."""
+    if not tasks or (tasks[-1].outcome or {}).get("state") != "cancelled":
+        return False
+    return bool((cluster.view(tasks[-1].id) or {}).get("spec", {}).get("kind") == cluster.record_kind)
 
 
 def _derived(backend: Any, status: str, error: Exception) -> Json:
