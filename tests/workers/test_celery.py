@@ -476,7 +476,7 @@ def test_chains_and_chords_survive_a_worker_kill_and_a_node_restart(
 def test_a_chord_outlasts_the_retention_of_results(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
-    node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.retention_age": "1s"})
+    node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.retention_age": "1s", "archive.url": ""})
     stack.callback(node.close)
     site = stack.enter_context(Site(stack, tmp_path, node).selected())
     site.worker("--concurrency", "4")

@@ -42,7 +42,7 @@ def start_servers(
         "TEST_BACKEND": f"redis://127.0.0.1:{port}",
     }
     if taskd:
-        node = single_node(taskd, directory, {"coordination.session_timeout": "20s"})
+        node = single_node(taskd, directory, {"coordination.session_timeout": "20s", "archive.url": ""})
         stack.callback(node.close)
         env["TASKD_URL"] = node.url
     return env

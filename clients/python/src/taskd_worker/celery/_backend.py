@@ -17,6 +17,7 @@ from kombu.exceptions import EncodeError
 from .._backoff import Backoff
 from .._errors import RequestError, ResultExpired
 from .._log import warn_once
+from .._waiting import IDS_MAX
 from . import _chords, _codec, _delivery, _records, _slots, _states
 from ._cluster import OUTAGE_SECONDS, Cluster, Json, cluster_of, now_ms
 
@@ -25,8 +26,8 @@ _POLL_SECONDS_MIN = 0.005
 
 _WAIT_SECONDS_MAX = 25.0
 
-# A wait reads the states of this many tasks for each of its intervals.
-_TASKS_PER_INTERVAL = 500
+# A wait reads the states of this many tasks, which takes one request, for each of its intervals.
+_TASKS_PER_INTERVAL = 120
 
 # Half of a checkpoint, which also contains the exception and the other metadata.
 _SHORT_TRACEBACK_CHARACTERS = 2048
@@ -76,6 +77,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
         return meta
 
     def _forget(self, task_id: str) -> None:
+        self._cluster.published.pop(str(task_id), None)
         entry = {"status": _states.FORGOTTEN, "at": now_ms()}
         _records.append(self._cluster, _records.state_key(str(task_id)), entry)
 
@@ -173,37 +175,41 @@ class Backend(BaseBackend):  # type: ignore[misc]
     ) -> Iterator[tuple[str, Json]]:
         """Yields the metadata of each task repeatedly, until it is ready."""
         pending = dict.fromkeys(ids, 0)
-        backoff, interval_end = Backoff(_POLL_SECONDS_MIN, interval), time.monotonic() + interval
+        # The tasks that were unfinished. Waiting for them is cheaper than reading the states.
+        tasks = {id: task for id in pending if (task := self._cluster.published.pop(id, None))}
+        backoff, now = Backoff(_POLL_SECONDS_MIN, interval), time.monotonic()
+        # A record or progress can appear at any time, so all states are read once per period.
+        period = min(interval * math.ceil(len(pending) / _TASKS_PER_INTERVAL), _WAIT_SECONDS_MAX)
+        period_end = min(now + period, deadline)
         while pending:
             cluster = self._cluster.until(min(deadline, time.monotonic() + OUTAGE_SECONDS))
-            awaited = None
-            for id, state in _states.read(cluster, self, pending, progress=progress).items():
+            is_due = time.monotonic() >= period_end
+            starts = {id: start for id, start in pending.items() if is_due or id not in tasks}
+            for id, state in _states.read(cluster, self, starts, progress=progress).items():
                 if state.is_expired:
                     raise ResultExpired(id)
+                tasks.pop(id, None)
                 if state.is_ready:
                     del pending[id]
                 else:
                     pending[id] = state.next_start or pending[id]
-                    awaited = (id, state.unfinished.id) if state.unfinished else awaited
+                    tasks.update({id: state.unfinished.id} if state.unfinished else {})
                 yield id, state.meta
-            now = time.monotonic()
-            if not pending:
-                return
-            if on_interval and now >= min(interval_end, deadline):
-                interval_end = now + interval
-                on_interval()
-            if now >= deadline:
-                raise CeleryTimeoutError("The operation timed out.")
-            if awaited is None:
-                time.sleep(backoff.next_delay(deadline - now))
-                continue
-            # A wait ends with the task, but a record or progress can appear at any time.
-            seconds = min(interval * math.ceil(len(pending) / _TASKS_PER_INTERVAL), _WAIT_SECONDS_MAX)
-            id, task_id = awaited
-            entry = _states.result_of(cluster.outcomes([task_id], min(seconds, deadline - now)).get(task_id))
-            if entry.get("status") == states.SUCCESS and not entry.get("hidden"):
-                del pending[id]
-                yield id, _states.meta_of(self, entry)
+            if pending and is_due:
+                if on_interval:
+                    on_interval()
+                if period_end >= deadline:
+                    raise CeleryTimeoutError("The operation timed out.")
+                period_end = min(time.monotonic() + period, deadline)
+            remaining = max(period_end - time.monotonic(), 0)
+            if tasks:
+                for id, entry in _wait(cluster, tasks, remaining):
+                    del tasks[id]
+                    if entry.get("status") == states.SUCCESS and not entry.get("hidden"):
+                        del pending[id]
+                        yield id, _states.meta_of(self, entry)
+            elif pending:
+                time.sleep(min(backoff.next_delay() * period / interval, remaining))
 
     def _store(self, id: str, meta: Json, **flags: bool) -> None:
         try:
@@ -232,3 +238,13 @@ class Backend(BaseBackend):  # type: ignore[misc]
         entry = {**_states.entry_of(self, meta), **flags}
         _codec.limited(entry, "the result")
         return entry
+
+
+def _wait(cluster: Cluster, tasks: dict[str, str], seconds: float) -> list[tuple[str, Json]]:
+    """Waits for one of the tasks, and returns the Celery ID and the result of those that have finished."""
+    # A wait for all of them would return after every single one.
+    ids = list(tasks.values())[-IDS_MAX:]
+    outcomes = cluster.outcomes(ids[-1:], seconds)
+    if len(ids) > 1:
+        outcomes = cluster.outcomes(ids)
+    return [(id, _states.result_of(outcomes[task])) for id, task in tasks.items() if task in outcomes]

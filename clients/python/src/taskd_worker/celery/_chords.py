@@ -33,7 +33,12 @@ from ._delivery import Delivery
 # The cluster's limit for the dependencies of one task.
 _MEMBERS_MAX = 64
 
+# A round polls after a quarter of the time for which nothing has changed, within these bounds.
 _POLL_SECONDS_MIN = 0.05
+_POLL_SECONDS_MAX = 30.0
+
+# Joins run ahead of other tasks, so without a limit, many that poll would keep their members from running.
+_POLL_RATE = "100/s"
 
 # A join fails only if the cluster is unavailable or full, so it has the maximum.
 _RETRIES = 1000
@@ -111,8 +116,8 @@ def _members(
         else:
             members.append({"id": str(result.id), "start": starts.get(str(result.id), 0)})
     while (count := len(members)) > _MEMBERS_MAX:
-        starts = range(0, count, _MEMBERS_MAX)
-        members = [inner(f"{key}/{at} of {count}", members[at : at + _MEMBERS_MAX], True) for at in starts]
+        offsets = range(0, count, _MEMBERS_MAX)
+        members = [inner(f"{key}/{at} of {count}", members[at : at + _MEMBERS_MAX], True) for at in offsets]
     return members
 
 
@@ -173,7 +178,7 @@ def _continue(
     unfinished: list[str],
 ) -> None:
     """Submits the next round, or raises `Snooze`. Raises `ChordError` if a member never appears."""
-    following = {**join, "round": join["round"] + 1}
+    following = {**join, "round": join["round"] + 1, "polls": False}
     if changed:
         following["members"] = _pack(backend, changed)
     if len(unfinished) == len(missing) <= _MEMBERS_MAX:
@@ -184,8 +189,9 @@ def _continue(
             # The cluster rejects a dependency on a row of the outbox.
             if error.status not in (400, 404, 409):
                 raise
-    if changed:
-        _submit(cluster, following, {"delay": f"{round(_POLL_SECONDS_MIN * 1000)}ms"})
+    if changed or not join.get("polls"):
+        timing = {"delay": f"{round(_POLL_SECONDS_MIN * 1000)}ms", "rate": _POLL_RATE}
+        _submit(cluster, {**following, "polls": True}, timing)
         return
     delivery, conf = _delivery.current(), backend.app.conf
     assert delivery is not None
@@ -194,7 +200,7 @@ def _continue(
     limit = limit.total_seconds() if isinstance(limit, timedelta) else limit
     if limit and waited > limit and not unfinished:
         raise ChordError(f"the member {missing[0]} has no result after {waited:.0f} s")
-    raise Snooze(min(max(waited / 4, _POLL_SECONDS_MIN), conf.result_chord_retry_interval))
+    raise Snooze(min(max(waited / 4, _POLL_SECONDS_MIN), _POLL_SECONDS_MAX))
 
 
 def _combine(members: list[Json]) -> Json:

@@ -58,6 +58,8 @@ class Cluster:
         self.callback_kind = self.kind("taskd.on_failure")
         self.chord_kind = self.kind("taskd.chord")
         self.record_kind = self.kind("taskd.record")
+        self.published: dict[str, str] = {}
+        """The task IDs of this process's latest messages, by Celery ID. They save a search for the slot."""
         self._deadline: float | None = None
         self._django_alias = outbox if isinstance(outbox, str) and ":" not in outbox else None
         if self._django_alias:

@@ -10,6 +10,9 @@ from . import _codec, _delivery, _options, _revocation, _slots
 from ._cluster import Cluster, Json
 from ._message import Message
 
+# Bounds `Cluster.published`.
+_PUBLISHED_MAX = 10_000
+
 
 def publish(cluster: Cluster, message: Message) -> None:
     """Submits a message, unless it is a retry of the running task, whose handler decides how to continue."""
@@ -48,6 +51,9 @@ def append(cluster: Cluster, message: Message, connection: Any = None) -> None:
             return
         last = _slots.last(cluster, message.id)
         number = max(number + 1, last.number if last else 0)
+    if len(cluster.published) >= _PUBLISHED_MAX:
+        cluster.published.clear()
+    cluster.published[message.id] = id
 
 
 def _token_of(view: Json) -> object:
