@@ -476,7 +476,8 @@ def test_chains_and_chords_survive_a_worker_kill_and_a_node_restart(
 def test_a_chord_outlasts_the_retention_of_results(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
-    node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.retention_age": "1s", "archive.url": ""})
+    # The retention must exceed the longest interval at which a chord polls.
+    node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.retention_age": "32s", "archive.url": ""})
     stack.callback(node.close)
     site = stack.enter_context(Site(stack, tmp_path, node).selected())
     site.worker("--concurrency", "4")
@@ -484,7 +485,7 @@ def test_a_chord_outlasts_the_retention_of_results(
     chained = celery.chord([shop.echo.s(2), shop.hold.s("a") | shop.echo.s()], shop.echo.s())()
     purged = shop.add.delay(1, 2)
     # Unlike a request for the task, a list does not retain it.
-    poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.add")["tasks"])
+    poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.add")["tasks"], 3 * DEADLINE_S)
     assert get(shop.echo.delay(3)) == 3
     poll(
         "the purge of a later result",

@@ -96,7 +96,8 @@ class Backend(BaseBackend):  # type: ignore[misc]
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
         group_id, results = header_result_args[:2]
-        if isinstance(results, list | tuple):
+        # Celery's wrapper for a generator is a subclass of `list`.
+        if type(results) in (list, tuple):
             _chords.start(self._cluster, self, results, body, is_published=False)
         else:
             # Celery publishes the members of a generator as it yields them.
@@ -137,6 +138,9 @@ class Backend(BaseBackend):  # type: ignore[misc]
     ) -> Any:
         self._ensure_not_eager()
         for _id, meta in self.get_many([result.id], timeout, interval, on_message, on_interval):
+            if on_interval and meta["status"] in states.PROPAGATE_STATES:
+                # This raises the error of a failed parent, which is the cause of a `ChordError`.
+                on_interval()
             result._maybe_set_cache(meta)
         return result.maybe_throw(propagate=propagate, callback=callback)
 
