@@ -11,7 +11,6 @@ from celery import states
 from celery.backends.base import BaseBackend
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.result import result_from_tuple
-from celery.utils.functional import LRUCache
 from kombu.exceptions import EncodeError
 
 from .._backoff import Backoff
@@ -32,9 +31,6 @@ _TASKS_PER_INTERVAL = 120
 # Half of a checkpoint, which also contains the exception and the other metadata.
 _SHORT_TRACEBACK_CHARACTERS = 2048
 
-# Bounds the chords that are left behind if their generators raise an exception.
-_LAZY_CHORDS_MAX = 1000
-
 Callback = Callable[..., object] | None
 
 
@@ -43,10 +39,6 @@ class Backend(BaseBackend):  # type: ignore[misc]
 
     supports_native_join = True
     supports_autoexpire = True
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        self._lazy_chords = LRUCache(_LAZY_CHORDS_MAX)
 
     @property
     def _cluster(self) -> Cluster:
@@ -95,18 +87,8 @@ class Backend(BaseBackend):  # type: ignore[misc]
         return {"result": result_from_tuple(self.decode(_codec.unpack(packed)), self.app)} if packed else None
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
-        group_id, results = header_result_args[:2]
-        # Celery's wrapper for a generator is a subclass of `list`.
-        if type(results) in (list, tuple):
-            _chords.start(self._cluster, self, results, body, is_published=False)
-        else:
-            # Celery publishes the members of a generator as it yields them.
-            self._lazy_chords[group_id] = (results, body)
-
-    def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        """Celery calls this before it publishes the last member of a header."""
-        if lazy := self._lazy_chords.pop(group_id, None):
-            _chords.start(self._cluster, self, list(lazy[0]), lazy[1], is_published=True)
+        # A generator is consumed here, which fixes the IDs of its members before Celery publishes them.
+        _chords.start(self._cluster, self, list(header_result_args[1]), body)
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         if (delivery := _delivery.current()) is None:
