@@ -216,10 +216,15 @@ describe("a worker with a development node", { timeout: 500_000 }, () => {
     assert.ok(Date.now() - idleSince < 15_000, "the abandoned wait kept the process alive");
   });
 
-  it("exits with one message if the app cannot be loaded or the worker is rejected", async () => {
-    writeFileSync(join(directory, "broken.mjs"), 'import "missing-package";');
+  it("exits with one message if the app cannot be loaded or the worker is rejected", async (context) => {
+    // A new file in the shared directory would reload the worker of `dev`.
+    const elsewhere = temporaryDirectory();
+    context.after(() => {
+      rmSync(elsewhere, { recursive: true });
+    });
+    writeFileSync(join(elsewhere, "broken.mjs"), 'import "missing-package";');
     const cases: [file: string, env: Record<string, string>, expected: RegExp][] = [
-      ["broken.mjs", {}, /cannot load broken\.mjs: .*Cannot find package 'missing-package'/g],
+      [join(elsewhere, "broken.mjs"), {}, /cannot load .*broken\.mjs: .*Cannot find package 'missing-package'/g],
       [pathOf("shop.js"), { TASKD_BEARER: "wrong" }, /rejected the worker.*401.*TASKD_BEARER/g],
     ];
     for (const [file, env, expected] of cases) {

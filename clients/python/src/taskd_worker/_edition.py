@@ -6,6 +6,8 @@ from typing import NamedTuple
 class Defaults(NamedTuple):
     typed: bool = False
     capture_logs: bool = False
+    capture_output: bool = False
+    """True if captured logs include standard output and standard error."""
     process_pool: bool = False
     """True if a worker with synchronous handlers uses the process pool."""
     strict_replay: bool = False
@@ -23,6 +25,7 @@ _EDITIONS = {
     "0.5": Defaults(
         typed=True,
         capture_logs=True,
+        capture_output=True,
         process_pool=True,
         strict_replay=True,
         catchable_limits=True,

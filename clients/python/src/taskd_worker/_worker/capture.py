@@ -38,8 +38,8 @@ class _ReplayedOutput(logging.Logger):
 _replayed_output = _ReplayedOutput("taskd_worker.output")
 
 
-def install(send: Callable[..., None] | None) -> None:
-    """Starts observing. Without `send`, nothing is stored."""
+def install(send: Callable[..., None] | None, *, with_output: bool) -> None:
+    """Starts observing the log records, and optionally the output. Without `send`, nothing is stored."""
 
     def call_handlers(
         original: Callable[..., None], logger: logging.Logger, record: logging.LogRecord
@@ -79,4 +79,5 @@ def install(send: Callable[..., None] | None) -> None:
 
     # A handler would be removed by `dictConfig`, and would miss loggers that do not propagate.
     offloading.wrap(logging.Logger, "callHandlers", call_handlers)
-    streams.observe(on_output)
+    if with_output:
+        streams.observe(on_output)

@@ -66,7 +66,8 @@ class Executor(ABC):
             self._call_hook(hook)
         scopes.separate_flask_contexts(self._app)
         if self._app._capture_logs or self._app._defaults.log_once:
-            capture.install(self._send if self._app._capture_logs else None)
+            send = self._send if self._app._capture_logs else None
+            capture.install(send, with_output=self._app._defaults.capture_output)
         # The guard, and helpers that the application has started, belong to no attempt.
         self._initial_members = {self._pid, *(subprocesses.members(os.getpgrp()) or ())}
 
