@@ -72,8 +72,9 @@ export const selectsSteps = () => Boolean(s.view === "workflows" || s.filter.nod
 /** True if the list includes steps. A search does so by default, because it would otherwise miss their arguments. */
 export const showsSteps = () => selectsSteps() || (s.filter.steps ? s.filter.steps === "1" : Boolean(s.filter.q?.trim()));
 
-/** True if the list can contain decisions, and the user has not requested them. A failing decision is a member of its group. */
-const hidesDecisions = () => showsSteps() && s.view === "tasks" && !s.filter.decisions && !s.filter.group;
+/** True if the list can contain decisions, and the user has not requested them. A failing decision is a member of its group.
+ * A leader before release 0.5 would reject a bulk action with this filter. */
+const hidesDecisions = () => showsSteps() && s.view === "tasks" && !s.filter.decisions && !s.filter.group && !(s.status?.level < 5);
 
 const stepFilter = () => (showsSteps() ? {} : { without_steps: true });
 
