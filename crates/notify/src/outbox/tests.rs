@@ -163,7 +163,7 @@ fn the_order_of_events_does_not_depend_on_their_times() {
 fn resuming_ends_every_delay_except_the_interval() {
     let mut outbox = Outbox::new(&target(HOOK));
     let notices = [notice(1, Event::Failed), Notice { deferred: vec![7], ..notice(2, Event::Failed) }];
-    for notice in notices.chunks(1) {
+    for notice in notices.chunks(1).rev() {
         let batch = next_batch(&mut outbox, notice);
         outbox.failed(&batch, Cause::Rejected, at(0));
     }
