@@ -130,6 +130,11 @@ def compare(ledger: Ledger, transactions: list[Transaction], timeout_s: float = 
     """`timeout_s` limits each wait on the path through the outbox."""
     direct = Play(ledger, "direct", transactions, DEADLINE_S).run()
     outbox = Play(ledger, "outbox", transactions, timeout_s).run()
+    # The leader sets a timer for each direct submission with a start time, so those with the same time have
+    # no exact order. The outbox must use the order of the calls.
+    for call in committed(transactions):
+        if "lock" in call.options and "at" in call.options:
+            direct.orders[call.label.partition(".")[0]].sort()
     for field in Outcome._fields:
         assert getattr(outbox, field) == getattr(direct, field), f"the {field} differ for {transactions}"
     return direct
