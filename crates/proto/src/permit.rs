@@ -7,7 +7,6 @@ use crate::backfill::BackfillRequest;
 use crate::bulk::{BulkAction, BulkOrder};
 use crate::failures::GroupScope;
 use crate::schedule::{ScheduleName, ScheduleOrder};
-use crate::search::Conditions;
 
 /// The tasks that a caller other than an operator can submit, according to the node that received its request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,8 +40,6 @@ pub enum Action {
     BulkIgnoringDependencies(BulkOrder),
     /// A retry of a failure group.
     BulkGroup(BulkOrder, GroupScope),
-    /// A retry of the tasks that a search finds, optionally despite unmet dependencies.
-    BulkSearch(BulkOrder, Box<Conditions>, bool),
     /// A change to a schedule.
     ScheduleOrder(ScheduleOrder),
     /// A backfill of a schedule.
@@ -64,11 +61,6 @@ pub fn action(request: &ApiRequest) -> Option<Action> {
         ApiRequest::BulkGroup { order, scope, .. } if order.action == BulkAction::Retry => {
             Action::BulkGroup(order.clone(), scope.clone())
         }
-        ApiRequest::BulkSearch { order, conditions, ignore_dependencies, .. }
-            if order.action == BulkAction::Retry =>
-        {
-            Action::BulkSearch(order.clone(), conditions.clone(), *ignore_dependencies)
-        }
         ApiRequest::ScheduleOrder { order, .. } => Action::ScheduleOrder(order.clone()),
         ApiRequest::Backfill { name, request, .. } => Action::Backfill(name.clone(), request.clone()),
         _ => return None,
@@ -86,9 +78,6 @@ pub fn request(via: Via, action: Action) -> ApiRequest {
         Action::Bulk(order) => ApiRequest::Bulk { via, order },
         Action::BulkIgnoringDependencies(order) => ApiRequest::BulkIgnoringDependencies { via, order },
         Action::BulkGroup(order, scope) => ApiRequest::BulkGroup { via, order, scope },
-        Action::BulkSearch(order, conditions, ignore_dependencies) => {
-            ApiRequest::BulkSearch { via, order, conditions, ignore_dependencies }
-        }
         Action::ScheduleOrder(order) => ApiRequest::ScheduleOrder { via, order },
         Action::Backfill(name, request) => ApiRequest::Backfill { via, name, request },
     }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::ListFilter;
 use crate::failures::GroupId;
+use crate::permit::Permit;
 use crate::workflow::{WorkflowState, WorkflowStatus};
 
 /// The maximum length of a search text, in bytes. It equals that of the longest key.
@@ -58,7 +59,7 @@ impl Conditions {
     }
 }
 
-/// The content that a caller other than an operator may read, according to the node that received its request.
+/// The rights of a caller other than an operator, according to the node that received its request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Viewer {
     /// The owner whose tasks are the caller's own, if any.
@@ -67,6 +68,9 @@ pub struct Viewer {
     pub has_role: bool,
     /// The patterns of the caller's `view` and `approve` grants.
     pub jobs: Vec<String>,
+    /// The tasks that a bulk retry may start for the caller.
+    #[serde(default)]
+    pub permit: Permit,
 }
 
 /// Returns the number of tasks that fill a page of this filter.

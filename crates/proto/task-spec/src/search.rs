@@ -177,7 +177,7 @@ mod tests {
 
     fn viewer(owner: &str, has_role: bool, jobs: &[&str]) -> Option<Viewer> {
         let jobs = jobs.iter().map(|job| (*job).to_owned()).collect();
-        Some(Viewer { owner: Some(owner.to_owned()), has_role, jobs })
+        Some(Viewer { owner: Some(owner.to_owned()), has_role, jobs, ..Viewer::default() })
     }
 
     #[test]

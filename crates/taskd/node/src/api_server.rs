@@ -78,7 +78,7 @@ pub(crate) struct ApiServer {
     pub(crate) options: Arc<Options>,
     /// The owner of the objects that this connection creates, in the syntax of the access rules. `None` if unknown.
     pub(crate) caller: Option<Box<str>>,
-    /// The permit that the dispatcher applies. Set only while a restricted request is served.
+    /// The permit that the dispatcher applies. Set only while a restricted request or a bulk search is served.
     pub(crate) permit: Option<Arc<Permit>>,
 }
 
@@ -429,7 +429,7 @@ impl Api for ApiServer {
     }
 
     async fn bulk_search(
-        self,
+        mut self,
         context: Context,
         via: Via,
         order: BulkOrder,
@@ -437,6 +437,7 @@ impl Api for ApiServer {
         ignore_dependencies: bool,
     ) -> Result<BulkDone> {
         self.leader_supports(Feature::Searches, SEARCH)?;
+        self.permit = conditions.viewer.as_ref().map(|viewer| Arc::new(viewer.permit.clone()));
         let call = BulkCall::Search { conditions, ignore_dependencies };
         Box::pin(self.serve_bulk(context, via, order, call)).await
     }

@@ -15,8 +15,8 @@ use proto::task::{TaskState, TaskView};
 use tarpc::context::Context;
 use task_spec::authorize;
 
+use super::ApiServer;
 use super::forward::{CallKind, at_leader};
-use super::{ApiServer, SEARCH};
 
 type Response = Result<Box<ApiResponse>, ApiError>;
 
@@ -31,9 +31,6 @@ impl ApiServer {
         self.permit = Some(Arc::new(permit.clone()));
         let is_schedule = matches!(*action, Action::ScheduleOrder(_) | Action::Backfill(..));
         self.leader(&context, via, if is_schedule { CallKind::Schedule } else { CallKind::Write }).await?;
-        if matches!(*action, Action::BulkSearch(..)) {
-            self.leader_supports(Feature::Searches, SEARCH)?;
-        }
         if via == Via::Client && self.leader_supports(Feature::Permits, "check permits").is_err() {
             Box::pin(self.check_for_old_leader(context, &permit, &mut action)).await?;
             return Box::pin(self.execute(context, via, *action)).await;
@@ -65,10 +62,6 @@ impl ApiServer {
             Action::BulkGroup(order, scope) => {
                 ApiResponse::BulkGroup(Ok(self.bulk_group(context, via, order, scope).await?))
             }
-            Action::BulkSearch(order, conditions, ignore_dependencies) => {
-                let done = self.bulk_search(context, via, order, conditions, ignore_dependencies).await?;
-                ApiResponse::BulkSearch(Ok(done))
-            }
             Action::ScheduleOrder(order) => {
                 ApiResponse::ScheduleOrder(Ok(self.schedule_order(context, via, order).await?))
             }
@@ -95,9 +88,6 @@ impl ApiServer {
                 ApiErrorKind::Conflict,
                 "the leader cannot group failures; upgrade it first",
             )),
-            Action::BulkSearch(..) => {
-                Err(ApiError::new(ApiErrorKind::Conflict, "the leader cannot search; upgrade it first"))
-            }
             Action::Retry(_)
             | Action::RetryIgnoringDependencies(_, false)
             | Action::ScheduleOrder(_)

@@ -73,6 +73,7 @@ impl Viewer<'_> {
             owner: self.owner.map(str::to_owned),
             has_role: self.has_role(),
             jobs: grants.view.iter().chain(grants.approve.iter()).map(str::to_owned).collect(),
+            permit: proto::permit::Permit::default(),
         })
     }
 

@@ -4,6 +4,7 @@ use access::Role;
 use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Need, Submission, Via, need};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::schedule::{Origin, ScheduleName, ScheduleOrder};
+use proto::search::Viewer;
 use proto::task::{TaskSpec, TaskView};
 use proto::worker::{ResultAccess, SyncRequest};
 use tarpc::context::Context;
@@ -169,7 +170,8 @@ where
                 if role < Role::Operator {
                     self.admit_bulk(rights, order)?;
                 }
-                conditions.viewer = self.viewer(rights).for_search();
+                let viewer = self.viewer(rights).for_search();
+                conditions.viewer = viewer.map(|viewer| Viewer { permit: self.permit(rights), ..viewer });
             }
             ApiRequest::WorkerSync { session, request, .. } => {
                 if role < Role::Operator {
