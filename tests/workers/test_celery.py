@@ -22,6 +22,7 @@ from taskd_worker import RequestError, ResultExpired
 celery: Any = importlib.import_module("celery")
 errors: Any = importlib.import_module("celery.exceptions")
 kombu_errors: Any = importlib.import_module("kombu.exceptions")
+slots: Any = importlib.import_module("taskd_worker.celery._slots")
 shop: Any = importlib.import_module("frameworks.celery_shop")
 
 PYTHONPATH = os.pathsep.join([str(Path(__file__).parent), str(CLIENTS / "python/src")])
@@ -163,6 +164,66 @@ def test_a_result_follows_retries_with_other_arguments(site: Site) -> None:
 def test_a_reused_id_runs_again(site: Site) -> None:
     for id in (tag(), str(uuid.uuid4())):
         assert [get(shop.echo.apply_async([number], task_id=id)) for number in range(6)] == list(range(6))
+
+
+@pytest.mark.parametrize(("is_random", "old_slot"), [(False, 4), (False, 9), (True, 1)])
+def test_an_older_result_does_not_return_when_the_first_uses_of_an_id_are_forgotten(
+    site: Site, monkeypatch: pytest.MonkeyPatch, is_random: bool, old_slot: int
+) -> None:
+    id, submit = str(uuid.uuid4()) if is_random else tag(), slots.submit
+    with monkeypatch.context() as patch:
+        patch.setattr(slots, "submit", lambda cluster, key, _, *rest: submit(cluster, key, old_slot, *rest))
+        assert get(shop.echo.apply_async(["old"], task_id=id)) == "old"
+        shop.app.backend.store_result(recorded := tag(), "old", "SENT")
+    for number in range(5):
+        assert get(shop.echo.apply_async([number], task_id=id)) == number
+        assert shop.app.AsyncResult(id).result == number
+        shop.app.backend.store_result(recorded, number, "SENT")
+        assert shop.app.AsyncResult(recorded).result == number
+
+
+def test_only_a_revocation_discards_later_messages_with_the_id(site: Site) -> None:
+    cancelled, revoked = (shop.add.apply_async((1, 1), countdown=3600) for _ in range(2))
+    site.node.post(f"/v1/tasks/{site.task(cancelled)['id']}/cancel", {})
+    revoked.revoke()
+    assert get(shop.add.apply_async((1, 2), task_id=cancelled.id)) == 3
+    assert shop.add.apply_async((1, 2), task_id=revoked.id).state == "REVOKED"
+
+
+def test_a_nearly_full_log_repeats_no_task_and_fails_no_chord(other: Site) -> None:
+    other.worker(settings={"imports": ["frameworks.celery_full_log"]})
+    chord = celery.chord([shop.add.s(1, 1)], shop.echo.s())()
+    failed = shop.fail.apply_async(["x" * 10_000], link_error=shop.errback.s())
+    with pytest.raises(errors.BackendStoreError, match="OutOfStock"):
+        get(failed)
+    assert other.events("errback") == [f"errback {failed.id} OutOfStock"]
+
+    exhausted = shop.flaky.delay(100)
+    with pytest.raises(shop.OutOfStock, match="2"):
+        get(exhausted)
+    assert other.task(exhausted)["attempt_count"] == 3
+    assert get(chord) == [2]
+    assert (other.directory / "rejected").exists()
+
+
+def test_the_configured_time_limit_applies(other: Site) -> None:
+    other.worker("--kill-grace", "200ms", settings={"task_time_limit": 0.3})
+    with pytest.raises(errors.TimeLimitExceeded):
+        get(shop.hold.delay(tag()))
+
+
+def test_pickled_messages_have_placeholders_and_retry_as_attempts(
+    other: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(kombu_errors.ContentDisallowed):
+        shop.limited.apply_async(["acme"], serializer="pickle")
+    accepted = ["json", "pickle"]
+    monkeypatch.setitem(shop.app.conf, "accept_content", accepted)
+    other.worker(settings={"accept_content": accepted, "task_serializer": "pickle"}, C_FORCE_ROOT="1")
+    assert get(shop.limited.apply_async(["acme"], serializer="pickle")) == "acme"
+    retried = shop.flaky.apply_async((1,), serializer="pickle")
+    assert get(retried) == 1
+    assert other.task(retried)["attempt_count"] == 2
 
 
 def test_an_eta_waits_in_the_cluster_and_an_expired_task_is_revoked(site: Site) -> None:

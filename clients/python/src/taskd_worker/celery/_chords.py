@@ -26,7 +26,7 @@ from .. import _json
 from .._context import Context
 from .._errors import RequestError, ResultExpired, Snooze
 from .._log import logger
-from . import _codec, _delivery, _slots, _states
+from . import _codec, _delivery, _revocation, _slots, _states
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, now_ms
 from ._delivery import Delivery
 
@@ -94,7 +94,12 @@ def _unused_slots(cluster: Cluster, ids: Sequence[str]) -> dict[str, int]:
     """Returns the next slot of each ID that has been used, as when a frozen chord is applied again."""
     last = {id: slots[-1] for id, slots in _slots.scan(cluster, dict.fromkeys(ids, 0)).items() if slots}
     # A revoked member is not published.
-    return {id: slot.number + ((slot.outcome or {}).get("state") != "cancelled") for id, slot in last.items()}
+    return {id: slot.number if _is_revoked(cluster, slot) else slot.number + 1 for id, slot in last.items()}
+
+
+def _is_revoked(cluster: Cluster, slot: _slots.Slot) -> bool:
+    view = cluster.view(slot.id) if (slot.outcome or {}).get("state") == "cancelled" else None
+    return view is not None and _revocation.blocks_publication(cluster, slot.id, view)
 
 
 def _members(
@@ -238,8 +243,18 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
         try:
             body.apply_async((outcome["result"],), **ids)
         except Exception as error:
+            if _is_transient(error):
+                # The join's next attempt publishes the same messages.
+                raise
             raise ChordError(f"Callback error: {error!r}") from error
     except ChordError as error:
         logger().error("the %s has failed: %s", join["name"], error)
         backend.chord_error_from_stack(body, error)
     return None
+
+
+def _is_transient(error: BaseException | None) -> bool:
+    """Returns true if the error was caused by a cluster that is unavailable or full."""
+    while error is not None and not isinstance(error, RequestError):
+        error = error.__cause__
+    return error is not None and (error.status in (None, 408, 429) or (error.status or 0) >= 500)

@@ -22,6 +22,8 @@ class Delivery:
         """None in an internal task."""
         self.changed_headers: dict[str, Any] = {}
         """The headers that retries have changed since the message was stored."""
+        self.may_lose_checkpoint = False
+        """True if the cluster may have discarded the previous retry's checkpoint for lack of space."""
         self.entry: dict[str, Any] | None = None
         """The latest state that the task has stored for itself."""
         self.short_entry: dict[str, Any] | None = None

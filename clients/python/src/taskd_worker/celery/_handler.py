@@ -10,7 +10,7 @@ import math
 import os
 import time
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Any, NoReturn
 
 import celery
@@ -20,12 +20,11 @@ from celery.app import trace
 from celery.exceptions import Reject, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
 from celery.utils.imports import symbol_by_name
 from celery.worker import state as worker_state
-from kombu import serialization
 from kombu.exceptions import ContentDisallowed, DecodeError
 
 from .. import _json
 from .._context import TIME_LIMIT_ERROR, Context
-from .._errors import Fail, Interrupted
+from .._errors import Fail, Interrupted, RequestError
 from .._execution import End, describe_error
 from .._handler import Declined
 from . import _codec, _delivery, _options, _publishing, _revocation, _states
@@ -50,7 +49,6 @@ class Consumer:
         self.app = app
         self.hostname = hostname
         self._cluster = cluster
-        self._accept = serialization.prepare_accept_content(app.conf.accept_content)
 
     def build_tracers(self) -> None:
         for name, task in self.app.tasks.items():
@@ -58,41 +56,43 @@ class Consumer:
 
     def run(self, context: Context) -> End:
         message, task = self._read(context)
-        checkpoint = context.checkpoint or {}
-        # After a final failure, an operator has retried the task, which then starts from the beginning.
-        checkpoint = {} if checkpoint.get("final") else checkpoint
-        is_repeated = context.attempt != checkpoint.get("attempt", 0) + 1
-        message.properties["delivery_info"]["redelivered"] = is_repeated
-        with _delivery.running(_resumed(context, message, checkpoint)) as delivery:
+        with _delivery.running(_resumed(self._cluster, context, message)) as delivery:
             return self._deliver(delivery, message, task)
 
     def _deliver(self, delivery: Delivery, message: Message, task: Any) -> End:
-        if _options.differs_from_assumption(message, self.app, task):
-            _publishing.append(self._cluster, message)
-            return {"outcome": "succeeded"}
         requeues: list[bool] = []
         try:
             request = self._request(message, task, requeues.append)
         except (ContentDisallowed, DecodeError) as problem:
             _logger.error("cannot decode %s[%s]: %r", message.task, message.id, problem)
             task.backend.mark_as_failure(message.id, problem)
-            return self._failed(delivery, problem)
+            return self._failed(delivery, task, problem)
+        if _options.differs_from_assumption(message, self.app, task):
+            _publishing.append(self._cluster, message)
+            return {"outcome": "succeeded"}
         if not self._receive(request, message):
             return self._succeeded(delivery)
         try:
             state, error = self._trace(delivery.context, request, task)
+            return self._finish(delivery, task, state, error, any(requeues))
         except Interrupted:
             raise
         except BaseException as cause:  # noqa: BLE001 - a process of Celery's pool would have exited
+            # The task has started, so only `acks_late` may repeat it. A failure would use its retries.
             return {"outcome": "lost", "error": describe_error(cause)}
+
+    def _finish(self, delivery: Delivery, task: Any, state: str, error: Any, is_requeued: bool) -> End:
         if retry := delivery.retry:
             if state == states.RETRY and (end := self._retried(delivery, retry, task, error)):
                 return end
             _publishing.append(self._cluster, retry)
-        if any(requeues):
+        if is_requeued:
+            with suppress(ValueError):
+                fields = {"attempt": delivery.context.attempt, "headers": delivery.changed_headers}
+                delivery.context.save_checkpoint({**fields, "requeued": True})
             return {"outcome": "failed", "snoozed": True, "retry_after_ms": _REQUEUE_MS}
         if state in (states.FAILURE, states.REJECTED):
-            return self._failed(delivery, error)
+            return self._failed(delivery, task, error)
         return self._succeeded(delivery)
 
     def run_callback(self, context: Context) -> None:
@@ -115,7 +115,7 @@ class Consumer:
                 terminated = _json.loads(context._start["payload"])["terminated"]
                 request._announce_revoked("terminated" if terminated else "revoked", terminated, None, False)
             elif error.get("type") == TIME_LIMIT_ERROR:
-                _report_timeout(request, request.time_limits[0] or task.time_limit)
+                _report_timeout(request, self._time_limits(request, task)[0])
                 if any(requeues):
                     _publishing.append(self._cluster, message)
             else:
@@ -129,7 +129,7 @@ class Consumer:
 
     def _request(self, message: Message, task: Any, on_reject: Callable[[bool], None]) -> Any:
         return symbol_by_name(task.Request)(
-            message.to_kombu(self._accept),
+            message.to_kombu(self.app),
             on_reject=lambda _logger, _errors, requeue: on_reject(requeue),
             hostname=self.hostname,
             app=self.app,
@@ -153,12 +153,19 @@ class Consumer:
         signals.task_received.send(sender=self, request=request)
         return True
 
+    def _time_limits(self, request: Any, task: Any) -> tuple[Any, Any]:
+        """Returns the hard and the soft limit. Celery 5.6 leaves the configured ones to its pool."""
+        hard, soft = request.time_limits
+        return (
+            hard or task.time_limit or self.app.conf.task_time_limit,
+            soft or task.soft_time_limit or self.app.conf.task_soft_time_limit,
+        )
+
     def _trace(self, context: Context, request: Any, task: Any) -> tuple[str, Any]:
         """Runs the task, and returns its state and its exception."""
-        hard, soft = request.time_limits
-        if hard := hard or task.time_limit:
+        hard, soft = self._time_limits(request, task)
+        if hard:
             context._set_time_limit(hard)
-        soft = soft or task.soft_time_limit
 
         def expire() -> NoReturn:
             request.on_timeout(True, soft)
@@ -183,10 +190,11 @@ class Consumer:
             {"outcome": "succeeded", "result": _codec.dumps(result)} if result else {"outcome": "succeeded"}
         )
 
-    def _failed(self, delivery: Delivery, error: BaseException) -> End:
-        delivery.changed_headers = {}
-        _states.save_checkpoint(self._cluster, delivery, final=True)
-        return {"outcome": "failed", "permanent": True, "error": describe_error(error)}
+    def _failed(self, delivery: Delivery, task: Any, error: BaseException) -> End:
+        described = describe_error(error)
+        summary = f"{described['type']}: {described['message']}"
+        _states.save_failure(self._cluster, task.backend, delivery, summary)
+        return {"outcome": "failed", "permanent": True, "error": described}
 
     def _retried(self, delivery: Delivery, retry: Message, task: Any, reason: Any) -> End | None:
         """Returns the end that makes the retry the task's next attempt, or None if it needs a new task."""
@@ -195,9 +203,16 @@ class Consumer:
             return None
         delivery.changed_headers = {k: v for k, v in retry.headers.items() if stored.headers.get(k) != v}
         try:
-            _states.save_checkpoint(self._cluster, delivery, attempt=context.attempt)
+            if delivery.may_lose_checkpoint:
+                # Even a full log stores a checkpoint of up to 64 bytes.
+                context.save_checkpoint({"attempt": context.attempt, "headers": {"retries": retry.retries}})
+            else:
+                _states.save_checkpoint(self._cluster, delivery, attempt=context.attempt)
         except (TypeError, ValueError):
             return None
+        except RequestError as problem:
+            # The checkpoint has the headers, which is all that the next attempt needs.
+            _logger.warning("cannot store the state RETRY of %s[%s]: %s", retry.task, retry.id, problem)
         eta = retry.eta(self.app)
         return {
             "outcome": "failed",
@@ -210,7 +225,7 @@ class Consumer:
     def _is_same_call(self, stored: Message, retry: Message) -> bool:
         def describe(message: Message) -> object:
             options = [message.properties.get(name) for name in ("priority", "taskd_options")]
-            return message.queue, options, message.to_kombu().decode()
+            return message.queue, options, message.to_kombu(self.app).decode()
 
         try:
             return bool(describe(stored) == describe(retry))
@@ -218,11 +233,24 @@ class Consumer:
             return False
 
 
-def _resumed(context: Context, message: Message, checkpoint: dict[str, Any]) -> Delivery:
+def _resumed(cluster: Cluster, context: Context, message: Message) -> Delivery:
+    """Applies the retries of earlier attempts to the message."""
+    # A final failure leaves no headers, so a task that an operator retries starts from the beginning.
+    checkpoint = context.checkpoint or {}
     changed = checkpoint.get("headers", {})
     message.headers.update(changed)
+    # These attempts were lost or declined, or were retries whose checkpoints a nearly full log discarded.
+    unrecorded = range(checkpoint.get("attempt", 0) + 1, context.attempt)
+    attempts = (cluster.view(context.id) or {}).get("attempts", []) if unrecorded else []
+    ends = [attempt.get("end") for attempt in attempts if attempt["number"] in unrecorded]
+    if retries := sum(isinstance(end, dict) and "failed" in end for end in ends):
+        changed["retries"] = message.headers["retries"] = message.retries + retries
+    is_repeated = len(unrecorded) > retries or checkpoint.get("final") or checkpoint.get("requeued")
+    message.properties["delivery_info"]["redelivered"] = bool(is_repeated)
     delivery = Delivery(context, message)
     delivery.changed_headers = changed
+    # Such a log also trims the history of attempts.
+    delivery.may_lose_checkpoint = retries > 0 or len(ends) < len(unrecorded)
     return delivery
 
 

@@ -59,7 +59,7 @@ def fields(cluster: Cluster, message: Message, app: Any, task: Any) -> Json:
     if eta := message.eta(app):
         options["at"] = eta
     if options:
-        result.update(_render(result["kind"], options, message, task))
+        result.update(_render(result["kind"], options, message, app, task))
     return result
 
 
@@ -106,13 +106,13 @@ def _priority(cluster: Cluster, priority: int) -> int:
     return -points if cluster.priorities == "redis" else points
 
 
-def _render(kind: str, options: Json, message: Message, task: Any) -> Json:
+def _render(kind: str, options: Json, message: Message, app: Any, task: Any) -> Json:
     """Validates the options, and fills the placeholders in their keys with the task's arguments."""
     signature = _signature(task) if task else inspect.Signature()
     spec = Spec(kind, {}).updated(options, signature.parameters)
     arguments = {}
     if spec.placeholders:
-        args, kwargs, _ = message.to_kombu().decode()
+        args, kwargs, _ = message.to_kombu(app).decode()
         bound = signature.bind(*args, **kwargs)
         bound.apply_defaults()
         arguments = {name: str(bound.arguments[name]) for name in spec.placeholders}

@@ -36,21 +36,19 @@ def append(cluster: Cluster, message: Message, connection: Any = None) -> None:
     task["payload"] = _codec.limited(message.encode(), f"the message for {message.task}")
     # An ID that Celery has just generated is unused, which saves a request.
     is_new = _slots.is_random(message.id) and not _delivery.of(message.id)
-    last = None if is_new else _slots.last(cluster, message.id)
-    number = 0
-    if last:
-        # The outbox does not report that a slot is taken.
-        number = last.number if connection is None else last.number + 1
-    while not cluster.submit(id := _slots.task_id(cluster, message.id, number), task, connection):
-        view = cluster.view(id)
+    number = 0 if is_new else _slots.end(cluster, message.id)
+    if number and connection is None:
+        # The last slot may have this message or a revocation. The outbox would not report that it is taken.
+        number -= 1
+    while not (id := _slots.submit(cluster, message.id, number, task, connection)):
+        view = cluster.view(taken := _slots.task_id(cluster, message.id, number))
         if view and _token_of(view) == message.token:
             return
-        if view and _revocation.blocks_publication(view):
+        if view and _revocation.blocks_publication(cluster, taken, view):
             logger().warning("discarding %s[%s], because its ID has been revoked", message.task, message.id)
-            _revocation.announce(cluster, id, message)
+            _revocation.announce(cluster, taken, message)
             return
-        last = _slots.last(cluster, message.id)
-        number = max(number + 1, last.number if last else 0)
+        number = max(number + 1, _slots.end(cluster, message.id) - 1)
     if len(cluster.published) >= _PUBLISHED_MAX:
         cluster.published.clear()
     cluster.published[message.id] = id

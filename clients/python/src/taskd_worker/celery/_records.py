@@ -20,16 +20,15 @@ def state_key(celery_id: str) -> str:
 def append(cluster: Cluster, key: str, value: Json) -> None:
     """Replaces the value of `key`. Raises `EncodeError` if it is too large."""
     task = _task(cluster, key, _codec.limited(value, f"the {key}"))
-    last = _slots.last(cluster, key)
-    number = last.number + 1 if last else 0
-    while not cluster.submit(_slots.task_id(cluster, key, number), task):
+    number = _slots.end(cluster, key)
+    while not _slots.submit(cluster, key, number, task):
         number += 1
 
 
 def read(cluster: Cluster, slot: _slots.Slot) -> Json | None:
-    """Returns the value in a slot, or None if it has been purged."""
-    view = cluster.view(slot.id)
-    value: Json | None = _json.loads(view["spec"]["payload"]) if view else None
+    """Returns the value in a slot, or None if it has been purged or is only a link."""
+    payload = (cluster.view(slot.id) or {}).get("spec", {}).get("payload")
+    value: Json | None = _json.loads(payload) if payload else None
     return value
 
 
@@ -39,7 +38,7 @@ def mark(cluster: Cluster, key: str) -> None:
 
 
 def is_any_marked(cluster: Cluster, keys: Iterable[str]) -> bool:
-    return any(_slots.scan(cluster, dict.fromkeys(keys, 0)).values())
+    return _slots.is_any_used(cluster, [_slots.task_id(cluster, key) for key in keys])
 
 
 def _task(cluster: Cluster, key: str, payload: str) -> Json:

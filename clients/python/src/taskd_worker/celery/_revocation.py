@@ -28,16 +28,19 @@ def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
             _cancel(cluster, celery_id, slot.id, terminate)
             return
         if slot and slot.outcome and not _may_continue(slot.outcome):
+            if slot.outcome["state"] == "cancelled":
+                _records.mark(cluster, _cancellation_key(slot.id))
             return
         # A cancelled task in the next slot makes the publisher discard the message.
-        id = _slots.task_id(cluster, celery_id, slot.number + 1 if slot else 0)
+        number = slot.number + 1 if slot else 0
         name = display_name(_revocation_key(celery_id))
-        if cluster.submit(id, {"kind": cluster.record_kind, "name": name, "delay": _TOMBSTONE_DELAY}):
+        tombstone = {"kind": cluster.record_kind, "name": name, "delay": _TOMBSTONE_DELAY}
+        if id := _slots.submit(cluster, celery_id, number, tombstone):
             cluster.request("POST", f"/v1/tasks/{id}/cancel", {})
             return
         if _slots.last(cluster, celery_id) == slot:
             # The slot is taken, but invisible while the archive is unavailable.
-            _cancel(cluster, celery_id, id, terminate)
+            _cancel(cluster, celery_id, _slots.task_id(cluster, celery_id, number), terminate)
             return
 
 
@@ -54,8 +57,12 @@ def is_revoked(cluster: Cluster, message: Message) -> bool:
     return bool(keys) and _records.is_any_marked(cluster, keys)
 
 
-def blocks_publication(view: Json) -> bool:
-    return bool(view["state"] == "cancelled" and now_ms() - view.get("finished_ms", 0) < _REVOKED_MS)
+def blocks_publication(cluster: Cluster, id: str, view: Json) -> bool:
+    """Returns true if the task was recently revoked. Any other cancellation leaves its ID usable."""
+    if view["state"] != "cancelled" or now_ms() - view.get("finished_ms", 0) >= _REVOKED_MS:
+        return False
+    is_tombstone = view.get("spec", {}).get("kind") == cluster.record_kind
+    return is_tombstone or _records.is_any_marked(cluster, [_announcement_key(id), _cancellation_key(id)])
 
 
 def announce(cluster: Cluster, id: str, message: Message, terminated: bool = False) -> None:
@@ -68,7 +75,7 @@ def announce(cluster: Cluster, id: str, message: Message, terminated: bool = Fal
         "after": {id: "always"},
         "payload": _codec.dumps({**message.encode(), "terminated": terminated}),
     }
-    cluster.submit(_slots.task_id(cluster, f"announcement of {id}"), task)
+    cluster.submit(_slots.task_id(cluster, _announcement_key(id)), task)
 
 
 def _cancel(cluster: Cluster, celery_id: str, id: str, terminate: bool) -> None:
@@ -80,6 +87,7 @@ def _cancel(cluster: Cluster, celery_id: str, id: str, terminate: bool) -> None:
         _records.mark(cluster, _revocation_key(celery_id))
         return
     if view["state"] == "cancelling":
+        _records.mark(cluster, _cancellation_key(id))
         return
     try:
         cluster.request("POST", f"/v1/tasks/{id}/cancel", {})
@@ -90,6 +98,8 @@ def _cancel(cluster: Cluster, celery_id: str, id: str, terminate: bool) -> None:
     # A row of the outbox has no payload, and neither has a tombstone.
     if payload := view.get("spec", {}).get("payload"):
         announce(cluster, id, Message.decode(payload), is_running)
+    else:
+        _records.mark(cluster, _cancellation_key(id))
 
 
 def _may_continue(outcome: Json) -> bool:
@@ -100,6 +110,15 @@ def _may_continue(outcome: Json) -> bool:
 
 def _revocation_key(celery_id: str) -> str:
     return f"revocation of {celery_id}"
+
+
+def _announcement_key(id: str) -> str:
+    return f"announcement of {id}"
+
+
+def _cancellation_key(id: str) -> str:
+    """Marks a cancelled task as revoked if it has no announcement."""
+    return f"cancellation of {id}"
 
 
 def _stamp_keys(stamps: Mapping[str, Any]) -> list[str]:

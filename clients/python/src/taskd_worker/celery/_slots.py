@@ -2,6 +2,10 @@
 
 A task's ID can be used only once, but Celery can publish several messages with one ID. Each of them takes
 the next free *slot* of the ID's sequence, so the last slot that the cluster knows is the current one.
+
+Readers search the sequence in fixed *windows*, and enter the next one only if a window's last slot is in use.
+The cluster forgets old IDs, so a sequence can start again while later windows still have older slots.
+`submit` ensures that those never hide a new task.
 """
 
 from __future__ import annotations
@@ -9,18 +13,18 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from .._waiting import IDS_MAX
-from ._cluster import Cluster, Json
+from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name
 
 _RANDOM_UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 # An odd number, whose multiples give the slots of one key unrelated IDs.
 _STRIDE = 0x9E3779B97F4A7C15F39CC0605CEDC835
 
-# The slots that the first request reads for each key. Most keys use one.
-_WINDOW_MIN = 4
+# The sizes of the first windows, and of all further ones. Most keys use one slot.
+_WINDOWS = (4, 32)
 _WINDOW_MAX = 256
 
 # A response with results of this size may lack further ones, because its limit is 2 MiB.
@@ -48,14 +52,55 @@ def task_id(cluster: Cluster, key: str, number: int = 0) -> str:
 
 
 def scan(cluster: Cluster, starts: Mapping[str, int]) -> dict[str, list[Slot]]:
-    """Returns the known slots of each key, from the given number on."""
+    """Returns the slots of each key, from the given number to the current one."""
+    found = _known(cluster, starts)
+    return {key: slots[:1] if _has_restarted(cluster, key, slots) else slots for key, slots in found.items()}
+
+
+def last(cluster: Cluster, key: str) -> Slot | None:
+    """Returns the current slot."""
+    slots = scan(cluster, {key: 0})[key]
+    return slots[-1] if slots else None
+
+
+def end(cluster: Cluster, key: str) -> int:
+    """Returns the number after that of the highest slot that readers find."""
+    slots = _known(cluster, {key: 0})[key]
+    return slots[-1].number + 1 if slots else 0
+
+
+def is_any_used(cluster: Cluster, ids: Sequence[str]) -> bool:
+    """Returns true if one of the tasks exists. While the archive is unavailable, it must have finished."""
+    outcomes, is_complete = _outcomes(cluster, ids)
+    return any(outcomes.get(id, is_complete) for id in ids)
+
+
+def submit(cluster: Cluster, key: str, number: int, task: Json, connection: Any = None) -> str | None:
+    """Submits a task in a slot, and returns its ID, or None if the slot is taken.
+
+    If the slot would lead readers to older ones, the task goes after those, and the slot gets an empty task.
+    """
+    links = []
+    while number + 1 == _window_end(number) and (older := _known(cluster, {key: number + 1})[key]):
+        links.append(number)
+        number = older[-1].number + 1
+    id = task_id(cluster, key, number)
+    is_new = cluster.submit(id, task, connection)
+    for link in reversed(links):
+        name = display_name(f"link for {key}")
+        empty = {"kind": cluster.record_kind, "name": name, "priority": INTERNAL_PRIORITY}
+        cluster.submit(task_id(cluster, key, link), empty, connection)
+    return id if is_new else None
+
+
+def _known(cluster: Cluster, starts: Mapping[str, int]) -> dict[str, list[Slot]]:
     found: dict[str, list[Slot]] = {key: [] for key in starts}
-    remaining, size = dict(starts), _WINDOW_MIN
+    remaining = dict(starts)
     while remaining:
         windows = {}
         for key, start in remaining.items():
             first = _first(cluster, key)
-            windows[key] = {number: _slot_id(first, number) for number in range(start, start + size)}
+            windows[key] = {number: _slot_id(first, number) for number in range(start, _window_end(start))}
         outcomes, is_complete = _outcomes(cluster, [id for ids in windows.values() for id in ids.values()])
         remaining = {}
         for key, ids in windows.items():
@@ -66,13 +111,25 @@ def scan(cluster: Cluster, starts: Mapping[str, int]) -> dict[str, list[Slot]]:
             # The cluster purges old slots, so only an unused last slot ends the search.
             if found[key] and found[key][-1].number == max(ids):
                 remaining[key] = max(ids) + 1
-        size = min(8 * size, _WINDOW_MAX)
     return found
 
 
-def last(cluster: Cluster, key: str) -> Slot | None:
-    slots = scan(cluster, {key: 0})[key]
-    return slots[-1] if slots else None
+def _window_end(number: int) -> int:
+    """Returns the first number of the next window."""
+    limit = 0
+    for size in _WINDOWS:
+        limit += size
+        if number < limit:
+            return limit
+    return number + _WINDOW_MAX - (number - limit) % _WINDOW_MAX
+
+
+def _has_restarted(cluster: Cluster, key: str, slots: list[Slot]) -> bool:
+    """Returns true if the first slot is the newest, because a publisher tries it first for a random key."""
+    if not (is_random(key) and len(slots) > 1 and slots[0].number == 0 and slots[-1].outcome):
+        return False
+    first, highest = cluster.view(slots[0].id), cluster.view(slots[-1].id)
+    return bool(first and highest and first["submitted_ms"] > highest["submitted_ms"])
 
 
 def _first(cluster: Cluster, key: str) -> int:

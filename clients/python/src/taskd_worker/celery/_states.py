@@ -16,10 +16,11 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from celery import states
-from celery.exceptions import TaskRevokedError, WorkerLostError
+from celery.exceptions import BackendStoreError, TaskRevokedError, WorkerLostError
 
 from .. import _json
 from .._errors import RequestError
+from .._log import logger
 from . import _codec, _delivery, _records, _slots
 from ._cluster import Cluster, Json, now_ms
 from ._delivery import Delivery
@@ -31,6 +32,9 @@ FORGOTTEN = "FORGOTTEN"
 # The time that the failure callback has to report a crash or a timeout, which may lead to a retry. After it,
 # readers derive the failure from the task.
 _CALLBACK_MS = 60_000
+
+# The text that replaces an exception fits into a checkpoint, even if all of it is escaped.
+_SUMMARY_BYTES_MAX = 400
 
 
 class State(NamedTuple):
@@ -79,7 +83,8 @@ def meta_of(backend: Any, entry: Json) -> Json:
 def save_checkpoint(cluster: Cluster, delivery: Delivery, **fields: object) -> None:
     """Saves the delivery's entry with `fields`. Raises `ValueError` if the fields alone are too large."""
     assert delivery.message is not None
-    fields = {"headers": delivery.changed_headers, **fields}
+    # `attempt` is the last attempt whose retry the headers include.
+    fields = {"attempt": delivery.context.attempt - 1, "headers": delivery.changed_headers, **fields}
     for entry in (delivery.entry, delivery.short_entry or delivery.entry):
         with suppress(TypeError, ValueError):
             delivery.context.save_checkpoint({**fields, "entry": entry})
@@ -87,6 +92,20 @@ def save_checkpoint(cluster: Cluster, delivery: Delivery, **fields: object) -> N
     delivery.context.save_checkpoint(fields)
     if delivery.entry:
         _records.append(cluster, _records.state_key(delivery.message.id), delivery.entry)
+
+
+def save_failure(cluster: Cluster, backend: Any, delivery: Delivery, error: str) -> None:
+    """Saves the entry of a final failure. If it needs a record that is rejected, saves only `error`."""
+    delivery.changed_headers = {}
+    fields = {"attempt": delivery.context.attempt, "final": True}
+    try:
+        save_checkpoint(cluster, delivery, **fields)
+    except RequestError as problem:
+        logger().error("cannot store the exception of the task %s: %s", delivery.context.id, problem)
+        text = _json.truncated(f"cannot store the task's exception: {error}", _SUMMARY_BYTES_MAX)
+        kept = {key: value for key, value in (delivery.entry or {}).items() if key in ("at", "hidden")}
+        entry = {**_derived(backend, states.FAILURE, BackendStoreError(text)), **kept}
+        delivery.context.save_checkpoint({**fields, "entry": entry})
 
 
 def read(
