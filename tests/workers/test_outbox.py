@@ -304,6 +304,16 @@ def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, no
     }
 
 
+def test_more_unconfirmed_rows_than_one_lookup_takes(ledger: Ledger) -> None:
+    ledger.insert(1_010)
+    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '2 days'")
+    relay = ledger.start("relay")
+    relay.until(
+        "the rows are sent", lambda: ledger.states() == {"sent": 1_010} or "too many" in relay.output()
+    )
+    assert "too many" not in relay.output()
+
+
 def test_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
     kind = f"{ledger.app}.note"
 

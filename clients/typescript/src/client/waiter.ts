@@ -9,7 +9,7 @@ import { backoffMs } from "../time.js";
 import type { Caller } from "./connection.js";
 
 /** The protocol's limits. */
-const IDS_MAX = 1000;
+export const IDS_MAX = 1000;
 const WAIT_MS_MAX = 25_000;
 
 const POLLS_MAX = 4;

@@ -3,7 +3,7 @@
 import { randomBytes } from "node:crypto";
 
 import type { Connection } from "../client/connection.js";
-import { Waiter } from "../client/waiter.js";
+import { IDS_MAX, Waiter } from "../client/waiter.js";
 import { messageOf, RequestError } from "../errors.js";
 import { clip } from "../json.js";
 import type { Level } from "../worker/log.js";
@@ -106,19 +106,23 @@ export class Delivery {
 
   /** Returns the states of finished and unknown tasks, and whether all others are unfinished. */
   async outcomes(ids: string[]): Promise<[Map<string, string>, boolean]> {
-    const [found, rest] = [new Map<string, string>(), new Set(ids)];
-    try {
-      // If the archive is unavailable, a response omits the unknown tasks, or fails if it would be empty.
-      while (rest.size > 0) {
-        const more = await new Waiter(this.#connection).fetch([...rest], 0);
-        if (more.length === 0) break;
-        for (const { id, state } of more) if (rest.delete(id)) found.set(id, state);
+    const found = new Map<string, string>();
+    let isComplete = true;
+    for (let start = 0; start < ids.length; start += IDS_MAX) {
+      const rest = new Set(ids.slice(start, start + IDS_MAX));
+      try {
+        // If the archive is unavailable, a response omits the unknown tasks, or fails if it would be empty.
+        while (rest.size > 0) {
+          const more = await new Waiter(this.#connection).fetch([...rest], 0);
+          if (more.length === 0) break;
+          for (const { id, state } of more) if (rest.delete(id)) found.set(id, state);
+        }
+      } catch (error) {
+        if ((error as RequestError).status !== 504) throw error;
+        isComplete = false;
       }
-    } catch (error) {
-      if ((error as RequestError).status !== 504) throw error;
-      return [found, false];
     }
-    return [found, true];
+    return [found, isComplete];
   }
 
   /**

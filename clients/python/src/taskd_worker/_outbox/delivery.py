@@ -84,17 +84,20 @@ class Delivery:
     def outcomes(self, ids: Iterable[str]) -> tuple[dict[str, _waiting.Outcome], bool]:
         """Returns the outcomes of finished and unknown tasks, and whether all others are unfinished."""
         found: dict[str, _waiting.Outcome] = {}
-        rest = set(ids)
-        try:
-            # While the archive is down, a response omits unknown tasks, or fails if it would be empty.
-            while rest and (more := self._client.direct.run(_waiting.outcomes(rest, None, wait=False))):
-                found |= more
-                rest -= more.keys()
-        except RequestError as error:
-            if error.status != 504:
-                raise
-            return found, False
-        return found, True
+        is_complete = True
+        unique = list(set(ids))
+        for start in range(0, len(unique), _waiting.IDS_MAX):
+            rest = set(unique[start : start + _waiting.IDS_MAX])
+            try:
+                # While the archive is down, a response omits unknown tasks, or fails if it would be empty.
+                while rest and (more := self._client.direct.run(_waiting.outcomes(rest, None, wait=False))):
+                    found |= more
+                    rest -= more.keys()
+            except RequestError as error:
+                if error.status != 504:
+                    raise
+                is_complete = False
+        return found, is_complete
 
     def recover(self, kind: str, ids: list[str]) -> dict[str, str | None]:
         """Records the tasks that unconfirmed rows were merged into. Raises `RequestError`.
