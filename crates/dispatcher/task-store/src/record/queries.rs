@@ -84,9 +84,11 @@ impl Task {
     }
 
     /// Returns the task's start time, or the earlier time at which an operator has ended its delay.
+    ///
+    /// The queue and the ages are indexed by this time, so it must not depend on the attempts that [`trim`](Self::trim) drops.
     pub(crate) fn first_due_ms(&self) -> u64 {
         let due_ms = self.submitted_ms.max(self.start_ms().unwrap_or(0));
-        let assigned_ms = self.attempts.first().map(|attempt| attempt.assigned_ms);
+        let assigned_ms = self.attempts.last().map(|attempt| attempt.assigned_ms);
         assigned_ms.into_iter().chain(self.not_before_ms).fold(due_ms, u64::min)
     }
 

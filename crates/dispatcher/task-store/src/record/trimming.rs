@@ -65,7 +65,36 @@ fn shorten(text: &mut String) {
 
 #[cfg(test)]
 mod tests {
+    use proto::task::TaskState;
+    use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation};
+
     use super::*;
+
+    #[test]
+    fn a_task_that_started_early_keeps_its_age_and_its_position_in_the_queue() {
+        let mut task = crate::database::tests::task(7, TaskState::Queued, None);
+        task.spec.rules.get_or_insert_default().delay_ms = Some(3_600_000);
+        for number in 1..=3 {
+            let assigned_ms = task.submitted_ms + u64::from(number);
+            task.push_attempt(Attempt {
+                number,
+                node: "n1".parse().unwrap(),
+                incarnation: Incarnation::from_u128(1),
+                token: FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(1) },
+                grant: Grant(1),
+                assigned_ms,
+                started_ms: Some(assigned_ms),
+                ended_ms: Some(assigned_ms),
+                end: Some(AttemptEnd::Failed { message: "no".to_owned() }),
+                usage: None,
+                leftovers: None,
+            });
+        }
+        let keys = (task.first_due_ms(), task.ranks_from_ms());
+        task.trim();
+        assert_eq!(task.attempts.len(), 1);
+        assert_eq!((task.first_due_ms(), task.ranks_from_ms()), keys);
+    }
 
     #[test]
     fn a_shortened_message_stays_in_its_failure_group() {
