@@ -26,6 +26,9 @@ const ARGUMENT_FIELDS: [&str; 2] = ["args", "kwargs"];
 /// The other fields of the SDKs' payloads.
 const METADATA_FIELDS: [&str; 3] = ["headers", "pass", "traceparent"];
 
+/// The field of a Celery task's payload that has the rest of its message.
+const CELERY_FIELD: &str = "celery";
+
 /// Returns the arguments in the payload of a task. The payload may be stored outside `spec`.
 pub fn text(spec: &TaskSpec, payload: &[u8]) -> String {
     render(spec, payload, usize::MAX)
@@ -52,6 +55,19 @@ pub fn size_preview(bytes: u64) -> String {
 #[derive(Deserialize)]
 struct Command {
     argv: Vec<String>,
+}
+
+/// The only part of a Celery message that is read if its body is not JSON.
+#[derive(Deserialize)]
+struct CeleryMessage {
+    headers: CeleryArguments,
+}
+
+/// Celery's own descriptions of the arguments.
+#[derive(Deserialize)]
+struct CeleryArguments {
+    argsrepr: Option<String>,
+    kwargsrepr: Option<String>,
 }
 
 fn render(spec: &TaskSpec, payload: &[u8], bytes_max: usize) -> String {
@@ -104,6 +120,15 @@ impl Line {
             for items in lists.map(|list| without_brackets(list.get())).filter(|items| !items.is_empty()) {
                 self.begin_item();
                 self.push_json(items);
+            }
+            return;
+        }
+        if let Some(message) = fields.get(CELERY_FIELD).filter(|_| is_for_worker) {
+            if let Ok(CeleryMessage { headers }) = serde_json::from_str::<CeleryMessage>(message.get()) {
+                for text in [headers.argsrepr, headers.kwargsrepr].into_iter().flatten() {
+                    self.begin_item();
+                    self.push(&text);
+                }
             }
             return;
         }
@@ -191,6 +216,7 @@ mod tests {
             ("worker", r#"{"args":["\ud83d",1]}"#, r#""\ud83d", 1"#),
             ("worker", r#"{"args":[ ],"kwargs":{},"traceparent":"no"}"#, ""),
             ("worker", r#"{"headers":{"k":"no"},"order":7}"#, "order=7"),
+            ("worker", r#"{"celery":{"headers":{"k":"no","argsrepr":"(7,)"},"body":"no"}}"#, "(7,)"),
             ("job", r#"{"args":"a","pass":"2"}"#, "args=a, pass=2"),
             ("worker", r#"["\u00e9", 2]"#, "[é, 2]"),
             ("worker", "plain\ttext: {", "plain text: {"),
