@@ -327,7 +327,9 @@ impl Core {
         if let Some(run) = run.filter(|run| bulk.found.contains_key(&run.order())) {
             self.engine.stop_run(now, run.id(), false);
         }
-        let permit = bulk.permit.as_deref().zip(self.db().get(id));
+        // The right to end the backoff of a step is that to submit its run.
+        let outermost = std::iter::successors(self.db().get(id), |task| self.db().run_of(task)).last();
+        let permit = bulk.permit.as_deref().zip(outermost);
         let authorized =
             permit.map_or(Ok(()), |(permit, task)| task_spec::authorize::retry(permit, &task.spec));
         let result = match bulk.order.action {

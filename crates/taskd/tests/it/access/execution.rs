@@ -43,7 +43,7 @@ const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause
 
 /// The calls that start nothing. A cancellation only releases dependents and cleanups that were authorized when they were submitted,
 /// and a signal or a message only the steps of a run; `jobs::gates` tests its permissions. `run_now` only
-/// shortens the wait of a task that would start anyway.
+/// shortens the wait of a task that would start anyway; `jobs::access` tests its permissions.
 const START_NOTHING: &str = "show list why cancel watch schedule schedules output status handover set_priority vips vip_why \
     config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
     run signal send_message acknowledge notify_targets trends failures adopt_archive set_maintenance maintenance tokens \

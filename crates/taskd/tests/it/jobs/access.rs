@@ -194,3 +194,40 @@ async fn only_an_operator_can_stop_a_cleanup_or_choose_the_steps_to_repeat() {
     let plan = ops.post(&resume, json!({ "dry_run": true }), 200).await;
     assert_eq!((&plan["cleanups"], &plan["steps"][0]["action"]), (&json!(["start"]), &json!("keep")));
 }
+
+#[tokio::test]
+async fn ending_the_backoff_of_a_step_requires_the_current_right_to_run_its_job() {
+    let dir = tempfile::tempdir().unwrap();
+    let access = dir.path().join("access.toml");
+    let ada = token(&["ada", "--run", "backup"]).await;
+    let rules = format!("operator = 'user:*'\nsubmitter = 'token:ada'\n{}", ada.1);
+    std::fs::write(&access, &rules).unwrap();
+    let address = free_addresses(1).remove(0);
+    let cluster = Cluster::start_with(1, |config| {
+        config.set_quoted("http.listen", &address);
+        config.set_quoted("access.file", &access);
+    })
+    .await;
+    let job = "[job.backup]\nstep.copy = { command = ['false'], retries = 5, retry_backoff = '1h' }";
+    super::runs::apply(&cluster, job).await;
+    let ada = Caller { address: &address, token: &ada.0 };
+    until("the job exists", SOON, async || ada.get("/v1/jobs").await["jobs"].get(0).map(drop)).await;
+    let run = ada.start("backup", json!({})).await;
+    let retrying = async || ada.get("/v1/tasks?state=retrying").await["tasks"][0].clone();
+    let step =
+        until("the step fails", SOON, async || retrying().await["id"].as_str().map(str::to_owned)).await;
+    ada.post(&format!("/v1/tasks/{step}/run-now"), json!({}), 200).await;
+    until("it fails again", SOON, async || (retrying().await["attempt_count"] == 2).then_some(())).await;
+
+    std::fs::write(&access, rules.replace("backup", "wipe")).unwrap();
+    cluster.nodes[0].signal(nix::sys::signal::Signal::SIGHUP);
+    until("the grant changes", SOON, async || (ada.get("/v1/me").await["run"][0] == "wipe").then_some(()))
+        .await;
+    for id in [&run, &step] {
+        ada.post(&format!("/v1/tasks/{id}/run-now"), json!({}), 403).await;
+    }
+    let group = ada.get("/v1/failures").await["groups"][0]["id"].clone();
+    let done =
+        ada.post("/v1/failures/bulk", json!({ "action": "retry", "group": group, "expect": 1 }), 200).await;
+    assert_eq!((&done["matched"], &done["done"]), (&json!(1), &json!(0)), "{done}");
+}

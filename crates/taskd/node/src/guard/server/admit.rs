@@ -115,14 +115,7 @@ where
                 *id = task.id.to_string();
             }
             ApiRequest::RunNow { id, .. } if role < Role::Operator => {
-                let task = self.own_task(rights, context, id).await?;
-                authorize::retry(&self.permit(rights), &task.spec)?;
-                let is_of_job = task.spec.rules().step.as_ref().is_some_and(|step| step.job.is_some());
-                if is_of_job && task.attempt_count == 0 {
-                    let message = "permission denied: only an operator can skip the delay of a job's step";
-                    return Err(ApiError::forbidden(message));
-                }
-                *id = task.id.to_string();
+                Box::pin(self.admit_run_now(rights, context, id)).await?;
             }
             ApiRequest::PreviewCancel { id, .. } if role < Role::Operator => {
                 *id = self.own_task(rights, context, id).await?.id.to_string();
@@ -227,6 +220,26 @@ where
             *id = task.id.to_string();
         }
         Ok(owner(&self.connection.caller).map(Into::into))
+    }
+
+    /// Checks that the caller owns a task and could submit it, or the outermost run of which it is a step.
+    async fn admit_run_now(
+        &self,
+        rights: &Rights,
+        context: Context,
+        id: &mut String,
+    ) -> Result<(), ApiError> {
+        let mut task = self.own_task(rights, context, id).await?;
+        let is_of_job = task.spec.rules().step.as_ref().is_some_and(|step| step.job.is_some());
+        if is_of_job && task.attempt_count == 0 {
+            let message = "permission denied: only an operator can skip the delay of a job's step";
+            return Err(ApiError::forbidden(message));
+        }
+        *id = task.id.to_string();
+        while let Some(run) = task.spec.rules().step.as_ref().map(|step| step.run) {
+            task = self.own_task(rights, context, &run.to_string()).await?;
+        }
+        authorize::retry(&self.permit(rights), &task.spec)
     }
 
     /// Checks that a caller without a role lists only a job or a run that it may see.
