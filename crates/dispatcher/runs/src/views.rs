@@ -156,7 +156,11 @@ impl Runs {
         let setup = step.step_of().and_then(|of| of.undoes.as_ref());
         let name =
             setup.map_or_else(|| name.to_owned(), |setup| format!("{name}, which undoes step {setup}"));
-        let hint = why_gate(now, step).and_then(|gate| gate.hint).unwrap_or(Hint::JobStatus(task.id()));
+        let hint = match step.state() {
+            // The table of steps has neither the error nor a way to end the backoff.
+            TaskState::Retrying => Hint::Explain(step.id()),
+            _ => why_gate(now, step).and_then(|gate| gate.hint).unwrap_or(Hint::JobStatus(task.id())),
+        };
         Explanation::new(format!("{lead}; {name}: {why}"), hint)
     }
 }

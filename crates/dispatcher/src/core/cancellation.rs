@@ -29,6 +29,8 @@ pub(super) struct Selection {
 /// The numbers of affected tasks, apart from the selected ones.
 #[derive(Debug, Default)]
 struct Effects {
+    /// The workflows that lose a decision, which their code cannot handle.
+    cancelled_workflows: u64,
     workflows: u64,
     runs: u64,
     steps: u64,
@@ -77,7 +79,13 @@ impl Core {
         {
             let mut is_new = |other: &&Task| is_cancellable(other) && seen.insert(other.id());
             if let Some(run) = db.run_of(task).filter(&mut is_new) {
-                *(if run.spec.rules().workflow { &mut effects.workflows } else { &mut effects.runs }) += 1;
+                if task.is_decision() {
+                    effects.cancelled_workflows += 1;
+                } else if run.spec.rules().workflow {
+                    effects.workflows += 1;
+                } else {
+                    effects.runs += 1;
+                }
                 ending.push(run);
             }
             if task.run.is_some() {
@@ -114,6 +122,7 @@ impl Core {
 impl Effects {
     fn describe(&self) -> Vec<String> {
         let rows = [
+            (self.cancelled_workflows, "workflow", "will be cancelled"),
             (self.workflows, "workflow", "will lose a step, and fail unless the code handles that"),
             (self.runs, "run", "will lose a step, and fail unless the job allows that"),
             (self.steps, "unfinished step", "will be cancelled if the run or workflow ends"),

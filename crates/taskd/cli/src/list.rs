@@ -50,9 +50,9 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
     };
     let has_period =
         filter.since_ms.or(filter.until_ms).or(filter.ended_since_ms).or(filter.ended_until_ms).is_some();
-    let (conditions, without_steps) = (args.filter.conditions(), filter.without_steps);
+    let conditions = args.filter.conditions();
     let TaskPage { tasks, total, next, warnings, incomplete } =
-        matching_pages(client, filter, &conditions, args.limit, args.search_timeout).await?;
+        matching_pages(client, filter.clone(), &conditions, args.limit, args.search_timeout).await?;
     let text = || {
         table::render(
             &tasks,
@@ -87,7 +87,9 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
     if output.is_json() {
         return Ok(Exit::Ok);
     }
-    if conditions.text.is_some() && without_steps && tasks.is_empty() {
+    if filter.without_steps
+        && (conditions.text.is_some() || tasks.is_empty() && Box::pin(has_steps(client, filter)).await)
+    {
         output::eprint_line("hint: add --steps to include the steps of jobs and workflows");
     }
     if args.history {
@@ -128,6 +130,12 @@ pub(super) fn history(filter: ListFilter) -> ListFilter {
         ended_until_ms: filter.until_ms.into_iter().chain(filter.ended_until_ms).min(),
         ..filter
     }
+}
+
+/// Returns true if the first page of an empty list would have a task with `--steps`.
+async fn has_steps(client: &Client, filter: ListFilter) -> bool {
+    let filter = ListFilter { without_steps: false, limit: Some(1), ..filter };
+    client.list(filter).await.is_ok_and(|page| !page.tasks.is_empty())
 }
 
 /// Lists up to `limit` tasks, and warns if some may be missing. Continues after empty pages, because a node scans a limited number

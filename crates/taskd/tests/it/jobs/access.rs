@@ -216,6 +216,10 @@ async fn ending_the_backoff_of_a_step_requires_the_current_right_to_run_its_job(
     let retrying = async || ada.get("/v1/tasks?state=retrying").await["tasks"][0].clone();
     let step =
         until("the step fails", SOON, async || retrying().await["id"].as_str().map(str::to_owned)).await;
+    for [flag, value] in [["--state", "retrying"], ["--search", "backup"]] {
+        let listed = cluster.cli(&["task", "list", flag, value]).await;
+        assert!(listed.stderr.contains("add --steps"), "{listed:?}");
+    }
     ada.post(&format!("/v1/tasks/{step}/run-now"), json!({}), 200).await;
     until("it fails again", SOON, async || (retrying().await["attempt_count"] == 2).then_some(())).await;
 

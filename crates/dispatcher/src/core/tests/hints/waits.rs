@@ -40,6 +40,7 @@ pub(super) fn back_off(world: &mut World) -> TaskId {
 
 pub(super) fn backoff(world: &mut World) {
     let subject = back_off(world);
+    assert_ne!(world.hint(world.root()), Some(Hint::JobStatus(world.root()).to_string()));
     world.follow(Hint::RunNow(subject));
 }
 

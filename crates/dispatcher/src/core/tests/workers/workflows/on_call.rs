@@ -78,6 +78,16 @@ fn the_count_of_a_cancellation_names_what_else_ends() {
 }
 
 #[test]
+fn the_cancellation_of_a_decision_is_announced_as_that_of_its_workflow() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    shop.settle();
+    let decision = shop.leader.core.db().unfinished_steps(id).next().unwrap();
+    let counted = shop.leader.core.preview_cancel(shop.leader.now(), &decision.to_string()).unwrap();
+    assert_eq!(counted.effects, ["1 workflow will be cancelled"]);
+}
+
+#[test]
 fn a_workflow_that_began_to_wait_after_the_count_is_not_cancelled() {
     let mut shop = Shop::new();
     let listed = shop.submit(workflow());
