@@ -174,7 +174,7 @@ pub fn note_earlier_release(trends: &mut Trends) {
     }
 }
 
-/// The sum of the series of all kinds.
+/// The sum of the series of all kinds, except for workflows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(default)]

@@ -2,29 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use proto::archive::Grouping;
 use rusqlite::{Connection, Result, params};
 
 use super::database::{execute, int, parsed, select, uint};
-use super::tally::{FUNCTION_PREFIX, HOUR, MINUTE_MS, Tallies, Tally};
+use super::tally::{HOUR, MINUTE_MS, Tallies, Tally};
 
 /// The time for which the rollups of minutes are retained, in minutes. It spans a weekend, and bounds the rows of a name to 4,400.
 const MINUTES_RETAINED: u64 = 72 * HOUR;
-
-/// The name under which the sum of all kinds is stored among the kinds.
-pub(super) const ALL_KINDS: &str = "";
 
 /// Adds `change` to the rollups, and deletes those that become empty.
 pub(super) fn apply(db: &Connection, change: &Tallies) -> Result<()> {
     let horizon = horizon(db)?;
     let mut rows: BTreeMap<_, Tally> = BTreeMap::new();
     for ((by, name, minute), tally) in change.iter() {
-        let sum = (*by == Grouping::Kind && !name.starts_with(FUNCTION_PREFIX)).then_some(ALL_KINDS);
-        for name in sum.into_iter().chain([name.as_str()]) {
-            rows.entry((HOUR, *by, name, minute - minute % HOUR)).or_default().add(tally);
-            if *minute >= horizon {
-                rows.entry((1, *by, name, *minute)).or_default().add(tally);
-            }
+        let name = name.as_str();
+        rows.entry((HOUR, *by, name, minute - minute % HOUR)).or_default().add(tally);
+        if *minute >= horizon {
+            rows.entry((1, *by, name, *minute)).or_default().add(tally);
         }
     }
     for ((width, by, name, start), change) in rows {

@@ -7,8 +7,8 @@ use proto::archive::{AllKinds, Grouping, SERIES_MAX, Series};
 use rusqlite::{Connection, Result, params};
 
 use super::database::{int, parsed, select, uint};
-use super::rollups::{self, ALL_KINDS};
-use super::tally::{HOUR, MINUTE_MS, Tally};
+use super::rollups;
+use super::tally::{ALL_KINDS, HOUR, MINUTE_MS, Tally};
 use super::{Error, Index};
 
 /// The number of names that one query examines, including those without tasks in its period.

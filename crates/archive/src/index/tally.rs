@@ -113,6 +113,9 @@ impl Tally {
 /// The prefix under which functions are stored among the kinds. It sorts last, so that many functions cannot displace a kind.
 pub(crate) const FUNCTION_PREFIX: char = '~';
 
+/// The name under which the sum of all kinds is stored among the kinds.
+pub(super) const ALL_KINDS: &str = "";
+
 /// The tallies of a group of records, by grouping, name and minute.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tallies(BTreeMap<(Grouping, String, u64), Tally>);
@@ -132,6 +135,8 @@ impl Tallies {
             ),
             (Grouping::Kind, has_kind.then_some(spec.kind.as_str())),
             (Grouping::Kind, function.as_deref()),
+            // The steps of a workflow are counted, whereas its own duration can include days of waiting.
+            (Grouping::Kind, (has_kind && !spec.rules().workflow).then_some(ALL_KINDS)),
         ];
         for (by, name) in names {
             if let Some(name) = name {
@@ -209,6 +214,17 @@ mod tests {
                 steps.iter().map(|&(at_ms, state, until_ms)| Step { at_ms, state, until_ms }).collect();
             assert_eq!(queue_wait_ms(&task), Some(expected), "{steps:?}");
         }
+    }
+
+    #[test]
+    fn the_sum_of_all_kinds_excludes_workflows() {
+        let mut task = finished(1, Failed, 1_000).task;
+        let mut tallies = Tallies::default();
+        tallies.count(&task);
+        task.spec.rules.get_or_insert_default().workflow = true;
+        tallies.count(&task);
+        let failed: Vec<_> = tallies.iter().map(|((_, name, _), it)| (name.as_str(), it.failed)).collect();
+        assert_eq!(failed, [(ALL_KINDS, 1), ("noop", 2)]);
     }
 
     #[test]
