@@ -415,3 +415,56 @@ describe("a message that the loser of a race has taken", () => {
     }
   });
 });
+
+describe("a restart loses no message", () => {
+  it("to a branch that nothing awaits", async () => {
+    const shop = new Shop("0.5");
+    const workflow = shop.app.workflow("inbox", async (flow, earlier: unknown[]) => {
+      if (earlier.length > 0) return [...earlier, await flow.receive("next", "items", { timeout: 0 })];
+      const items: unknown[] = [];
+      void (async () => {
+        for (;;) items.push(await flow.receive(`item-${items.length}`, "items"));
+      })();
+      await flow.sleep("collect", "1m");
+      flow.start("save", shop.act.using({ delay: "1h" }).step("save"));
+      return flow.restart(items);
+    });
+    const handle = await workflow.submit([]);
+    await handle.send("items", "tea");
+    await shop.tasks.run({ advance: "2m" });
+    await handle.send("items", "cup");
+    assert.deepEqual([await handle.result(), await shop.warnings()], [["tea", "cup"], []]);
+  });
+
+  const cases: Record<string, Body> = {
+    "a receive with a timeout that nothing awaits": (_, flow) => {
+      void flow.receive("order", "orders", { timeout: "1d" });
+      return flow.sleep("limit", "1m");
+    },
+    "a loser whose next task would not start": (shop, flow) => {
+      const fulfill = async (): Promise<void> => {
+        await flow.receive("order", "orders");
+        await flow.run("charge", shop.act.using({ delay: "1h" }).step("charge"));
+        await shop.run(flow, "ship");
+      };
+      return Promise.race([fulfill(), flow.sleep("limit", "1m")]);
+    },
+  };
+  for (const [name, body] of Object.entries(cases)) {
+    it(`to ${name}, which a return only reports`, async () => {
+      const shop = new Shop("0.5");
+      const workflow = shop.app.workflow("inbox", async (flow, restarts: boolean) => {
+        await body(shop, flow);
+        return restarts ? flow.restart(false) : "done";
+      });
+      const resultOf = async (restarts: boolean): Promise<string> => {
+        const handle = await workflow.submit(restarts);
+        await handle.send("orders", 7);
+        return handle.result();
+      };
+      assert.equal(await resultOf(false), "done");
+      assert.match(String(await shop.warnings()), /"order", and may not have handled it/);
+      await assert.rejects(resultOf(true), /suspended.*"order", and the restart would discard it/);
+    });
+  }
+});

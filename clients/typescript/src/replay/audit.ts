@@ -57,23 +57,23 @@ export class Audit {
     this.#violate("path", error);
   }
 
-  /** Reports the messages that only the losers of races have received. `readers` has the promises of each receive. */
-  checkMessages(readers: ReadonlyMap<string, readonly Branch[]>): void {
+  /** Reports the messages that only losers and unawaited promises have received. `readers` has the promises of each receive. */
+  checkMessages(readers: ReadonlyMap<string, readonly Branch[]>, restarts: boolean): void {
     const lost = [...readers].filter(
-      ([name, branches]) => !this.#dropped.has(name) && branches.every((branch) => branch.isLoser),
+      ([name, branches]) =>
+        !this.#dropped.has(name) && branches.every((branch) => !branch.hasSubscriber || branch.isLoser),
     );
-    // A loser without a result, such as a loop until a deadline, may have handled its messages.
-    const discarded = lost.find(([, branches]) =>
-      branches.flatMap((branch) => branch.losingMembers()).some(({ hasResult }) => hasResult),
-    );
-    const [first] = discarded ?? lost[0] ?? [];
+    const discarded = lost.find(([, branches]) => lossOf(branches, restarts));
+    const [first, branches = []] = discarded ?? lost[0] ?? [];
     if (first === undefined) return;
     const name = JSON.stringify(first);
     const more = lost.length > 1 ? ` and ${lost.length - 1} more` : "";
+    const [taker, hint] = branches.some(({ isLoser }) => isLoser)
+      ? ["the loser of a race", "await the loser, race only the receives"]
+      : ["a promise that nothing awaits", "await it"];
     const problem =
-      `the loser of a race has taken the message of the step ${name}${more}, and ` +
-      `${discarded ? "its result is discarded" : "may not have handled it"}: ` +
-      `await the loser, race only the receives, or call flow.drop(${name})`;
+      `${taker} has taken the message of the step ${name}${more}, and ` +
+      `${lossOf(branches, restarts) ?? "may not have handled it"}: ${hint}, or call flow.drop(${name})`;
     if (discarded && this.#isStrict) throw new Error(problem);
     this.#warnAlways(discarded ? `${problem} (with an edition, this suspends the workflow)` : problem);
   }
@@ -125,6 +125,17 @@ export class Audit {
   #warnAlways(message: string): void {
     warn(`workflow ${this.#kind} ${this.#id}: ${message}`);
   }
+}
+
+/** Describes the loss of a message, unless its readers may have handled it, as a loop until a deadline does. */
+function lossOf(readers: readonly Branch[], restarts: boolean): string | undefined {
+  const members = readers.flatMap((reader) => reader.losingMembers());
+  if (members.some(({ hasResult }) => hasResult)) return "its result is discarded";
+  // A return also abandons the unread messages, but a restart must retain them all.
+  const isUnhandled =
+    members.some(({ hasWithheldTask }) => hasWithheldTask) ||
+    !readers.some(({ hasSubscriber }) => hasSubscriber);
+  return restarts && isUnhandled ? "the restart would discard it" : undefined;
 }
 
 /** Returns the stack of an error without its message. */

@@ -34,6 +34,8 @@ export class Branch {
   isRejected = false;
   /** True for a member of a race that is fulfilled with a value other than `undefined`. */
   hasResult = false;
+  /** True for a losing member of a race that has requested a task too late to start it. */
+  hasWithheldTask = false;
   /** The number of promises that had settled when the branch, or one that it has created, last started a task. */
   startedTaskAt = 0;
 

@@ -243,6 +243,7 @@ export class Replay implements RunningReplay {
   requireTask(name: string): void {
     this.required.add(name);
     if (!this.#withheld.has(name)) this.branches.noteTask();
+    else for (const member of this.branches.current().losingMembers()) member.hasWithheldTask = true;
   }
 
   addCleanup(cleanup: Cleanup): void {
@@ -333,7 +334,7 @@ export class Replay implements RunningReplay {
       const missing = [...this.required].filter(
         (name) => !this.timeline.isDelivered(name) && !this.#withheld.has(name),
       );
-      this.#waits.setFinal(missing);
+      this.#waits.setFinal(missing, "payload" in this.#success);
       if (missing.length === 0) this.#end ??= this.#success;
     }
     return !this.#end && this.#waits.deliver();
@@ -441,7 +442,7 @@ export class Replay implements RunningReplay {
     }
     this.audit.noteEffect("payload" in end ? "restarts" : "returns", () => undefined);
     this.audit.checkPath();
-    this.audit.checkMessages(this.#readersOfMessages());
+    this.audit.checkMessages(this.#readersOfMessages(), "payload" in end);
     this.#reportIgnoredFailures();
     if ("payload" in end) return { steps: [], restart: { ...end, read_signals: this.#readSignals() } };
     try {

@@ -28,6 +28,7 @@ export class Waits {
   readonly #readers = new Map<string, Branch[]>();
   /** The steps that the workflow waits for after its function has returned. */
   #final: Set<string> | undefined;
+  #restarts = false;
 
   constructor(timeline: Timeline) {
     this.#timeline = timeline;
@@ -42,9 +43,10 @@ export class Waits {
     else this.#waiters.add(waiter);
   }
 
-  /** Replaces the steps that the workflow waits for after its function has returned. */
-  setFinal(names: readonly string[]): void {
+  /** Replaces the steps that the workflow waits for after its function has returned or restarted. */
+  setFinal(names: readonly string[], restarts: boolean): void {
     this.#final = new Set(names);
+    this.#restarts = restarts;
   }
 
   /** Delivers outcomes until one of them ends a wait. Returns false if there is none to deliver. */
@@ -95,7 +97,8 @@ export class Waits {
       [...waiters.flatMap((waiter) => this.#namesOf(waiter, takesMessages)), ...final.slice(-1)].filter(
         (name) => !withheld.has(name),
       );
-    let names = select(wantsMessages);
+    // The arguments of the successor are final, so further messages belong to it.
+    let names = select((waiter) => !this.#restarts && wantsMessages(waiter));
     // The function waits for a side effect of a loser, such as a promise that the loser resolves.
     if (names.length === 0) names = select(() => true);
     // No step may take a message while an earlier event can still decide its race.
