@@ -163,11 +163,9 @@ def test_order_in_sqlite(stack: contextlib.ExitStack, tmp_path: Path, postgres: 
 
 def test_only_runnable_tasks_fill_the_window(ledger: Ledger) -> None:
     failing = [["create", ["no", 9], {"retries": 5, "retry_backoff": "1h", "retry_backoff_max": "1h"}]]
-    # Priorities choose among these rows, which exceed the window.
-    debounced = [
-        ["charge", [f"edit {n}", 0], {"unique": "page", "debounce": f"{9 - n}h", "priority": n}]
-        for n in range(5)
-    ]
+    # These rows exceed the window, but neither priorities nor fairness keys may reorder them.
+    edit = {"unique": "page", "debounce": "1h"}
+    debounced = [["charge", [f"edit {n}", 0], {**edit, "priority": n, "fair": f"user-{n}"}] for n in range(5)]
     debounced.append(["charge", ["newest", 0], {"unique": "page", "debounce": "1ms", "priority": 9}])
     *_, newest = ledger.call("play", failing * 5 + debounced, "commit")
     ledger.start("run", "--processes", "1", SUITE_WINDOW="2")

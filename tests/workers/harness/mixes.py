@@ -2,7 +2,7 @@
 
 A *calm* round fits the window, so the outbox must submit all rows in their order. A *burst* exceeds it, and
 the outbox then chooses by kind, priority and fairness key. Related calls of a burst share these three,
-except that the priorities of debounced calls differ.
+except that debounced calls share only their kind.
 """
 
 import random
@@ -143,7 +143,7 @@ class Generator:
     def _debounce(self, name: str) -> list[Call]:
         """Returns calls of which only the last has a short delay, so that the task starts after all."""
         action, delays = self._action(), [NEVER, NEVER, "50ms"]
-        places = [place | self._priority() for place in self._places(len(delays))]
+        places = [self._place() for _ in delays]
         return [
             Call(action, f"{name}.{index}", place | {"unique": name, "debounce": delays[index]})
             for index, place in enumerate(places)

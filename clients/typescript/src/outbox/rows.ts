@@ -29,7 +29,7 @@ export function encode(id: string, task: TaskDocument): string {
     id,
     kind,
     priority,
-    lane: debounce ? sql.constant("debounced") + lane : lane,
+    lane: debounce ? sql.constant("debounced") : lane,
     state: at || delay ? "scheduled" : "ready",
     delay_ms: delay ? parseInt(delay) : 0,
     // Rows with the same start time are due a microsecond apart, which retains their order.

@@ -196,9 +196,9 @@ unknown: the outcome is unknown
 uncancelled: the outcome of the cancellation is unknown
 is_unknown: substr(error, 1, length('{unknown}')) = '{unknown}'
 is_uncancelled: substr(error, 1, length('{uncancelled}')) = '{uncancelled}'
--- The prefix of the lanes of rows with a debounce.
+-- The lane of all rows with a debounce. With a lane for each fairness key, an older payload could go last.
 debounced: debounce-
-is_debounced: substr(@, 1, length('{debounced}')) = '{debounced}'
+is_debounced: @ = '{debounced}'
 
 -- INSERTION
 

@@ -28,7 +28,7 @@ def encode(id: str, kind: str, options: Mapping[str, Any], document: str) -> str
         "id": id,
         "kind": kind,
         "priority": options.get("priority", 0),
-        "lane": sql.constant("debounced") + lane if options.get("debounce") else lane,
+        "lane": sql.constant("debounced") if options.get("debounce") else lane,
         "state": "scheduled" if at or delay else "ready",
         "delay_ms": int(delay.removesuffix("ms")) if delay else 0,
         # Rows with the same start time are due a microsecond apart, which retains their order.
