@@ -449,6 +449,19 @@ describe("a restart loses no message", () => {
       };
       return Promise.race([fulfill(), flow.sleep("limit", "1m")]);
     },
+    "a loser that sleeps": (_, flow) => {
+      const fulfilled = flow.receive("order", "orders").then(() => flow.sleep("pause", "1h"));
+      return Promise.race([fulfilled, flow.sleep("limit", "1m")]);
+    },
+    "a loser that throws": async (_, flow) => {
+      const fulfill = async (): Promise<void> => {
+        await flow.receive("order", "orders");
+        await flow.sleep("pause", "2m");
+        throw new TypeError("no address");
+      };
+      await Promise.race([fulfill(), flow.sleep("limit", "1m")]);
+      await flow.sleep("rest", "1h");
+    },
   };
   for (const [name, body] of Object.entries(cases)) {
     it(`to ${name}, which a return only reports`, async () => {
@@ -465,6 +478,76 @@ describe("a restart loses no message", () => {
       assert.equal(await resultOf(false), "done");
       assert.match(String(await shop.warnings()), /"order", and may not have handled it/);
       await assert.rejects(resultOf(true), /suspended.*"order", and the restart would discard it/);
+    });
+  }
+});
+
+describe("an unawaited branch that is handling a message", () => {
+  async function fulfill(shop: Shop, flow: Flow): Promise<void> {
+    await flow.sleep("pause", "1h");
+    await shop.run(flow, "ship");
+  }
+
+  async function resultOf(shop: Shop, body: Body, restarts: boolean): Promise<string> {
+    const workflow = shop.app.workflow("inbox", async (flow, isFirst: boolean) => {
+      if (!isFirst) return "done";
+      await body(shop, flow);
+      await flow.sleep("limit", "1m");
+      return restarts ? flow.restart(false) : "done";
+    });
+    const handle = await workflow.submit(true);
+    await handle.send("orders", 7);
+    return handle.result();
+  }
+
+  const interrupted: Record<string, Body> = {
+    "has received it": (shop, flow) => void flow.receive("order", "orders").then(() => fulfill(shop, flow)),
+    "was started for it": async (shop, flow) => {
+      await flow.receive("order", "orders");
+      void fulfill(shop, flow);
+    },
+    "is combined with an idle one": async (shop, flow) => {
+      await flow.receive("order", "orders");
+      void Promise.all([fulfill(shop, flow), flow.receive("next", "orders")]);
+    },
+  };
+  for (const [name, body] of Object.entries(interrupted)) {
+    it(`is reported if it ${name}`, async () => {
+      await assert.rejects(resultOf(new Shop("0.5"), body, true), /suspended.*restarts while.*"pause"/);
+      const returning = new Shop("0.5");
+      assert.equal(await resultOf(returning, body, false), "done");
+      await returning.assertWarnedOnce(/returns while a branch waits for the step "pause"/);
+      const lenient = new Shop();
+      assert.equal(await resultOf(lenient, body, true), "done");
+      await lenient.assertWarnedOnce(/"pause".*with an edition/);
+    });
+  }
+
+  const harmless: Record<string, Body> = {
+    "a dropped wait": async (shop, flow) => {
+      await flow.receive("order", "orders");
+      void fulfill(shop, flow);
+      flow.drop("pause");
+    },
+    "a wait that precedes the messages": (shop, flow) => {
+      void flow.signal("cancel").then(() => shop.run(flow, "refund"));
+      return flow.receive("order", "orders");
+    },
+    "a timer that no code waits for": async (_, flow) => {
+      await flow.receive("order", "orders");
+      void flow.sleep("unused", "1h");
+      await Promise.race([flow.sleep("long", "1h").then(() => "late"), flow.sleep("short", 1)]);
+    },
+    "a loop that waits for the next message or a timer": (_, flow) =>
+      void (async () => {
+        for (let n = 0; ; n++)
+          await Promise.race([flow.receive(`order-${n}`, "orders"), flow.sleep(`idle-${n}`, "1h")]);
+      })(),
+  };
+  for (const [name, body] of Object.entries(harmless)) {
+    it(`is not confused with ${name}`, async () => {
+      const shop = new Shop("0.5");
+      assert.deepEqual([await resultOf(shop, body, true), await shop.warnings()], ["done", []]);
     });
   }
 });

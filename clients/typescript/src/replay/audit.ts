@@ -9,6 +9,7 @@
 import { describeError } from "../errors.js";
 import type { Branch } from "./branch.js";
 import { warn } from "./output.js";
+import type { Wait } from "./waits.js";
 
 /** The workflow kinds and the topics that this process has warned about. */
 const warned = new Set<string>();
@@ -58,12 +59,16 @@ export class Audit {
   }
 
   /** Reports the messages that only losers and unawaited promises have received. `readers` has the promises of each receive. */
-  checkMessages(readers: ReadonlyMap<string, readonly Branch[]>, restarts: boolean): void {
+  checkMessages(
+    readers: ReadonlyMap<string, readonly Branch[]>,
+    handlers: readonly Wait[],
+    restarts: boolean,
+  ): void {
     const lost = [...readers].filter(
       ([name, branches]) =>
         !this.#dropped.has(name) && branches.every((branch) => !branch.hasSubscriber || branch.isLoser),
     );
-    const discarded = lost.find(([, branches]) => lossOf(branches, restarts));
+    const discarded = lost.find(([, branches]) => lossOf(branches, handlers, restarts));
     const [first, branches = []] = discarded ?? lost[0] ?? [];
     if (first === undefined) return;
     const name = JSON.stringify(first);
@@ -73,9 +78,21 @@ export class Audit {
       : ["a promise that nothing awaits", "await it"];
     const problem =
       `${taker} has taken the message of the step ${name}${more}, and ` +
-      `${lossOf(branches, restarts) ?? "may not have handled it"}: ${hint}, or call flow.drop(${name})`;
-    if (discarded && this.#isStrict) throw new Error(problem);
-    this.#warnAlways(discarded ? `${problem} (with an edition, this suspends the workflow)` : problem);
+      `${lossOf(branches, handlers, restarts) ?? "may not have handled it"}: ${hint}, or call flow.drop(${name})`;
+    this.#reportMessage(problem, discarded !== undefined);
+  }
+
+  /** Reports an unawaited branch that the end of the function interrupts. Any message that preceded its wait may have been passed to it. */
+  checkHandlers(handlers: readonly Wait[], restarts: boolean): void {
+    const first = handlers
+      .flatMap(({ branch, names }) => (branch.isLoser ? [] : names))
+      .find((name) => !this.#dropped.has(name));
+    if (first === undefined) return;
+    const name = JSON.stringify(first);
+    const problem =
+      `the function ${restarts ? "restarts" : "returns"} while a branch waits for the step ${name}, and ` +
+      `may be handling a message: await the branch, or call flow.drop(${name})`;
+    this.#reportMessage(problem, restarts);
   }
 
   reportDirectCall(kind: string): void {
@@ -111,6 +128,12 @@ export class Audit {
     );
   }
 
+  /** Unlike other warnings, one about a message is logged for each workflow. */
+  #reportMessage(problem: string, isViolation: boolean): void {
+    if (isViolation && this.#isStrict) throw new Error(problem);
+    this.#warnAlways(isViolation ? `${problem} (with an edition, this suspends the workflow)` : problem);
+  }
+
   #violate(topic: string, error: Error): void {
     if (this.#isStrict) throw error;
     this.#warn(topic, `${error.message} (with an edition, this suspends the workflow)${framesOf(error)}`);
@@ -128,13 +151,15 @@ export class Audit {
 }
 
 /** Describes the loss of a message, unless its readers may have handled it, as a loop until a deadline does. */
-function lossOf(readers: readonly Branch[], restarts: boolean): string | undefined {
+function lossOf(readers: readonly Branch[], handlers: readonly Wait[], restarts: boolean): string | undefined {
   const members = readers.flatMap((reader) => reader.losingMembers());
   if (members.some(({ hasResult }) => hasResult)) return "its result is discarded";
   // A return also abandons the unread messages, but a restart must retain them all.
-  const isUnhandled =
-    members.some(({ hasWithheldTask }) => hasWithheldTask) ||
-    !readers.some(({ hasSubscriber }) => hasSubscriber);
+  const isIncomplete = (member: Branch): boolean =>
+    member.hasWithheldTask ||
+    member.isRejected ||
+    handlers.some(({ branch }) => branch.losingMembers().includes(member));
+  const isUnhandled = members.some(isIncomplete) || !readers.some(({ hasSubscriber }) => hasSubscriber);
   return restarts && isUnhandled ? "the restart would discard it" : undefined;
 }
 

@@ -73,6 +73,15 @@ export class Branch {
     return this.#dependents().has(other);
   }
 
+  /** Returns the unfinished async functions and callbacks of the workflow that wait for this branch, directly or indirectly. */
+  blockedCode(): Branch[] {
+    const reached = new Set<Branch>([this]);
+    for (const branch of reached)
+      for (const { subscriber, isLost } of branch.subscriptions.filter(wantsResult))
+        if (!isLost && subscriber.settledAt === undefined) reached.add(subscriber);
+    return [...reached].filter(({ isInternal }) => !isInternal);
+  }
+
   /** Returns true if code has started a task after it received the outcome of this branch. */
   hasCausedTask(): boolean {
     const { settledAt = Infinity } = this;

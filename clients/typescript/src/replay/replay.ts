@@ -442,7 +442,9 @@ export class Replay implements RunningReplay {
     }
     this.audit.noteEffect("payload" in end ? "restarts" : "returns", () => undefined);
     this.audit.checkPath();
-    this.audit.checkMessages(this.#readersOfMessages(), "payload" in end);
+    const handlers = this.#waits.ofHandlers();
+    this.audit.checkMessages(this.#readersOfMessages(), handlers, "payload" in end);
+    this.audit.checkHandlers(handlers, "payload" in end);
     this.#reportIgnoredFailures();
     if ("payload" in end) return { steps: [], restart: { ...end, read_signals: this.#readSignals() } };
     try {
@@ -478,9 +480,7 @@ export class Replay implements RunningReplay {
 
   /** Returns the promises that have received each message, by the name of its step. */
   #readersOfMessages(): Map<string, readonly Branch[]> {
-    const received = this.timeline.finished.filter(
-      ({ name, state }) => state === "succeeded" && this.timeline.topicOf(name) !== undefined,
-    );
+    const received = this.timeline.finished.filter(({ name }) => this.timeline.hasMessage(name));
     return new Map(received.map(({ name }) => [name, this.#waits.readersOf(name)]));
   }
 

@@ -58,6 +58,11 @@ export class Timeline {
     return this.#topics.get(name);
   }
 
+  /** Returns true if the step has taken a message. */
+  hasMessage(name: string): boolean {
+    return this.#topics.has(name) && this.step(name)?.state === "succeeded";
+  }
+
   step(name: string): StepRecord | undefined {
     return this.#history.steps?.[this.#indexOf(name)];
   }

@@ -18,6 +18,8 @@ export interface Wait {
 
 interface Waiter extends Required<Omit<Wait, "after">> {
   missing: Set<string>;
+  /** True if the function had received a message when the wait began. */
+  followsMessage: boolean;
   resolve(): void;
 }
 
@@ -29,6 +31,7 @@ export class Waits {
   /** The steps that the workflow waits for after its function has returned. */
   #final: Set<string> | undefined;
   #restarts = false;
+  #hasReceived = false;
 
   constructor(timeline: Timeline) {
     this.#timeline = timeline;
@@ -38,7 +41,7 @@ export class Waits {
   add(wait: Wait, resolve: () => void): void {
     const { mode, names, branch, hasTimeout = false, after = [] } = wait;
     const missing = new Set([...names, ...after].filter((name) => !this.#timeline.isDelivered(name)));
-    const waiter = { mode, names, branch, hasTimeout, missing, resolve };
+    const waiter = { mode, names, branch, hasTimeout, missing, followsMessage: this.#hasReceived, resolve };
     if (mode === "all" ? missing.size === 0 : missing.size < names.length) this.#finish(waiter);
     else this.#waiters.add(waiter);
   }
@@ -68,6 +71,16 @@ export class Waits {
 
   readersOf(name: string): readonly Branch[] {
     return this.#readers.get(name) ?? [];
+  }
+
+  /** Returns the waits of code that may still be handling a message. Code that waits for a further message has handled its last one. */
+  ofHandlers(): Wait[] {
+    const waiters = [...this.#waiters];
+    const receiving = waiters.filter(({ missing }) => [...missing].some((name) => this.#isReceive(name)));
+    const idle = new Set(receiving.flatMap(({ branch }) => branch.blockedCode()));
+    return waiters.filter(
+      ({ branch, followsMessage }) => followsMessage && branch.blockedCode().some((code) => !idle.has(code)),
+    );
   }
 
   /** Returns true if `branch` waits for an event that has arrived before `arrival`. */
@@ -126,6 +139,7 @@ export class Waits {
     for (const name of names) {
       if (!this.#timeline.isDelivered(name)) continue;
       this.#timeline.consume(name);
+      this.#hasReceived ||= this.#timeline.hasMessage(name);
       branch.noteArrival(this.#timeline.arrivalOf(name));
       this.#readers.set(name, [...this.readersOf(name), branch]);
     }
