@@ -15,7 +15,8 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    # A run without caches takes about 55 minutes on two cores.
+    timeout-minutes: 90
     container:
       # The tests use Debian's ZooKeeper and Chromium. Keep the version equal to rust-toolchain.toml.
       image: rust:1.95.0-bookworm

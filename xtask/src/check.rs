@@ -1,5 +1,6 @@
 //! `cargo xtask check`: static checks of the workspace.
 
+mod github;
 mod linted;
 mod prose;
 mod scripts;
@@ -41,7 +42,7 @@ enum Step {
     Lock,
     /// A plain `cargo build` has no fault injection
     Failpoints,
-    /// Python passes ruff and mypy, and JavaScript and TypeScript pass ESLint and tsc
+    /// Python passes ruff and mypy, JavaScript and TypeScript pass ESLint and tsc, and workflows pass actionlint
     Scripts,
     /// Licenses, banned crates, sources and advisories pass cargo-deny
     Deny,

@@ -1,4 +1,4 @@
-//! `cargo xtask check scripts`: checks Python with ruff and mypy, and JavaScript and TypeScript with ESLint and tsc.
+//! `cargo xtask check scripts`: checks Python with ruff and mypy, JavaScript and TypeScript with ESLint and tsc, and the GitHub workflows.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,6 +6,7 @@ use std::thread;
 
 use anyhow::Result;
 
+use super::github;
 use crate::workspace::Workspace;
 use crate::{install, sdks, shell};
 
@@ -47,7 +48,7 @@ const LINTERS: &str = "xtask/lint";
 
 /// Runs the checks concurrently, because installing them takes most of the time.
 pub(super) fn run(workspace: &Workspace) -> Result<()> {
-    let checks: [fn(&Workspace) -> Result<()>; 4] = [ruff, mypy, javascript, tsc];
+    let checks: [fn(&Workspace) -> Result<()>; 5] = [ruff, mypy, javascript, tsc, github::run];
     thread::scope(|scope| {
         let threads = checks.map(|check| scope.spawn(move || check(workspace)));
         threads.map(shell::join).into_iter().collect()
