@@ -185,7 +185,7 @@ mod tests {
     fn the_manual_has_a_row_for_every_suite() {
         let page = include_str!("../../../docs/internals/verification.md");
         for suite in SUITES {
-            let row = format!("| `{}` | {} | `{}` |", suite.name, suite.description, suite.command());
+            let row = format!("| `{}` | {} | `{}` |\n", suite.name, suite.description, suite.command());
             assert!(page.contains(&row), "{row}");
             assert_eq!(SUITES.iter().filter(|other| other.name == suite.name).count(), 1, "{row}");
         }

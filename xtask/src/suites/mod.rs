@@ -239,7 +239,7 @@ fn forecast(queue: Queue<'_>) -> String {
     )
 }
 
-/// Returns the table of `docs/internals/verification.md`.
+/// Returns a Markdown table with the latest result of each suite.
 fn table(dir: &Path, inputs: &Inputs) -> String {
     let rows = SUITES.iter().map(|suite| {
         let result = Outcome::read(dir, suite)
