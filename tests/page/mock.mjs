@@ -123,10 +123,11 @@ class Cluster {
     return brief(task);
   }
 
-  bulk({ action, filter = {}, expect }) {
+  bulk({ action, filter = {}, expect, as_of_ms = Date.now() }) {
     if (filter.state?.split(",").some((state) => !CAN[action].includes(state))) throw new Problem(400, `${action} does not apply to a state in the filter`);
-    const chosen = this.tasks.filter((task) => this.matches(task, filter) && CAN[action].includes(task.state));
-    if (expect === undefined) return { matched: chosen.length, done: 0, refused: [], refused_more: 0, as_of_ms: Date.now(), ...effectsOf(chosen) };
+    const isCounted = (task) => (action === "retry" ? task.finished_ms : task.submitted_ms) <= as_of_ms;
+    const chosen = this.tasks.filter((task) => this.matches(task, filter) && CAN[action].includes(task.state) && isCounted(task));
+    if (expect === undefined) return { matched: chosen.length, done: 0, refused: [], refused_more: 0, as_of_ms, ...effectsOf(chosen) };
     if (chosen.length > expect) throw new Problem(409, `${chosen.length} tasks now match, expected ${expect}; try again`, "conflict");
     const refused = chosen.splice(0, chosen.length > 3 ? 1 : 0).map(({ id }) => ({ id, message: "the task has already finished" }));
     const change = { what: "cluster", words: `${chosen.length} tasks: ${action}` };

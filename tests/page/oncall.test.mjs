@@ -194,6 +194,34 @@ test("an ID finds its task, which a bulk action on the search does not include",
   assert.deepEqual([later.state, reminder.state], ["cancelled", "scheduled"]);
 });
 
+test("a bulk action excludes tasks that arrived after the list was read", options, async () => {
+  cluster().tasks.unshift(call("shop.remind", "scheduled", { customer: 816 }, { ago: 1 }));
+  await visit("#tasks?q=shop.remind");
+  await page.locator(`${ROWS} input`).first().click();
+  cluster().tasks.unshift({ ...call("shop.remind", "scheduled", { customer: 817 }, { ago: 0 }), submitted_ms: Date.now() });
+  for (const name of ["Select all matching", "Cancel 2", "Cancel 2 tasks"]) await button(name).click();
+  await shown(".notice", "2 tasks cancelled");
+  assert.deepEqual(ofKind("shop.remind").map(({ state }) => state), ["scheduled", "cancelled", "cancelled"]);
+});
+
+test("a shortcut on a task's page ignores the selection of the list", options, async () => {
+  await visit("#tasks?kind=shop.mail");
+  await page.locator(`${ROWS} input`).first().click();
+  await page.locator(`${ROWS} a.open`).nth(1).click();
+  await shown("article h1", "shop.mail");
+  await page.keyboard.press("r");
+  await shown(".notice", "requeued");
+  assert.deepEqual(ofKind("shop.mail").slice(0, 2).map(({ state }) => state), ["failed", "queued"]);
+});
+
+test("a menu does not show a filter that a link has removed", options, async () => {
+  await visit("#workflows");
+  await page.getByLabel("All kinds").selectOption("shop.mail");
+  await link("Show all").click();
+  await shown(ROWS, "order=9002");
+  assert.equal(await page.getByLabel("All kinds").inputValue(), "");
+});
+
 test("a slow search stops, says that it is incomplete, and continues on request", options, async () => {
   await visit();
   await page.clock.install();

@@ -34,7 +34,7 @@ export function again(spec) {
     priority: spec.priority,
     retries: retries.max,
     "retry-backoff": retries.max && retries.backoff_ms !== 1_000 && ms(retries.backoff_ms),
-    "retry-backoff-max": retries.max && retries.backoff_ms_max !== 300_000 && ms(retries.backoff_ms_max),
+    "retry-backoff-max": retries.max && (retries.backoff_ms_max !== 300_000 || retries.backoff_ms > 300_000) && ms(retries.backoff_ms_max),
     "run-timeout": ms(spec.run_timeout_ms),
     "on-lost": spec.on_lost !== "requeue" && spec.on_lost,
     label: pairs(spec.labels),

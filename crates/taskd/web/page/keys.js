@@ -48,7 +48,9 @@ function step(by) {
 }
 
 const here = () => (document.activeElement.closest("[data-id]") ?? document.querySelector("article"))?.dataset.id;
-const aimed = () => (found.marked.size > 0 || found.every ? "" : here());
+/** The selection is kept while another view is open, but does not apply there. */
+const hasSelection = () => isList() && (found.marked.size > 0 || Boolean(found.every));
+const aimed = () => (hasSelection() ? "" : here());
 
 function search() {
   if (delegated()) return;
@@ -62,7 +64,7 @@ function search() {
 
 function leave() {
   if (s.notice) return orders.close();
-  if (found.marked.size > 0 || found.every) return orders.none();
+  if (hasSelection()) return orders.none();
   if (["", "jobs", "tasks", "workflows", "workers"].includes(s.view) || (s.view === "trends" && !s.filter.name)) return;
   if (s.walked) history.back();
   else location.hash = { task: "#tasks", job: "#jobs", trends: "#trends" }[s.view] ?? "#";

@@ -153,7 +153,7 @@ async function runNow(id) {
 /** Returns the request for the listed tasks that allow an action, or null if none of the selected states does. */
 function bulkRequest(action) {
   const state = found.filter.state?.split(",").filter((name) => CAN[action].includes(name)).join();
-  return state === "" ? null : { action, filter: { ...found.filter, state } };
+  return state === "" ? null : { action, filter: { ...found.filter, state }, as_of_ms: found.asOf };
 }
 
 async function all(what) {

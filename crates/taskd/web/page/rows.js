@@ -22,6 +22,7 @@ export const found = {
   searchedMs: 0, // the time spent on incomplete pages since the user last continued the search
   isSlow: false, // true if a page was incomplete; such a list is not refreshed automatically
   readAt: 0, // the time of the first page
+  asOf: 0, // the same by the leader's clock; bulk actions exclude the tasks that began to match later
   total: null, // how many match, if the leader knows
   busy: null, // aborts the request that runs
   first: null, // ends when the first page is there
@@ -94,6 +95,10 @@ async function request(filter, cursor, signal) {
   }
 }
 
+/** Returns the time of a page. The browser's clock can be behind the leader's, which must not exclude a listed task. */
+const listTime = (tasks) => Math.max(now(), ...tasks.flatMap(({ submitted_ms, finished_ms, attempts }) =>
+  [submitted_ms, finished_ms ?? 0, attempts.at(-1)?.ended_ms ?? attempts.at(-1)?.assigned_ms ?? 0]));
+
 async function page(cursor) {
   found.busy?.abort();
   const abort = (found.busy = new AbortController());
@@ -112,7 +117,7 @@ async function page(cursor) {
       scrollTo(0, 0);
       unmark(); // the rows of the previous filter could still be selected
     }
-    if (!cursor) Object.assign(found, { filter, rows: [], ids: new Map(), emptyPages: 0, searchedMs: 0, isSlow: false, readAt: now() });
+    if (!cursor) Object.assign(found, { filter, rows: [], ids: new Map(), emptyPages: 0, searchedMs: 0, isSlow: false, readAt: now(), asOf: listTime(tasks) });
     if (named) add({ ...brief(named), isIdMatch: true });
     for (const task of tasks) add({ ...brief(task), isIdMatch: false });
     found.emptyPages = tasks.length > 0 ? 0 : found.emptyPages + 1;
@@ -123,7 +128,7 @@ async function page(cursor) {
     if (abort.signal.aborted) return;
     found.problem = error.message;
     // The rows of the previous filter would look like the result of this one.
-    if (!found.fresh) Object.assign(found, { rows: [], ids: new Map(), warnings: [] });
+    if (!found.fresh) Object.assign(found, { rows: [], ids: new Map(), warnings: [], marked: new Map(), every: null });
   } finally {
     if (found.busy === abort) found.busy = null;
     draw();

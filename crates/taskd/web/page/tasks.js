@@ -74,7 +74,7 @@ function modes(layout) {
 /** A filter with a list of values. It is omitted if there is nothing to choose. */
 export const select = (name, all, values) => values.length > 1 || s.filter[name] ? html`<select name=${name} aria-label=${all}>
   <option value="">${all}</option>
-  ${[...new Set([...values, s.filter[name]].filter(Boolean))].map((value) => html`<option value=${value} ?selected=${s.filter[name] === value}>${value}</option>`)}
+  ${[...new Set([...values, s.filter[name]].filter(Boolean))].map((value) => html`<option value=${value} .selected=${s.filter[name] === value}>${value}</option>`)}
 </select>` : nothing;
 
 function filters(layout) {
