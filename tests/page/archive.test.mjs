@@ -77,7 +77,7 @@ test("a purged task is found by date, its output is searched, and its trend is d
 
   await page.locator("article header .tag", { hasText: "archived" }).waitFor();
   assert.deepEqual(await page.locator("article header button").allTextContents(), []);
-  assert.match(await page.locator(".measured tbody tr").innerText(), /\d m?s\s+[\d.]+ [KM]iB/);
+  assert.match(await page.locator(".attempts tbody tr").innerText(), /\d m?s\s+[\d.]+ [KM]iB/);
   await page.locator("#output", { hasText: "NEEDLE.* needle" }).waitFor();
   await page.keyboard.press("f");
   await page.keyboard.type("needle.*");

@@ -4,6 +4,7 @@ import { random, scenes, task } from "./scenes.mjs";
 const MINUTE = 60_000;
 const DAY_MINUTES = 1_440;
 const SUCCESS = { exited: { code: 0 } };
+const SUSPENSION = "the workflow is suspended after 8 attempts to decide its next step; last result: failed: KeyError: 'carrier'";
 
 /** The time of the deployment, since which charges take four times as long. */
 export const DEPLOYED_MS = (Math.floor(Date.now() / MINUTE) - 40) * MINUTE;
@@ -63,7 +64,7 @@ export function oncall() {
     call("shop.mail", "failed", { to: `user-${at}@example.com` }, { ago: 1 + at / 50, end: { failed: { message: `SMTPError: connection ${at} refused` } } }));
   const workflows = [
     active,
-    order(9_002, "running", { state: "suspended", version: 1 }, { run: { params: {}, steps: [], note: "KeyError: 'carrier'" } }),
+    order(9_002, "running", { state: "suspended", version: 1 }, { run: { params: {}, steps: [], note: SUSPENSION } }),
     order(9_003, "running", { state: "waiting", waiting_for: "signal paid", until_ms: Date.now() + 90 * MINUTE, version: 2 }),
     order(9_004, "running", { state: "waiting", waiting_for: "sleep cooldown", version: 1 }),
     order(9_005, "succeeded", { version: 1 }),

@@ -59,7 +59,7 @@ job("a task is found by an argument", async () => {
 });
 
 job("the cause of last night's failure is shown despite 600 newer errors", async () => {
-  await shown(".problems li", "600 failed: SMTPError: connection # refused");
+  await shown(".problems li", "600 failed, the latest: SMTPError: connection 0 refused");
   await page.locator(".problems a.open", { hasText: "backup-volumes" }).click();
   await shown("#output", "No space left on device");
 });
@@ -92,7 +92,7 @@ job("suspended workflows are listed", async () => {
   await link("Workflows").click();
   await link("Suspended").click();
   await listed("order=9002");
-  await shown(ROWS, /suspended.*KeyError: 'carrier'/s);
+  await shown(`${ROWS} td`, /^KeyError: 'carrier'$/);
 });
 
 job("a node is taken out of service", async () => {
@@ -126,16 +126,28 @@ test("workflows are filtered by state and version, and use no slots", options, a
   await page.getByLabel("Version").fill("2");
   await listed("order=9003");
   await shown(ROWS, /waiting.*5 h 54 min.*for signal paid, until/s);
+  await page.locator(`${ROWS} input`).click();
+  await button("Cancel 1").click();
+  await shown("#ask[open]", "Cancel 1 workflow?");
 });
 
 test("a workflow shows its steps and messages, and its retrying step runs on request", options, async () => {
   await visit(`#task?id=${ofKind("shop.order")[0].id}`);
   await shown(".journal tr", /item-0\s+message\s+items from token:shop\s+\+5 h 40 min/);
-  await page.locator(".journal a", { hasText: "ship" }).click();
   await button("Run now", ".step-panel").waitFor();
   await button("Run now", "article header").click();
   await shown(".notice", "continues now");
   await button("Run now", "article header").waitFor({ state: "detached" });
+});
+
+test("a hint links to the task that it explains, and a suspended workflow runs on request", options, async () => {
+  const [parent, suspended] = ofKind("shop.order");
+  parent.why.remedy = `taskd task why ${suspended.id}`;
+  await visit(`#task?id=${parent.id}`);
+  await link(`task ${suspended.id.slice(0, 8)}`).click();
+  await shown("article header", "suspended");
+  await button("Run now", "article header").click();
+  await shown(".notice", "continues now");
 });
 
 test("a delayed task runs from its row", options, async () => {
@@ -264,7 +276,7 @@ test("the charts of a new cluster span its few minutes, and a click compares", o
 });
 
 test("the new views are accessible, and fit wide and narrow screens in both themes", options, async () => {
-  const views = [["#", ".problems a.all"], ["#workflows", ROWS], [`#task?id=${ofKind("shop.order")[0].id}`, ".journal"], [`#trends?at=${DEPLOYED_MS}`, "canvas"]];
+  const views = [["#", ".problems a.all"], ["#workflows", ROWS], [`#task?id=${ofKind("shop.order")[0].id}`, ".attempts"], [`#trends?at=${DEPLOYED_MS}`, "canvas"]];
   await visit();
   for (const [hash, content] of views) {
     await page.goto(browser.at("oncall") + hash);

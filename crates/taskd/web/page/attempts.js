@@ -31,7 +31,7 @@ export function tries({ submitted_ms, finished_ms, attempts, spec }) {
   const at = (ms) => Math.min(100, Math.max(0, (100 * (ms - from)) / Math.max(1, till - from)));
   const measured = attempts.some(({ usage }) => usage);
   const resources = measured ? [["CPU time", "number"], ["Peak memory", "number"]] : [];
-  return html`<table class="bars ${measured ? "measured" : ""}">
+  return html`<table class="bars attempts">
     ${head(["Attempt"], [onWorker ? "Worker" : "Node"], ["Result"], ["Duration", "number"], ...resources, [html`<span>${clock(from)}</span><span>${clock(till)}</span>`, "bar"])}
     <tbody>${attempts.map(({ number, node, assigned_ms, started_ms, ended_ms, end: how, leftovers, usage }, index) => {
       const began = started_ms ?? assigned_ms;

@@ -2,7 +2,7 @@
 import { plain } from "./ansi.js";
 import { get, now } from "./api.js";
 import { title } from "./format.js";
-import { isRequeued } from "./messages.js";
+import { isRequeued, suspensionCause } from "./messages.js";
 import { delegated, draw, s } from "./store.js";
 import { BAD } from "./states.js";
 
@@ -185,7 +185,7 @@ function detail(key, load) {
 }
 
 /** The error of a suspended workflow, which only its run reports. It is read again after the workflow has made progress. */
-export const suspensionError = ({ id, progress }) => detail(`${id} suspended ${progress?.message}`, async () => (await get(`runs/${id}`)).task.note);
+export const suspensionError = ({ id, progress }) => detail(`${id} suspended ${progress?.message}`, async () => suspensionCause((await get(`runs/${id}`)).task.note ?? ""));
 
 /** The last line that a task wrote, which often says what went wrong. */
 export const lastLine = ({ id, attempts, spec }) =>

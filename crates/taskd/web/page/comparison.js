@@ -52,6 +52,7 @@ function isWorse(measure, pair) {
 function change(before, after) {
   if (before === undefined || after === undefined) return "–";
   if (before === 0) return after === 0 ? "0%" : "from 0";
+  if (after >= 10 * before) return `${count(after / before)}×`;
   if (after >= 2 * before) return `${Number((after / before).toFixed(1))}×`;
   const percent = Math.round((100 * (after - before)) / before);
   return `${percent > 0 ? "+" : percent < 0 ? "−" : ""}${Math.abs(percent)}%`;

@@ -2,7 +2,7 @@
 import { now } from "./api.js";
 import { clock, plural, span, zone } from "./format.js";
 import { splitSummary } from "./messages.js";
-import { copy, named, toTask, toTasks } from "./parts.js";
+import { copy, hintLink, named, toTask, toTasks } from "./parts.js";
 import { state, tone } from "./states.js";
 import { delegated, isList, s, staleSince } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
@@ -56,7 +56,7 @@ export function status() {
   </div>`;
 }
 
-const fix = (remedy, command) => html`<b>Hint:</b> ${command ? typed(remedy, command.line) : named(remedy)}`;
+const fix = (remedy, command) => html`<b>Hint:</b> ${hintLink(remedy) ?? (command ? typed(remedy, command.line) : named(remedy))}`;
 
 /** One of several problems, with its own remedy. */
 const finding = ({ problem, remedy, command }) => html`<p class="remedy">${named(problem)}${remedy ? html`. ${fix(remedy, command)}` : nothing}</p>`;

@@ -52,6 +52,14 @@ export const isCommand = (hint) => hint.startsWith("taskd ");
  * @type {(hint: string) => boolean} */
 export const isRunAction = (hint) => /^taskd (job status \w+|task retry \w+|task run-now \w+|task signal .+)$/.test(hint);
 
+/** Returns the ID of the task that a hint refers to, if the hint only explains that task.
+ * @type {(hint: string) => string | undefined} */
+export const explainedTask = (hint) => /^(?:see )?taskd task why ([0-9a-f]+)$/.exec(hint)?.[1];
+
+/** Returns the error in the note of a suspended workflow.
+ * @type {(note: string) => string} */
+export const suspensionCause = (note) => note.replace(/^the workflow is suspended .*?; last result: (failed: )?/, "");
+
 /** Splits the hint for a suspended workflow into its advice and the ID of the task that has the traceback.
  * @type {(hint: string) => { hint: string, decision: string | undefined }} */
 export function splitSuspensionHint(hint) {

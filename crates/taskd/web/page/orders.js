@@ -62,6 +62,14 @@ const WORDS = {
   retry: "Each task is requeued with its full number of retries.",
 };
 
+const WORKFLOW_WORDS = {
+  cancel: "Running steps are terminated, and the workflows do not continue.",
+  retry: "Each workflow resumes at the step where it stopped.",
+};
+
+/** Formats a number of rows of the current list. */
+const listed = (number) => plural(number, s.view === "workflows" ? "workflow" : "task");
+
 /** Returns the copies of a task that the views hold. */
 const copies = (id) => [s.task?.view, s.step?.task, ...(s.failed ?? []), found.ids.get(id)].filter((task) => task?.id === id);
 
@@ -69,7 +77,7 @@ const jobOf = (id) => copies(id).map((task) => task.job ?? task.spec?.rules?.job
 
 const sure = (what, tasks, effects) => {
   const verb = what === "cancel" ? "Cancel" : "Retry";
-  return agreed(`${verb} ${tasks}?`, WORDS[what], `${verb} ${tasks}`, what === "cancel", effects);
+  return agreed(`${verb} ${tasks}?`, (s.view === "workflows" ? WORKFLOW_WORDS : WORDS)[what], `${verb} ${tasks}`, what === "cancel", effects);
 };
 
 /** Asks before one task, run or workflow is cancelled. `task` is its view or its row, if one is loaded. */
@@ -81,10 +89,10 @@ async function sureOfOne(id, task) {
 }
 
 async function sureOfSelected(chosen) {
-  tell(`Checking ${plural(chosen.length, "task")}…`);
+  tell(`Checking ${listed(chosen.length)}…`);
   const effects = await previewEffects(chosen.map(({ id }) => id));
   tell(null);
-  return sure("cancel", plural(chosen.length, "task"), effects);
+  return sure("cancel", listed(chosen.length), effects);
 }
 
 /** Retries or cancels one task, all that match, or what is selected and can have it. */
@@ -101,7 +109,7 @@ async function change(what, id) {
     for (let task = left.pop(); task; task = left.pop()) {
       const answer = post(`tasks/${task.id}/${what}`).then(({ state }) => (task.state = state));
       await answer.catch(({ message }) => refused.push({ id: task.id, message }));
-      tell(`Processing ${count(chosen.length - left.length)} of ${plural(chosen.length, "task")}…`);
+      tell(`Processing ${count(chosen.length - left.length)} of ${listed(chosen.length)}…`);
     }
   };
   await Promise.all(Array.from({ length: ordered ? 1 : AT_ONCE }, worker));
@@ -163,8 +171,8 @@ async function all(what) {
   const { matched, as_of_ms } = counted;
   if (matched === 0 && omissions(counted).length > 0) return became(what, counted, withHistory);
   if (matched === 0) return tell(`No matching tasks can be ${what === "retry" ? "retried" : "cancelled"}`);
-  if (!(await sure(what, plural(matched, "task"), what === "cancel" ? countedEffects(counted) : []))) return;
-  tell(`Processing ${plural(matched, "task")}…`);
+  if (!(await sure(what, listed(matched), what === "cancel" ? countedEffects(counted) : []))) return;
+  tell(`Processing ${listed(matched)}…`);
   became(what, await post("tasks/bulk", { ...order, expect: matched, as_of_ms }), withHistory);
 }
 
@@ -186,7 +194,7 @@ export function became(what, result, withHistory) {
   const hint = dependents?.length ? ["Dependent tasks remain cancelled and must be retried separately"] : [];
   const mayBeArchived = omitted?.archived || (warnings && s.status?.archive);
   const offer = what === "retry" && withHistory && mayBeArchived ? { action: "retryArchived", id: "", label: "Retry archived tasks", withHistory, as_of_ms } : null;
-  tell([`${plural(done, "task")} ${DONE[what]}`, ...hint, ...notes].join(". "), { refused, others, offer, bad: done === 0, stays: notes.length > 0 });
+  tell([`${listed(done)} ${DONE[what]}`, ...hint, ...notes].join(". "), { refused, others, offer, bad: done === 0, stays: notes.length > 0 });
 }
 
 /** Asks for an optional note, and acknowledges a failure. */

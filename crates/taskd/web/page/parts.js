@@ -1,6 +1,6 @@
 // Small pieces that several views share.
 import { count, end, isRun, moment } from "./format.js";
-import { capitalized, isCommand } from "./messages.js";
+import { capitalized, explainedTask, isCommand } from "./messages.js";
 import { CAN } from "./states.js";
 import { led, may, s } from "./store.js";
 import { html, nothing as none, svg } from "./vendor/lit-html.js";
@@ -86,8 +86,14 @@ export function ended({ attempts, attempt_count, note }, tail) {
   return named(`${tries}${exit ? ` with ${end(how)}` : ""}${more ? `: ${more}` : ""}`);
 }
 
+/** Returns a link in place of a hint that only explains another task, or undefined for any other hint. */
+export function hintLink(hint) {
+  const id = explainedTask(hint);
+  return id && html`see <a class="all" href=${toTask(id)}>task ${id.slice(0, 8)}</a>`;
+}
+
 /** A reason and its remedy, which is a command or words. */
-export const advice = (reason, remedy) => html`${named(capitalized(reason))}${!remedy ? none : html`. <b>Hint:</b> ${isCommand(remedy) ? copy(remedy) : named(remedy)}`}`;
+export const advice = (reason, remedy) => html`${named(capitalized(reason))}${!remedy ? none : html`. <b>Hint:</b> ${hintLink(remedy) ?? (isCommand(remedy) ? copy(remedy) : named(remedy))}`}`;
 
 const ROWS_MAX = 12;
 

@@ -38,10 +38,10 @@ function ranked(groups) {
   return entries.sort((one, two) => one.repetition - two.repetition || one.priority - two.priority).map(({ group }) => group);
 }
 
-/** Reads the tasks that tell more than their group: a single failure has a name, and a command has output.
+/** Reads the tasks that tell more than their group: a single failure has a name, a command has output, and an error is complete.
  * @type {(groups: FailureGroup[]) => Promise<void>} */
 async function readExamples(groups) {
-  const wanted = groups.filter((group) => group.failed > 0 && (group.source || isSingle(group))).slice(0, EXAMPLES_MAX);
+  const wanted = groups.filter((group) => group.failed > 0 && (group.id !== null || group.source || isSingle(group))).slice(0, EXAMPLES_MAX);
   /** @type {(group: FailureGroup) => Promise<TaskView | undefined>} */
   const read = async (group) => examples.get(exampleKey(group)) ?? /** @type {Promise<TaskView>} */ (get(`tasks/${group.example}`)).catch(() => undefined);
   const tasks = await Promise.all(wanted.map(read));
@@ -76,11 +76,13 @@ reads("failed", async () => {
 function taskRow(task, showsOutput) {
   const { id, spec, state, finished_ms } = task;
   const hasFailed = BAD.includes(state);
+  const name = title(spec, id);
+  const job = spec.rules?.job;
   return {
     id,
     task: id,
     sign: state,
-    subject: html`<a class="open" href=${toTask(id)}>${named(title(spec, id))}</a>`,
+    subject: html`<a class="open" href=${toTask(id)}>${named(name)}</a>${job && !name.includes(job) ? html` <span class="dim">job ${job}</span>` : nothing}`,
     what: hasFailed ? html`<span class="bad">${state.replace("_", " ")}</span>${ended(task, showsOutput && lastLine(task))}` : `was retried (${state})`,
     at: finished_ms ? when(finished_ms, now()) : "",
     act: hasFailed && html`${retry(task)} ${hasNewFilters() ? order("acknowledge", id, "Acknowledge", spec.owner, spec.rules?.job) : nothing}`,
@@ -96,7 +98,7 @@ function groupRow(group, example, showsOutput) {
     id: groupKey(group),
     sign: failed > 0 ? "failed" : numbers ? "retrying" : "succeeded",
     subject: html`<a class="open" href=${toTask(group.example)} title="Open the latest task">${named(groupName(group))}</a>`,
-    what: numbers ? html`<a class="all ${failed > 0 ? "bad" : ""}" href=${toMembers(group)}>${numbers}</a>${error}` : "has no open failures",
+    what: numbers ? html`<span class="clamp"><a class="all ${failed > 0 ? "bad" : ""}" href=${toMembers(group)}>${numbers}</a>${error}</span>` : "has no open failures",
     at: failed_ms ? when(failed_ms, now()) : "",
     act: id !== null && numbers !== "" && (failed > 0
       ? html`${order("retryGroup", id, "Retry", owner)} ${order("acknowledgeGroup", id, "Acknowledge", owner)}`
@@ -105,7 +107,11 @@ function groupRow(group, example, showsOutput) {
 }
 
 /** @type {(problem: OpenFailure) => ProblemSection} */
-const sectionOf = ({ task, isRetrying }) => (isRetrying ? "retrying" : task?.finished_ms && hasRecovered(task) ? "recovered" : "open");
+function sectionOf({ group, task, isSingle, isRetrying }) {
+  if (isRetrying) return "retrying";
+  // The members of a group without a source need not belong to the schedule of its example.
+  return (isSingle || group?.source) && task?.finished_ms && hasRecovered(task) ? "recovered" : "open";
+}
 
 /** Returns the rows of failures that need attention, that are being retried, or whose schedule has since succeeded.
  * @type {(section: ProblemSection) => ProblemRow[]} */

@@ -24,13 +24,15 @@ export const toSelection = (change) => `#task?${new URLSearchParams(Object.entri
 /** @type {(name: string) => number | undefined} */
 const indexIn = (name) => (/^\d{1,9}$/.test(s.filter[name] ?? "") ? Number(s.filter[name]) : undefined);
 
-/** Returns the step that the URL names. The default is the step that is already shown, the only step, or the first failed one.
+/** Returns the step that the URL names. The default is the step that is already shown, the only step, or the first one that
+ * has failed or is retrying.
  * @type {() => StepView | undefined} */
 export function selectedStep() {
   const all = s.run?.steps ?? [];
   /** @type {(name: string | undefined) => StepView | undefined} */
   const find = (name) => all.find(({ step }) => step.name === name);
-  return find(s.filter.step) ?? find(s.step?.name) ?? (all.length === 1 ? all[0] : all.find((view) => view.state === "failed" && !view.failure_allowed));
+  return find(s.filter.step) ?? find(s.step?.name) ?? (all.length === 1 ? all[0] : all.find((view) => view.state === "failed" && !view.failure_allowed))
+    ?? all.find((view) => stepState(view).state === "retrying");
 }
 
 /** Returns the icon and the label that describe the state of a step.

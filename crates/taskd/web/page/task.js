@@ -58,7 +58,7 @@ function actions(view) {
   const submit = live && again(spec);
   return html`
     ${step ? html`<a class="button" href=${toStep(step)}>View run</a>` : nothing}
-    ${(isDelayed(view) && !(step && delegated())) || hasRetryingSteps() ? runNow(view) : nothing}
+    ${(isDelayed(view) && !(step && delegated())) || hasRetryingSteps() || isSuspended() ? runNow(view) : nothing}
     ${live && CAN.retry.includes(view.state) && !step ? retry(view) : nothing}
     ${live && CAN.cancel.includes(view.state) && !(step && delegated()) ? order("cancel", id, "Cancel", spec.owner, job) : nothing}
     ${operatorActions(view)}

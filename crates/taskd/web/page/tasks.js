@@ -196,7 +196,7 @@ const row = (layout, first) => (task, at) => {
     ${layout.cells(task)}
     <td class="number">${isHistory() ? finished_ms && moment(finished_ms) : when(task.submitted_ms, now())}</td>
     <td class="wide number">${began ? span((finished_ms ?? now()) - began) : nothing}</td>
-    <td class="wide">${details(task)}</td>
+    <td class="wide" title=${(task.state !== "succeeded" && task.end) || nothing}>${details(task)}</td>
   </tr>`;
 };
 

@@ -44,14 +44,14 @@ reads("workflowCounts", async () => {
 export function suspendedRows() {
   const { suspended = [], hasMore = false } = s.workflowCounts ?? {};
   if (suspended.length === 0) return [];
-  const error = suspended.length === 1 && suspensionError(suspended[0]);
+  const error = suspensionError(suspended[0]);
   const subject = hasMore ? `${count(suspended.length)} or more workflows` : plural(suspended.length, "workflow");
   const kinds = [...new Set(suspended.map(({ spec }) => spec.kind))];
   return [{
     id: "suspended",
     sign: "suspended",
     subject: html`<a class="open" href=${toView("workflows", { workflow_state: "suspended" })}>${subject}</a>`,
-    what: html`<span class="clamp"><span class="warn">suspended</span> in ${kinds.join(", ")}${error ? html`: ${named(error)}` : nothing}</span>`,
+    what: html`<span class="clamp"><span class="warn">suspended</span> in ${kinds.join(", ")}${error ? html`${suspended.length > 1 ? ", the latest" : ""}: ${named(error)}` : nothing}</span>`,
   }];
 }
 
