@@ -16,9 +16,9 @@ pub const TEXT_BYTES_MAX: usize = 256;
 /// The maximum number of tasks on a page.
 const PAGE_TASKS_MAX: u32 = 1_000;
 
-/// The warning for a search that has examined a command whose payload was deleted.
+/// The warning for a search that has examined a task whose payload was deleted.
 pub const DISCARDED_WARNING: &str =
-    "the search is incomplete, because large commands are not retained after they have succeeded";
+    "the search is incomplete, because only worker tasks retain large payloads after they have succeeded";
 
 /// The conditions of a search. A task must match every condition that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

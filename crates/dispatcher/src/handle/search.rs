@@ -229,7 +229,7 @@ impl Handle {
     }
 }
 
-/// Returns the candidates in a slice, and whether the result for another task depends on a deleted command.
+/// Returns the candidates in a slice, and whether the result for another task depends on a deleted payload.
 fn examine(search: &Search, slice: Slice) -> (Vec<Candidate>, bool) {
     let (mut candidates, mut has_discarded) = (Vec::new(), false);
     for (position, task) in slice.into_tasks(&search.filter) {

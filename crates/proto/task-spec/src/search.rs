@@ -17,7 +17,7 @@ pub enum Verdict {
     Mismatch,
     /// The result is that of [`Matcher::matches_payload`] for the separately stored payload.
     NeedsPayload,
-    /// The result depends on a command that has been deleted.
+    /// The result depends on a payload that may have been deleted.
     Discarded,
 }
 
@@ -82,7 +82,7 @@ impl Matcher {
             Verdict::Mismatch
         } else if has_separate_payload {
             Verdict::NeedsPayload
-        } else if spec.kind == "exec" && spec.payload.is_empty() {
+        } else if may_have_lost_payload(spec) {
             Verdict::Discarded
         } else if self.matches_payload(spec, &spec.payload) {
             Verdict::Match
@@ -124,6 +124,14 @@ impl Matcher {
             (true, _) => Readable::Keys,
         }
     }
+}
+
+/// Returns true if a task has no payload, although its kind takes one. The success of a task on a node deletes a large payload.
+fn may_have_lost_payload(spec: &TaskSpec) -> bool {
+    let rules = spec.rules();
+    let is_gate = rules.step.as_ref().is_some_and(|step| step.gate.is_some());
+    let is_exempt = rules.worker || is_gate || ["noop", proto::job::KIND].contains(&spec.kind.as_str());
+    spec.payload.is_empty() && !is_exempt
 }
 
 fn names(spec: &TaskSpec) -> impl Iterator<Item = &str> {
@@ -224,6 +232,19 @@ mod tests {
             found.retain(|part| verdict(part, false) == Verdict::Match);
             assert_eq!(found.join(" "), expected, "{viewer:?} {}", spec.kind);
             assert_eq!(verdict("other", true) == Verdict::NeedsPayload, found.contains(&"argument"));
+        }
+    }
+
+    #[test]
+    fn a_deleted_payload_of_any_kind_makes_a_search_incomplete() {
+        for (kind, worker, expected) in [
+            ("resize", false, Verdict::Discarded),
+            ("resize", true, Verdict::Mismatch),
+            ("noop", false, Verdict::Mismatch),
+            ("job", false, Verdict::Mismatch),
+        ] {
+            let spec = task(kind, "", json!({ "worker": worker }));
+            assert_eq!(matcher("4711", None).examine(&spec, false, || None), expected, "{kind}");
         }
     }
 
