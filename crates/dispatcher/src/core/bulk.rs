@@ -396,15 +396,24 @@ pub(crate) fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet
     })
 }
 
-/// Returns true if a task may have entered the failure group or the workflow state of a search after `as_of_ms`.
+/// Returns true if a task may have entered the failure group, the workflow state or the version of a search after `as_of_ms`.
 fn may_have_joined(db: &Database, task: &Task, conditions: &Conditions, as_of_ms: u64) -> bool {
     let is_later = |ms: Option<u64>| ms.is_some_and(|ms| ms > as_of_ms);
     let changes_state = |step: &Task| match conditions.workflow_state {
         Some(WorkflowState::Running) => step.gate().is_some() && is_later(step.finished_ms),
-        Some(WorkflowState::Suspended) => step.is_decision() && is_later(db.failing_since_ms(step)),
+        Some(WorkflowState::Suspended) => {
+            step.suspends_workflow()
+                && (is_later(db.failing_since_ms(step)) || step.may_have_stalled_after(as_of_ms))
+        }
         _ => is_later(step.finished_ms.or(Some(step.submitted_ms))),
     };
+    // The first decision of a history records the version, and precedes all steps.
+    let proves_version = |step: &Task| {
+        let decided_ms = if step.is_decision() { step.finished_ms } else { Some(step.submitted_ms) };
+        decided_ms.is_some_and(|ms| ms <= as_of_ms)
+    };
     conditions.failure_group.is_some() && is_later(db.failing_since_ms(task))
+        || conditions.workflow_version.is_some() && !db.steps_of(task).any(proves_version)
         || conditions.workflow_state.is_some() && db.steps_of(task).any(changes_state)
 }
 

@@ -11,6 +11,9 @@ use super::{NodeRecord, Task, compact};
 /// Number of attempts after which a declined decision suspends its workflow. The SDKs' delays add up to about a minute.
 const DECLINED_MAX: u32 = 20;
 
+/// The shortest time for which the SDKs delay a task that they decline.
+const DECLINED_DELAY_MS_MIN: u64 = 1_000;
+
 /// The stored state of a run. All other state is derived from its definition and from the tasks of its steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRecord {
@@ -155,6 +158,16 @@ impl Task {
     /// not the fault of the code.
     pub fn suspends_workflow(&self) -> bool {
         (self.failed > 0 || self.wasted_attempts() > 1) && !self.state().is_final() && self.is_decision()
+    }
+
+    /// Returns true if a decision that has never failed may have become [suspending](Self::suspends_workflow) after a Unix time,
+    /// through lost or declined attempts. The record may retain only its last attempt, so the number of later ones is an upper bound.
+    pub fn may_have_stalled_after(&self, ms: u64) -> bool {
+        let changed_ms = self.attempts.last().map_or(0, |last| last.ended_ms.unwrap_or(last.assigned_ms));
+        let later = changed_ms.saturating_sub(ms).div_ceil(DECLINED_DELAY_MS_MIN);
+        self.failed == 0
+            && u64::from(self.lost) <= 1 + later
+            && u64::from(self.attempt_count) <= u64::from(DECLINED_MAX) + later
     }
 
     /// Returns the number of a decision's unsuccessful attempts. Declined ones count once a rolling deployment cannot explain them.

@@ -87,24 +87,55 @@ fn the_cancellation_of_a_decision_is_announced_as_that_of_its_workflow() {
     assert_eq!(counted.effects, ["1 workflow will be cancelled"]);
 }
 
-#[test]
-fn a_workflow_that_began_to_wait_after_the_count_is_not_cancelled() {
-    let mut shop = Shop::new();
-    let listed = shop.submit(workflow());
-    shop.decide(run(vec![sleep("nap", 3_600_000)]));
-    let late = shop.submit(workflow());
-    let as_of_ms = Some(shop.leader.ms);
-    shop.pass(500);
-    shop.decide(run(vec![sleep("nap", 3_600_000)]));
-
-    let (now, core) = (shop.leader.now(), &mut shop.leader.core);
-    let filter = ListFilter::default();
-    let order = BulkOrder { action: BulkAction::Cancel, filter, expect: Some(2), owner: None, as_of_ms };
-    let waiting = Conditions { workflow_state: Some(WorkflowState::Waiting), ..Conditions::default() };
+/// Cancels two workflows that a search has found, and checks that the second one is skipped.
+fn assert_cancels_only_first(shop: &mut Shop, found: [TaskId; 2], conditions: Conditions, as_of_ms: u64) {
+    let now = shop.leader.now();
+    let core = &mut shop.leader.core;
+    let order = BulkOrder {
+        action: BulkAction::Cancel,
+        filter: ListFilter::default(),
+        expect: Some(2),
+        owner: None,
+        as_of_ms: Some(as_of_ms),
+    };
     let bulk = Bulk::new(core, now, order, Unmet::Reject).unwrap();
-    let mut bulk = bulk.among(Some(vec![listed, late]), Some(Box::new(waiting)));
+    let mut bulk = bulk.among(Some(found.to_vec()), Some(Box::new(conditions)));
     let done = (0..10).find_map(|_| core.advance(now, &mut bulk)).unwrap().unwrap();
     assert!(done.warnings[0].contains("after the count were not cancelled (1)"), "{done:?}");
     shop.settle();
-    assert_eq!([listed, late].map(|id| shop.task(id).state()), [TaskState::Cancelled, TaskState::Running]);
+    assert_eq!(found.map(|id| shop.task(id).state() == TaskState::Running), [false, true]);
+}
+
+#[test]
+fn a_workflow_that_got_its_state_or_version_after_the_count_is_not_cancelled() {
+    for conditions in [
+        Conditions { workflow_state: Some(WorkflowState::Waiting), ..Conditions::default() },
+        Conditions { workflow_version: Some(1), ..Conditions::default() },
+    ] {
+        let mut shop = Shop::new();
+        let listed = shop.submit(workflow());
+        shop.decide(run(vec![sleep("nap", 3_600_000)]));
+        let late = shop.submit(workflow());
+        let as_of_ms = shop.leader.ms;
+        shop.pass(500);
+        shop.decide(run(vec![sleep("nap", 3_600_000)]));
+        assert_cancels_only_first(&mut shop, [listed, late], conditions, as_of_ms);
+        assert_eq!(shop.task(listed).state(), TaskState::Cancelled);
+    }
+}
+
+#[test]
+fn a_workflow_that_declined_decisions_suspend_after_the_count_is_not_cancelled() {
+    let mut shop = Shop::new();
+    shop.worker.request.workflows = false;
+    let listed = shop.submit(workflow());
+    shop.pass(400_000);
+    let late = shop.submit(workflow());
+    shop.pass(20_000);
+    let as_of_ms = shop.leader.ms;
+    assert!(!shop.leader.core.db().is_suspended(late));
+    shop.pass(70_000);
+    assert!(shop.leader.core.db().is_suspended(late));
+    let suspended = Conditions { workflow_state: Some(WorkflowState::Suspended), ..Conditions::default() };
+    assert_cancels_only_first(&mut shop, [listed, late], suspended, as_of_ms);
 }
