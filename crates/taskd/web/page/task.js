@@ -85,8 +85,8 @@ const hasTick = ({ origin }) => origin && !origin.triggered && s.schedules && !i
 const hasHiddenParams = () => s.job?.params?.length > 0 && Object.keys(s.run?.params ?? {}).length === 0;
 
 /** The hint names the task that has the traceback. */
-function suspension({ reason = "", remedy = "" }) {
-  const { hint, decision } = splitSuspensionHint(remedy);
+function suspension({ reason = "", remedy }) {
+  const { hint, decision } = splitSuspensionHint(remedy ?? "");
   return html`<div class="gate approval"><p>${advice(reason, hint)}</p>
     ${decision ? html`<span class="acts"><a class="button" href=${toTask(decision)}>View the error</a></span>` : nothing}</div>`;
 }
