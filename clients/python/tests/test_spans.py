@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 import pytest
 from opentelemetry import trace
-from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from processes import WORKER, Dev, Worker, environment, until
@@ -68,6 +68,24 @@ def test_each_attempt_has_one_span_below_its_submitter(exporter: InMemorySpanExp
     assert (failed.status.is_ok, [event.name for event in failed.events]) == (False, ["exception"])
     assert (failed.attributes["messaging.message.id"], failed.attributes["taskd.attempt"]) == (id, 2)
     assert failed.attributes.get("tenant") == (None if hook == "none" else "ada")
+
+
+def test_a_span_processor_can_use_the_current_span(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = []
+
+    class Processor(SpanProcessor):
+        def on_start(self, span: object, parent_context: object = None) -> None:
+            current = trace.get_current_span()
+            seen.append((current.is_recording(), current.get_span_context().span_id))
+
+    provider = TracerProvider(shutdown_on_exit=False)
+    provider.add_span_processor(Processor())
+    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
+    app = App("shop", edition="0.5")
+    task = app.task(name="task")(lambda: None)
+    with app.testing():
+        task.using(traceparent=TRACEPARENT).submit().result()
+    assert seen == [(False, SUBMITTER)]
 
 
 @pytest.mark.parametrize(("edition", "count"), [(None, 0), ("0.5", 1)])

@@ -87,7 +87,10 @@ export class AttemptSpan {
   }
 
   #started(): Span | undefined {
-    return (this.#span ??= start(this.#identity, this.#startedMs, this.#parent));
+    // A sampler or a processor that used the placeholder would start the span again.
+    return (this.#span ??= withActive(spanIn(this.#parent), () =>
+      start(this.#identity, this.#startedMs, this.#parent),
+    ));
   }
 
   #fail(error: unknown): void {
@@ -139,7 +142,7 @@ function spanIn(context: TraceContext | undefined): Span | undefined {
   return context?.getValue(SPAN_KEY) as Span | undefined;
 }
 
-function withActive(span: Span | undefined, callback: () => unknown): unknown {
+function withActive<T>(span: Span | undefined, callback: () => T): T {
   const { context } = openTelemetry();
   return context ? context.with(context.active().setValue(SPAN_KEY, span), callback) : callback();
 }

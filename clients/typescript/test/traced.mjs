@@ -34,6 +34,8 @@ function printMetrics({ scopeMetrics }) {
 }
 
 const processor = new BatchSpanProcessor(exporter(printSpans), { scheduledDelayMillis: 600_000 });
+// Processors can read the active span, for example to copy its attributes.
+processor.onStart = ({ name }) => name !== "own" && trace.getActiveSpan()?.isRecording();
 new NodeTracerProvider({ spanProcessors: [processor] }).register();
 const reader = new PeriodicExportingMetricReader({
   exporter: exporter(printMetrics),

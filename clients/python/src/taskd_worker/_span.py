@@ -83,7 +83,9 @@ class AttemptSpan:
     def started(self) -> Any:
         """Returns the span, and starts it if necessary."""
         if self._span is None:
-            self._span = _start(self.outline, self._parent)
+            # A sampler or a processor that used the placeholder would start the span again.
+            with self._activate(self._parent):
+                self._span = _start(self.outline, self._parent)
         return self._span
 
     def span_context(self) -> Any:
