@@ -42,8 +42,10 @@ def test_a_task_is_pickled_by_name() -> None:
         assert [task.submit("a").existing for task in (keyed, keyed, resize)] == [False, True, False]
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         assert [pool.submit(task, "a").result(60) for task in (resize, renamed)] == ["small-a", "A"]
+    local = App("local").task(name="task")(lambda: None)
+    assert copy.deepcopy(local) is local
     with pytest.raises(pickle.PicklingError, match="not a global variable"):
-        pickle.dumps(App("local").task(name="task")(lambda: None))
+        pickle.dumps(local)
 
 
 CHATTY = """

@@ -59,6 +59,9 @@ class Task(Handler, Generic[P, R]):
         vars(other).update(vars(self))
         return other
 
+    def __deepcopy__(self, memo: object) -> Self:
+        return self
+
     def __reduce__(self) -> tuple[Any, ...]:
         if name := _pickling.global_name(self._definition):
             return _unpickle, (*name, None if self._definition is self else self._spec)
