@@ -39,9 +39,10 @@ def main(config: dict[str, Any], descriptors: list[int]) -> None:
         if not config["pool"]:
             config = loading.with_default_pool(app, config)
             sock.sendall(channel.encode("pool", config["pool"]))
+    startup_hook = "a receiver of worker_process_init" if config["celery"] else "@app.on_startup"
     if config["pool"] == "thread":
         _serve(ThreadExecutor(app, config, sock, children), app, settings, config, sock)
-    elif forked := fork_parent.serve(sock):
+    elif forked := fork_parent.serve(sock, startup_hook):
         os.close(children.descriptor)
         _run_forked(forked, app, settings, config, dump)
     # The descriptor stays open during the application's exit handlers.

@@ -28,9 +28,9 @@ class Forked(NamedTuple):
     inheritance: Inheritance
 
 
-def serve(sock: socket.socket) -> Forked | None:
+def serve(sock: socket.socket, startup_hook: str) -> Forked | None:
     """Returns in each new process, with signals blocked. Returns None in the parent when it should exit."""
-    inheritance = Inheritance()
+    inheritance = Inheritance(startup_hook)
     sender, decoder = channel.Sender(sock), channel.Decoder()
     serials: dict[int, int] = {}
     received: list[int] = []

@@ -16,8 +16,6 @@ from typing import Any
 from .._log import logger
 from . import generators, telemetry
 
-_HINT = "create it in @app.on_startup"
-
 # Only one process can listen on a port, so a startup hook is no place for a server.
 _SERVER_HINT = (
     "run it as a separate program; to export Prometheus metrics, set PROMETHEUS_MULTIPROC_DIR as described "
@@ -31,7 +29,8 @@ _RESTARTED_THREADS = ("sentry", "otel", "pymongo", "ddtrace", "loguru")
 class Inheritance:
     """Closes the connections that reopen on demand, and warns about other shared resources."""
 
-    def __init__(self) -> None:
+    def __init__(self, startup_hook: str) -> None:
+        hint = f"create it in {startup_hook}"
         telemetry.flush_sentry()
         _close_connections()
         self._executors = _instances("concurrent.futures.thread", "ThreadPoolExecutor")
@@ -50,7 +49,7 @@ class Inheritance:
         gc.collect()
         for peer in _connections():
             logger().warning(
-                "task processes share a connection to %s that was opened on import: %s", peer, _HINT
+                "task processes share a connection to %s that was opened on import: %s", peer, hint
             )
         restored = {threading.main_thread(), *(listener._thread for listener in self._listeners)}
         for thread in set(threading.enumerate()).difference(restored, *(e._threads for e in self._executors)):
@@ -60,13 +59,13 @@ class Inheritance:
                 )
             elif not thread.name.lower().startswith(_RESTARTED_THREADS):
                 logger().warning(
-                    "task processes lack the thread %r that was started on import: %s", thread.name, _HINT
+                    "task processes lack the thread %r that was started on import: %s", thread.name, hint
                 )
         for name in generators.names():
             logger().warning(
                 "every task process repeats the random numbers of %s, which was created on import: %s",
                 name,
-                _HINT,
+                hint,
             )
         # A collection writes to every object that it visits, which would copy the shared pages.
         gc.freeze()
