@@ -18,8 +18,8 @@ const SUITES: &str = "tests/workers";
 const FRAMEWORKS: &str = "tests/workers/frameworks";
 const LIBRARIES: &str = "tests/workers/libraries";
 
-const OTHER_SUITES: &str =
-    "pytest --ignore test_conformance.py --ignore-glob *test_outbox* --ignore-glob *test_workflow*";
+const OTHER_SUITES: &str = "pytest --ignore test_conformance.py --ignore test_celery.py \
+    --ignore-glob *test_outbox* --ignore-glob *test_workflow*";
 const OTHER_OUTBOX_SUITES: &str =
     "pytest test_outbox_relay.py test_outbox_python.py test_outbox_libraries.py";
 const OTHER_WORKFLOW_SUITES: &str = "pytest test_workflow_messages.py test_workflow_children.py test_workflow_repairs.py \
@@ -49,6 +49,9 @@ const STAGES: &[&[(&str, &str, &str)]] = &[
         ("TypeScript SDK", TYPESCRIPT, "npm test"),
         ("npm package and quick start", TYPESCRIPT, "npm run test:package"),
         ("SDK conformance", SUITES, "pytest test_conformance.py"),
+    ],
+    &[
+        ("Celery applications", SUITES, "pytest test_celery.py"),
         ("workers under faults, and released SDKs", SUITES, OTHER_SUITES),
         ("relays and database libraries of the outbox", SUITES, OTHER_OUTBOX_SUITES),
     ],
