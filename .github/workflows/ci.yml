@@ -30,6 +30,10 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 20
+      # actionlint and shellcheck are installed from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # With pip, cargo-nextest and cargo-deny are installed as binaries instead of being compiled.
       - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends python3-pip
       - run: .ci/run

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use harness::process;
 
 use crate::shell;
@@ -13,14 +13,16 @@ use crate::workspace::Workspace;
 /// The packages from conda-forge. The authors of actionlint publish it on neither PyPI nor npm.
 const PACKAGES: [&str; 2] = ["actionlint=1.7.12", "shellcheck=0.11.0"];
 
-/// Installs and runs both linters. Without micromamba, prints a note instead.
+/// Installs and runs both linters. Without micromamba, prints a note instead, or fails in CI.
 pub(super) fn run(workspace: &Workspace) -> Result<()> {
     let prefix = workspace.target.join("tools").join(PACKAGES.join("-").replace('=', "-"));
     let actionlint = prefix.join("bin/actionlint");
     let shellcheck = prefix.join("bin/shellcheck");
     if !(actionlint.exists() && shellcheck.exists()) {
         if !process::succeeds(Command::new("micromamba").arg("--version")) {
-            println!("note: the workflows in .github were not checked; to check them, install micromamba");
+            let message = "the workflows in .github were not checked; to check them, install micromamba";
+            ensure!(!shell::require_all(), message);
+            println!("note: {message}");
             return Ok(());
         }
         let mut create = Command::new("micromamba");
