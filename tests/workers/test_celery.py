@@ -4,6 +4,7 @@ import contextlib
 import importlib
 import json
 import os
+import re
 import signal
 import sqlite3
 import sys
@@ -166,6 +167,12 @@ def test_a_reused_id_runs_again(site: Site) -> None:
         assert [get(shop.echo.apply_async([number], task_id=id)) for number in range(6)] == list(range(6))
 
 
+def test_the_publisher_sees_that_another_process_has_reused_its_id(site: Site) -> None:
+    first = shop.echo.delay("old")
+    assert get(shop.publish.delay("new", first.id)) is None
+    assert get(first) == "new"
+
+
 @pytest.mark.parametrize(("is_random", "old_slot"), [(False, 4), (False, 9), (True, 1)])
 def test_an_older_result_does_not_return_when_the_first_uses_of_an_id_are_forgotten(
     site: Site, monkeypatch: pytest.MonkeyPatch, is_random: bool, old_slot: int
@@ -173,8 +180,10 @@ def test_an_older_result_does_not_return_when_the_first_uses_of_an_id_are_forgot
     id, submit = str(uuid.uuid4()) if is_random else tag(), slots.submit
     with monkeypatch.context() as patch:
         patch.setattr(slots, "submit", lambda cluster, key, _, *rest: submit(cluster, key, old_slot, *rest))
-        assert get(shop.echo.apply_async(["old"], task_id=id)) == "old"
+        shop.echo.apply_async(["old"], task_id=id)
         shop.app.backend.store_result(recorded := tag(), "old", "SENT")
+    old = slots.task_id(shop.app.backend._cluster, id, old_slot)
+    poll("the old result", lambda: site.node.get(f"/v1/tasks/{old}")["state"] == "succeeded")
     for number in range(5):
         assert get(shop.echo.apply_async([number], task_id=id)) == number
         assert shop.app.AsyncResult(id).result == number
@@ -268,21 +277,37 @@ def test_time_limits(site: Site) -> None:
 
 
 def test_revoke_stops_a_running_task_only_with_terminate(site: Site) -> None:
-    finishing, retrying = shop.hold.delay(first := tag()), shop.poll.delay(second := tag())
-    for result, gate in ((finishing, first), (retrying, second)):
-        site.wait_for(f"start {gate}")
-        result.revoke()
-        site.open(gate)
-    assert get(finishing) == first
-    with pytest.raises(errors.TaskRevokedError):
-        get(retrying)
-    assert len(site.events(f"start {second}")) == 1
+    finishing = shop.hold.delay(gate := tag())
+    site.wait_for(f"start {gate}")
+    finishing.revoke()
+    site.open(gate)
+    assert get(finishing) == gate
+    assert get(shop.flaky.apply_async([1], task_id=finishing.id)) == 1
 
     terminated = shop.hold.delay(gate := tag())
     site.wait_for(f"start {gate}")
+    terminated.revoke()
     terminated.revoke(terminate=True)
     assert site.wait_for(f"task_revoked {terminated.id}")[0].endswith("terminated=True expired=False")
     assert terminated.state == "REVOKED"
+
+
+@pytest.mark.parametrize("then", ["retry", "retry with other arguments", "replace"])
+def test_a_task_that_is_revoked_while_it_runs_has_no_successor(site: Site, then: str) -> None:
+    result = shop.poll.delay(gate := tag(), then)
+    site.wait_for(f"start {gate}")
+    result.revoke()
+    site.open(gate)
+    with pytest.raises(errors.TaskRevokedError):
+        get(result)
+    assert len(site.events(f"start {gate}")) == 1
+
+
+def test_an_errback_task_can_read_the_failure(site: Site) -> None:
+    result = shop.fail_slowly.apply_async([gate := tag()], link_error=shop.read_state.s())
+    events = site.wait_for(f"state {result.id}")
+    site.open(gate)
+    assert events == [f"state {result.id} FAILURE"]
 
 
 def test_a_revoked_step_of_a_chain_never_runs(site: Site) -> None:
@@ -400,13 +425,13 @@ def test_control(site: Site) -> None:
 
 def test_queues_beat_signals_and_warnings(other: Site) -> None:
     ordinary, routed = shop.add.delay(1, 1), shop.mail.delay()
-    settings: dict[str, object] = {"worker_prefetch_multiplier": 1, "accept_content": ["json", "pickle"]}
+    settings: dict[str, object] = {"worker_lost_wait": 1, "accept_content": ["json", "pickle"]}
     worker = other.worker("--queue", "mail,reports", settings=settings, SHOP_BEAT="", C_FORCE_ROOT="1")
     assert get(routed) == "sent"
     assert get(
         shop.add.apply_async([(1,), (2,)], queue="reports", serializer="pickle", compression="zlib")
     ) == [1, 2]
-    assert "worker_prefetch_multiplier has no effect" in worker.output()
+    assert re.findall(r"(\w+) has no effect", worker.output()) == ["worker_lost_wait"]
 
     def schedules() -> dict[str, Any]:
         listed = other.node.get("/v1/schedules")["schedules"]

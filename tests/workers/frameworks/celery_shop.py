@@ -87,6 +87,11 @@ def echo(value):
     return value
 
 
+@app.task(name="shop.publish")
+def publish(value, id):
+    echo.apply_async([value], task_id=id)
+
+
 @app.task(name="shop.note", ignore_result=True)
 def note(event):
     record(event)
@@ -126,7 +131,7 @@ def flaky(self, failures, countdown=0):
     return self.request.retries
 
 
-@app.task(name="shop.count_down", bind=True, max_retries=None)
+@app.task(name="shop.count_down", bind=True, max_retries=float("inf"))
 def count_down(self, number):
     if number:
         raise self.retry((number - 1,), countdown=0)
@@ -153,10 +158,22 @@ def hold_late(gate):
 
 
 @app.task(name="shop.poll", bind=True)
-def poll(self, gate):
+def poll(self, gate, then="retry"):
     record(f"start {gate}")
     wait_for(gate)
-    raise self.retry(countdown=0)
+    if then == "replace":
+        return self.replace(poll.s(gate))
+    raise self.retry((gate, "retry"), countdown=0)
+
+
+@app.task(name="shop.fail_slowly", on_failure=lambda self, exc, id, args, *_: wait_for(args[0]))
+def fail_slowly(gate):
+    raise OutOfStock(gate)
+
+
+@app.task(name="shop.read_state")
+def read_state(id):
+    record(f"state {id} {app.AsyncResult(id).state}")
 
 
 def crash_once(tag):

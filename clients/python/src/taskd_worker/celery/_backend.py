@@ -25,6 +25,9 @@ _POLL_SECONDS_MIN = 0.005
 
 _WAIT_SECONDS_MAX = 25.0
 
+# A wait that starts this soon after the first message of an ID does not search for a later one.
+_FRESH_SECONDS = 0.01
+
 # A wait reads the states of this many tasks, which takes one request, for each of its intervals.
 _TASKS_PER_INTERVAL = 120
 
@@ -69,7 +72,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
         return meta
 
     def _forget(self, task_id: str) -> None:
-        self._cluster.published.pop(str(task_id), None)
+        self._cluster.latest_message = ("", 0)
         entry = {"status": _states.FORGOTTEN, "at": now_ms()}
         _records.append(self._cluster, _records.state_key(str(task_id)), entry)
 
@@ -162,8 +165,11 @@ class Backend(BaseBackend):  # type: ignore[misc]
         """Yields the metadata of each task repeatedly, until it is ready."""
         pending = dict.fromkeys(ids, 0)
         # The tasks that were unfinished. Waiting for them is cheaper than reading the states.
-        tasks = {id: task for id in pending if (task := self._cluster.published.pop(id, None))}
+        tasks: dict[str, str] = {}
         backoff, now = Backoff(_POLL_SECONDS_MIN, interval), time.monotonic()
+        latest, published_at = self._cluster.latest_message
+        if latest in pending and now - published_at < _FRESH_SECONDS:
+            tasks[latest] = _slots.task_id(self._cluster, latest)
         # A record or progress can appear at any time, so all states are read once per period.
         period = min(interval * math.ceil(len(pending) / _TASKS_PER_INTERVAL), _WAIT_SECONDS_MAX)
         period_end = min(now + period, deadline)

@@ -58,8 +58,8 @@ class Cluster:
         self.callback_kind = self.kind("taskd.on_failure")
         self.chord_kind = self.kind("taskd.chord")
         self.record_kind = self.kind("taskd.record")
-        self.published: dict[str, str] = {}
-        """The task IDs of this process's latest messages, by Celery ID. They save a search for the slot."""
+        self.latest_message: tuple[str, float] = ("", 0)
+        """The Celery ID of this process's latest message, unless it was reused, and the monotonic time."""
         self._deadline: float | None = None
         self._django_alias = outbox if isinstance(outbox, str) and ":" not in outbox else None
         if self._django_alias:

@@ -28,6 +28,8 @@ class Delivery:
         """The latest state that the task has stored for itself."""
         self.short_entry: dict[str, Any] | None = None
         """`entry` with only the end of its traceback, if that is long."""
+        self.is_shared = False
+        """True if a record has the task's outcome."""
         self.retry: Message | None = None
         """The message of `Task.retry`, which is held back until the task has returned."""
         self.added: list[str] = []

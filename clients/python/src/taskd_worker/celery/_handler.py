@@ -70,7 +70,7 @@ class Consumer:
         if _options.differs_from_assumption(message, self.app, task):
             _publishing.append(self._cluster, message)
             return {"outcome": "succeeded"}
-        if not self._receive(request, message):
+        if not self._receive(delivery, request, message):
             return self._succeeded(delivery)
         try:
             state, error = self._trace(delivery.context, request, task)
@@ -112,7 +112,9 @@ class Consumer:
         with _delivery.running(Delivery(context)):
             request = self._request(message, task, requeues.append)
             if is_revocation:
-                terminated = _json.loads(context._start["payload"])["terminated"]
+                # The message can also be a later one with the ID of the cancelled task.
+                is_own = view.get("spec", {}).get("payload") == context._start["payload"]
+                terminated = is_own and any(each.get("end") == "cancelled" for each in view["attempts"][-1:])
                 request._announce_revoked("terminated" if terminated else "revoked", terminated, None, False)
             elif error.get("type") == TIME_LIMIT_ERROR:
                 _report_timeout(request, self._time_limits(request, task)[0])
@@ -137,13 +139,14 @@ class Consumer:
             utc=self.app.uses_utc_timezone(),
         )
 
-    def _receive(self, request: Any, message: Message) -> bool:
+    def _receive(self, delivery: Delivery, request: Any, message: Message) -> bool:
         """Returns false if the message has expired or is revoked."""
         if _logger.isEnabledFor(logging.INFO):
             data = {"id": request.id, "name": request.name, "args": request.argsrepr}
             data.update(kwargs=request.kwargsrepr, eta=request.eta)
             _logger.info(trace.LOG_RECEIVED, data, extra={"data": data})
-        if _revocation.is_revoked(self._cluster, message):
+        has_retried = "retries" in delivery.changed_headers
+        if _revocation.is_revoked(self._cluster, delivery.context.id, message, has_retried):
             request._announce_revoked("revoked", False, None, False)
             return False
         if request.revoked():

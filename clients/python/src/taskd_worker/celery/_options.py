@@ -44,7 +44,7 @@ def fields(cluster: Cluster, message: Message, app: Any, task: Any) -> Json:
     """Returns the task's JSON object without its payload. `task` is None if it is not defined here."""
     acks_late = task.acks_late if task else app.conf.task_acks_late
     max_retries = task.max_retries if task else celery.Task.max_retries
-    retries = _RETRIES_MAX if max_retries is None else min(max(int(max_retries), 0), _RETRIES_MAX)
+    retries = _RETRIES_MAX if max_retries is None else int(min(max(float(max_retries), 0), _RETRIES_MAX))
     result: Json = {
         "kind": cluster.kind(message.task),
         "name": display_name(str(message.headers.get("shadow") or message.task)),

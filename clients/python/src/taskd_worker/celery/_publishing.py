@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 from .. import _json
 from .._log import logger
-from . import _codec, _delivery, _options, _revocation, _slots
+from . import _codec, _delivery, _options, _revocation, _slots, _states
 from ._cluster import Cluster, Json
 from ._message import Message
-
-# Bounds `Cluster.published`.
-_PUBLISHED_MAX = 10_000
 
 
 def publish(cluster: Cluster, message: Message) -> None:
@@ -24,6 +22,7 @@ def publish(cluster: Cluster, message: Message) -> None:
         if delivery.retry is None and message.retries == delivery.message.retries + 1:
             delivery.retry = message
             return
+    _states.share_outcome(cluster)
     append(cluster, message, cluster.open_transaction() if connection is None else connection)
 
 
@@ -46,12 +45,10 @@ def append(cluster: Cluster, message: Message, connection: Any = None) -> None:
             return
         if view and _revocation.blocks_publication(cluster, taken, view):
             logger().warning("discarding %s[%s], because its ID has been revoked", message.task, message.id)
-            _revocation.announce(cluster, taken, message)
+            _revocation.announce(cluster, f"discarded {taken} {message.token}", taken, task["payload"])
             return
         number = max(number + 1, _slots.end(cluster, message.id) - 1)
-    if len(cluster.published) >= _PUBLISHED_MAX:
-        cluster.published.clear()
-    cluster.published[message.id] = id
+    cluster.latest_message = (message.id if is_new and number == 0 else "", time.monotonic())
 
 
 def _token_of(view: Json) -> object:

@@ -1,4 +1,8 @@
-"""Revokes tasks, whether they are waiting, running or not yet published."""
+"""Revokes tasks, whether they are waiting, running or not yet published.
+
+A revocation applies to the current slot of an ID, and leaves a *marker*: a task whose ID derives from the
+slot's. A cancelled task without a marker was cancelled by other means, and does not affect later messages.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from celery.utils.functional import maybe_list
 
 from .. import _json
 from .._errors import RequestError
-from . import _codec, _records, _slots
+from . import _records, _slots
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, now_ms
 from ._message import Message
 
@@ -22,26 +26,11 @@ _TOMBSTONE_DELAY = "1h"
 
 
 def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
-    while True:
-        slot = _slots.last(cluster, celery_id)
-        if slot and slot.outcome is None:
-            _cancel(cluster, celery_id, slot.id, terminate)
-            return
-        if slot and slot.outcome and not _may_continue(slot.outcome):
-            if slot.outcome["state"] == "cancelled":
-                _records.mark(cluster, _cancellation_key(slot.id))
-            return
-        # A cancelled task in the next slot makes the publisher discard the message.
-        number = slot.number + 1 if slot else 0
-        name = display_name(_revocation_key(celery_id))
-        tombstone = {"kind": cluster.record_kind, "name": name, "delay": _TOMBSTONE_DELAY}
-        if id := _slots.submit(cluster, celery_id, number, tombstone):
-            cluster.request("POST", f"/v1/tasks/{id}/cancel", {})
-            return
-        if _slots.last(cluster, celery_id) == slot:
-            # The slot is taken, but invisible while the archive is unavailable.
-            _cancel(cluster, celery_id, _slots.task_id(cluster, celery_id, number), terminate)
-            return
+    revoked = None
+    # A retry or a publisher can take the next slot in the meantime.
+    while (id := _target(cluster, celery_id)) and id != revoked:
+        _revoke_task(cluster, id, terminate)
+        revoked = id
 
 
 def revoke_stamps(cluster: Cluster, stamps: Mapping[str, Any]) -> None:
@@ -49,57 +38,67 @@ def revoke_stamps(cluster: Cluster, stamps: Mapping[str, Any]) -> None:
         _records.mark(cluster, key)
 
 
-def is_revoked(cluster: Cluster, message: Message) -> bool:
-    """Checks the revocations that cannot cancel a task. It sends no request for an ordinary message."""
+def is_revoked(cluster: Cluster, id: str, message: Message, has_retried: bool) -> bool:
+    """Checks the revocations that cannot cancel the task. It sends no request for an ordinary message."""
     keys = _stamp_keys(message.headers.get("stamps") or {})
-    if message.retries:
-        keys.append(_revocation_key(message.id))
+    if has_retried:
+        keys.append(_marker_key(id))
+    elif message.retries or message.headers.get("replaced_task_nesting"):
+        keys.append(_marker_key(_slots.previous(id)))
     return bool(keys) and _records.is_any_marked(cluster, keys)
 
 
 def blocks_publication(cluster: Cluster, id: str, view: Json) -> bool:
-    """Returns true if the task was recently revoked. Any other cancellation leaves its ID usable."""
-    if view["state"] != "cancelled" or now_ms() - view.get("finished_ms", 0) >= _REVOKED_MS:
-        return False
-    is_tombstone = view.get("spec", {}).get("kind") == cluster.record_kind
-    return is_tombstone or _records.is_any_marked(cluster, [_announcement_key(id), _cancellation_key(id)])
+    """Returns true if a recent revocation has cancelled the task."""
+    is_recent = view["state"] == "cancelled" and now_ms() - view.get("finished_ms", 0) < _REVOKED_MS
+    return is_recent and _records.is_any_marked(cluster, [_marker_key(id)])
 
 
-def announce(cluster: Cluster, id: str, message: Message, terminated: bool = False) -> None:
-    """Makes a worker send `task_revoked` and update the result backend when the task `id` is cancelled."""
+def announce(cluster: Cluster, key: str, id: str, payload: str) -> None:
+    """Makes a worker send `task_revoked` and update the result backend if the task `id` ends as cancelled."""
+    message = Message.decode(payload)
     task = {
         "kind": cluster.callback_kind,
         "name": display_name(f"revoked {message.task}"),
         "label": cluster.label(message.queue),
         "priority": INTERNAL_PRIORITY,
         "after": {id: "always"},
-        "payload": _codec.dumps({**message.encode(), "terminated": terminated}),
+        "payload": payload,
     }
-    cluster.submit(_slots.task_id(cluster, _announcement_key(id)), task)
+    cluster.submit(_slots.task_id(cluster, key), task)
 
 
-def _cancel(cluster: Cluster, celery_id: str, id: str, terminate: bool) -> None:
+def _target(cluster: Cluster, celery_id: str) -> str | None:
+    """Returns the task to revoke, which is a new tombstone if the message is not published yet."""
+    slot = _slots.last(cluster, celery_id)
+    if slot and slot.outcome is None:
+        return slot.id
+    if slot and slot.outcome and not _may_continue(slot.outcome):
+        if slot.outcome["state"] == "cancelled":
+            _records.mark(cluster, _marker_key(slot.id))
+        return None
+    number = slot.number + 1 if slot else 0
+    name = display_name(f"tombstone of {celery_id}")
+    tombstone = {"kind": cluster.record_kind, "name": name, "delay": _TOMBSTONE_DELAY}
+    return _slots.submit(cluster, celery_id, number, tombstone) or _slots.task_id(cluster, celery_id, number)
+
+
+def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
     view = cluster.view(id)
     if view is None:
-        raise RequestError(f"cannot revoke task {celery_id}: it belongs to another owner", 403)
-    is_running = view["state"] == "running"
-    if is_running and not terminate:
-        _records.mark(cluster, _revocation_key(celery_id))
-        return
-    if view["state"] == "cancelling":
-        _records.mark(cluster, _cancellation_key(id))
-        return
-    try:
-        cluster.request("POST", f"/v1/tasks/{id}/cancel", {})
-    except RequestError as error:
-        if error.status != 409:
-            raise
-        return
+        raise RequestError(f"cannot revoke task {id}: it belongs to another owner", 403)
+    if terminate or view["state"] != "running":
+        try:
+            cluster.request("POST", f"/v1/tasks/{id}/cancel", {})
+        except RequestError as error:
+            # The task has finished.
+            if error.status != 409:
+                raise
     # A row of the outbox has no payload, and neither has a tombstone.
     if payload := view.get("spec", {}).get("payload"):
-        announce(cluster, id, Message.decode(payload), is_running)
+        announce(cluster, _marker_key(id), id, payload)
     else:
-        _records.mark(cluster, _cancellation_key(id))
+        _records.mark(cluster, _marker_key(id))
 
 
 def _may_continue(outcome: Json) -> bool:
@@ -108,17 +107,8 @@ def _may_continue(outcome: Json) -> bool:
     return outcome["state"] == "succeeded" and status not in states.READY_STATES
 
 
-def _revocation_key(celery_id: str) -> str:
-    return f"revocation of {celery_id}"
-
-
-def _announcement_key(id: str) -> str:
-    return f"announcement of {id}"
-
-
-def _cancellation_key(id: str) -> str:
-    """Marks a cancelled task as revoked if it has no announcement."""
-    return f"cancellation of {id}"
+def _marker_key(id: str) -> str:
+    return f"revocation of {id}"
 
 
 def _stamp_keys(stamps: Mapping[str, Any]) -> list[str]:

@@ -51,6 +51,11 @@ def task_id(cluster: Cluster, key: str, number: int = 0) -> str:
     return _slot_id(_first(cluster, key), number)
 
 
+def previous(id: str) -> str:
+    """Returns the ID of the slot before the one with this ID."""
+    return _slot_id(int(id, 16), -1)
+
+
 def scan(cluster: Cluster, starts: Mapping[str, int]) -> dict[str, list[Slot]]:
     """Returns the slots of each key, from the given number to the current one."""
     found = _known(cluster, starts)

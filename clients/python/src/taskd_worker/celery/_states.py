@@ -108,6 +108,17 @@ def save_failure(cluster: Cluster, backend: Any, delivery: Delivery, error: str)
         delivery.context.save_checkpoint({**fields, "entry": entry})
 
 
+def share_outcome(cluster: Cluster) -> None:
+    """Makes the running task's outcome readable before its attempt ends, for errbacks and hooks' tasks."""
+    delivery = _delivery.current()
+    # A chord must see the added members along with the outcome.
+    if not (delivery and delivery.message and delivery.entry) or delivery.is_shared or delivery.added:
+        return
+    if delivery.entry["status"] in states.READY_STATES:
+        _records.append(cluster, _records.state_key(delivery.message.id), delivery.entry)
+        delivery.is_shared = True
+
+
 def read(
     cluster: Cluster, backend: Any, starts: Mapping[str, int], *, progress: bool = True, hidden: bool = False
 ) -> dict[str, State]:

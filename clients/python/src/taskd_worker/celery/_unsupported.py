@@ -12,17 +12,21 @@ from ._cluster import OPTIONS
 _WEB_UI = "use the web UI or the metrics of taskd"
 _CONNECTION = "set TASKD_URL, TASKD_BEARER and TASKD_CA_FILE"
 _RETENTION = "the cluster's retention settings apply"
+_PUBLISH_RETRIES = "a publisher tries for 15 s"
 
 _SETTINGS = {
+    "beat_cron_starting_deadline": "give the entry the option expires",
+    "broker_connection_timeout": _PUBLISH_RETRIES,
     "broker_url": _CONNECTION,
     "broker_read_url": _CONNECTION,
     "broker_write_url": _CONNECTION,
     "broker_use_ssl": _CONNECTION,
+    "task_publish_retry": _PUBLISH_RETRIES,
+    "task_publish_retry_policy": _PUBLISH_RETRIES,
     "task_send_sent_event": _WEB_UI,
     "worker_send_task_events": _WEB_UI,
     "worker_autoscaler": "scale the number of workers",
     "worker_concurrency": "use --concurrency",
-    "worker_consumer": "taskd does not run Celery's consumer",
     "worker_direct": "give the worker a queue of its own with --queue",
     "worker_max_memory_per_child": "use --max-memory-per-process",
     "worker_max_tasks_per_child": "use --max-tasks-per-process",
@@ -33,8 +37,20 @@ _SETTINGS = {
 }
 _BACKEND_SETTINGS = {
     "result_expires": _RETENTION,
+    "result_failure_expires": _RETENTION,
+    "result_compression": "results are stored uncompressed",
     "result_backend_transport_options": "the backend uses broker_transport_options",
 }
+
+# The prefixes of the only `worker_` settings that apply.
+_WORKER_SETTINGS = (
+    "worker_deduplicate_successful_tasks",
+    "worker_disable_rate_limits",
+    "worker_hijack_root_logger",
+    "worker_log_",
+    "worker_redirect_stdouts",
+    "worker_task_log_",
+)
 
 _SIGNALS = (
     "beat_embedded_init",
@@ -49,6 +65,9 @@ _SIGNALS = (
 def warnings(app: Any) -> Iterator[str]:
     """Call this before `worker_init`, at which Celery's own integrations connect to further signals."""
     settings = {**_SETTINGS, **(_BACKEND_SETTINGS if isinstance(app.backend, Backend) else {})}
+    for name in defaults.DEFAULTS:
+        if name.startswith("worker_") and not name.startswith(_WORKER_SETTINGS):
+            settings.setdefault(name, "it configures only `celery worker`")
     for name, hint in settings.items():
         if app.conf.get(name) not in (None, defaults.DEFAULTS.get(name)):
             yield f"the setting {name} has no effect on taskd: {hint}"
