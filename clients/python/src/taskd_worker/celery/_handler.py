@@ -5,6 +5,7 @@ Both are internal to Celery. This module and `_startup` are the only ones that u
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import os
@@ -21,6 +22,7 @@ from celery.exceptions import Reject, SoftTimeLimitExceeded, TimeLimitExceeded, 
 from celery.utils.imports import symbol_by_name
 from celery.worker import state as worker_state
 from kombu.exceptions import ContentDisallowed, DecodeError
+from kombu.serialization import prepare_accept_content
 
 from .. import _json
 from .._context import TIME_LIMIT_ERROR, Context
@@ -34,6 +36,7 @@ from ._message import Message
 from ._soft_limit import soft_limit
 
 _logger = logging.getLogger("celery.worker.strategy")
+_class_by_name = functools.cache(symbol_by_name)
 
 # The pause before a task that has raised `Reject(requeue=True)` runs again, which prevents a busy loop.
 _REQUEUE_MS = 100
@@ -50,7 +53,12 @@ class Consumer:
         self.hostname = hostname
         self._cluster = cluster
 
-    def build_tracers(self) -> None:
+    def prepare_process(self) -> None:
+        # Reading these for each task would take a tenth of its time.
+        conf = self.app.conf
+        self._accept = prepare_accept_content(conf.accept_content)
+        self._default_limits = (conf.task_time_limit, conf.task_soft_time_limit)
+        self._uses_utc = self.app.uses_utc_timezone()
         for name, task in self.app.tasks.items():
             task.__trace__ = trace.build_tracer(name, task, self.app.loader, self.hostname, app=self.app)
 
@@ -130,13 +138,13 @@ class Consumer:
         return message, task
 
     def _request(self, message: Message, task: Any, on_reject: Callable[[bool], None]) -> Any:
-        return symbol_by_name(task.Request)(
-            message.to_kombu(self.app),
+        return _class_by_name(task.Request)(
+            message.to_kombu(self._accept),
             on_reject=lambda _logger, _errors, requeue: on_reject(requeue),
             hostname=self.hostname,
             app=self.app,
             task=task,
-            utc=self.app.uses_utc_timezone(),
+            utc=self._uses_utc,
         )
 
     def _receive(self, delivery: Delivery, request: Any, message: Message) -> bool:
@@ -159,10 +167,8 @@ class Consumer:
     def _time_limits(self, request: Any, task: Any) -> tuple[Any, Any]:
         """Returns the hard and the soft limit. Celery 5.6 leaves the configured ones to its pool."""
         hard, soft = request.time_limits
-        return (
-            hard or task.time_limit or self.app.conf.task_time_limit,
-            soft or task.soft_time_limit or self.app.conf.task_soft_time_limit,
-        )
+        default_hard, default_soft = self._default_limits
+        return hard or task.time_limit or default_hard, soft or task.soft_time_limit or default_soft
 
     def _trace(self, context: Context, request: Any, task: Any) -> tuple[str, Any]:
         """Runs the task, and returns its state and its exception."""
@@ -228,7 +234,7 @@ class Consumer:
     def _is_same_call(self, stored: Message, retry: Message) -> bool:
         def describe(message: Message) -> object:
             options = [message.properties.get(name) for name in ("priority", "taskd_options")]
-            return message.queue, options, message.to_kombu(self.app).decode()
+            return message.queue, options, message.to_kombu(self._accept).decode()
 
         try:
             return bool(describe(stored) == describe(retry))

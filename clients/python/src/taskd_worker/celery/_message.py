@@ -13,7 +13,6 @@ from typing import Any
 
 import kombu
 from celery.utils.time import maybe_iso8601, maybe_make_aware
-from kombu import serialization
 from kombu.utils import json as kombu_json
 
 from .. import _json
@@ -57,8 +56,8 @@ class Message:
         eta: datetime | None = maybe_make_aware(maybe_iso8601(text), app.timezone) if text else None
         return eta
 
-    def to_kombu(self, app: Any) -> Any:
-        """Returns the message as a consumer receives it. Decoding it enforces the app's `accept_content`."""
+    def to_kombu(self, accept: set[str]) -> Any:
+        """Returns the message as a consumer receives it. Only the content types in `accept` are decoded."""
         return kombu.Message(
             self.body,
             content_type=self.content_type,
@@ -66,7 +65,7 @@ class Message:
             headers=self.headers,
             properties=self.properties,
             delivery_info=self.properties.get("delivery_info"),
-            accept=serialization.prepare_accept_content(app.conf.accept_content),
+            accept=accept,
         )
 
     def encode(self) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from typing import Any
 import celery
 from celery._state import _get_active_apps
 from celery.utils.time import rate
+from kombu.serialization import prepare_accept_content
 
 from .._log import warn_once
 from .._options import Spec
@@ -112,7 +113,7 @@ def _render(kind: str, options: Json, message: Message, app: Any, task: Any) -> 
     spec = Spec(kind, {}).updated(options, signature.parameters)
     arguments = {}
     if spec.placeholders:
-        args, kwargs, _ = message.to_kombu(app).decode()
+        args, kwargs, _ = message.to_kombu(prepare_accept_content(app.conf.accept_content)).decode()
         bound = signature.bind(*args, **kwargs)
         bound.apply_defaults()
         arguments = {name: str(bound.arguments[name]) for name in spec.placeholders}

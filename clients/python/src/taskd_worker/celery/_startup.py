@@ -146,7 +146,7 @@ def _connect_lifecycle(worker: App, app: Any, consumer: Consumer) -> None:
         multiprocessing.util._run_after_forkers()  # type: ignore[attr-defined]
         _set_task_join_will_block(True)
         app.loader.init_worker_process()
-        consumer.build_tracers()
+        consumer.prepare_process()
         signals.worker_process_init.send(sender=consumer.hostname)
 
     @worker.on_shutdown
