@@ -364,6 +364,30 @@ def test_chords(site: Site) -> None:
     assert get(nested) == [3, "ignored", 1]
 
 
+def test_the_members_of_a_generator_start_before_it_ends(site: Site) -> None:
+    event, reused = tag(), shop.echo.delay("old")
+    assert get(reused) == "old"
+
+    def header() -> Iterator[Any]:
+        yield from [shop.note.s(event)] * 2
+        site.wait_for(event)
+        yield shop.add.s(1, 1) | shop.add.s(1)
+        yield shop.echo.s("new").set(task_id=reused.id)
+
+    assert get(celery.chord(header(), shop.echo.s())()) == [event, event, 3, "new"]
+    for size in range(4):
+        assert get(celery.chord(map(shop.echo.s, range(size)), shop.echo.s())()) == list(range(size))
+
+
+@pytest.mark.parametrize("size", [1, 2, 3])
+def test_a_generator_does_not_hide_that_its_join_was_rejected(
+    site: Site, monkeypatch: pytest.MonkeyPatch, size: int
+) -> None:
+    monkeypatch.setattr(shop.app.backend._cluster, "chord_kind", "not a kind")
+    with pytest.raises(RequestError):
+        celery.chord(map(shop.echo.s, range(size)), shop.echo.s())()
+
+
 @pytest.mark.parametrize("member", ["fail", "crash", "chain", "cancelled"])
 def test_a_chord_fails_with_any_member(site: Site, member: str) -> None:
     failing = {

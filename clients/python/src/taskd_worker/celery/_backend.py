@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
@@ -17,7 +18,7 @@ from .._backoff import Backoff
 from .._errors import RequestError, ResultExpired
 from .._log import warn_once
 from .._waiting import IDS_MAX
-from . import _chords, _codec, _delivery, _records, _slots, _states
+from . import _chords, _codec, _delivery, _generators, _records, _slots, _states
 from ._cluster import OUTAGE_SECONDS, Cluster, Json, cluster_of, now_ms
 
 # The first pause while a task is not published yet, such as the end of a chain.
@@ -90,8 +91,14 @@ class Backend(BaseBackend):  # type: ignore[misc]
         return {"result": result_from_tuple(self.decode(_codec.unpack(packed)), self.app)} if packed else None
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
-        # A generator is consumed here, which fixes the IDs of its members before Celery publishes them.
-        _chords.start(self._cluster, self, list(header_result_args[1]), body)
+        results = header_result_args[1]
+
+        def start(published: int) -> None:
+            _chords.start(self._cluster, self, list(results), body, published)
+
+        # Celery passes only the results of the header, which for a generator have other IDs than its tasks.
+        if not _generators.defer(sys._getframe(1).f_locals.get("header"), start):
+            start(0)
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         if (delivery := _delivery.current()) is None:

@@ -44,11 +44,11 @@ _POLL_RATE = "100/s"
 _RETRIES = 1000
 
 
-def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any) -> None:
-    """Submits the joins of a chord."""
+def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any, published: int) -> None:
+    """Submits the joins of a chord. The first `published` members have new IDs, and may exist already."""
     leaves = [id for result in header for id in leaves_of(result)]
     # The outbox must work without the cluster.
-    starts = {} if cluster.open_transaction() else _unused_slots(cluster, leaves)
+    starts = {} if cluster.open_transaction() else _unused_slots(cluster, leaves[published:])
     # An attempt that runs again after a crash submits the same joins.
     identity = " ".join([_delivery.next_token(f"chord {body.id}"), *leaves])
     key = f"chord {hashlib.sha256(identity.encode()).hexdigest()}"
