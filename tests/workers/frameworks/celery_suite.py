@@ -8,6 +8,7 @@ state. The worker therefore relays those observations through the Redis server t
 """
 
 import contextlib
+import functools
 import logging
 import os
 import pickle
@@ -33,6 +34,9 @@ TIMEOUT_S = 60
 # A quarter of the tests skip themselves unless the backend's name starts with `redis`.
 BACKEND = "redis-replacement"
 BACKEND_ALIASES[BACKEND] = "taskd_worker.celery:Backend"
+
+# A new client for each observation would take longer than the task.
+relay_connection = functools.cache(tasks.get_redis_connection)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -86,9 +90,8 @@ def replay_observations(app):
 
 
 def relay(kind, value):
-    with tasks.get_redis_connection() as redis:
-        redis.rpush("observations", pickle.dumps((kind, value)))
-        redis.blpop("replayed", TIMEOUT_S)
+    relay_connection().rpush("observations", pickle.dumps((kind, value)))
+    relay_connection().blpop("replayed", TIMEOUT_S)
 
 
 class LogRelay(logging.Handler):
