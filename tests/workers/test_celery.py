@@ -404,6 +404,22 @@ def test_a_chord_fails_with_any_member(site: Site, member: str) -> None:
     assert site.wait_for(f"errback {result.id}") == [f"errback {result.id} ChordError"]
 
 
+def test_an_earlier_failure_of_an_id_does_not_affect_its_next_use(site: Site) -> None:
+    single, member, gate = tag(), tag(), tag()
+    for id in (single, member):
+        with pytest.raises(errors.WorkerLostError):
+            get(shop.crash.apply_async([tag()], task_id=id))
+    again = shop.echo.apply_async([1], task_id=single, countdown=3600)
+    assert again.state == "PENDING"
+    again.revoke()
+
+    result = celery.chord([shop.hold.s(gate) | shop.echo.s().set(task_id=member)], shop.echo.s())()
+    with pytest.raises(errors.TimeoutError):
+        result.get(timeout=0.3, follow_parents=False)
+    site.open(gate)
+    assert result.get(timeout=DEADLINE_S, follow_parents=False) == [gate]
+
+
 def test_values_beyond_the_limit_fail_clearly(site: Site) -> None:
     with pytest.raises(kombu_errors.EncodeError, match=r"shop\.echo is too large"):
         shop.echo.delay("x" * 300_000)

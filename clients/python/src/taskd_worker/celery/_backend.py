@@ -110,12 +110,16 @@ class Backend(BaseBackend):  # type: ignore[misc]
         if not request.id:
             return
         id = str(request.id)
-        if delivery := _delivery.of(id):
-            is_stored = delivery.entry is not None and delivery.entry["status"] == state
+        delivery = _delivery.of(id)
+        if delivery and delivery.entry and delivery.entry["status"] == state:
+            return
+        # A state that is already readable can be from an earlier use of the ID, which the chord ignores.
+        stored = None if delivery else _states.read(self._cluster, self, {id: 0}, progress=False)[id].meta
+        meta = {"status": state, "result": self.encode_result(result, state)}
+        if stored and stored["status"] == state:
+            self._store(id, {**stored, **meta})
         else:
-            is_stored = _states.read(self._cluster, self, {id: 0}, progress=False, hidden=True)[id].is_ready
-        if not is_stored:
-            self._store(id, {"status": state, "result": self.encode_result(result, state)}, hidden=True)
+            self._store(id, meta, hidden=True)
 
     def wait_for_pending(
         self,

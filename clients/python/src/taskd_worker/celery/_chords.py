@@ -26,7 +26,7 @@ from .. import _json
 from .._context import Context
 from .._errors import RequestError, ResultExpired, Snooze
 from .._log import logger
-from . import _codec, _delivery, _revocation, _slots, _states
+from . import _codec, _delivery, _records, _revocation, _slots, _states
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, now_ms
 from ._delivery import Delivery
 
@@ -91,8 +91,9 @@ def _run(cluster: Cluster, backend: Any, join: Json) -> str | None:
 
 
 def _unused_slots(cluster: Cluster, ids: Sequence[str]) -> dict[str, int]:
-    """Returns the next slot of each ID that has been used, as when a frozen chord is applied again."""
-    last = {id: slots[-1] for id, slots in _slots.scan(cluster, dict.fromkeys(ids, 0)).items() if slots}
+    """Returns the next slot of each used ID and of its records, as when a frozen chord is applied again."""
+    keys = dict.fromkeys([*ids, *map(_records.state_key, ids)], 0)
+    last = {key: slots[-1] for key, slots in _slots.scan(cluster, keys).items() if slots}
     # A revoked member is not published.
     return {id: slot.number if _is_revoked(cluster, slot) else slot.number + 1 for id, slot in last.items()}
 
@@ -119,7 +120,9 @@ def _members(
                 inner(nested, _members(cluster, backend, nested, name, result.results, starts), False)
             )
         else:
-            members.append({"id": str(result.id), "start": starts.get(str(result.id), 0)})
+            id = str(result.id)
+            record_start = starts.get(_records.state_key(id), 0)
+            members.append({"id": id, "start": starts.get(id, 0), "record_start": record_start})
     while (count := len(members)) > _MEMBERS_MAX:
         offsets = range(0, count, _MEMBERS_MAX)
         members = [inner(f"{key}/{at} of {count}", members[at : at + _MEMBERS_MAX], True) for at in offsets]
@@ -150,7 +153,8 @@ def _pack(backend: Any, members: list[Json]) -> Json:
 def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list[Json], list[str]]:
     """Returns the members with the outcomes that are now known, and the IDs of their unfinished tasks."""
     starts = {member["id"]: member.get("start", 0) for member in previous if "status" not in member}
-    found = _states.read(cluster, backend, starts, progress=False, hidden=True)
+    record_starts = {member["id"]: member.get("record_start", 0) for member in previous}
+    found = _states.read(cluster, backend, starts, record_starts, progress=False, hidden=True)
     members: list[Json] = []
     added, unfinished = [], []
     for member in previous:

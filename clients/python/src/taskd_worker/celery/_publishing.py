@@ -39,7 +39,7 @@ def append(cluster: Cluster, message: Message, connection: Any = None) -> None:
     if number and connection is None:
         # The last slot may have this message or a revocation. The outbox would not report that it is taken.
         number -= 1
-    while not (id := _slots.submit(cluster, message.id, number, task, connection)):
+    while not _slots.submit(cluster, message.id, number, task, connection):
         view = cluster.view(taken := _slots.task_id(cluster, message.id, number))
         if view and _token_of(view) == message.token:
             return

@@ -74,6 +74,12 @@ def end(cluster: Cluster, key: str) -> int:
     return slots[-1].number + 1 if slots else 0
 
 
+def is_newer(cluster: Cluster, slot: Slot, other: Slot) -> bool:
+    """Returns true if both tasks are retained, and the first was submitted later."""
+    first, second = cluster.view(slot.id), cluster.view(other.id)
+    return bool(first and second and first["submitted_ms"] > second["submitted_ms"])
+
+
 def is_any_used(cluster: Cluster, ids: Sequence[str]) -> bool:
     """Returns true if one of the tasks exists. While the archive is unavailable, it must have finished."""
     outcomes, is_complete = _outcomes(cluster, ids)
@@ -133,8 +139,7 @@ def _has_restarted(cluster: Cluster, key: str, slots: list[Slot]) -> bool:
     """Returns true if the first slot is the newest, because a publisher tries it first for a random key."""
     if not (is_random(key) and len(slots) > 1 and slots[0].number == 0 and slots[-1].outcome):
         return False
-    first, highest = cluster.view(slots[0].id), cluster.view(slots[-1].id)
-    return bool(first and highest and first["submitted_ms"] > highest["submitted_ms"])
+    return is_newer(cluster, slots[0], slots[-1])
 
 
 def _first(cluster: Cluster, key: str) -> int:

@@ -120,13 +120,20 @@ def share_outcome(cluster: Cluster) -> None:
 
 
 def read(
-    cluster: Cluster, backend: Any, starts: Mapping[str, int], *, progress: bool = True, hidden: bool = False
+    cluster: Cluster,
+    backend: Any,
+    starts: Mapping[str, int],
+    record_starts: Mapping[str, int] | None = None,
+    *,
+    progress: bool = True,
+    hidden: bool = False,
 ) -> dict[str, State]:
-    """Returns the state of each Celery ID, ignoring the slots before the given one.
+    """Returns the state of each Celery ID, ignoring the tasks and the records before the given slots.
 
     `progress` includes the states of unfinished tasks, and `hidden` the ignored results that a chord needs.
     """
-    slots = _slots.scan(cluster, {**starts, **{_records.state_key(id): 0 for id in starts}})
+    keys = {_records.state_key(id): (record_starts or {}).get(id, 0) for id in starts}
+    slots = _slots.scan(cluster, {**starts, **keys})
     found = {}
     for id in starts:
         tasks, records = slots[id], slots[_records.state_key(id)]
@@ -135,6 +142,9 @@ def read(
         if own and record and record["status"] != states.PENDING and _is_tombstone(cluster, tasks):
             # As in Celery, a stored state remains until the revoked message is published.
             own = None
+        elif record and record["status"] in states.READY_STATES and tasks:
+            # A new message supersedes the outcome of an earlier one.
+            record = None if _slots.is_newer(cluster, tasks[-1], records[-1]) else record
         entry = _latest(
             *(each if each and (hidden or not each.get("hidden")) else None for each in (own, record))
         )
