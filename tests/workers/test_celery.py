@@ -252,8 +252,10 @@ def test_an_eta_waits_in_the_cluster_and_an_expired_task_is_revoked(site: Site) 
 def test_progress_is_visible_while_the_task_runs(site: Site, size: int) -> None:
     gate, meta = tag(), {"text": "x" * size}
     result = shop.hold.delay(gate, meta)
-    poll("progress", lambda: result.state == "PROGRESS")
-    assert result.info == meta
+    poll("the start", lambda: result.state == "STARTED")
+    site.open(f"{gate}-started")
+    poll("the report", lambda: "PROGRESS" in site.task(result)["progress"]["message"])
+    assert (result.state, result.info) == ("PROGRESS", meta)
     assert [task["id"] for task in shop.app.control.inspect().active()["celery@main"]] == [result.id]
     states = []
 
@@ -274,6 +276,12 @@ def test_time_limits(site: Site) -> None:
     assert site.wait_for(f"task_failure {hard.id}") == [f"task_failure {hard.id} TimeLimitExceeded"]
     assert site.wait_for(f"timeout {hard.id}") == [f"timeout {hard.id} soft=False"]
     assert len(site.events(f"errback {hard.id}")) == len(site.events(f"start {gate}")) == 1
+
+
+def test_a_task_that_catches_its_hard_limit_does_not_continue_its_chain(site: Site) -> None:
+    result = (shop.catch_all.s() | shop.echo.s())()
+    with pytest.raises(errors.TimeLimitExceeded):
+        result.get(timeout=DEADLINE_S, follow_parents=False)
 
 
 def test_revoke_stops_a_running_task_only_with_terminate(site: Site) -> None:
@@ -354,6 +362,8 @@ def test_limits_become_options_of_the_cluster(site: Site) -> None:
     assert spec["rules"]["keys"] == {"fair": "acme", "rate": {"count": 1, "period_ms": 500}}
     with pytest.raises(TypeError, match="unknown key 'unique'"):
         shop.add.apply_async((1, 1), taskd_options={"unique": "x"})
+    with pytest.raises(TypeError, match="unknown option 'taskd_option'"):
+        shop.add.apply_async((1, 1), taskd_option={"lock": "x"})
 
 
 def test_chords(site: Site) -> None:
@@ -388,12 +398,13 @@ def test_a_generator_does_not_hide_that_its_join_was_rejected(
         celery.chord(map(shop.echo.s, range(size)), shop.echo.s())()
 
 
-@pytest.mark.parametrize("member", ["fail", "crash", "chain", "cancelled"])
+@pytest.mark.parametrize("member", ["fail", "crash", "chain", "expired chain", "cancelled"])
 def test_a_chord_fails_with_any_member(site: Site, member: str) -> None:
     failing = {
         "fail": shop.fail.s(),
         "crash": shop.crash.s(tag()),
         "chain": shop.fail.s() | shop.echo.s(),
+        "expired chain": shop.add.s(1, 1).set(expires=-1) | shop.echo.s(),
         "cancelled": shop.add.s(1, 1).set(countdown=3600),
     }[member]
     result = celery.chord([shop.add.s(1, 1), failing], shop.echo.s().on_error(shop.errback.s()))()
@@ -506,6 +517,9 @@ def test_queues_beat_signals_and_warnings(other: Site) -> None:
     ("settings", "message"),
     [
         ({"broker_transport": "memory"}, "must set broker_transport"),
+        pytest.param({"broker_transport": "taskd"}, "must set broker_transport", marks=pytest.mark.long),
+        pytest.param({"result_backend": "taskd_worker.celery:b"}, "result_backend", marks=pytest.mark.long),
+        pytest.param({"beat_schedule": {"a": {"every": 1}}}, "invalid entry 'a'", marks=pytest.mark.long),
         pytest.param({"result_backend": "rpc://"}, "rpc:// needs a broker", marks=pytest.mark.long),
         pytest.param(
             {"broker_transport_options": {"url": "htp://a"}}, "invalid taskd URL", marks=pytest.mark.long

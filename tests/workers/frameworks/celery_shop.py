@@ -1,5 +1,6 @@
 """A Celery application. Its tasks append their events to the file `events` in the working directory."""
 
+import contextlib
 import json
 import os
 import signal
@@ -142,12 +143,20 @@ def count_down(self, number):
 def hold(self, gate, meta=None):
     record(f"start {gate}")
     if meta:
+        self.update_state(state="STARTED")
+        wait_for(f"{gate}-started")
         self.update_state(state="PROGRESS", meta=meta)
     try:
         wait_for(gate)
     except SoftTimeLimitExceeded:
         return "soft"
     return gate
+
+
+@app.task(name="shop.catch_all", time_limit=0.3)
+def catch_all():
+    with contextlib.suppress(BaseException):
+        wait_for("never")
 
 
 @app.task(name="shop.hold_late", acks_late=True)

@@ -10,6 +10,7 @@ from typing import Any
 
 from celery import states
 from celery.backends.base import BaseBackend
+from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.result import result_from_tuple
 from kombu.exceptions import EncodeError
@@ -104,6 +105,20 @@ class Backend(BaseBackend):  # type: ignore[misc]
         if (delivery := _delivery.current()) is None:
             raise NotImplementedError("taskd supports add_to_chord only in the process that runs the task")
         delivery.added += _chords.leaves_of(result)
+
+    def mark_as_revoked(
+        self,
+        task_id: str,
+        reason: str = "",
+        request: Any = None,
+        store_result: bool = True,
+        state: str = states.REVOKED,
+    ) -> None:
+        super().mark_as_revoked(task_id, reason, request, store_result, state)
+        if getattr(request, "chain", None):
+            # This stores only what a chord needs that waits for the end of the chain.
+            options = {"store_result": False, "call_errbacks": False, "state": state}
+            self.mark_as_failure(task_id, TaskRevokedError(reason), request=request, **options)
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         """Stores the outcome of a member that ignores its result, because the chord needs it."""
@@ -235,7 +250,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
         # The end of the attempt stores the other states.
         if meta["status"] not in states.READY_STATES and meta["status"] != states.RETRY:
             _states.save_checkpoint(self._cluster, delivery)
-            delivery.context.progress(message=f"{meta['status']} {meta['result']!r}")
+            delivery.context.progress(message=_states.progress_message(entry, meta))
 
     def _entry(self, meta: Json, flags: dict[str, bool]) -> Json:
         entry = {**_states.entry_of(self, meta), **flags}

@@ -43,7 +43,11 @@ class Beat:
             logger().warning("beat_scheduler is %s, so `celery beat` has to run", app.conf.beat_scheduler)
             return
         scheduler = beat.Scheduler(app, lazy=True)
-        scheduler.merge_inplace(app.conf.beat_schedule)
+        for name, fields in app.conf.beat_schedule.items():
+            try:
+                scheduler.add(**{**fields, "name": name})
+            except TypeError as error:
+                raise ImproperlyConfigured(f"invalid entry {name!r} of beat_schedule: {error}") from None
         if app.conf.result_backend:
             scheduler.install_default_entries(scheduler.schedule)
         for entry in scheduler.schedule.values():

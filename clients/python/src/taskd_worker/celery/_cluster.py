@@ -135,7 +135,7 @@ def cluster_of(transport_options: Mapping[str, Any]) -> Cluster:
     """Returns the instance that all users of these options share. Raises `ImproperlyConfigured`."""
     try:
         return _shared(*((key, transport_options[key]) for key in OPTIONS if key in transport_options))
-    except (TypeError, ValueError) as error:
+    except (ImportError, TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"broker_transport_options: {error}") from None
 
 

@@ -60,6 +60,7 @@ class Consumer:
         self._default_limits = (conf.task_time_limit, conf.task_soft_time_limit)
         self._uses_utc = self.app.uses_utc_timezone()
         for name, task in self.app.tasks.items():
+            _prevent_return_after_stop(task)
             task.__trace__ = trace.build_tracer(name, task, self.app.loader, self.hostname, app=self.app)
 
     def run(self, context: Context) -> End:
@@ -240,6 +241,22 @@ class Consumer:
             return bool(describe(stored) == describe(retry))
         except Exception:  # noqa: BLE001 - the application defines the equality of its arguments
             return False
+
+
+def _prevent_return_after_stop(task: Any) -> None:
+    """Celery kills a task to stop it, so one that catches `Interrupted` must not succeed or retry."""
+    function = task.run
+
+    @functools.wraps(function)
+    def run(*args: Any, **kwargs: Any) -> Any:
+        try:
+            return function(*args, **kwargs)
+        finally:
+            delivery = _delivery.current()
+            if delivery and (reason := delivery.context._stop_reason) and not task.request.called_directly:
+                raise Interrupted(reason)
+
+    task.run = run
 
 
 def _resumed(cluster: Cluster, context: Context, message: Message) -> Delivery:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import celery
@@ -43,6 +43,7 @@ def definition_of(name: str) -> tuple[Any, Any]:
 
 def fields(cluster: Cluster, message: Message, app: Any, task: Any) -> Json:
     """Returns the task's JSON object without its payload. `task` is None if it is not defined here."""
+    _check_names(message.properties)
     acks_late = task.acks_late if task else app.conf.task_acks_late
     max_retries = task.max_retries if task else celery.Task.max_retries
     retries = _RETRIES_MAX if max_retries is None else int(min(max(float(max_retries), 0), _RETRIES_MAX))
@@ -72,8 +73,16 @@ def differs_from_assumption(message: Message, app: Any, task: Any) -> bool:
 
 def check(app: Any, task: Any) -> None:
     """Raises `TypeError` or `ValueError` if a definition has invalid options."""
+    _check_names(dir(task))
     if options := _defined(app, task):
         Spec(task.name, {}).updated(options, _signature(task).parameters)
+
+
+def _check_names(names: Iterable[str]) -> None:
+    """Celery accepts any option, so a misspelled one would have no effect."""
+    for name in names:
+        if name.startswith("taskd_") and name != "taskd_options":
+            raise TypeError(f"unknown option {name!r}: expected taskd_options, or taskd_outbox in a call")
 
 
 def _defined(app: Any, task: Any) -> Json:

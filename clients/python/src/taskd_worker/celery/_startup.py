@@ -44,7 +44,11 @@ def load(target: str) -> tuple[Any, Cluster]:
     if not isinstance(app, Celery):
         raise ImproperlyConfigured(f"{target} is not a Celery application, and does not contain one")
     app.loader.init_worker()
-    if app.connection_for_write().get_transport_cls() is not Transport:
+    try:
+        transport = app.connection_for_write().get_transport_cls()
+    except (AttributeError, ImportError, KeyError):
+        transport = None
+    if transport is not Transport:
         raise ImproperlyConfigured('the app must set broker_transport to "taskd_worker.celery:Transport"')
     return app, cluster_of(app.conf.broker_transport_options)
 
@@ -115,7 +119,11 @@ def _check(app: Any) -> None:
     check_privileges(app.conf.accept_content)
     if app.conf.task_protocol != 2:
         raise ImproperlyConfigured("taskd requires task_protocol = 2")
-    if isinstance(app.backend, RPCBackend):
+    try:
+        backend = app.backend
+    except (AttributeError, ImportError) as error:
+        raise ImproperlyConfigured(f"cannot load result_backend: {error}") from None
+    if isinstance(backend, RPCBackend):
         raise ImproperlyConfigured(
             'rpc:// needs a broker: set result_backend to "taskd_worker.celery:Backend"'
         )

@@ -7,10 +7,13 @@ A state is stored as an *entry*: its status, its time, and the metadata in the r
 | The last state of a task that returns         | The result of its task     |
 | Progress, a retry or a failure                | The checkpoint of its task |
 | Any other, or one that exceeds the checkpoint | A record                   |
+
+The cluster stores a running task's checkpoint only every 5 s, so its progress message repeats a small state.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -78,6 +81,12 @@ def result_of(outcome: Json | None) -> Json:
 def meta_of(backend: Any, entry: Json) -> Json:
     meta: Json = backend.decode(_codec.unpack(entry))
     return meta
+
+
+def progress_message(entry: Json, meta: Json) -> str:
+    if "json" in entry:
+        return json.dumps({entry["status"]: entry["json"]["result"]})
+    return f"{meta['status']} {meta['result']!r}"
 
 
 def save_checkpoint(cluster: Cluster, delivery: Delivery, **fields: object) -> None:
@@ -198,8 +207,14 @@ def _own_entry(
 
 
 def _progress_entry(cluster: Cluster, tasks: list[Slot]) -> Json | None:
-    view = cluster.view(tasks[-1].id)
-    entry: Json = _checkpoint(view or {}).get("entry") or {}
+    view = cluster.view(tasks[-1].id) or {}
+    entry: Json = _checkpoint(view).get("entry") or {}
+    message = (view.get("progress") or {}).get("message") or ""
+    if "json" in entry and message.startswith("{"):
+        # A truncated message is not valid JSON.
+        with suppress(ValueError):
+            [(status, result)] = json.loads(message).items()
+            entry = {**entry, "status": status, "json": {**entry["json"], "status": status, "result": result}}
     if not entry and len(tasks) > 1:
         # The previous task may have published this one as its retry.
         entry = result_of(tasks[-2].outcome)
