@@ -10,7 +10,7 @@ import sqlite3
 import sys
 import uuid
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
 
@@ -486,6 +486,7 @@ def test_queues_beat_signals_and_warnings(other: Site) -> None:
 
     def schedules() -> dict[str, Any]:
         listed = other.node.get("/v1/schedules")["schedules"]
+        assert all(each["spec"]["overlap"] == "forbid" for each in listed)
         return {each["spec"]["cron"]: each["spec"]["zone"] for each in listed}
 
     poll("the schedules", lambda: len(schedules()) == 2)
@@ -511,6 +512,16 @@ def test_queues_beat_signals_and_warnings(other: Site) -> None:
         other.node.cli("schedule", "remove", schedule["name"])
     assert shop.app.control.purge() > 1
     assert ordinary.state == "REVOKED"
+
+
+def test_a_late_tick_expires_like_the_latest_skipped_one() -> None:
+    lateness = importlib.import_module("taskd_worker.celery._beat")._lateness
+    tick = datetime.now(timezone.utc) - timedelta(hours=5)
+    assert lateness(celery.schedules.schedule(10), tick, 15) < 15
+    assert lateness(celery.schedules.schedule(86_400), tick, 15) > 15
+    assert lateness(celery.schedules.crontab(), tick, 90) < 91
+    daily = celery.schedules.crontab(0, tick.astimezone(shop.app.timezone).hour, app=shop.app)
+    assert lateness(daily, tick, 90) > 3600
 
 
 @pytest.mark.parametrize(

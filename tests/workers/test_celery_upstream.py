@@ -17,7 +17,7 @@ SUITES = Path(__file__).parent
 FILES = ["t/integration/test_tasks.py", "t/integration/test_canvas.py"]
 PACKAGES = ["pydantic", "pytest==9.1.1", "pytest-rerunfailures==16.7", "pytest-timeout==2.4.0", "redis"]
 # The tests mostly wait, so the parts run concurrently, each with its own servers.
-SHARDS = 2
+SHARDS = 4
 RUN_S = 3000
 PASSED_SHARE_MIN = 0.95
 

@@ -1,7 +1,8 @@
 """Runs `beat_schedule` as schedules of the cluster.
 
 Each tick is an internal task that publishes the entry as `celery beat` would, so the entry's arguments,
-options and routes come from the code that the workers run.
+options and routes come from the code that the workers run. Ticks do not overlap, because they run ahead of
+other tasks, and a backlog of them would occupy the workers.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ import hashlib
 import re
 import uuid
 from collections.abc import Collection
+from datetime import datetime, timedelta
 from typing import Any
 
 from celery import beat, schedules
-from celery.exceptions import ImproperlyConfigured
+from celery.exceptions import ImproperlyConfigured, OperationalError
 
 from .._context import Context
 from .._errors import Fail, RequestError
@@ -65,9 +67,9 @@ class Beat:
             weekday = tick.astimezone(self._app.timezone).isoweekday() % 7
             if len(entry.schedule.day_of_month) < 31 and weekday not in entry.schedule.day_of_week:
                 return
-        # Ticks accumulate while no worker is connected, and their tasks must expire as if they had been sent.
+        # The task of a tick that has waited must expire as if it had been sent on time.
         if isinstance(options.get("expires"), int | float):
-            options["expires"] -= max(now_ms() / 1000 - tick.timestamp(), 0)
+            options["expires"] -= _lateness(entry.schedule, tick, options["expires"])
             if options["expires"] <= 0:
                 return
         # An attempt that runs again after a crash publishes the same message.
@@ -75,9 +77,16 @@ class Beat:
         options.setdefault("task_id", str(uuid.UUID(bytes=digest[:16], version=4)))
         due = beat.ScheduleEntry(**{**dict(entry), "options": options, "app": self._app})
         with _delivery.running(Delivery(context)):
-            beat.Scheduler(self._app, lazy=True).apply_async(due, advance=False)
+            try:
+                beat.Scheduler(self._app, lazy=True).apply_async(due, advance=False)
+            except beat.SchedulingError as error:
+                if isinstance(error.__context__, OperationalError | RequestError):
+                    raise
+                raise Fail(str(error)) from error
 
     def _declare(self, entry: Any) -> None:
+        if entry.task not in self._app.tasks:
+            logger().warning("the entry %r of beat_schedule has the unknown task %s", entry.name, entry.task)
         text = f"{self._cluster.name}-{entry.name}"
         words = re.sub(r"[^a-z0-9]+", "-", text.lower())[:54].strip("-")
         name = f"{words}-{hashlib.sha256(text.encode()).hexdigest()[:8]}"
@@ -91,7 +100,7 @@ class Beat:
         zone = getattr(self._app.timezone, "key", "UTC")
         if not hasattr(self._app.timezone, "key") and not self._app.uses_utc_timezone():
             raise _unsupported(entry, "the machine's local time zone, so set timezone")
-        body = _codec.dumps({"cron": _cron(entry), "zone": zone, "task": task}).encode()
+        body = _codec.dumps({"cron": _cron(entry), "zone": zone, "overlap": "forbid", "task": task}).encode()
         self._entries[name] = entry
         self._cluster.app._scheduled[name] = lambda: body
 
@@ -107,6 +116,15 @@ class Beat:
         except RequestError as error:
             if error.status != 404:
                 raise
+
+
+def _lateness(schedule: Any, tick: datetime, expires: float) -> float:
+    """Returns the seconds since the tick, or since a later one that was skipped while it waited."""
+    age = max(now_ms() / 1000 - tick.timestamp(), 0)
+    if not isinstance(schedule, schedules.crontab):
+        return float(age % schedule.seconds)
+    unexpired = schedule.remaining_estimate(schedule.now() - timedelta(seconds=expires)).total_seconds()
+    return min(age, -float(unexpired)) if unexpired <= 0 else age
 
 
 def _cron(entry: Any) -> str:
