@@ -372,6 +372,10 @@ def test_chords(site: Site) -> None:
     nested = celery.chord([add.s(1, 1) | add.s(1), shop.note.s("ignored"), shop.flaky.s(1)], echo.s())()
     assert get(wide) == list(range(1, 71))
     assert get(nested) == [3, "ignored", 1]
+    member = echo.s(1).set(task_id=tag())
+    first = echo.s().set(task_id=str(uuid.uuid4()))
+    assert get(celery.chord([member], first | echo.s())()) == [1]
+    assert json.loads(site.task(first)["spec"]["payload"])["celery"]["headers"]["parent_id"] == member.id
 
 
 def test_the_members_of_a_generator_start_before_it_ends(site: Site) -> None:

@@ -12,11 +12,13 @@ not published yet, such as the end of a chain.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
 from celery import states
+from celery._state import _task_stack
 from celery.exceptions import ChordError
 from celery.result import ResultSet
 from kombu import serialization
@@ -243,9 +245,9 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
             cause = backend.exception_to_python(outcome["result"])
             source = f"Dependency {outcome['id']} raised" if outcome["id"] else "Join error:"
             raise ChordError(f"{source} {cause!r}") from cause
-        ids = {name: body.options.get(name) or join[name] for name in ("parent_id", "root_id")}
         try:
-            body.apply_async((outcome["result"],), **ids)
+            with _as_last_member(app, join):
+                body.delay(outcome["result"])
         except Exception as error:
             if _is_transient(error):
                 # The join's next attempt publishes the same messages.
@@ -255,6 +257,19 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
         logger().error("the %s has failed: %s", join["name"], error)
         backend.chord_error_from_stack(body, error)
     return None
+
+
+@contextmanager
+def _as_last_member(app: Any, join: Json) -> Iterator[None]:
+    """Celery takes the parent and the root of a message from the current task."""
+    task = app.tasks["celery.chord"]
+    task.push_request(id=join["parent_id"], root_id=join["root_id"], called_directly=False, delivery_info={})
+    _task_stack.push(task)
+    try:
+        yield
+    finally:
+        _task_stack.pop()
+        task.pop_request()
 
 
 def _is_transient(error: BaseException | None) -> bool:

@@ -69,6 +69,7 @@ def worker_app(target: str, queues: Sequence[str], name: str, log_level: str) ->
     signals.celeryd_after_setup.send(sender=consumer.hostname, instance=consumer, conf=app.conf)
     # A receiver of that signal can add queues.
     cluster.app._labels = {**labels, **_labels(cluster, app, ())}
+    cluster.app._defaults = cluster.app._defaults._replace(capture_output=True)
     cluster.app._reuses_processes = True
     # The first publication calls this, and its subprocess would count as work that a task has left running.
     uuid.getnode()
