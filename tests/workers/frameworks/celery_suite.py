@@ -8,7 +8,6 @@ state. The worker therefore relays those observations through the Redis server t
 """
 
 import contextlib
-import functools
 import logging
 import os
 import pickle
@@ -24,6 +23,7 @@ from celery.contrib.testing import app as testing
 from celery.contrib.testing import worker
 from celery.worker import state
 from celery.worker.request import Request
+from redis import Redis
 from t.integration import tasks
 
 pytest_plugins = ["celery.contrib.pytest"]
@@ -35,8 +35,8 @@ TIMEOUT_S = 60
 BACKEND = "redis-replacement"
 BACKEND_ALIASES[BACKEND] = "taskd_worker.celery:Backend"
 
-# A new client for each observation would take longer than the task.
-relay_connection = functools.cache(tasks.get_redis_connection)
+# A timeout in the client would lose the observation that arrives at the same moment.
+redis = Redis(os.environ["REDIS_HOST"], int(os.environ["REDIS_PORT"]), socket_timeout=None)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -77,7 +77,6 @@ def start_worker(app, **_):
 
 
 def replay_observations(app):
-    redis = tasks.get_redis_connection()
     while True:
         kind, value = pickle.loads(redis.blpop("observations")[1])
         if kind == "received":
@@ -90,8 +89,8 @@ def replay_observations(app):
 
 
 def relay(kind, value):
-    relay_connection().rpush("observations", pickle.dumps((kind, value)))
-    relay_connection().blpop("replayed", TIMEOUT_S)
+    redis.rpush("observations", pickle.dumps((kind, value)))
+    redis.blpop("replayed", TIMEOUT_S)
 
 
 class LogRelay(logging.Handler):
