@@ -89,7 +89,12 @@ async fn work(caller: Caller<'_>, kind: &str, mut end: Value) {
 
 #[tokio::test]
 async fn a_caller_finds_and_changes_exactly_the_tasks_whose_content_it_may_read() {
-    let site = Site::start(|config, dir| archive_and_purge(config, &dir.path().join("archive"))).await;
+    let site = Site::start(|config, dir| {
+        archive_and_purge(config, &dir.path().join("archive"));
+        // The count does not apply to worker tasks.
+        config.set_quoted("tasks.retention_age", "1s");
+    })
+    .await;
     let [ops, ada, bob] = site.callers();
     let escaped = r#"{"args":["M\u00fcller"],"kwargs":{"customer":4711},"headers":{"a":"hush"}}"#;
     let small = submit(ada, mail(escaped)).await;

@@ -206,6 +206,7 @@ async fn ending_the_backoff_of_a_step_requires_the_current_right_to_run_its_job(
     let cluster = Cluster::start_with(1, |config| {
         config.set_quoted("http.listen", &address);
         config.set_quoted("access.file", &access);
+        config.set_quoted("exec.user", "games");
     })
     .await;
     let job = "[job.backup]\nstep.copy = { command = ['false'], retries = 5, retry_backoff = '1h' }";

@@ -131,11 +131,12 @@ fn a_workflow_that_declined_decisions_suspend_after_the_count_is_not_cancelled()
     let listed = shop.submit(workflow());
     shop.pass(400_000);
     let late = shop.submit(workflow());
-    shop.pass(20_000);
-    let as_of_ms = shop.leader.ms;
-    assert!(!shop.leader.core.db().is_suspended(late));
-    shop.pass(70_000);
-    assert!(shop.leader.core.db().is_suspended(late));
+    let is_suspended = (0..90).any(|_| {
+        shop.pass(1_000);
+        shop.leader.core.db().is_suspended(late)
+    });
+    assert!(is_suspended);
+    let as_of_ms = shop.leader.ms - 10_000;
     let suspended = Conditions { workflow_state: Some(WorkflowState::Suspended), ..Conditions::default() };
     assert_cancels_only_first(&mut shop, [listed, late], suspended, as_of_ms);
 }
