@@ -141,7 +141,7 @@ pub(super) const SUITES: &[Suite] = &[
         "Detection of planted bugs"),
     suite("worker-faults", 3, 100, Production, "test --workers --long test_faults.py",
         "10,000 worker tasks through HAProxy under faults"),
-    suite("workflow-faults", 3, 100, Production, "test --workers --long test_workflow_faults.py",
+    suite("workflow-faults", 3, ALONE, Production, "test --workers --long test_workflow_faults.py",
         "1,000 workflows and the examples through worker kills, leader changes, a retention of ten and a deployment"),
     suite("workflow-scale", 3, ALONE, Production, "test --workers --long test_workflow_scale.py",
         "40,000 waiting workflows, and a leader crash"),
