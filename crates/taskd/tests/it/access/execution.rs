@@ -7,6 +7,7 @@ use futures::future::join_all;
 use nix::sys::signal::Signal;
 use proto::TaskId;
 use proto::api::Via;
+use proto::failures::GroupId;
 use serde_json::{Value, json};
 
 use super::*;
@@ -202,12 +203,7 @@ impl Case {
             Request::Bulk => {
                 json!({ "order": order, "conditions": { "text": self.id }, "ignore_dependencies": false })
             }
-            Request::Group => {
-                let groups = root.send("failures", json!({ "kind": self.spec["kind"] })).await;
-                let id: proto::failures::GroupId =
-                    groups["Ok"]["groups"][0]["id"].as_str().unwrap().parse().unwrap();
-                json!({ "order": order, "scope": { "id": id } })
-            }
+            Request::Group => json!({ "order": order, "scope": { "id": self.group(root, &filter).await } }),
             Request::Archived => {
                 until("the task is archived", SOON, async || {
                     root.send("show", json!({ "id": self.id })).await["Ok"].get("archived").map(drop)
@@ -235,6 +231,19 @@ impl Case {
             (self.starts, !self.starts),
             "{rights}: {response}: {self:?}"
         );
+    }
+
+    /// Returns the failure group of the task that `filter` selects. Commands have several groups.
+    async fn group(&self, operator: &Raw, filter: &Value) -> GroupId {
+        let groups = operator.send("failures", json!({ "kind": self.spec["kind"] })).await;
+        for group in groups["Ok"]["groups"].as_array().unwrap() {
+            let id: GroupId = group["id"].as_str().unwrap().parse().unwrap();
+            let search = json!({ "filter": filter, "conditions": { "failure_group": id } });
+            if operator.send("search", search).await["Ok"]["tasks"][0].is_object() {
+                return id;
+            }
+        }
+        panic!("no group in {groups} has {self:?}");
     }
 
     async fn has_started(&self, operator: &Raw) -> bool {
@@ -393,6 +402,7 @@ async fn current_rights_decide_under_a_leader_of_release_3() {
     let known: Vec<_> = REQUESTS
         .into_iter()
         .filter(|(_, request)| ![Request::Group, Request::Backfill].contains(request))
+        .filter(|(call, _)| *call != "bulk_search")
         .collect();
     check_table(&release.program(), &known).await;
 }
