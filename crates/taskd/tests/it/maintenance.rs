@@ -121,10 +121,8 @@ async fn runs_that_need_the_node_delay_it_and_forgetting_the_node_ends_its_maint
     })
     .await;
     for run in &runs {
-        cluster
-            .cli(&["maintenance", "enter", "n1", "--timeout", "1s"])
-            .await
-            .refused(1, &[&format!("run {run} to complete")]);
+        let ran = cluster.cli(&["maintenance", "enter", "n1", "--timeout", "1s"]).await;
+        assert!(ran.code == 1 && ran.stdout.contains(&format!("run {run} to complete")), "{ran:?}");
         cluster.cli(&["task", "cancel", run]).await;
     }
     cluster.cli(&["maintenance", "enter", "n1"]).await.refused(0, &[]);
