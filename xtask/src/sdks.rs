@@ -57,8 +57,8 @@ const STAGES: &[&[(&str, &str, &str)]] = &[
     ],
 ];
 
-/// The time limit for a default suite. Each takes a few minutes at most.
-const SUITE_WITHIN: Duration = Duration::from_secs(600);
+/// The time limit for a default suite. The longest takes about seven minutes on two slow cores.
+const SUITE_WITHIN: Duration = Duration::from_secs(900);
 
 /// Returns the interpreter of an environment with the Python SDK's development tools.
 pub(crate) fn python(workspace: &Workspace) -> Result<PathBuf> {
