@@ -60,6 +60,9 @@ const STAGES: &[&[(&str, &str, &str)]] = &[
 /// The time limit for a default suite. The longest takes about seven minutes on two slow cores.
 const SUITE_WITHIN: Duration = Duration::from_secs(900);
 
+/// Stops a default suite whose shared node or worker has failed, and prints the stacks of a test that hangs.
+const PYTEST_OPTIONS: &str = "--maxfail 3 -o faulthandler_timeout=400";
+
 /// Returns the interpreter of an environment with the Python SDK's development tools.
 pub(crate) fn python(workspace: &Workspace) -> Result<PathBuf> {
     install::virtual_env(workspace, &format!("{PYTHON}/requirements-dev.txt"), "python-sdk")
@@ -158,7 +161,8 @@ impl Suites {
     pub(crate) fn run_default(&self, workspace: &Workspace, taskd: &Path) -> Result<()> {
         let run = |name: &str, dir: &str, line: &str| -> Result<()> {
             let start = Instant::now();
-            let output = process::output(&mut self.command(workspace, taskd, dir, line), SUITE_WITHIN)?;
+            let mut command = self.command(workspace, taskd, dir, line);
+            let output = process::output(command.env("PYTEST_ADDOPTS", PYTEST_OPTIONS), SUITE_WITHIN)?;
             ensure!(output.status.success(), "`{line}` in {dir}:\n{}{}", output.stdout, output.stderr);
             println!("ok: {name} ({})", stats::human(start.elapsed()));
             Ok(())

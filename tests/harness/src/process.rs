@@ -74,14 +74,14 @@ pub fn output(command: &mut Command, within: Duration) -> Result<Output> {
         let stderr = scope.spawn(|| slurp(stderr));
         let ended = wait(&mut child, within)?;
         if ended.is_none() {
-            child.kill().context("failed to kill a command that took too long")?;
-            child.wait()?;
+            // A test runner reports its failures when it is terminated.
+            stop(&mut child, Signal::SIGTERM, within.min(Duration::from_secs(30)))?;
         }
         let text = |reader: thread::ScopedJoinHandle<'_, String>| reader.join().unwrap_or_default();
         let (stdout, stderr) = (text(stdout), text(stderr));
         match ended {
             Some(status) => Ok(Output { status, stdout, stderr }),
-            None => bail!("{command:?} took longer than {within:?}: {}", stderr.trim()),
+            None => bail!("{command:?} took longer than {within:?}: {stdout}{}", stderr.trim()),
         }
     })
 }
