@@ -1,6 +1,6 @@
 //! Conditions for tasks in addition to those of a [`ListFilter`].
 //!
-//! They have RPCs of their own instead of fields in the filter. An older node rejects an unknown RPC, whereas it would drop an
+//! The conditions use separate RPCs instead of fields in the filter. An older node rejects an unknown RPC, whereas it would drop an
 //! unknown field and list or change all tasks.
 
 use serde::{Deserialize, Serialize};

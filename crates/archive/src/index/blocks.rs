@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use proto::TaskId;
 use proto::archive::FinishedTask;
@@ -45,6 +46,15 @@ pub(crate) struct Record {
     pub(crate) name: FileName,
 }
 
+/// The result of reading a block.
+enum Content {
+    Cached(Arc<String>),
+    Compressed(Bytes),
+    Damaged,
+}
+
+type Fetched = (Block, Content);
+
 /// A block with its lines.
 type Text = (Block, Arc<String>);
 
@@ -71,7 +81,8 @@ impl Cache {
 }
 
 impl Index {
-    /// Reads blocks concurrently, and calls `read` with the lines of each one on a blocking thread. Returns the results in any order.
+    /// Reads blocks concurrently, and calls `read` with the lines of one at a time, on a blocking thread. Returns the results in
+    /// any order.
     ///
     /// A block whose file has been deleted or damaged is skipped, and the index is corrected.
     pub(crate) async fn scan<T: Send + 'static>(
@@ -79,13 +90,18 @@ impl Index {
         blocks: Vec<Block>,
         read: impl Fn(&Block, &str) -> Vec<T> + Send + Sync + 'static,
     ) -> Result<Vec<T>, Error> {
-        let (mut texts, read) = (self.texts(blocks), Arc::new(read));
-        let mut found = Vec::new();
-        while let Some(text) = texts.next().await {
-            if let Some((block, text)) = text? {
-                let read = Arc::clone(&read);
-                found.extend(off_thread(move || read(&block, &text)).await?);
+        let (mut fetched, read) = (self.fetch_all(blocks), Arc::new(read));
+        let (mut found, mut damaged) = (Vec::new(), Vec::new());
+        while let Some(next) = fetched.next().await {
+            let Some((block, content)) = next? else { continue };
+            let (index, read, name) = (self.clone(), Arc::clone(&read), block.name.clone());
+            match off_thread(move || Some(read(&block, &index.text(&block, content)?))).await? {
+                Some(items) => found.extend(items),
+                None => damaged.push(name),
             }
+        }
+        for name in damaged {
+            Box::pin(self.reload(name)).await?;
         }
         Ok(found)
     }
@@ -123,34 +139,40 @@ impl Index {
         Ok(records)
     }
 
-    fn texts(&self, blocks: Vec<Block>) -> stream::BoxStream<'static, Result<Option<Text>, Error>> {
+    fn fetch_all(&self, blocks: Vec<Block>) -> stream::BoxStream<'static, Result<Option<Fetched>, Error>> {
         let index = self.clone();
-        let read = move |block: Block| {
+        let fetch = move |block: Block| {
             let index = index.clone();
-            async move { Ok(index.text(&block).await?.map(|text| (block, text))) }
+            async move { Ok(index.fetch(&block).await?.map(|content| (block, content))) }
         };
-        stream::iter(blocks).map(read).buffer_unordered(READS_MAX).boxed()
+        stream::iter(blocks).map(fetch).buffer_unordered(READS_MAX).boxed()
     }
 
-    async fn text(&self, block: &Block) -> Result<Option<Arc<String>>, Error> {
+    /// Returns `None` if the block's file has been deleted.
+    async fn fetch(&self, block: &Block) -> Result<Option<Content>, Error> {
         let cached = lock(&self.0.cache).get(block);
-        if cached.is_some() {
-            return Ok(cached);
+        if let Some(text) = cached {
+            return Ok(Some(Content::Cached(text)));
         }
-        let text = match self.0.options.store.get_range(&block.name, block.range.clone()).await {
-            Ok(bytes) => off_thread(move || format::inflate(&bytes).ok()).await?,
-            Err(error) if error.is_corrupt() || error.is_unreadable() => None,
-            Err(error) if error.is_not_found() => {
-                return self.remove(vec![block.name.clone()]).await.map(|()| None);
+        match self.0.options.store.get_range(&block.name, block.range.clone()).await {
+            Ok(bytes) => Ok(Some(Content::Compressed(bytes))),
+            Err(error) if error.is_corrupt() || error.is_unreadable() => Ok(Some(Content::Damaged)),
+            Err(error) if error.is_not_found() => self.remove(vec![block.name.clone()]).await.map(|()| None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Decompresses and caches a block. Returns `None` if it is damaged.
+    fn text(&self, block: &Block, content: Content) -> Option<Arc<String>> {
+        match content {
+            Content::Cached(text) => Some(text),
+            Content::Compressed(bytes) => {
+                let text = Arc::new(format::inflate(&bytes).ok()?);
+                lock(&self.0.cache).insert(block.clone(), Arc::clone(&text));
+                Some(text)
             }
-            Err(error) => return Err(error.into()),
-        };
-        let Some(text) = text.map(Arc::new) else {
-            Box::pin(self.reload(block.name.clone())).await?;
-            return Ok(None);
-        };
-        lock(&self.0.cache).insert(block.clone(), Arc::clone(&text));
-        Ok(Some(text))
+            Content::Damaged => None,
+        }
     }
 }
 

@@ -145,8 +145,8 @@ fn matches_in(
         filter.job.as_ref().map(|job| job.as_str()),
     ];
     let parts: Vec<&str> = parts.into_iter().flatten().filter(is_plain).collect();
-    text.lines()
-        .filter(|line| parts.iter().all(|part| line.contains(part)))
+    let lines = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
+    lifecycle::yielding(lines)
         .filter_map(|line| format::read_task(line).ok())
         .filter(|record| matches(&record.task, filter))
         .map(with_workflow_status)

@@ -232,7 +232,7 @@ impl Handle {
 /// Returns the candidates in a slice, and whether the result for another task depends on a deleted payload.
 fn examine(search: &Search, slice: Slice) -> (Vec<Candidate>, bool) {
     let (mut candidates, mut has_discarded) = (Vec::new(), false);
-    for (position, task) in slice.into_tasks(&search.filter) {
+    for (position, task) in lifecycle::yielding(slice.into_tasks(&search.filter)) {
         let id = task.id();
         match search.matcher.examine(&task.spec, task.has_large_payload(), || task.failure_group()) {
             Verdict::Match => candidates.push(Candidate { position, id, undecided: None }),
