@@ -163,7 +163,8 @@ pub(super) fn table(header: &[&str], rows: &[(Tone, Vec<String>)]) -> String {
 
 /// Sanitizes untrusted text for printing: one line, without control characters.
 pub(super) fn clean(text: &str) -> String {
-    strip_str(text).to_string().chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    let reorders = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    strip_str(text).to_string().chars().map(|c| if c.is_control() || reorders(c) { ' ' } else { c }).collect()
 }
 
 /// Formats a list of names and values in two columns.
