@@ -328,6 +328,11 @@ declare_api! {
     #[rpc(RunNow, need = OwnTask, audit = on([id]))]
     async fn run_now(via: Via, id: String) -> Result<TaskView, ApiError>;
 
+    /// Like [`cancel`](Self::cancel), but fails with [`ApiErrorKind::Conflict`] while the task is running. Releases before 0.5.0
+    /// do not support this call.
+    #[rpc(CancelWaiting, need = OwnTask, audit = on([id]))]
+    async fn cancel_waiting(via: Via, id: String) -> Result<TaskView, ApiError>;
+
     /// Counts the cancellation of one task like [`bulk`](Self::bulk), to report its [effects](BulkDone::effects). Changes nothing.
     /// Releases before 0.5.0 do not support this call.
     #[rpc(PreviewCancel, need = OwnTask, audit = None, denied = on([id]))]

@@ -23,6 +23,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
     match response {
         ApiResponse::Submit(result) => result.as_ref().map_or_else(failed, |tasks| submission(tasks)),
         ApiResponse::Cancel(result)
+        | ApiResponse::CancelWaiting(result)
         | ApiResponse::CancelWithoutCleanup(result)
         | ApiResponse::Retry(result)
         | ApiResponse::RunNow(result)

@@ -35,6 +35,14 @@ impl Handle {
         self.change(move |driver, now| driver.core.engine.run_now(now, &id)).await
     }
 
+    /// Cancels a task unless it is running. Returns the task once the cancellation is stored durably.
+    ///
+    /// # Errors
+    /// The task is running, or there is one of the errors of [`cancel`](Self::cancel).
+    pub async fn cancel_waiting(&self, id: String) -> Result<TaskView, ApiError> {
+        self.change(move |driver, now| driver.core.engine.cancel_waiting(now, &id)).await
+    }
+
     /// Returns the effects that the cancellation of a task would have.
     ///
     /// # Errors

@@ -118,6 +118,7 @@ features! {
     ConnectionResets = 5, "connection resets (reset_connections)";
     CancelPreviews = 5, "previews of cancellations";
     ChildWorkflows = 5, "child workflows";
+    ConditionalCancels = 5, "conditional cancellations";
     ForcedRetries = 5, "forced retries of workflows";
     IncrementalHistories = 5, "incremental histories of workflows";
     LargeWorkflowPayloads = 5, "payloads above 16 KiB in workflows";
@@ -182,9 +183,9 @@ mod tests {
             SuccessOrSkipped, UnavailableNodes, Workflows, Workspaces,
         ]),
         (5, &[
-            CancelPreviews, ChildWorkflows, ConnectionResets, ForcedRetries, IncrementalHistories, LargeWorkflowPayloads,
-            LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues, Restarts, RunningNow, Searches,
-            ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, Waking, WorkerTolerance,
+            CancelPreviews, ChildWorkflows, ConditionalCancels, ConnectionResets, ForcedRetries, IncrementalHistories,
+            LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues, Restarts,
+            RunningNow, Searches, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, Waking, WorkerTolerance,
         ]),
     ];
 

@@ -554,6 +554,11 @@ impl Api for ApiServer {
         at_leader!(self, context, via, Write, run_now(id), "run now")
     }
 
+    async fn cancel_waiting(self, context: Context, via: Via, id: String) -> Result<TaskView> {
+        self.leader_supports(Feature::ConditionalCancels, "cancel a task only if it is waiting")?;
+        at_leader!(self, context, via, Write, cancel_waiting(id), "cancelled")
+    }
+
     async fn preview_cancel(self, context: Context, via: Via, id: String) -> Result<BulkDone> {
         self.leader_supports(Feature::CancelPreviews, "preview a cancellation")?;
         at_leader!(self, context, via, Read, preview_cancel(id), "cancelled")

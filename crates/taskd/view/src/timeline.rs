@@ -215,7 +215,7 @@ impl Timeline {
                 "retry" | "retry_with_dependents" | "retry_ignoring_dependencies" | "resume_run" => {
                     self.nearest(entry, |event| event.what == What::Queued)
                 }
-                "cancel" | "cancel_without_cleanup" => self
+                "cancel" | "cancel_waiting" | "cancel_without_cleanup" => self
                     .nearest(entry, |event| event.what == What::CancelAsked)
                     .or_else(|| self.nearest(entry, |event| event.state == Some(TaskState::Cancelled))),
                 _ => None,

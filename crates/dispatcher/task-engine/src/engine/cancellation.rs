@@ -24,6 +24,16 @@ impl Engine {
         self.view(id)
     }
 
+    /// Cancels a task unless it is running.
+    pub fn cancel_waiting(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
+        let task = self.db.find(prefix)?;
+        if matches!(task.state(), TaskState::Running | TaskState::Cancelling) {
+            let message = format!("task {} is not waiting (state: {})", task.id(), task.state());
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
+        }
+        self.cancel(now, prefix)
+    }
+
     /// Cancels the task with this ID; see [`cancel`](Self::cancel).
     pub fn cancel_task(&mut self, now: Now, id: TaskId) -> Result<(), ApiError> {
         let task = self.task(id)?;

@@ -87,6 +87,7 @@ pub(super) fn redact(response: &mut ApiResponse, caller: Viewer<'_>) {
     match response {
         ApiResponse::Show(Ok(task))
         | ApiResponse::Cancel(Ok(task))
+        | ApiResponse::CancelWaiting(Ok(task))
         | ApiResponse::Retry(Ok(task))
         | ApiResponse::RunNow(Ok(task))
         | ApiResponse::Acknowledge(Ok(task)) => view(task, caller),

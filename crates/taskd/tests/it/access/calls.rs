@@ -93,6 +93,7 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::SendMessage { via, id: id.clone(), message: Default::default() }, Operator),
         (ApiRequest::Wake { via, id: id.clone(), step: None }, Operator),
         (ApiRequest::RunNow { via, id: id.clone() }, Operator),
+        (ApiRequest::CancelWaiting { via, id: id.clone() }, Operator),
         (ApiRequest::PreviewCancel { via, id: id.clone() }, Operator),
         (ApiRequest::Acknowledge { via, id: id.clone(), said: Annotation::default() }, Operator),
         (ApiRequest::NotifyTargets { via }, Operator),

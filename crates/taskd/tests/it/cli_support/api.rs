@@ -420,6 +420,10 @@ impl Api for Fake {
         self.find(&id)
     }
 
+    async fn cancel_waiting(self, _: Context, _: Via, id: String) -> Result<TaskView, ApiError> {
+        self.find(&id)
+    }
+
     async fn preview_cancel(self, _: Context, _: Via, id: String) -> Result<BulkDone, ApiError> {
         self.find(&id).map(|_| BulkDone { matched: 1, ..BulkDone::default() })
     }

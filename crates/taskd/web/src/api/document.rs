@@ -35,6 +35,7 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         incidents::bulk,
         incidents::list,
         incidents::pause,
+        incidents::cancel_waiting,
         incidents::preview_cancel,
         incidents::resume,
         incidents::run_now,

@@ -21,6 +21,7 @@ pub(super) fn routes() -> Router {
         .route("/v1/failures", get(list))
         .route("/v1/failures/bulk", post(bulk))
         .route("/v1/tasks/{id}/run-now", post(run_now))
+        .route("/v1/tasks/{id}/cancel-waiting", post(cancel_waiting))
         .route("/v1/tasks/{id}/cancel-preview", get(preview_cancel))
 }
 
@@ -142,6 +143,22 @@ async fn run_now(
     Body(Nothing {}): Body<Nothing>,
 ) -> ApiResult<JsonResponse> {
     Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(run_now(id))).await?))
+}
+
+/// Cancels a task only if it is waiting. A running task is unaffected, and the response is 409.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/tasks/{id}/cancel-waiting",
+    params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
+    request_body(content = Nothing, example = json!({})),
+    responses((status = 200, description = "The updated task", body = proto::task::TaskView)),
+))]
+async fn cancel_waiting(
+    caller: Caller,
+    Named(id): Named<String>,
+    Body(Nothing {}): Body<Nothing>,
+) -> ApiResult<JsonResponse> {
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(cancel_waiting(id))).await?))
 }
 
 /// Returns the effects that the cancellation of a task would have on workflows, runs, cleanups and dependent tasks.

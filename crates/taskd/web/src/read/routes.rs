@@ -38,6 +38,9 @@ impl<'a> Route<'a> {
             ["workers", _, "sync"] => ("worker_sync", Right::Work, None, SYNC_BYTES_MAX),
             ["tasks", id] => ("submit", Right::Submit, Some(id), usize::MAX),
             ["tasks", id, "cancel"] => ("cancel", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
+            ["tasks", id, "cancel-waiting"] => {
+                ("cancel_waiting", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX)
+            }
             ["tasks", id, "retry"] => ("retry", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "run-now"] => ("run_now", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "acknowledge"] => ("acknowledge", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),

@@ -1,5 +1,6 @@
 //! Worker sessions, as explanations, the status and the list of workers report them.
 
+mod cancel_waiting;
 mod ends;
 mod fixture;
 mod full_log;

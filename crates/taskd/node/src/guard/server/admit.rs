@@ -105,7 +105,7 @@ where
                 authorize::retry(&self.permit(rights), &task.spec)?;
                 *id = task.id.to_string();
             }
-            ApiRequest::Cancel { id, .. } if role < Role::Operator => {
+            ApiRequest::Cancel { id, .. } | ApiRequest::CancelWaiting { id, .. } if role < Role::Operator => {
                 let task = self.own_task(rights, context, id).await?;
                 if task.spec.rules().step.as_ref().is_some_and(|step| step.undoes.is_some()) {
                     return Err(ApiError::forbidden(

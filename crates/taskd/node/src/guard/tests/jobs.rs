@@ -186,7 +186,17 @@ async fn a_run_grant_reaches_only_own_runs_of_granted_jobs() {
     {
         let arguments =
             json!({ "id": id(number), "query": {}, "said": {}, "attempt": 0, "offset": 0, "bytes_max": 1 });
-        for name in ["Show", "Why", "Run", "Cancel", "Retry", "Acknowledge", "Output", "PreviewCancel"] {
+        for name in [
+            "Show",
+            "Why",
+            "Run",
+            "Cancel",
+            "CancelWaiting",
+            "Retry",
+            "Acknowledge",
+            "Output",
+            "PreviewCancel",
+        ] {
             rows.push(("delegate", name, arguments.clone(), expected));
         }
         let skipping = if number == 2 { "only an operator can skip" } else { expected };

@@ -1,4 +1,4 @@
-//! What an operator sees before a cancellation, and requests that run the steps of a workflow now.
+//! Previews of cancellations, and requests that run the steps of a workflow now.
 
 use proto::TaskId;
 use proto::api::ListFilter;
