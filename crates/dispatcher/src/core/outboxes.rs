@@ -2,6 +2,10 @@
 //!
 //! The sessions of relays have the current state of each outbox. The log only records that an outbox exists, so that the absence
 //! of its relays is noticed. A relay has to read the table once, or a misspelled URL would be recorded too.
+//!
+//! An ID has the form `TABLE.SERVER`. Copies of a database share the first part, and a restart, a failover or a move changes the
+//! second. A new server therefore takes over a record of its table that has lost its relay. It gets a record of its own if the
+//! other servers keep their relays.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +24,9 @@ use task_store::Owner;
 /// Time without a relay, or without progress, after which an outbox is stalled. It exceeds the gap of an ordinary deployment.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
+/// Time for which two servers must have working relays to count as copies. It exceeds the time limit of a relay's statement.
+const COPY_AFTER: Duration = Duration::from_secs(15);
+
 /// Time between two comparisons of the records with the sessions.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -33,7 +40,7 @@ const DESCRIBED_MAX: usize = 8;
 /// The stored part of an outbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
-    /// The identity of the table. The relays of release 0.4 report none.
+    /// The identity of the table and its server. The relays of release 0.4 report none.
     id: Option<String>,
     name: String,
     principal: Option<Box<str>>,
@@ -60,16 +67,35 @@ struct Relay<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Outboxes {
     recorded: BTreeMap<String, Outbox>,
+    /// The IDs that have a working relay but no record, each with the time at which that was first seen.
+    candidates: BTreeMap<String, Instant>,
     next_review: Instant,
 }
+
+/// The caller of a relay, and the name of its outbox.
+type Name<'a> = (Option<&'a str>, &'a str);
 
 /// The first relay of each outbox that has one. A relay that can read the outbox takes precedence.
 #[derive(Debug, Default)]
 struct Relays<'a> {
     /// By the name of the outbox's entry.
     recorded: BTreeMap<String, Relay<'a>>,
-    /// By the caller and the name of the outbox.
-    unrecorded: BTreeMap<(Option<&'a str>, &'a str), Relay<'a>>,
+    /// By the name and the ID of the outbox.
+    unrecorded: BTreeMap<(Name<'a>, Option<&'a str>), Relay<'a>>,
+}
+
+/// Returns the part of an ID that the copies of a database share.
+fn table_of(id: Option<&str>) -> Option<&str> {
+    id?.split_once('.').map(|(table, _)| table)
+}
+
+impl Record {
+    fn is_duplicate_of(&self, other: &Self) -> bool {
+        match (&self.id, &other.id) {
+            (Some(id), Some(other_id)) => id == other_id,
+            _ => self.name == other.name && self.principal == other.principal,
+        }
+    }
 }
 
 impl Relay<'_> {
@@ -162,9 +188,15 @@ impl Outboxes {
             outbox.record = record;
             outbox.seen = relay.map_or(outbox.seen, |relay| relay.session.seen);
         }
-        let readable = relays.unrecorded.into_values().filter(|relay| relay.is_readable());
-        for record in readable.map(Relay::record).collect::<Vec<_>>() {
-            self.add(record, now);
+        let candidates = std::mem::take(&mut self.candidates);
+        for relay in relays.unrecorded.values().copied().filter(|relay| relay.is_readable()) {
+            let id = relay.report.id.as_ref();
+            let since = id.and_then(|id| candidates.get(id)).copied().unwrap_or(now.at);
+            if self.is_separate(relay, since, &relays) {
+                self.add(relay.record(), now);
+            } else if let Some(id) = id {
+                self.candidates.insert(id.clone(), since);
+            }
         }
         if engine.has_feature(Feature::Outboxes) {
             for (key, outbox) in self.recorded.iter_mut().filter(|(_, outbox)| !outbox.is_stored) {
@@ -174,11 +206,36 @@ impl Outboxes {
         }
     }
 
+    /// Returns the recorded outboxes that have the table of the relay's report, on any server.
+    fn with_table(&self, relay: Relay<'_>) -> Vec<(&String, &Outbox)> {
+        let Some(table) = table_of(relay.report.id.as_deref()) else { return Vec::new() };
+        self.recorded.iter().filter(|(_, it)| table_of(it.record.id.as_deref()) == Some(table)).collect()
+    }
+
+    /// Returns true unless the relay of another server may be left over from a failover to the server that appeared at `since`.
+    fn is_separate(&self, relay: Relay<'_>, since: Instant, relays: &Relays<'_>) -> bool {
+        self.with_table(relay).into_iter().filter_map(|(key, _)| relays.recorded.get(key)).all(|other| {
+            let end = since + if other.is_readable() { COPY_AFTER } else { STALLED_AFTER };
+            relay.session.seen >= end && other.session.seen >= end
+        })
+    }
+
+    /// Returns the entry that the relay of a new server takes over. It never ends the stall of an outbox with another name.
+    fn predecessor(&self, relay: Relay<'_>, relays: &Relays<'_>) -> Option<&String> {
+        let has_name = |outbox: &Outbox| outbox.record.name == relay.report.outbox;
+        self.with_table(relay)
+            .into_iter()
+            .filter(|&(key, it)| {
+                !relays.recorded.contains_key(key) && (has_name(it) || !it.record.is_abandoned)
+            })
+            .max_by_key(|&(_, it)| (has_name(it), !it.record.is_abandoned, it.seen))
+            .map(|(key, _)| key)
+    }
+
     fn add(&mut self, record: Record, now: Now) {
         let records = || self.recorded.values().map(|outbox| &outbox.record);
         let own = records().filter(|it| it.principal.is_some() && it.principal == record.principal);
-        if own.count() >= RECORDS_PER_CALLER_MAX || records().any(|it| it.id.is_some() && it.id == record.id)
-        {
+        if own.count() >= RECORDS_PER_CALLER_MAX || records().any(|it| it.is_duplicate_of(&record)) {
             return;
         }
         let mut keys = (0..RECORDS_MAX).map(|number| number.to_string());
@@ -230,8 +287,8 @@ impl Outboxes {
     /// Describes the stalled outboxes for the status.
     pub(super) fn problems(&self, engine: &Engine, now: Now) -> impl Iterator<Item = Finding> {
         let describe = |OutboxView { name, stalled, .. }| {
-            let hint = "check its workers and their logs; if the outbox is no longer in use, stop its relays and run taskd \
-                        worker remove-outbox NAME";
+            let hint = "check its workers and their logs; if this copy of the outbox is no longer in use, stop its relays \
+                        and run taskd worker remove-outbox NAME";
             Some(finding(format!("outbox {name} is stalled: {}", stalled?), Some(hint.to_owned()), None))
         };
         self.views(engine, now).into_iter().filter_map(describe).take(DESCRIBED_MAX)
@@ -239,24 +296,37 @@ impl Outboxes {
 
     /// Matches the connected relays with the records. A relay or a record without an ID matches by its caller and name.
     fn relays<'a>(&self, engine: &'a Engine, now: Now) -> Relays<'a> {
-        let mut by_id = BTreeMap::new();
+        let mut by_id: BTreeMap<&str, &String> = BTreeMap::new();
         let mut by_name = BTreeMap::new();
         for (key, Outbox { record, .. }) in &self.recorded {
             by_id.extend(record.id.as_deref().map(|id| (id, key)));
             by_name.insert((record.principal.as_deref(), record.name.as_str()), (key, record.id.is_some()));
         }
-        let mut relays = Relays::default();
+        let mut connected = Vec::new();
         for (_, session) in engine.sessions().iter() {
             let is_connected =
                 !session.is_leaving && now.at.since(session.seen) <= engine.worker_silence_max();
             let Some(report) = session.relay.as_deref().filter(|_| is_connected) else { continue };
-            let relay = Relay { session, report };
-            let name = (session.principal.as_deref(), report.outbox.as_str());
-            let namesake = by_name.get(&name).filter(|(_, has_id)| !has_id || report.id.is_none());
-            let key = report.id.as_deref().and_then(|id| by_id.get(id)).or(namesake.map(|(key, _)| key));
+            connected.push(Relay { session, report });
+        }
+        // Known IDs come first, so that a new one only takes over a record without a relay.
+        connected.sort_by_key(|relay| {
+            let id = relay.report.id.as_deref();
+            (id.is_none(), id.is_some_and(|id| !by_id.contains_key(id)), !relay.is_readable())
+        });
+        let mut relays = Relays::default();
+        for relay in connected {
+            let id = relay.report.id.as_deref();
+            let name = (relay.session.principal.as_deref(), relay.report.outbox.as_str());
+            let namesake = by_name.get(&name).filter(|(_, has_id)| !has_id || id.is_none());
+            let key = id
+                .and_then(|id| by_id.get(id).copied())
+                .or_else(|| self.predecessor(relay, &relays))
+                .or_else(|| namesake.map(|(key, _)| *key));
+            by_id.extend(id.zip(key));
             let best = match key {
-                Some(key) => relays.recorded.entry((*key).clone()).or_insert(relay),
-                None => relays.unrecorded.entry(name).or_insert(relay),
+                Some(key) => relays.recorded.entry(key.clone()).or_insert(relay),
+                None => relays.unrecorded.entry((name, id)).or_insert(relay),
             };
             if relay.is_readable() && !best.is_readable() {
                 *best = relay;

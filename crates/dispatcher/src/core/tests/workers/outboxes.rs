@@ -184,3 +184,46 @@ fn a_namesake_does_not_hide_an_outbox_without_a_relay() {
     leader.core.remove_outbox(leader.now(), "db").unwrap();
     assert_eq!((problems(&leader).len(), lags(&leader).len()), (0, 2));
 }
+
+#[test]
+fn a_copy_hides_neither_the_stall_nor_the_absent_relay_of_another() {
+    let mut leader = Leader::with(|settings| settings.levels = levels(level::FIFTH));
+    let (mut first, mut second) = (relay("a", "db", Some("t.1")), relay("b", "db", Some("t.2")));
+    run_for(&mut leader, 2, &mut [&mut first]);
+    report(&mut second).stalled_ms = 60_000;
+    run_for(&mut leader, 1, &mut [&mut first, &mut second]);
+    assert_eq!((problems(&leader).len(), lags(&leader).len()), (1, 2));
+    run_for(&mut leader, 20, &mut [&mut first, &mut second]);
+    leader.fail_over();
+    for id in ["t.1", "t.3"] {
+        report(&mut first).id = Some(id.to_owned());
+        run_for(&mut leader, 80, &mut [&mut first]);
+        assert_eq!(problems(&leader), ["outbox db is stalled: no relay is connected"]);
+    }
+    leader.core.remove_outbox(leader.now(), "db").unwrap();
+    assert_eq!(lags(&leader), [("db".to_owned(), Some(0))]);
+}
+
+#[test]
+fn a_failover_of_the_database_leaves_no_outbox_behind() {
+    let mut leader = Leader::new();
+    let (mut old, mut new) = (relay("a", "primary", Some("t.1")), relay("b", "replica", Some("t.2")));
+    run_for(&mut leader, 2, &mut [&mut old]);
+    run_for(&mut leader, 10, &mut [&mut old, &mut new]);
+    report(&mut old).unreadable = true;
+    run_for(&mut leader, 30, &mut [&mut old, &mut new]);
+    run_for(&mut leader, 65, &mut [&mut new]);
+    assert_eq!(lags(&leader), [("replica".to_owned(), Some(0))]);
+}
+
+#[test]
+fn a_new_server_ends_a_stall_only_under_the_same_name() {
+    let mut leader = Leader::new();
+    run_for(&mut leader, 2, &mut [&mut relay("a", "db", Some("t.1"))]);
+    run_for(&mut leader, 65, &mut []);
+    let mut copy = relay("b", "copy", Some("t.2"));
+    run_for(&mut leader, 2, &mut [&mut copy]);
+    assert_eq!(problems(&leader), ["outbox db is stalled: no relay is connected"]);
+    run_for(&mut leader, 2, &mut [&mut copy, &mut relay("c", "db", Some("t.3"))]);
+    assert_eq!((problems(&leader).len(), lags(&leader).len()), (0, 2));
+}
