@@ -58,6 +58,22 @@ class Postgres:
         """Aborts the open transactions, closes all connections and waits for the server to exit."""
         self._running.close()
 
+    def copy_to(self, other: "Postgres", is_replica: bool = False) -> None:
+        """Replaces the data of another server with a snapshot of this one. Both servers restart."""
+        self.stop()
+        other.stop()
+        data = other._home / "data"
+        shutil.rmtree(data)
+        run(["cp", "-a", self._home / "data", data])
+        if is_replica:
+            run([*self._launcher, "touch", data / "standby.signal"])
+            (data / "postgresql.auto.conf").write_text(f"primary_conninfo = '{self.url('postgres')}'\n")
+        self.start()
+        other.start()
+
+    def promote(self) -> None:
+        run([*self._launcher, self._binaries / "pg_ctl", "promote", "-D", "data"], self._home)
+
     def signal_all(self, number: signal.Signals) -> None:
         """Sends a signal to all processes of the server."""
         pid = self._server.child.pid

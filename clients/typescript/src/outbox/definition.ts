@@ -241,12 +241,15 @@ survey:
         task_id AS cluster, document AS token, error AS stalls, {outbox_id} AS outbox_id,
         {was_served} AS was_served, {may_insert} AS may_insert
     FROM (SELECT 1) AS one LEFT JOIN {outbox} ON id = {owner_id}
--- A copy of the table in another database or schema gets another ID.
+-- The ID is TABLE.SERVER. A copy in another database or schema differs in the first part, and one on another
+-- server in the second. Unlike the system identifier, the start time differs between storage snapshots.
 outbox_id:
     left(encode(sha256(convert_to(document || '/' || current_database() || '/' || (
         SELECT CAST(CAST(relnamespace AS regnamespace) AS text) FROM pg_class
         WHERE oid = to_regclass('{outbox}')
     ), 'UTF8')), 'hex'), 32)
+    || '.' || to_hex(CAST(1000000 * extract(epoch FROM pg_postmaster_start_time()) AS bigint))
+-- The SDK combines it with the identity of the file.
 outbox_id.sqlite: document
 was_served: EXISTS (SELECT FROM {lease} WHERE id = 1)
 was_served.sqlite: false

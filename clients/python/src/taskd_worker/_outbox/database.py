@@ -47,6 +47,8 @@ class Database:
         """The address of the database, without credentials. It is exact once a connection has succeeded."""
         self.is_shared = True
         """False for SQLite, whose relays take no lease."""
+        self.file: str | None = None
+        """The path of a SQLite database, once a connection has succeeded."""
         self._connect = connect
         self._reset()
 
@@ -119,7 +121,8 @@ class Database:
             with closing(connection):
                 connection.isolation_level, connection.row_factory = None, sqlite3.Row
                 self.is_shared = False
-                self.name = os.path.basename(connection.execute("PRAGMA database_list").fetchone()["file"])
+                self.file = file = connection.execute("PRAGMA database_list").fetchone()["file"]
+                self.name = os.path.basename(file)
                 if (text := statement["sqlite"]).startswith("BEGIN"):
                     connection.executescript(text)
                     return []

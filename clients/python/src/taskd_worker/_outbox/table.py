@@ -16,7 +16,7 @@ import re
 from collections.abc import Iterable, Mapping
 
 from .. import _json
-from . import sql
+from . import file_id, sql
 from .database import TIMEOUT_SECONDS, Database, Row
 
 PENDING = ("scheduled", "ready")
@@ -61,7 +61,10 @@ class Table:
 
     def survey(self) -> Row:
         """Returns the owner, and the age of the oldest row in each state. A future row's age is negative."""
-        return self._run("survey")[0]
+        survey = self._run("survey")[0]
+        if self.database.file and survey["outbox_id"]:
+            survey["outbox_id"] = file_id.of(survey["outbox_id"], self.database.file)
+        return survey
 
     def owner(self) -> str | None:
         """Returns the ID of the cluster that the table belongs to."""

@@ -1,0 +1,132 @@
+"""Copies of a database are separate outboxes, while a database stays one outbox on any server and URL."""
+
+import contextlib
+import shutil
+import signal
+import time
+from pathlib import Path
+
+import pytest
+from conftest import provided
+from harness.cluster import Node, single_node
+from harness.outbox import Ledger
+from harness.postgres import Postgres, start_pgbouncer
+from harness.processes import DEADLINE_S, Process, poll
+from harness.sdks import SDKS
+from taskd_worker import App, Outbox
+
+# The times after which the cluster records a copy, and reports an outbox without a relay.
+COPY_AFTER_S = 15
+STALLED_AFTER_S = 60
+
+
+@pytest.fixture
+def node(stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, npm_package: Path) -> Node:
+    settings = {"coordination.session_timeout": "20s"}
+    return stack.enter_context(contextlib.closing(single_node(taskd, tmp_path, settings)))
+
+
+@pytest.fixture
+def servers(stack: contextlib.ExitStack, tmp_path: Path) -> list[Postgres]:
+    return [Postgres(stack, provided("TASKD_POSTGRES"), tmp_path / f"postgres-{n}.log") for n in range(2)]
+
+
+def stop(relay: Process) -> None:
+    relay.signal(signal.SIGTERM)
+    assert relay.wait() == 0
+
+
+def expect(node: Node, states: dict[str, str], seconds: float = DEADLINE_S) -> None:
+    """Waits until the cluster lists exactly the outboxes with these URLs and states."""
+    expected = sorted((url.partition("@")[2], state) for url, state in states.items())
+
+    def listed() -> list[tuple[str, str]]:
+        time.sleep(0.2)
+        return sorted(
+            (view["name"], view["stalled"] or ("unknown" if view["lag_ms"] is None else "working"))
+            for view in node.get("/v1/workers")["outboxes"]
+        )
+
+    with contextlib.suppress(TimeoutError):
+        poll("the outboxes", lambda: listed() == expected, seconds)
+    assert listed() == expected
+
+
+def test_a_copied_sqlite_file_has_another_id(tmp_path: Path) -> None:
+    def id_of(directory: str) -> list[str]:
+        outbox = Outbox(App("shop"), f"sqlite:///{tmp_path}/{directory}/shop.db")
+        outbox.create_table()
+        outbox._table.own("cluster", "token")
+        return str(outbox._table.survey()["outbox_id"]).split(".")
+
+    (tmp_path / "first").mkdir()
+    (tmp_path / "link").symlink_to("first")
+    table, server = id_of("first")
+    assert id_of("link") == [table, server]
+    shutil.copytree(tmp_path / "first", tmp_path / "copy")
+    assert id_of("copy")[0] != table
+    (tmp_path / "copy/shop.db").replace(tmp_path / "first/shop.db")
+    restored = id_of("first")
+    assert restored[0] == table and restored[1] != server
+
+
+@pytest.mark.long
+def test_a_snapshot_is_monitored_separately(
+    stack: contextlib.ExitStack, tmp_path: Path, node: Node, servers: list[Postgres]
+) -> None:
+    ledger = Ledger(stack, tmp_path, servers[0], node.url, "python")
+    ledger.call("create")
+    ledger.outbox("adopt")
+    servers[0].copy_to(servers[1])
+    original, copy = (server.url(ledger.app) for server in servers)
+    ledger.start("relay")
+    expect(node, {original: "working"})
+    relay = ledger.start("relay", sdk="typescript", SUITE_DATABASE=copy)
+    expect(node, {original: "working", copy: "working"})
+    time.sleep(COPY_AFTER_S + 10)
+
+    servers[1].stop()
+    expect(node, {original: "working", copy: "its relay cannot use it"})
+    servers[1].start()
+    expect(node, {original: "working", copy: "working"})
+
+    stop(relay)
+    assert node.stop(signal.SIGINT) == 0
+    servers[0].stop()
+    servers[0].start()
+    node.start()
+    node.process.until("the node leads", lambda: node.passes("/leader"))
+    expect(node, {original: "working", copy: "no relay is connected"}, STALLED_AFTER_S + DEADLINE_S)
+    node.cli("worker", "remove-outbox", copy.partition("@")[2])
+    expect(node, {original: "working"})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sdk", SDKS)
+def test_a_pooler_a_restart_and_a_failover_leave_one_outbox(
+    stack: contextlib.ExitStack, tmp_path: Path, node: Node, servers: list[Postgres], sdk: str
+) -> None:
+    primary, replica = servers
+    ledger = Ledger(stack, tmp_path, primary, node.url, sdk)
+    ledger.call("create")
+    relay = ledger.start("relay")
+    expect(node, {ledger.database: "working"})
+
+    primary.copy_to(replica, is_replica=True)
+    ledger.insert(1)
+    ledger.wait_for(sent=1)
+    expect(node, {ledger.database: "working"})
+
+    port = start_pgbouncer(stack, provided("TASKD_PGBOUNCER"), primary, tmp_path)
+    pooled = f"postgresql://postgres@127.0.0.1:{port}/{ledger.app}"
+    successor = ledger.start("relay", SUITE_DATABASE=pooled)
+    stop(relay)
+    expect(node, {pooled: "working"})
+
+    # The session of the killed relay remains for a while.
+    successor.signal(signal.SIGKILL)
+    primary.stop()
+    stack.callback(primary.start)
+    replica.promote()
+    ledger.start("relay", SUITE_DATABASE=replica.url(ledger.app))
+    expect(node, {replica.url(ledger.app): "working"}, STALLED_AFTER_S + DEADLINE_S)
