@@ -3,6 +3,7 @@
 import itertools
 import json
 import logging
+from collections import UserDict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -10,7 +11,7 @@ from datetime import date
 from typing import Any
 
 import pytest
-from taskd_worker import App, Context, Fail, Flow, LimitExceeded, TaskFailed, _execution
+from taskd_worker import App, Context, Fail, Flow, LimitExceeded, TaskFailed, _digest, _execution
 
 strict = App("shop", edition="0.5")
 lenient = App("shop")
@@ -181,6 +182,21 @@ def test_only_changed_arguments_cause_a_warning(caplog: pytest.LogCaptureFixture
     assert not caplog.records
     assert result(decide(packing([1], "ab"), recorded)) is None
     assert "the arguments of the step 'pack' differ" in caplog.text
+
+
+@pytest.mark.parametrize(("digest", "warns"), [(0xFFFFFFF0, True), (0xFFFFFFF1, False)])
+def test_only_digests_of_this_sdk_are_compared(
+    digest: int, warns: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    decide(lambda flow: flow.run("a", act.step("x")), step("a", digest=digest))
+    assert ("differ" in caplog.text) == warns
+
+
+def test_a_digest_ignores_the_order_of_a_set_in_any_container() -> None:
+    def digest(*items: int) -> int | None:
+        return _digest.of([deque([set(items)]), UserDict(key=set(items))])
+
+    assert digest(0, 8) == digest(8, 0) != digest(0, 9)
 
 
 @pytest.mark.parametrize(("size", "seen", "warns"), [(1, 1, True), (2000, 0, True), (2000, 1, False)])

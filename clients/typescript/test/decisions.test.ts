@@ -210,6 +210,11 @@ describe("the digest of a step", () => {
     assert.equal(await warnsAbout({ a: 1, b: 2 }, { b: 2, a: 1 }), false);
   });
 
+  it("is compared only if this SDK has recorded it", async () => {
+    assert.equal(await warnsAbout(1, 1, { steps: [step("a", "succeeded", { digest: 0xfffffff0 })] }), false);
+    assert.equal(await warnsAbout(1, 1, { steps: [step("a", "succeeded", { digest: 0xfffffff1 })] }), true);
+  });
+
   it("is not checked again by a process that has already replayed the step", async () => {
     assert.equal(await warnsAbout(1, 2, { seen: 0, isRevisited: true }), true);
     assert.equal(await warnsAbout(1, 2, { seen: 1, isRevisited: true }), false);

@@ -3,28 +3,42 @@
 import dataclasses
 import hashlib
 import json
+from collections.abc import Mapping, Sequence, ValuesView
 from collections.abc import Set as AbstractSet
 from typing import Any
 
 from . import _results
 from ._errors import Fail
 
+# The lowest bits identify the algorithm. Languages represent equal arguments differently, such as 1.0 and 1.
+_ALGORITHM_MASK = 0xF
+_ALGORITHM = 0
+
+_TEXTS = (bytes, bytearray, memoryview)
+
 
 def of(arguments: object) -> int | None:
     """Returns a 32-bit digest that ignores the order of keys and sets, or None if there is no stable one."""
     try:
-        # The TypeScript SDK derives the same digest for the same JSON.
-        return int.from_bytes(hashlib.sha256(_canonical(arguments).encode()).digest()[:4], "big")
+        bits = int.from_bytes(hashlib.sha256(_canonical(arguments).encode()).digest()[:4], "big")
     except (Fail, TypeError, ValueError, RecursionError):
         return None
+    return bits & ~_ALGORITHM_MASK | _ALGORITHM
+
+
+def differs(recorded: int, arguments: object) -> bool:
+    """Returns true if this algorithm has derived `recorded` from other arguments."""
+    return recorded & _ALGORITHM_MASK == _ALGORITHM and of(arguments) not in (recorded, None)
 
 
 def _convert(value: Any) -> object:
     """Converts a typed value without its serializers, whose output can differ for equal values."""
     if isinstance(value, AbstractSet):
         return sorted(map(_canonical, value))
-    if hasattr(type(value), "model_fields"):
+    if isinstance(value, Mapping) or hasattr(type(value), "model_fields"):
         return dict(value)
+    if isinstance(value, (Sequence, ValuesView)) and not isinstance(value, _TEXTS):
+        return list(value)
     if dataclasses.is_dataclass(type(value)):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, _results.LAZY) or (plain := _results.plain(value)) is value:

@@ -190,7 +190,7 @@ class Flow:
         is_optional = history.is_revisited or len(call.arguments) > _ALWAYS_COMPARED_BYTES_MAX
         if recorded is None or (is_optional and history.was_seen(name)):
             return
-        if _digest.of(call.original) not in (recorded, None):
+        if _digest.differs(recorded, call.original):
             self._replay.audit.report_changed(name)
 
     def _start_receive(self, name: str, topic: str, timeout: Duration | None) -> Pending[Any]:

@@ -2,14 +2,23 @@
 
 import { types } from "node:util";
 
+// The lowest bits identify the algorithm. Languages represent equal arguments differently, such as 1.0 and 1.
+const ALGORITHM_MASK = 0xf;
+const ALGORITHM = 1;
+
 /** Returns a 32-bit digest that ignores the order of keys and of sets, or `undefined` if the arguments have no canonical form. */
 export function digestOf(args: readonly unknown[]): number | undefined {
   try {
-    return fnv1a(canonical(args));
+    return ((fnv1a(canonical(args)) & ~ALGORITHM_MASK) | ALGORITHM) >>> 0;
   } catch {
     // A codec can accept cycles.
     return undefined;
   }
+}
+
+/** Returns true if this algorithm has derived `recorded` from other arguments. */
+export function differs(recorded: number, args: readonly unknown[]): boolean {
+  return (recorded & ALGORITHM_MASK) === ALGORITHM && (digestOf(args) ?? recorded) !== recorded;
 }
 
 function canonical(value: unknown): string {

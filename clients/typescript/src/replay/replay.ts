@@ -22,7 +22,7 @@ import { Audit } from "./audit.js";
 import type { Branch } from "./branch.js";
 import { Branches } from "./branches.js";
 import { Combinators, interceptCombinators } from "./combinators.js";
-import { digestOf } from "./digest.js";
+import { differs } from "./digest.js";
 import { Failures } from "./failures.js";
 import { Limits } from "./limits.js";
 import { interceptConsole, warn, WithheldLines } from "./output.js";
@@ -230,7 +230,7 @@ export class Replay implements RunningReplay {
   compareArguments(name: string, args: readonly unknown[]): void {
     const recorded = this.timeline.step(name)?.digest;
     if (recorded === undefined || (this.#isRevisited && this.timeline.isSeen(name))) return;
-    if ((digestOf(args) ?? recorded) !== recorded) this.audit.reportChangedArguments(name);
+    if (differs(recorded, args)) this.audit.reportChangedArguments(name);
   }
 
   addStep(step: NewStep): void {
