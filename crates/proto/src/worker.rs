@@ -343,6 +343,9 @@ pub struct WaitRequest {
     /// The maximum time to wait, in milliseconds. Values above 25,000 are reduced to that.
     #[serde(default)]
     pub wait_ms: u64,
+    /// Reports an ID that the cluster does not retain as unknown, without searching the archive. Releases before 0.5.0 ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retained_ids_only: bool,
 }
 
 /// Restricts the results that a caller can read. The receiving node overwrites it.

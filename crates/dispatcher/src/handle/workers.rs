@@ -95,7 +95,7 @@ impl Handle {
     /// # Errors
     /// There are too many tasks or waiting callers, or this node is not the leader.
     pub async fn wait(&self, request: WaitRequest, access: ResultAccess) -> Result<WaitResponse, ApiError> {
-        let WaitRequest { ids, wait_ms } = request;
+        let WaitRequest { ids, wait_ms, .. } = request;
         if !(1..=WAIT_TASKS_MAX).contains(&ids.len()) {
             let message = format!("expected 1 to {WAIT_TASKS_MAX} task IDs, got {}", ids.len());
             return Err(ApiError::new(ApiErrorKind::Invalid, message));

@@ -99,7 +99,12 @@ async fn a_waiting_client_releases_the_batch() {
     let (term, attempt) = running(&log, 16, 1).await;
     let wait = async {
         sleep(MS).await;
-        term.handle.wait(WaitRequest { ids: vec![attempt.task], wait_ms: 1_000 }, ResultAccess::All).await
+        term.handle
+            .wait(
+                WaitRequest { ids: vec![attempt.task], wait_ms: 1_000, retained_ids_only: false },
+                ResultAccess::All,
+            )
+            .await
     };
     let ((_, delay), finished) = tokio::join!(sync(&term.handle, 16, Some(attempt)), wait);
     assert_eq!((delay, finished.expect("accepted").tasks.len()), (MS, 1));

@@ -496,7 +496,7 @@ impl Api for ApiServer {
         let (begun, wait_ms) = (Instant::now(), request.wait_ms.min(proto::worker::WAIT_MS_MAX));
         let remaining = || {
             let elapsed_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-            WaitRequest { ids: request.ids.clone(), wait_ms: wait_ms.saturating_sub(elapsed_ms) }
+            WaitRequest { wait_ms: wait_ms.saturating_sub(elapsed_ms), ..request.clone() }
         };
         at_leader!(
             self,

@@ -145,7 +145,7 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (
             ApiRequest::Wait {
                 via,
-                request: WaitRequest { ids: vec![task], wait_ms: 0 },
+                request: WaitRequest { ids: vec![task], wait_ms: 0, retained_ids_only: false },
                 access: ResultAccess::All,
             },
             Reader,

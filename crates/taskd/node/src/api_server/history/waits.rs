@@ -51,7 +51,7 @@ impl History {
         let ids: Vec<_> = tasks.iter().map(|(id, _)| *id).collect();
         let (mut unknown, mut purged) = (Vec::new(), BTreeMap::new());
         for ids in ids.chunks(WAIT_TASKS_MAX) {
-            let request = WaitRequest { ids: ids.to_vec(), wait_ms: 0 };
+            let request = WaitRequest { ids: ids.to_vec(), ..WaitRequest::default() };
             let response = self.live.wait(request, ResultAccess::None).await?;
             unknown.extend(response.unknown);
             purged.extend(response.tasks.iter().filter(|it| is_expired(it)).map(|it| (it.id, it.state)));
@@ -83,26 +83,30 @@ impl History {
         request: WaitRequest,
         access: ResultAccess,
     ) -> Result<WaitResponse, ApiError> {
+        let retained_ids_only = request.retained_ids_only;
         let response = self.live.wait(request, access.clone()).await?;
+        let unknown = if retained_ids_only { Vec::new() } else { response.unknown.clone() };
         match &self.archive {
-            Some(archive) if !response.unknown.is_empty() || response.tasks.iter().any(is_expired) => {
-                Box::pin(self.add_results(archive, response, &access)).await
+            Some(archive) if !unknown.is_empty() || response.tasks.iter().any(is_expired) => {
+                Box::pin(self.add_results(archive, response, unknown, &access)).await
             }
             _ => Ok(response),
         }
     }
 
+    /// Looks up the purged tasks of a response, and those in `unknown`.
     async fn add_results(
         &self,
         archive: &archive::Handle,
         response: WaitResponse,
+        unknown: Vec<TaskId>,
         access: &ResultAccess,
     ) -> Result<WaitResponse, ApiError> {
         // The result of a retained task is also reported as expired if the task log had no room for it.
         let expired: Vec<_> = response.tasks.iter().filter(|it| is_expired(it)).map(|it| it.id).collect();
         let retained = self.live.retained(expired.clone()).await?;
         let purged = expired.into_iter().zip(retained).filter_map(|(id, retained)| (!retained).then_some(id));
-        let wanted: Vec<_> = purged.chain(response.unknown.iter().copied()).collect();
+        let wanted: Vec<_> = purged.chain(unknown).collect();
         let convert = |task| result(task, access);
         let has_others = response.tasks.len() + response.unknown.len() > wanted.len();
         let timeout = if has_others { details_timeout(archive) } else { LOOKUP_TIMEOUT };
@@ -169,7 +173,7 @@ fn merge(
     mut found: BTreeMap<TaskId, Option<TaskResult>>,
 ) -> WaitResponse {
     let skipped: BTreeSet<_> = wanted.iter().filter(|id| !found.contains_key(id)).collect();
-    let absent: BTreeSet<_> = found.iter().filter(|(_, it)| it.is_none()).map(|(id, _)| *id).collect();
+    let present: BTreeSet<_> = found.iter().filter(|(_, it)| it.is_some()).map(|(id, _)| *id).collect();
     let mut merged = WaitResponse::default();
     for live in response.tasks.into_iter().filter(|live| !skipped.contains(&live.id)) {
         let archived = found.remove(&live.id).flatten().filter(|archived| archived.state == live.state);
@@ -177,7 +181,7 @@ fn merge(
     }
     for id in response.unknown {
         merged.tasks.extend(found.remove(&id).flatten());
-        merged.unknown.extend(absent.get(&id));
+        merged.unknown.extend((!present.contains(&id) && !skipped.contains(&id)).then_some(id));
     }
     merged
 }
@@ -225,9 +229,9 @@ mod tests {
         let returned = |n| TaskResult { result: Some(format!("{n}")), ..bare(n, TaskState::Succeeded) };
         let response = WaitResponse {
             tasks: vec![returned(1), expired(2), expired(3), expired(4), expired(5)],
-            unknown: vec![id(6), id(7), id(8)],
+            unknown: vec![id(6), id(7), id(8), id(9)],
         };
-        // Task 3 was retried after it was archived, 4 and 7 are not archived, and there was no time for 5 and 8.
+        // Task 3 was retried after it was archived, 4 and 7 are not archived, there was no time for 5 and 8, and 9 is not wanted.
         let found = [
             (id(2), Some(returned(2))),
             (id(3), Some(bare(3, TaskState::Failed))),
@@ -237,6 +241,6 @@ mod tests {
         ];
         let merged = merge(response, &[2, 3, 4, 5, 6, 7, 8].map(id), found.into());
         assert_eq!(merged.tasks, [returned(1), returned(2), expired(3), expired(4), returned(6)]);
-        assert_eq!(merged.unknown, [id(7)]);
+        assert_eq!(merged.unknown, [id(7), id(9)]);
     }
 }
