@@ -311,6 +311,12 @@ impl Core {
         if bulk.scope.is_some() && !self.db().get(id).is_some_and(|task| bulk.matches(self.db(), task)) {
             return omit(&mut bulk.done, reason::CHANGED, 1);
         }
+        // A request for waiting tasks must not terminate one that has started since the search.
+        let spares_running =
+            bulk.order.action == BulkAction::Cancel && !bulk.states.contains(&TaskState::Running);
+        if spares_running && self.db().state_of(id) == Some(TaskState::Running) {
+            return omit(&mut bulk.done, reason::CHANGED, 1);
+        }
         if let Some(task) = self.db().get(id).filter(|_| bulk.order.filter.history)
             && bulk.order.action == BulkAction::Retry
             && task.state().is_final()
