@@ -77,6 +77,9 @@ class Site:
         poll(f"the event {prefix!r}", lambda: len(self.events(prefix)) >= count)
         return self.events(prefix)
 
+    def close(self) -> None:
+        self._stack.close()
+
     def open(self, gate: str) -> None:
         (self.directory / gate).touch()
 
@@ -85,13 +88,30 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory, taskd: Path) -> Iterator[Site]:
-    directory = tmp_path_factory.mktemp("celery")
-    with contextlib.ExitStack() as stack:
-        node = stack.enter_context(contextlib.closing(single_node(taskd, directory, SETTINGS)))
-        site = Site(stack, directory, node)
-        site.worker("--name", "main", "--kill-grace", "200ms")
-        yield site
+def running() -> Iterator[list[Site]]:
+    sites: list[Site] = []
+    yield sites
+    for site in sites:
+        site.close()
+
+
+@pytest.fixture
+def shared(
+    running: list[Site], request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, taskd: Path
+) -> Iterator[Site]:
+    """A node and a worker. They are replaced after a failed test, which may have left them blocked."""
+    if not running:
+        directory = tmp_path_factory.mktemp("celery")
+        with contextlib.ExitStack() as stack:
+            node = stack.enter_context(contextlib.closing(single_node(taskd, directory, SETTINGS)))
+            Site(stack, directory, node).worker("--name", "main")
+            running.append(Site(stack.pop_all(), directory, node))
+    failures = request.session.testsfailed
+    yield running[0]
+    if request.session.testsfailed > failures:
+        with contextlib.closing(running.pop()) as site:
+            for log in site.directory.glob("*.log"):
+                print(f"{log}:\n{log.read_text(errors='replace')[-4000:]}")
 
 
 @pytest.fixture
@@ -216,7 +236,7 @@ def test_a_nearly_full_log_repeats_no_task_and_fails_no_chord(other: Site) -> No
 
 
 def test_the_configured_time_limit_applies(other: Site) -> None:
-    other.worker("--kill-grace", "200ms", settings={"task_time_limit": 0.3})
+    other.worker(settings={"task_time_limit": 0.3})
     with pytest.raises(errors.TimeLimitExceeded):
         get(shop.hold.delay(tag()))
 
@@ -268,14 +288,14 @@ def test_progress_is_visible_while_the_task_runs(site: Site, size: int) -> None:
 
 
 def test_time_limits(site: Site) -> None:
-    soft = shop.hold.apply_async([tag()], soft_time_limit=0.1)
-    hard = shop.hold.apply_async([gate := tag()], time_limit=0.3, link_error=shop.errback.s())
+    soft = shop.catch_soft_limit.delay()
+    hard = shop.hold.apply_async([tag()], time_limit=0.3, link_error=shop.errback.s())
     assert get(soft) == "soft"
     with pytest.raises(errors.TimeLimitExceeded):
         get(hard)
     assert site.wait_for(f"task_failure {hard.id}") == [f"task_failure {hard.id} TimeLimitExceeded"]
     assert site.wait_for(f"timeout {hard.id}") == [f"timeout {hard.id} soft=False"]
-    assert len(site.events(f"errback {hard.id}")) == len(site.events(f"start {gate}")) == 1
+    assert len(site.events(f"errback {hard.id}")) == site.task(hard)["attempt_count"] == 1
 
 
 def test_a_task_that_catches_its_hard_limit_does_not_continue_its_chain(site: Site) -> None:

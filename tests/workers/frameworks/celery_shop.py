@@ -146,11 +146,25 @@ def hold(self, gate, meta=None):
         self.update_state(state="STARTED")
         wait_for(f"{gate}-started")
         self.update_state(state="PROGRESS", meta=meta)
+    wait_for(gate)
+    return gate
+
+
+class DeferredSoftLimit(Request):
+    """Keeps the soft limit from interrupting a slow process before its task has started."""
+
+    def on_accepted(self, *args):
+        super().on_accepted(*args)
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGVTALRM])
+
+
+@app.task(name="shop.catch_soft_limit", soft_time_limit=0.1, Request=DeferredSoftLimit)
+def catch_soft_limit():
     try:
-        wait_for(gate)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGVTALRM])
+        wait_for("never")
     except SoftTimeLimitExceeded:
         return "soft"
-    return gate
 
 
 @app.task(name="shop.catch_all", time_limit=0.3)
