@@ -320,6 +320,44 @@ def test_revoke_stops_a_running_task_only_with_terminate(site: Site) -> None:
     assert terminated.state == "REVOKED"
 
 
+@pytest.mark.parametrize("command", ["revoke", "purge"])
+def test_a_task_that_starts_just_before_its_cancellation_continues(
+    site: Site, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    first, second, cluster = tag(), tag(), shop.app.backend._cluster
+    locked, request = shop.hold.s().set(taskd_options={"lock": tag()}), cluster.request
+    locked.delay(first)
+    site.wait_for(f"start {first}")
+    result = locked.delay(second)
+
+    def start_first(method: str, path: str, *rest: Any) -> Any:
+        if "/cancel" in path:
+            site.open(first)
+            site.wait_for(f"start {second}")
+        return request(method, path, *rest)
+
+    monkeypatch.setattr(cluster, "request", start_first)
+    {"revoke": result.revoke, "purge": shop.app.control.purge}[command]()
+    site.open(second)
+    assert get(result) == second
+
+
+def test_revoke_works_on_a_node_without_the_conditional_cancellation(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = shop.app.backend._cluster.request
+
+    def without_route(method: str, path: str, *rest: Any) -> Any:
+        return request(method, path.replace("cancel-waiting", "absent"), *rest)
+
+    monkeypatch.setattr(shop.app.backend._cluster, "request", without_route)
+    started, waiting = shop.hold.delay(gate := tag()), shop.add.apply_async((1, 1), countdown=3600)
+    site.wait_for(f"start {gate}")
+    shop.app.control.revoke([started.id, waiting.id])
+    site.open(gate)
+    assert (get(started), waiting.state) == (gate, "REVOKED")
+
+
 @pytest.mark.parametrize("then", ["retry", "retry with other arguments", "replace"])
 def test_a_task_that_is_revoked_while_it_runs_has_no_successor(site: Site, then: str) -> None:
     result = shop.poll.delay(gate := tag(), then)

@@ -14,9 +14,12 @@ from celery.utils.functional import maybe_list
 
 from .. import _json
 from .._errors import RequestError
+from .._log import warn_once
 from . import _records, _slots
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, now_ms
 from ._message import Message
+
+WAITING = ("queued", "scheduled", "retrying")
 
 # Celery's workers also discard messages with a revoked ID for three hours.
 _REVOKED_MS = 3 * 3_600_000
@@ -31,6 +34,20 @@ def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
     while (id := _target(cluster, celery_id)) and id != revoked:
         _revoke_task(cluster, id, terminate)
         revoked = id
+
+
+def cancel_waiting(cluster: Cluster, id: str) -> bool:
+    """Cancels a task and returns true, unless it is running or has finished."""
+    try:
+        return _cancel(cluster, id, "cancel-waiting")
+    except RequestError as error:
+        if error.status != 404:
+            raise
+    # Either the task or the route is unknown.
+    if (cluster.view(id) or {}).get("state") not in WAITING:
+        return False
+    warn_once("before taskd 0.5, revoke and purge terminate a task that starts during the call")
+    return _cancel(cluster, id, "cancel")
 
 
 def revoke_stamps(cluster: Cluster, stamps: Mapping[str, Any]) -> None:
@@ -87,18 +104,26 @@ def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
     view = cluster.view(id)
     if view is None:
         raise RequestError(f"cannot revoke task {id}: it belongs to another owner", 403)
-    if terminate or view["state"] != "running":
-        try:
-            cluster.request("POST", f"/v1/tasks/{id}/cancel", {})
-        except RequestError as error:
-            # The task has finished.
-            if error.status != 409:
-                raise
+    if terminate:
+        _cancel(cluster, id, "cancel")
+    else:
+        cancel_waiting(cluster, id)
     # A row of the outbox has no payload, and neither has a tombstone.
     if payload := view.get("spec", {}).get("payload"):
         announce(cluster, _marker_key(id), id, payload)
     else:
         _records.mark(cluster, _marker_key(id))
+
+
+def _cancel(cluster: Cluster, id: str, route: str) -> bool:
+    """Returns false if the task's state does not allow the cancellation."""
+    try:
+        cluster.request("POST", f"/v1/tasks/{id}/{route}", {})
+    except RequestError as error:
+        if error.status != 409:
+            raise
+        return False
+    return True
 
 
 def _may_continue(outcome: Json) -> bool:
