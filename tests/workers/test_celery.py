@@ -634,6 +634,15 @@ def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(other: Site
         other.worker(SHOP_DATABASE=path)
         assert get(result) == 3
         assert not other.events("rolled back")
+        assert not other.node.get(f"/v1/tasks?kind={other.options['name']}.taskd.publish")["tasks"]
+
+        for id in (result.id, shop.echo.delay("direct").id, tag()):
+            for number in range(2):
+                shop.note.apply_async([f"{id} {number}"], task_id=id, taskd_outbox=connection)
+            last = shop.app.send_task("shop.echo", ["last"], task_id=id, taskd_outbox=connection)
+            connection.commit()
+            assert sorted(other.wait_for(id, 2)) == [f"{id} 0", f"{id} 1"]
+        assert get(last) == "last"
 
 
 @pytest.mark.long

@@ -12,8 +12,9 @@ not published yet, such as the end of a chain.
 from __future__ import annotations
 
 import hashlib
+import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any
 
@@ -29,7 +30,7 @@ from .._context import Context
 from .._errors import RequestError, ResultExpired, Snooze
 from .._log import logger
 from . import _codec, _delivery, _records, _revocation, _slots, _states
-from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, now_ms
+from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient, now_ms
 from ._delivery import Delivery
 
 # The cluster's limit for the dependencies of one task.
@@ -42,15 +43,17 @@ _POLL_SECONDS_MAX = 30.0
 # Joins run ahead of other tasks, so without a limit, many that poll would keep their members from running.
 _POLL_RATE = "100/s"
 
-# A join fails only if the cluster is unavailable or full, so it has the maximum.
-_RETRIES = 1000
-
 
 def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any, published: int) -> None:
     """Submits the joins of a chord. The first `published` members have new IDs, and may exist already."""
     leaves = [id for result in header for id in leaves_of(result)]
-    # The outbox must work without the cluster.
-    starts = {} if cluster.open_transaction() else _unused_slots(cluster, leaves[published:])
+    if cluster.open_transaction():
+        # The outbox must work without the cluster.
+        starts = {}
+        with suppress(RequestError):
+            starts = _unused_slots(cluster.until(time.monotonic()), leaves[published:])
+    else:
+        starts = _unused_slots(cluster, leaves[published:])
     # An attempt that runs again after a crash submits the same joins.
     identity = " ".join([_delivery.next_token(f"chord {body.id}"), *leaves])
     key = f"chord {hashlib.sha256(identity.encode()).hexdigest()}"
@@ -141,7 +144,7 @@ def _submit(cluster: Cluster, join: Json, timing: Json, connection: Any = None) 
         "kind": cluster.chord_kind,
         "name": join["name"],
         "priority": INTERNAL_PRIORITY,
-        "retries": _RETRIES,
+        "retries": INTERNAL_RETRIES,
         "payload": _codec.limited(join, f"the state of the {join['name']}"),
         **timing,
     }
@@ -249,7 +252,7 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
             with _as_last_member(app, join):
                 body.delay(outcome["result"])
         except Exception as error:
-            if _is_transient(error):
+            if is_transient(error):
                 # The join's next attempt publishes the same messages.
                 raise
             raise ChordError(f"Callback error: {error!r}") from error
@@ -270,10 +273,3 @@ def _as_last_member(app: Any, join: Json) -> Iterator[None]:
     finally:
         _task_stack.pop()
         task.pop_request()
-
-
-def _is_transient(error: BaseException | None) -> bool:
-    """Returns true if the error was caused by a cluster that is unavailable or full."""
-    while error is not None and not isinstance(error, RequestError):
-        error = error.__cause__
-    return error is not None and (error.status in (None, 408, 429) or (error.status or 0) >= 500)

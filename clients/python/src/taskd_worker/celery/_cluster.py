@@ -29,6 +29,9 @@ OUTAGE_SECONDS = 300.0
 # The internal tasks are short, and other work waits for them.
 INTERNAL_PRIORITY = 100
 
+# A join or an envelope fails only if the cluster is unavailable or full, so it has the maximum.
+INTERNAL_RETRIES = 1000
+
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
 _NOT_IN_KIND = re.compile(r"[^A-Za-z0-9._-]")
 
@@ -57,6 +60,7 @@ class Cluster:
         self.beat_kind = self.kind("taskd.beat")
         self.callback_kind = self.kind("taskd.on_failure")
         self.chord_kind = self.kind("taskd.chord")
+        self.envelope_kind = self.kind("taskd.publish")
         self.record_kind = self.kind("taskd.record")
         self.latest_message: tuple[str, float] = ("", 0)
         """The Celery ID of this process's latest message, unless it was reused, and the monotonic time."""
@@ -141,6 +145,13 @@ def cluster_of(transport_options: Mapping[str, Any]) -> Cluster:
 
 def display_name(text: str) -> str:
     return _json.truncated(" ".join(text.split()), 128)
+
+
+def is_transient(error: BaseException | None) -> bool:
+    """Returns true if the error was caused by a cluster that is unavailable or full."""
+    while error is not None and not isinstance(error, RequestError):
+        error = error.__cause__
+    return error is not None and (error.status in (None, 408, 429) or (error.status or 0) >= 500)
 
 
 def now_ms() -> int:

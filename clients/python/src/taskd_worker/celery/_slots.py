@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from .._waiting import IDS_MAX
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name
@@ -86,7 +86,7 @@ def is_any_used(cluster: Cluster, ids: Sequence[str]) -> bool:
     return any(outcomes.get(id, is_complete) for id in ids)
 
 
-def submit(cluster: Cluster, key: str, number: int, task: Json, connection: Any = None) -> str | None:
+def submit(cluster: Cluster, key: str, number: int, task: Json) -> str | None:
     """Submits a task in a slot, and returns its ID, or None if the slot is taken.
 
     If the slot would lead readers to older ones, the task goes after those, and the slot gets an empty task.
@@ -96,11 +96,11 @@ def submit(cluster: Cluster, key: str, number: int, task: Json, connection: Any 
         links.append(number)
         number = older[-1].number + 1
     id = task_id(cluster, key, number)
-    is_new = cluster.submit(id, task, connection)
+    is_new = cluster.submit(id, task)
     for link in reversed(links):
         name = display_name(f"link for {key}")
         empty = {"kind": cluster.record_kind, "name": name, "priority": INTERNAL_PRIORITY}
-        cluster.submit(task_id(cluster, key, link), empty, connection)
+        cluster.submit(task_id(cluster, key, link), empty)
     return id if is_new else None
 
 

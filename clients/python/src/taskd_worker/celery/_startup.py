@@ -24,7 +24,7 @@ from .._execution import End
 from .._handler import Ended, Handler, Invocation
 from .._log import logger
 from .._options import Spec
-from . import _chords, _options, _unsupported
+from . import _chords, _options, _publishing, _unsupported
 from ._backend import Backend
 from ._beat import Beat
 from ._cluster import Cluster, cluster_of
@@ -111,6 +111,7 @@ def _register(cluster: Cluster, app: Any, consumer: Consumer) -> None:
         _Kind(cluster.beat_kind, Beat(cluster, app).run),
         _Kind(cluster.callback_kind, consumer.run_callback),
         _Kind(cluster.chord_kind, run_join),
+        _Kind(cluster.envelope_kind, lambda context: _publishing.run_envelope(cluster, context)),
         _Kind(cluster.record_kind, lambda _: None),
     ]
     cluster.app._tasks.update((handler._spec.kind, handler) for handler in handlers)
