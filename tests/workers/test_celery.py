@@ -211,6 +211,26 @@ def test_an_older_result_does_not_return_when_the_first_uses_of_an_id_are_forgot
         assert shop.app.AsyncResult(recorded).result == number
 
 
+def test_a_long_sequence_needs_only_its_pinned_slots(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, key, count = shop.app.backend._cluster, tag(), 30_753
+    known = {slots.task_id(cluster, key, number) for number in range(count)}
+
+    def submit(id: str, task: Any) -> bool:
+        known.add(id)
+        known.intersection_update(task.get("after", known))
+        return True
+
+    def outcomes(ids: list[str]) -> dict[str, Any]:
+        return {id: {"state": "succeeded"} if id in known else {} for id in ids}
+
+    monkeypatch.setattr(cluster, "submit", submit)
+    monkeypatch.setattr(cluster, "outcomes", outcomes)
+    for number in range(count, count + 4):
+        assert slots.end(cluster, key) == number
+        slots.submit(cluster, key, number, {})
+        assert len(known) < 10
+
+
 def test_only_a_revocation_discards_later_messages_with_the_id(site: Site) -> None:
     cancelled, revoked = (shop.add.apply_async((1, 1), countdown=3600) for _ in range(2))
     site.node.post(f"/v1/tasks/{site.task(cancelled)['id']}/cancel", {})
@@ -719,6 +739,26 @@ def test_a_chord_outlasts_the_retention_of_results(
         get(purged)
     site.open("a")
     assert get(celery.result.ResultSet([direct, chained])) == [[1, "a"], [2, "a"]]
+
+
+@pytest.mark.long
+def test_a_reused_id_outlasts_the_retention_of_its_first_uses(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "archive.url": ""}
+    node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
+    stack.callback(node.close)
+    site = stack.enter_context(Site(stack, tmp_path, node).selected())
+    site.worker()
+    id = tag()
+    for number in range(40):
+        assert get(shop.echo.apply_async([number], task_id=id)) == number
+    result = shop.hold.apply_async(["a"], task_id=id)
+    poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.echo")["tasks"], 3 * DEADLINE_S)
+    poll("the expiry of the IDs", lambda: len(slots.scan(shop.app.backend._cluster, {id: 0})[id]) <= 3)
+    site.open("a")
+    assert get(result) == "a"
+    poll("the purge of the pins", lambda: not node.get("/v1/tasks")["tasks"], 3 * DEADLINE_S)
 
 
 @pytest.mark.long

@@ -3,18 +3,22 @@
 A task's ID can be used only once, but Celery can publish several messages with one ID. Each of them takes
 the next free *slot* of the ID's sequence, so the last slot that the cluster knows is the current one.
 
-Readers search the sequence in fixed *windows*, and enter the next one only if a window's last slot is in use.
-The cluster forgets old IDs, so a sequence can start again while later windows still have older slots.
-`submit` ensures that those never hide a new task.
+Readers search the sequence in fixed *windows*, and enter one only if its *gate*, the slot before it, is in
+use. The cluster forgets old IDs, but a *pin* keeps the gates that lead to a task while that is retained.
+After that, a sequence can start again while later windows still have older slots. `submit` ensures that those
+never hide a new task.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
+import uuid
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from .._errors import RequestError
+from .._log import logger
 from .._waiting import IDS_MAX
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name
 
@@ -26,6 +30,9 @@ _STRIDE = 0x9E3779B97F4A7C15F39CC0605CEDC835
 # The sizes of the first windows, and of all further ones. Most keys use one slot.
 _WINDOWS = (4, 32)
 _WINDOW_MAX = 256
+
+# Readers also try the gates at these distances, so a long sequence needs few requests and few pinned gates.
+_JUMPS = [_WINDOW_MAX << power for power in range(1, 20)]
 
 # A response with results of this size may lack further ones, because its limit is 2 MiB.
 _TRUNCATED_CHARACTERS = 256 * 1024
@@ -92,7 +99,7 @@ def submit(cluster: Cluster, key: str, number: int, task: Json) -> str | None:
     If the slot would lead readers to older ones, the task goes after those, and the slot gets an empty task.
     """
     links = []
-    while number + 1 == _window_end(number) and (older := _known(cluster, {key: number + 1})[key]):
+    while _is_gate(number) and (older := _known(cluster, {key: number + 1})[key]):
         links.append(number)
         number = older[-1].number + 1
     id = task_id(cluster, key, number)
@@ -101,7 +108,31 @@ def submit(cluster: Cluster, key: str, number: int, task: Json) -> str | None:
         name = display_name(f"link for {key}")
         empty = {"kind": cluster.record_kind, "name": name, "priority": INTERNAL_PRIORITY}
         cluster.submit(task_id(cluster, key, link), empty)
+    if is_new and number >= _WINDOWS[0]:
+        try:
+            _pin(cluster, key, Slot(number, id, None))
+        except RequestError as error:
+            # The task has been accepted. A gate that only the archive has cannot be pinned, but stays known.
+            logger().debug("cannot pin the earlier tasks of %s: %s", key, error)
     return id if is_new else None
+
+
+def _pin(cluster: Cluster, key: str, slot: Slot) -> None:
+    """Submits a task that depends on the slot and its gates, with conditions that cancel it.
+
+    The cluster retains such a task as long as any of its dependencies, and their IDs as long as the task.
+    """
+    known = {each.number: each for each in _known(cluster, {key: 0})[key] if _is_gate(each.number)}
+    gates, start = [], 0
+    while reached := known.keys() & _probes(start):
+        gates.append(known[max(reached)])
+        start = max(reached) + 1
+    after = {
+        id: "success" if outcome and outcome["state"] != "succeeded" else "failure"
+        for _, id, outcome in (slot, *gates)
+    }
+    pin = {"kind": cluster.record_kind, "name": display_name(f"pin for {key}"), "after": after}
+    cluster.submit(uuid.uuid4().hex, pin)
 
 
 def _known(cluster: Cluster, starts: Mapping[str, int]) -> dict[str, list[Slot]]:
@@ -111,7 +142,7 @@ def _known(cluster: Cluster, starts: Mapping[str, int]) -> dict[str, list[Slot]]
         windows = {}
         for key, start in remaining.items():
             first = _first(cluster, key)
-            windows[key] = {number: _slot_id(first, number) for number in range(start, _window_end(start))}
+            windows[key] = {number: _slot_id(first, number) for number in _probes(start)}
         outcomes, is_complete = _outcomes(cluster, [id for ids in windows.values() for id in ids.values()])
         remaining = {}
         for key, ids in windows.items():
@@ -119,10 +150,20 @@ def _known(cluster: Cluster, starts: Mapping[str, int]) -> dict[str, list[Slot]]
                 outcome = outcomes.get(id)
                 if outcome or (outcome is None and (is_complete or number == starts[key])):
                     found[key].append(Slot(number, id, outcome))
-            # The cluster purges old slots, so only an unused last slot ends the search.
-            if found[key] and found[key][-1].number == max(ids):
-                remaining[key] = max(ids) + 1
+            # The cluster purges old slots, so only an unused gate ends the search.
+            if found[key] and found[key][-1].number in ids and _is_gate(found[key][-1].number):
+                remaining[key] = found[key][-1].number + 1
     return found
+
+
+def _probes(start: int) -> list[int]:
+    """Returns the numbers that a reader tries in one request, in ascending order."""
+    window = range(start, _window_end(start))
+    return [*window, *(start - 1 + jump for jump in _JUMPS if len(window) == _WINDOW_MAX)]
+
+
+def _is_gate(number: int) -> bool:
+    return number + 1 == _window_end(number)
 
 
 def _window_end(number: int) -> int:
