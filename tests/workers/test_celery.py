@@ -497,6 +497,19 @@ def test_a_chord_fails_with_any_member(site: Site, member: str) -> None:
     assert site.wait_for(f"errback {result.id}") == [f"errback {result.id} ChordError"]
 
 
+@pytest.mark.filterwarnings("ignore:task_allow_error_cb_on_chord_header")
+def test_nested_chords_call_a_shared_errback_once(site: Site) -> None:
+    chord, earlier = shop.fail.s(), len(site.events("errback"))
+    for _ in range(3):
+        chord = celery.chord([shop.add.s(1, 1), chord], shop.echo.s())
+    chord.link_error(shop.errback.s())
+    chord.body.link_error(shop.note.si(own := tag()))
+    with pytest.raises(errors.ChordError):
+        chord().get(timeout=DEADLINE_S, follow_parents=False)
+    site.wait_for(own)
+    assert len(site.events("errback")) == earlier + 1
+
+
 def test_an_earlier_failure_of_an_id_does_not_affect_its_next_use(site: Site) -> None:
     single, member, gate = tag(), tag(), tag()
     for id in (single, member):

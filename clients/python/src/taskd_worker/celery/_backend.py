@@ -62,6 +62,8 @@ class Backend(BaseBackend):  # type: ignore[misc]
         **_: Any,
     ) -> Any:
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
+        if (delivery := _delivery.current()) and (errbacks := delivery.errbacks.get(str(task_id))):
+            meta["errbacks"] = errbacks
         self._store(str(task_id), {**meta, "task_id": str(task_id)})
         return result
 

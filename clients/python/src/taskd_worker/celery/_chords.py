@@ -22,6 +22,7 @@ from celery import states
 from celery._state import _task_stack
 from celery.exceptions import ChordError
 from celery.result import ResultSet
+from celery.utils.functional import maybe_list
 from kombu import serialization
 from kombu.exceptions import EncodeError
 
@@ -173,6 +174,8 @@ def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list
         if state.is_ready:
             culprit = state.meta.get("culprit", member["id"])
             member = {**member, "id": culprit, "status": state.meta["status"], "result": state.meta["result"]}
+            if errbacks := state.meta.get("errbacks"):
+                member["errbacks"] = errbacks
         elif state.is_expired:
             member = _failure(backend, member["id"], ResultExpired(member["id"]))
         elif state.next_start:
@@ -222,7 +225,7 @@ def _combine(members: list[Json]) -> Json:
     results: list[Any] = []
     for member in members:
         if member["status"] in states.PROPAGATE_STATES:
-            return member
+            return {**member, "errbacks": sorted({key for each in members for key in each.get("errbacks", ())})}
         results += member["result"] if member.get("is_part") else [member["result"]]
     return {"id": None, "status": states.SUCCESS, "result": results}
 
@@ -236,7 +239,7 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
     if "body" not in join:
         meta = {"status": outcome["status"], "result": outcome["result"]}
         if outcome["status"] != states.SUCCESS:
-            meta["culprit"] = outcome["id"]
+            meta.update(culprit=outcome["id"], errbacks=outcome.get("errbacks"))
         return _codec.limited(_states.entry_of(backend, meta), "the list of a chord's results")
     app, packed = backend.app, join["body"]
     accept = serialization.prepare_accept_content(app.conf.accept_content)
@@ -258,8 +261,22 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
             raise ChordError(f"Callback error: {error!r}") from error
     except ChordError as error:
         logger().error("the %s has failed: %s", join["name"], error)
+        _omit_errbacks(body, outcome.get("errbacks", []))
         backend.chord_error_from_stack(body, error)
     return None
+
+
+def _omit_errbacks(body: Any, called: list[str]) -> None:
+    """Removes the errbacks that nested chords have called, because Celery links a chord's to those too."""
+
+    def digest(errback: Json) -> str:
+        call = [errback["task"], errback.get("args"), errback.get("kwargs")]
+        return hashlib.sha256(repr(call).encode()).hexdigest()[:16]
+
+    remaining = [each for each in maybe_list(body.options.get("link_error")) or () if digest(each) not in called]
+    body.options["link_error"] = remaining
+    if delivery := _delivery.current():
+        delivery.errbacks[str(body.id)] = [*called, *map(digest, remaining)]
 
 
 @contextmanager

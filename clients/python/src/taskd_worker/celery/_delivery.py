@@ -34,6 +34,8 @@ class Delivery:
         """The message of `Task.retry`, which is held back until the task has returned."""
         self.added: list[str] = []
         """The IDs that the task has added to its chord."""
+        self.errbacks: dict[str, list[str]] = {}
+        """The digests of the errbacks that a failed chord has called, by the ID of its body."""
         self._origin = origin or f"{context.id}/{message.retries if message else 0}"
         self._publications: Counter[str] = Counter()
 
