@@ -634,6 +634,19 @@ def test_a_late_tick_expires_like_the_latest_skipped_one() -> None:
             {"beat_schedule": {"a": {"task": "b", "schedule": 0.5}}}, "whole seconds", marks=pytest.mark.long
         ),
         pytest.param({"task_default_rate_limit": "1/y"}, "has invalid options", marks=pytest.mark.long),
+        *(
+            pytest.param({name: value}, name.removeprefix("task_"), marks=pytest.mark.long)
+            for name, value in {
+                "accept_content": ["jsn"],
+                "beat_schedule": ["a"],
+                "broker_transport_options": "shop",
+                "imports": ["absent.tasks"],
+                "result_serializer": "jsn",
+                "task_queues": ["mail"],
+                "task_time_limit": "30",
+                "timezone": "Europe/Berln",
+            }.items()
+        ),
     ],
 )
 def test_an_unusable_configuration_stops_the_worker(

@@ -48,7 +48,7 @@ class Beat:
         for name, fields in app.conf.beat_schedule.items():
             try:
                 scheduler.add(**{**fields, "name": name})
-            except TypeError as error:
+            except (AttributeError, TypeError) as error:
                 raise ImproperlyConfigured(f"invalid entry {name!r} of beat_schedule: {error}") from None
         if app.conf.result_backend:
             scheduler.install_default_entries(scheduler.schedule)

@@ -225,7 +225,10 @@ def _combine(members: list[Json]) -> Json:
     results: list[Any] = []
     for member in members:
         if member["status"] in states.PROPAGATE_STATES:
-            return {**member, "errbacks": sorted({key for each in members for key in each.get("errbacks", ())})}
+            return {
+                **member,
+                "errbacks": sorted({key for each in members for key in each.get("errbacks", ())}),
+            }
         results += member["result"] if member.get("is_part") else [member["result"]]
     return {"id": None, "status": states.SUCCESS, "result": results}
 
@@ -273,7 +276,9 @@ def _omit_errbacks(body: Any, called: list[str]) -> None:
         call = [errback["task"], errback.get("args"), errback.get("kwargs")]
         return hashlib.sha256(repr(call).encode()).hexdigest()[:16]
 
-    remaining = [each for each in maybe_list(body.options.get("link_error")) or () if digest(each) not in called]
+    remaining = [
+        each for each in maybe_list(body.options.get("link_error")) or () if digest(each) not in called
+    ]
     body.options["link_error"] = remaining
     if delivery := _delivery.current():
         delivery.errbacks[str(body.id)] = [*called, *map(digest, remaining)]

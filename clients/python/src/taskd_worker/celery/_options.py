@@ -74,6 +74,9 @@ def differs_from_assumption(message: Message, app: Any, task: Any) -> bool:
 def check(app: Any, task: Any) -> None:
     """Raises `TypeError` or `ValueError` if a definition has invalid options."""
     _check_names(dir(task))
+    for name in ("time_limit", "soft_time_limit"):
+        if isinstance(limit := getattr(task, name) or app.conf[f"task_{name}"] or None, str):
+            raise TypeError(f"{name} must be a number of seconds, but is {limit!r}")
     if options := _defined(app, task):
         Spec(task.name, {}).updated(options, _signature(task).parameters)
 

@@ -11,7 +11,6 @@ import time
 import traceback
 import uuid
 from itertools import islice
-from typing import Any
 
 from .. import _json
 from .._context import Context

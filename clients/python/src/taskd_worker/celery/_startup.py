@@ -6,7 +6,8 @@ import atexit
 import multiprocessing.util
 import os
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any, NoReturn
 
 from celery import Celery, signals
@@ -17,6 +18,8 @@ from celery.backends.rpc import RPCBackend
 from celery.exceptions import ImproperlyConfigured
 from celery.platforms import check_privileges
 from kombu.common import Broadcast
+from kombu.exceptions import SerializerNotInstalled
+from kombu.serialization import prepare_accept_content
 
 from .._app import App
 from .._context import Context
@@ -43,7 +46,14 @@ def load(target: str) -> tuple[Any, Cluster]:
         app = None
     if not isinstance(app, Celery):
         raise ImproperlyConfigured(f"{target} is not a Celery application, and does not contain one")
-    app.loader.init_worker()
+    try:
+        app.loader.init_worker()
+    except ModuleNotFoundError as error:
+        if not any(f"{name}.".startswith(f"{error.name}.") for name in app.loader.default_modules):
+            raise
+        raise ImproperlyConfigured(f"invalid imports or include: {error}") from None
+    if not isinstance(app.conf.broker_transport_options, Mapping):
+        raise ImproperlyConfigured("invalid broker_transport_options: expected a dictionary")
     try:
         transport = app.connection_for_write().get_transport_cls()
     except (AttributeError, ImportError, KeyError):
@@ -57,6 +67,10 @@ def worker_app(target: str, queues: Sequence[str], name: str, log_level: str) ->
     """Returns an app with a kind for each Celery task. Raises `ImproperlyConfigured`."""
     app, cluster = load(target)
     consumer = Consumer(cluster, app, node_name(name))
+    with _setting("timezone"):
+        app.now()
+    with _setting("accept_content"):
+        prepare_accept_content(app.conf.accept_content)
     trace.setup_worker_optimizations(app, consumer.hostname)
     signals.celeryd_init.send(sender=consumer.hostname, instance=consumer, conf=app.conf, options={})
     _check(app)
@@ -107,8 +121,10 @@ def _register(cluster: Cluster, app: Any, consumer: Consumer) -> None:
     ]
     if reserved := {name for name in app.tasks if cluster.kind(name).startswith(f"{cluster.name}.taskd.")}:
         raise ImproperlyConfigured(f"the task name {min(reserved)!r} is reserved for taskd")
+    with _setting("beat_schedule"):
+        beat = Beat(cluster, app)
     handlers += [
-        _Kind(cluster.beat_kind, Beat(cluster, app).run),
+        _Kind(cluster.beat_kind, beat.run),
         _Kind(cluster.callback_kind, consumer.run_callback),
         _Kind(cluster.chord_kind, run_join),
         _Kind(cluster.envelope_kind, lambda context: _publishing.run_envelope(cluster, context)),
@@ -117,14 +133,23 @@ def _register(cluster: Cluster, app: Any, consumer: Consumer) -> None:
     cluster.app._tasks.update((handler._spec.kind, handler) for handler in handlers)
 
 
+@contextmanager
+def _setting(name: str) -> Iterator[None]:
+    """Names the setting in the error of its first use, because Celery does not validate settings."""
+    try:
+        yield
+    except (AttributeError, ImportError, LookupError, SerializerNotInstalled, TypeError, ValueError) as error:
+        raise ImproperlyConfigured(f"invalid {name}: {error}") from None
+
+
 def _check(app: Any) -> None:
     check_privileges(app.conf.accept_content)
     if app.conf.task_protocol != 2:
         raise ImproperlyConfigured("taskd requires task_protocol = 2")
-    try:
+    with _setting("task_queues"):
+        app.amqp.Queues(app.conf.task_queues)
+    with _setting("result_backend, result_serializer or result_accept_content"):
         backend = app.backend
-    except (AttributeError, ImportError) as error:
-        raise ImproperlyConfigured(f"cannot load result_backend: {error}") from None
     if isinstance(backend, RPCBackend):
         raise ImproperlyConfigured(
             'rpc:// needs a broker: set result_backend to "taskd_worker.celery:Backend"'
