@@ -362,13 +362,16 @@ def test_a_task_that_starts_just_before_its_cancellation_continues(
     assert get(result) == second
 
 
-def test_revoke_works_on_a_node_without_the_conditional_cancellation(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("status", [404, 409])
+def test_revoke_works_on_a_release_without_the_conditional_cancellation(
+    site: Site, monkeypatch: pytest.MonkeyPatch, status: int
 ) -> None:
     request = shop.app.backend._cluster.request
 
     def without_route(method: str, path: str, *rest: Any) -> Any:
-        return request(method, path.replace("cancel-waiting", "absent"), *rest)
+        if path.endswith("cancel-waiting"):
+            raise RequestError("unsupported", status)
+        return request(method, path, *rest)
 
     monkeypatch.setattr(shop.app.backend._cluster, "request", without_route)
     started, waiting = shop.hold.delay(gate := tag()), shop.add.apply_async((1, 1), countdown=3600)
@@ -801,8 +804,9 @@ def test_a_token_with_grants_is_sufficient(stack: contextlib.ExitStack, tmp_path
     later.revoke()
     site.wait_for(f"task_revoked {later.id}")
     site.wait_for("tick", 2)
-    with pytest.raises(kombu_errors.OperationalError, match="require the role reader"):
-        shop.app.control.ping()
+    for command in (shop.app.control.ping, shop.app.control.purge):
+        with pytest.raises(kombu_errors.OperationalError, match="require the role reader"):
+            command()
 
     with Site(stack, tmp_path, site.node, token=cluster.submit_token).selected():
         result = (shop.add.s(1, 1) | shop.add.s(1)).delay()

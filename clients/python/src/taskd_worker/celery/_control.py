@@ -68,14 +68,18 @@ def node_name(worker_name: str) -> str:
     return str(default_nodename(worker_name))
 
 
-def _workers(cluster: Cluster) -> tuple[_Workers, list[str]]:
-    """Returns the application's workers, and the kinds that they run."""
+def _list(cluster: Cluster, path: str) -> Json:
     try:
-        listed = cluster.request("GET", "/v1/workers")
+        return cluster.request("GET", path)
     except RequestError as error:
         if error.status != 403:
             raise
-        raise RequestError(f"{error} (ping and inspect require the role reader)", 403) from None
+        raise RequestError(f"{error} (ping, inspect and purge require the role reader)", 403) from None
+
+
+def _workers(cluster: Cluster) -> tuple[_Workers, list[str]]:
+    """Returns the application's workers, and the kinds that they run."""
+    listed = _list(cluster, "/v1/workers")
     prefix, workers = f"{cluster.name}.", _Workers()
     for session in listed["workers"]:
         is_own = all(kind.startswith(prefix) for kind in session["kinds"])
@@ -178,7 +182,7 @@ def _waiting_in(cluster: Cluster, queue: str) -> Json:
 
 def _pages(cluster: Cluster, conditions: Json) -> Iterator[list[Json]]:
     while True:
-        page = cluster.request("GET", f"/v1/tasks?{urlencode({**conditions, 'limit': 1000})}")
+        page = _list(cluster, f"/v1/tasks?{urlencode({**conditions, 'limit': 1000})}")
         yield page["tasks"]
         if not page.get("next"):
             return

@@ -21,6 +21,9 @@ from . import _codec, _delivery, _options, _revocation, _slots, _states
 from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient
 from ._message import Message
 
+# Waiting longer for room in the cluster would occupy the workers that have to make it.
+_ENVELOPE_SECONDS = 2.0
+
 
 def publish(cluster: Cluster, message: Message) -> None:
     """Submits a message, unless it is a retry of the running task, whose handler decides how to continue."""
@@ -50,9 +53,9 @@ def append(cluster: Cluster, message: Message) -> None:
 def run_envelope(cluster: Cluster, context: Context) -> None:
     message, payload = Message.decode(context._start["payload"]), _json.loads(context._start["payload"])
     fields = payload.pop("task")
+    cluster = cluster.until(time.monotonic() + _ENVELOPE_SECONDS)
     try:
-        # Waiting for room in the cluster would occupy the workers that have to make it.
-        _append(cluster.until(time.monotonic()), message, {**fields, "payload": _codec.dumps(payload)})
+        _append(cluster, message, {**fields, "payload": _codec.dumps(payload)})
     except RequestError as error:
         if is_transient(error):
             raise

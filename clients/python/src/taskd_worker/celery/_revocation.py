@@ -38,16 +38,17 @@ def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
 
 def cancel_waiting(cluster: Cluster, id: str) -> bool:
     """Cancels a task and returns true, unless it is running or has finished."""
-    try:
-        return _cancel(cluster, id, "cancel-waiting")
-    except RequestError as error:
-        if error.status != 404:
-            raise
-    # Either the task or the route is unknown.
-    if (cluster.view(id) or {}).get("state") not in WAITING:
-        return False
-    warn_once("before taskd 0.5, revoke and purge terminate a task that starts during the call")
-    return _cancel(cluster, id, "cancel")
+    attempts = None
+    while not _cancel(cluster, id, "cancel-waiting"):
+        view = cluster.view(id)
+        if view is None or view["state"] not in WAITING:
+            return False
+        if view["attempt_count"] == attempts:
+            # The task was waiting throughout, so the node (404) or its leader (409) lacks the operation.
+            warn_once("before taskd 0.5, revoke and purge terminate a task that starts during the call")
+            return _cancel(cluster, id, "cancel")
+        attempts = view["attempt_count"]
+    return True
 
 
 def revoke_stamps(cluster: Cluster, stamps: Mapping[str, Any]) -> None:
@@ -116,11 +117,11 @@ def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
 
 
 def _cancel(cluster: Cluster, id: str, route: str) -> bool:
-    """Returns false if the task's state does not allow the cancellation."""
+    """Returns false if the task is unknown, or cannot be cancelled in this way."""
     try:
         cluster.request("POST", f"/v1/tasks/{id}/{route}", {})
     except RequestError as error:
-        if error.status != 409:
+        if error.status not in (404, 409):
             raise
         return False
     return True
