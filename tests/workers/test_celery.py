@@ -668,7 +668,9 @@ def test_another_release_of_celery_is_rejected(other: Site) -> None:
     assert "supports Celery 5.6 and 5.7, but Celery 5.4.0 is installed" in worker.output()
 
 
-def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(other: Site) -> None:
+def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(
+    other: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = str(other.directory / "shop.sqlite")
     other.options["outbox"] = lambda: sqlite3.connect(path)
     with other.selected(), contextlib.closing(sqlite3.connect(path)) as connection:
@@ -692,6 +694,11 @@ def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(other: Site
             connection.commit()
             assert sorted(other.wait_for(id, 2)) == [f"{id} 0", f"{id} 1"]
         assert get(last) == "last"
+
+        monkeypatch.setattr(shop.app.backend._cluster, "open_transaction", lambda: connection)
+        chord = celery.chord([shop.echo.s("new").set(task_id=last.id), shop.limited.s("a")], shop.echo.s())()
+        connection.commit()
+        assert get(chord) == ["new", "a"]
 
 
 @pytest.mark.long
