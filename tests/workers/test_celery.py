@@ -77,6 +77,9 @@ class Site:
         poll(f"the event {prefix!r}", lambda: len(self.events(prefix)) >= count)
         return self.events(prefix)
 
+    def close(self) -> None:
+        self._stack.close()
+
     def open(self, gate: str) -> None:
         (self.directory / gate).touch()
 
@@ -85,13 +88,30 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory, taskd: Path) -> Iterator[Site]:
-    directory = tmp_path_factory.mktemp("celery")
-    with contextlib.ExitStack() as stack:
-        node = stack.enter_context(contextlib.closing(single_node(taskd, directory, SETTINGS)))
-        site = Site(stack, directory, node)
-        site.worker("--name", "main", "--kill-grace", "200ms")
-        yield site
+def running() -> Iterator[list[Site]]:
+    sites: list[Site] = []
+    yield sites
+    for site in sites:
+        site.close()
+
+
+@pytest.fixture
+def shared(
+    running: list[Site], request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, taskd: Path
+) -> Iterator[Site]:
+    """A node and a worker. They are replaced after a failed test, which may have left them blocked."""
+    if not running:
+        directory = tmp_path_factory.mktemp("celery")
+        with contextlib.ExitStack() as stack:
+            node = stack.enter_context(contextlib.closing(single_node(taskd, directory, SETTINGS)))
+            Site(stack, directory, node).worker("--name", "main")
+            running.append(Site(stack.pop_all(), directory, node))
+    failures = request.session.testsfailed
+    yield running[0]
+    if request.session.testsfailed > failures:
+        with contextlib.closing(running.pop()) as site:
+            for log in site.directory.glob("*.log"):
+                print(f"{log}:\n{log.read_text(errors='replace')[-4000:]}")
 
 
 @pytest.fixture
@@ -191,6 +211,26 @@ def test_an_older_result_does_not_return_when_the_first_uses_of_an_id_are_forgot
         assert shop.app.AsyncResult(recorded).result == number
 
 
+def test_a_long_sequence_needs_only_its_pinned_slots(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, key, count = shop.app.backend._cluster, tag(), 30_753
+    known = {slots.task_id(cluster, key, number) for number in range(count)}
+
+    def submit(id: str, task: Any) -> bool:
+        known.add(id)
+        known.intersection_update(task.get("after", known))
+        return True
+
+    def outcomes(ids: list[str]) -> dict[str, Any]:
+        return {id: {"state": "succeeded"} if id in known else {} for id in ids}
+
+    monkeypatch.setattr(cluster, "submit", submit)
+    monkeypatch.setattr(cluster, "outcomes", outcomes)
+    for number in range(count, count + 4):
+        assert slots.end(cluster, key) == number
+        slots.submit(cluster, key, number, {})
+        assert len(known) < 10
+
+
 def test_only_a_revocation_discards_later_messages_with_the_id(site: Site) -> None:
     cancelled, revoked = (shop.add.apply_async((1, 1), countdown=3600) for _ in range(2))
     site.node.post(f"/v1/tasks/{site.task(cancelled)['id']}/cancel", {})
@@ -216,7 +256,7 @@ def test_a_nearly_full_log_repeats_no_task_and_fails_no_chord(other: Site) -> No
 
 
 def test_the_configured_time_limit_applies(other: Site) -> None:
-    other.worker("--kill-grace", "200ms", settings={"task_time_limit": 0.3})
+    other.worker(settings={"task_time_limit": 0.3})
     with pytest.raises(errors.TimeLimitExceeded):
         get(shop.hold.delay(tag()))
 
@@ -268,14 +308,14 @@ def test_progress_is_visible_while_the_task_runs(site: Site, size: int) -> None:
 
 
 def test_time_limits(site: Site) -> None:
-    soft = shop.hold.apply_async([tag()], soft_time_limit=0.1)
-    hard = shop.hold.apply_async([gate := tag()], time_limit=0.3, link_error=shop.errback.s())
+    soft = shop.catch_soft_limit.delay()
+    hard = shop.hold.apply_async([tag()], time_limit=0.3, link_error=shop.errback.s())
     assert get(soft) == "soft"
     with pytest.raises(errors.TimeLimitExceeded):
         get(hard)
     assert site.wait_for(f"task_failure {hard.id}") == [f"task_failure {hard.id} TimeLimitExceeded"]
     assert site.wait_for(f"timeout {hard.id}") == [f"timeout {hard.id} soft=False"]
-    assert len(site.events(f"errback {hard.id}")) == len(site.events(f"start {gate}")) == 1
+    assert len(site.events(f"errback {hard.id}")) == site.task(hard)["attempt_count"] == 1
 
 
 def test_a_task_that_catches_its_hard_limit_does_not_continue_its_chain(site: Site) -> None:
@@ -298,6 +338,47 @@ def test_revoke_stops_a_running_task_only_with_terminate(site: Site) -> None:
     terminated.revoke(terminate=True)
     assert site.wait_for(f"task_revoked {terminated.id}")[0].endswith("terminated=True expired=False")
     assert terminated.state == "REVOKED"
+
+
+@pytest.mark.parametrize("command", ["revoke", "purge"])
+def test_a_task_that_starts_just_before_its_cancellation_continues(
+    site: Site, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    first, second, cluster = tag(), tag(), shop.app.backend._cluster
+    locked, request = shop.hold.s().set(taskd_options={"lock": tag()}), cluster.request
+    locked.delay(first)
+    site.wait_for(f"start {first}")
+    result = locked.delay(second)
+
+    def start_first(method: str, path: str, *rest: Any) -> Any:
+        if "/cancel" in path:
+            site.open(first)
+            site.wait_for(f"start {second}")
+        return request(method, path, *rest)
+
+    monkeypatch.setattr(cluster, "request", start_first)
+    {"revoke": result.revoke, "purge": shop.app.control.purge}[command]()
+    site.open(second)
+    assert get(result) == second
+
+
+@pytest.mark.parametrize("status", [404, 409])
+def test_revoke_works_on_a_release_without_the_conditional_cancellation(
+    site: Site, monkeypatch: pytest.MonkeyPatch, status: int
+) -> None:
+    request = shop.app.backend._cluster.request
+
+    def without_route(method: str, path: str, *rest: Any) -> Any:
+        if path.endswith("cancel-waiting"):
+            raise RequestError("unsupported", status)
+        return request(method, path, *rest)
+
+    monkeypatch.setattr(shop.app.backend._cluster, "request", without_route)
+    started, waiting = shop.hold.delay(gate := tag()), shop.add.apply_async((1, 1), countdown=3600)
+    site.wait_for(f"start {gate}")
+    shop.app.control.revoke([started.id, waiting.id])
+    site.open(gate)
+    assert (get(started), waiting.state) == (gate, "REVOKED")
 
 
 @pytest.mark.parametrize("then", ["retry", "retry with other arguments", "replace"])
@@ -417,6 +498,19 @@ def test_a_chord_fails_with_any_member(site: Site, member: str) -> None:
     with pytest.raises(errors.ChordError, match=f"Dependency {result.parent[1].id} raised"):
         result.get(timeout=DEADLINE_S, follow_parents=False)
     assert site.wait_for(f"errback {result.id}") == [f"errback {result.id} ChordError"]
+
+
+@pytest.mark.filterwarnings("ignore:task_allow_error_cb_on_chord_header")
+def test_nested_chords_call_a_shared_errback_once(site: Site) -> None:
+    chord, earlier = shop.fail.s(), len(site.events("errback"))
+    for _ in range(3):
+        chord = celery.chord([shop.add.s(1, 1), chord], shop.echo.s())
+    chord.link_error(shop.errback.s())
+    chord.body.link_error(shop.note.si(own := tag()))
+    with pytest.raises(errors.ChordError):
+        chord().get(timeout=DEADLINE_S, follow_parents=False)
+    site.wait_for(own)
+    assert len(site.events("errback")) == earlier + 1
 
 
 def test_an_earlier_failure_of_an_id_does_not_affect_its_next_use(site: Site) -> None:
@@ -543,6 +637,19 @@ def test_a_late_tick_expires_like_the_latest_skipped_one() -> None:
             {"beat_schedule": {"a": {"task": "b", "schedule": 0.5}}}, "whole seconds", marks=pytest.mark.long
         ),
         pytest.param({"task_default_rate_limit": "1/y"}, "has invalid options", marks=pytest.mark.long),
+        *(
+            pytest.param({name: value}, name.removeprefix("task_"), marks=pytest.mark.long)
+            for name, value in {
+                "accept_content": ["jsn"],
+                "beat_schedule": ["a"],
+                "broker_transport_options": "shop",
+                "imports": ["absent.tasks"],
+                "result_serializer": "jsn",
+                "task_queues": ["mail"],
+                "task_time_limit": "30",
+                "timezone": "Europe/Berln",
+            }.items()
+        ),
     ],
 )
 def test_an_unusable_configuration_stops_the_worker(
@@ -561,7 +668,9 @@ def test_another_release_of_celery_is_rejected(other: Site) -> None:
     assert "supports Celery 5.6 and 5.7, but Celery 5.4.0 is installed" in worker.output()
 
 
-def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(other: Site) -> None:
+def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(
+    other: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = str(other.directory / "shop.sqlite")
     other.options["outbox"] = lambda: sqlite3.connect(path)
     with other.selected(), contextlib.closing(sqlite3.connect(path)) as connection:
@@ -576,6 +685,20 @@ def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(other: Site
         other.worker(SHOP_DATABASE=path)
         assert get(result) == 3
         assert not other.events("rolled back")
+        assert not other.node.get(f"/v1/tasks?kind={other.options['name']}.taskd.publish")["tasks"]
+
+        for id in (result.id, shop.echo.delay("direct").id, tag()):
+            for number in range(2):
+                shop.note.apply_async([f"{id} {number}"], task_id=id, taskd_outbox=connection)
+            last = shop.app.send_task("shop.echo", ["last"], task_id=id, taskd_outbox=connection)
+            connection.commit()
+            assert sorted(other.wait_for(id, 2)) == [f"{id} 0", f"{id} 1"]
+        assert get(last) == "last"
+
+        monkeypatch.setattr(shop.app.backend._cluster, "open_transaction", lambda: connection)
+        chord = celery.chord([shop.echo.s("new").set(task_id=last.id), shop.limited.s("a")], shop.echo.s())()
+        connection.commit()
+        assert get(chord) == ["new", "a"]
 
 
 @pytest.mark.long
@@ -655,6 +778,26 @@ def test_a_chord_outlasts_the_retention_of_results(
 
 
 @pytest.mark.long
+def test_a_reused_id_outlasts_the_retention_of_its_first_uses(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "archive.url": ""}
+    node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
+    stack.callback(node.close)
+    site = stack.enter_context(Site(stack, tmp_path, node).selected())
+    site.worker()
+    id = tag()
+    for number in range(40):
+        assert get(shop.echo.apply_async([number], task_id=id)) == number
+    result = shop.hold.apply_async(["a"], task_id=id)
+    poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.echo")["tasks"], 3 * DEADLINE_S)
+    poll("the expiry of the IDs", lambda: len(slots.scan(shop.app.backend._cluster, {id: 0})[id]) <= 3)
+    site.open("a")
+    assert get(result) == "a"
+    poll("the purge of the pins", lambda: not node.get("/v1/tasks")["tasks"], 3 * DEADLINE_S)
+
+
+@pytest.mark.long
 def test_a_token_with_grants_is_sufficient(stack: contextlib.ExitStack, tmp_path: Path, taskd: Path) -> None:
     cluster = Cluster(stack, taskd, tmp_path, "shop", SETTINGS)
     site = stack.enter_context(
@@ -668,8 +811,9 @@ def test_a_token_with_grants_is_sufficient(stack: contextlib.ExitStack, tmp_path
     later.revoke()
     site.wait_for(f"task_revoked {later.id}")
     site.wait_for("tick", 2)
-    with pytest.raises(kombu_errors.OperationalError, match="require the role reader"):
-        shop.app.control.ping()
+    for command in (shop.app.control.ping, shop.app.control.purge):
+        with pytest.raises(kombu_errors.OperationalError, match="require the role reader"):
+            command()
 
     with Site(stack, tmp_path, site.node, token=cluster.submit_token).selected():
         result = (shop.add.s(1, 1) | shop.add.s(1)).delay()

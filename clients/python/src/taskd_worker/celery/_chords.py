@@ -12,8 +12,9 @@ not published yet, such as the end of a chain.
 from __future__ import annotations
 
 import hashlib
+import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any
 
@@ -21,6 +22,7 @@ from celery import states
 from celery._state import _task_stack
 from celery.exceptions import ChordError
 from celery.result import ResultSet
+from celery.utils.functional import maybe_list
 from kombu import serialization
 from kombu.exceptions import EncodeError
 
@@ -29,7 +31,7 @@ from .._context import Context
 from .._errors import RequestError, ResultExpired, Snooze
 from .._log import logger
 from . import _codec, _delivery, _records, _revocation, _slots, _states
-from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, now_ms
+from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient, now_ms
 from ._delivery import Delivery
 
 # The cluster's limit for the dependencies of one task.
@@ -42,15 +44,17 @@ _POLL_SECONDS_MAX = 30.0
 # Joins run ahead of other tasks, so without a limit, many that poll would keep their members from running.
 _POLL_RATE = "100/s"
 
-# A join fails only if the cluster is unavailable or full, so it has the maximum.
-_RETRIES = 1000
-
 
 def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any, published: int) -> None:
     """Submits the joins of a chord. The first `published` members have new IDs, and may exist already."""
     leaves = [id for result in header for id in leaves_of(result)]
-    # The outbox must work without the cluster.
-    starts = {} if cluster.open_transaction() else _unused_slots(cluster, leaves[published:])
+    if cluster.open_transaction():
+        # The outbox must work without the cluster.
+        starts = {}
+        with suppress(RequestError):
+            starts = _unused_slots(cluster.until(time.monotonic()), leaves[published:])
+    else:
+        starts = _unused_slots(cluster, leaves[published:])
     # An attempt that runs again after a crash submits the same joins.
     identity = " ".join([_delivery.next_token(f"chord {body.id}"), *leaves])
     key = f"chord {hashlib.sha256(identity.encode()).hexdigest()}"
@@ -141,7 +145,7 @@ def _submit(cluster: Cluster, join: Json, timing: Json, connection: Any = None) 
         "kind": cluster.chord_kind,
         "name": join["name"],
         "priority": INTERNAL_PRIORITY,
-        "retries": _RETRIES,
+        "retries": INTERNAL_RETRIES,
         "payload": _codec.limited(join, f"the state of the {join['name']}"),
         **timing,
     }
@@ -170,6 +174,8 @@ def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list
         if state.is_ready:
             culprit = state.meta.get("culprit", member["id"])
             member = {**member, "id": culprit, "status": state.meta["status"], "result": state.meta["result"]}
+            if errbacks := state.meta.get("errbacks"):
+                member["errbacks"] = errbacks
         elif state.is_expired:
             member = _failure(backend, member["id"], ResultExpired(member["id"]))
         elif state.next_start:
@@ -219,7 +225,10 @@ def _combine(members: list[Json]) -> Json:
     results: list[Any] = []
     for member in members:
         if member["status"] in states.PROPAGATE_STATES:
-            return member
+            return {
+                **member,
+                "errbacks": sorted({key for each in members for key in each.get("errbacks", ())}),
+            }
         results += member["result"] if member.get("is_part") else [member["result"]]
     return {"id": None, "status": states.SUCCESS, "result": results}
 
@@ -233,7 +242,7 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
     if "body" not in join:
         meta = {"status": outcome["status"], "result": outcome["result"]}
         if outcome["status"] != states.SUCCESS:
-            meta["culprit"] = outcome["id"]
+            meta.update(culprit=outcome["id"], errbacks=outcome.get("errbacks"))
         return _codec.limited(_states.entry_of(backend, meta), "the list of a chord's results")
     app, packed = backend.app, join["body"]
     accept = serialization.prepare_accept_content(app.conf.accept_content)
@@ -249,14 +258,30 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
             with _as_last_member(app, join):
                 body.delay(outcome["result"])
         except Exception as error:
-            if _is_transient(error):
+            if is_transient(error):
                 # The join's next attempt publishes the same messages.
                 raise
             raise ChordError(f"Callback error: {error!r}") from error
     except ChordError as error:
         logger().error("the %s has failed: %s", join["name"], error)
+        _omit_errbacks(body, outcome.get("errbacks", []))
         backend.chord_error_from_stack(body, error)
     return None
+
+
+def _omit_errbacks(body: Any, called: list[str]) -> None:
+    """Removes the errbacks that nested chords have called, because Celery links a chord's to those too."""
+
+    def digest(errback: Json) -> str:
+        call = [errback["task"], errback.get("args"), errback.get("kwargs")]
+        return hashlib.sha256(repr(call).encode()).hexdigest()[:16]
+
+    remaining = [
+        each for each in maybe_list(body.options.get("link_error")) or () if digest(each) not in called
+    ]
+    body.options["link_error"] = remaining
+    if delivery := _delivery.current():
+        delivery.errbacks[str(body.id)] = [*called, *map(digest, remaining)]
 
 
 @contextmanager
@@ -270,10 +295,3 @@ def _as_last_member(app: Any, join: Json) -> Iterator[None]:
     finally:
         _task_stack.pop()
         task.pop_request()
-
-
-def _is_transient(error: BaseException | None) -> bool:
-    """Returns true if the error was caused by a cluster that is unavailable or full."""
-    while error is not None and not isinstance(error, RequestError):
-        error = error.__cause__
-    return error is not None and (error.status in (None, 408, 429) or (error.status or 0) >= 500)
