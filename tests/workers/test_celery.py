@@ -351,7 +351,7 @@ def test_a_task_that_starts_just_before_its_cancellation_continues(
     result = locked.delay(second)
 
     def start_first(method: str, path: str, *rest: Any) -> Any:
-        if "/cancel" in path:
+        if "/cancel" in path or (path.endswith("/bulk") and "expect" in rest[0]):
             site.open(first)
             site.wait_for(f"start {second}")
         return request(method, path, *rest)
@@ -811,9 +811,8 @@ def test_a_token_with_grants_is_sufficient(stack: contextlib.ExitStack, tmp_path
     later.revoke()
     site.wait_for(f"task_revoked {later.id}")
     site.wait_for("tick", 2)
-    for command in (shop.app.control.ping, shop.app.control.purge):
-        with pytest.raises(kombu_errors.OperationalError, match="require the role reader"):
-            command()
+    with pytest.raises(kombu_errors.OperationalError, match="require the role reader"):
+        shop.app.control.ping()
 
     with Site(stack, tmp_path, site.node, token=cluster.submit_token).selected():
         result = (shop.add.s(1, 1) | shop.add.s(1)).delay()

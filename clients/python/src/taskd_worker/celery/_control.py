@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
 from typing import Any
 from urllib.parse import urlencode
@@ -25,9 +24,6 @@ _SILENCE_MS_MAX = 10_000
 # Each listed task costs a request, because lists have no payloads.
 _LISTED_MAX = 1000
 
-# Concurrent cancellations share a write to the task log.
-_PURGE_THREADS = 16
-
 # The sessions of each connected worker, by its node name.
 _Workers = dict[str, list[Json]]
 
@@ -47,39 +43,30 @@ def execute(cluster: Cluster, command: Json) -> list[Json]:
     return [{name: replies[name]} for name in _select(workers, command)]
 
 
-def waiting(cluster: Cluster, queue: str) -> int:
-    """Counts the tasks of a queue that are not running."""
-    # Without `expect`, the request only counts.
-    body = {"action": "cancel", "filter": _waiting_in(cluster, queue)}
-    return int(cluster.request("POST", "/v1/tasks/bulk", body)["matched"])
-
-
-def purge(cluster: Cluster, queue: str) -> int:
-    """Cancels each waiting task, because a bulk request also cancels those that start during it."""
-
-    def cancel(task: Json) -> bool:
-        return _revocation.cancel_waiting(cluster, task["id"])
-
-    with ThreadPoolExecutor(_PURGE_THREADS) as pool:
-        return sum(sum(pool.map(cancel, page)) for page in _pages(cluster, _waiting_in(cluster, queue)))
+def waiting(cluster: Cluster, queue: str, cancel: bool = False) -> int:
+    """Counts or cancels the tasks of a queue that are not running."""
+    labels = ",".join(f"{key}={value}" for key, value in cluster.label(queue).items())
+    body = {"action": "cancel", "filter": {"state": ",".join(_revocation.WAITING), "labels": labels}}
+    count = cluster.request("POST", "/v1/tasks/bulk", body)
+    if not (cancel and count["matched"]):
+        return int(count["matched"])
+    # Tasks that return to the queue in the meantime must not fail the request.
+    limits = {"as_of_ms": count["as_of_ms"], "expect": 2**31}
+    return int(cluster.request("POST", "/v1/tasks/bulk", {**body, **limits})["done"])
 
 
 def node_name(worker_name: str) -> str:
     return str(default_nodename(worker_name))
 
 
-def _list(cluster: Cluster, path: str) -> Json:
+def _workers(cluster: Cluster) -> tuple[_Workers, list[str]]:
+    """Returns the application's workers, and the kinds that they run."""
     try:
-        return cluster.request("GET", path)
+        listed = cluster.request("GET", "/v1/workers")
     except RequestError as error:
         if error.status != 403:
             raise
-        raise RequestError(f"{error} (ping, inspect and purge require the role reader)", 403) from None
-
-
-def _workers(cluster: Cluster) -> tuple[_Workers, list[str]]:
-    """Returns the application's workers, and the kinds that they run."""
-    listed = _list(cluster, "/v1/workers")
+        raise RequestError(f"{error} (ping and inspect require the role reader)", 403) from None
     prefix, workers = f"{cluster.name}.", _Workers()
     for session in listed["workers"]:
         is_own = all(kind.startswith(prefix) for kind in session["kinds"])
@@ -164,8 +151,9 @@ def _scheduled(cluster: Cluster, workers: _Workers, kinds: list[str]) -> Json:
 def _tasks(cluster: Cluster, conditions: Json) -> Iterator[tuple[Json, Json]]:
     """Yields the application's tasks, each with Celery's description."""
     count = 0
-    for page in _pages(cluster, conditions):
-        for listed in page:
+    while True:
+        page = cluster.request("GET", f"/v1/tasks?{urlencode({**conditions, 'limit': 1000})}")
+        for listed in page["tasks"]:
             is_own = (listed["spec"].get("rules") or {}).get("on_failure_kind") == cluster.callback_kind
             if is_own and (count := count + 1) > _LISTED_MAX:
                 raise NotImplementedError(f"inspect lists at most {_LISTED_MAX} tasks: use `taskd task list`")
@@ -173,17 +161,6 @@ def _tasks(cluster: Cluster, conditions: Json) -> Iterator[tuple[Json, Json]]:
             # The payloads of other owners are redacted.
             if view and view["spec"]["payload"]:
                 yield view, _describe(Message.decode(view["spec"]["payload"]))
-
-
-def _waiting_in(cluster: Cluster, queue: str) -> Json:
-    labels = ",".join(f"{key}={value}" for key, value in cluster.label(queue).items())
-    return {"state": ",".join(_revocation.WAITING), "labels": labels}
-
-
-def _pages(cluster: Cluster, conditions: Json) -> Iterator[list[Json]]:
-    while True:
-        page = _list(cluster, f"/v1/tasks?{urlencode({**conditions, 'limit': 1000})}")
-        yield page["tasks"]
         if not page.get("next"):
             return
         conditions = {**conditions, "cursor": page["next"]}

@@ -36,21 +36,6 @@ def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
         revoked = id
 
 
-def cancel_waiting(cluster: Cluster, id: str) -> bool:
-    """Cancels a task and returns true, unless it is running or has finished."""
-    attempts = None
-    while not _cancel(cluster, id, "cancel-waiting"):
-        view = cluster.view(id)
-        if view is None or view["state"] not in WAITING:
-            return False
-        if view["attempt_count"] == attempts:
-            # The task was waiting throughout, so the node (404) or its leader (409) lacks the operation.
-            warn_once("before taskd 0.5, revoke and purge terminate a task that starts during the call")
-            return _cancel(cluster, id, "cancel")
-        attempts = view["attempt_count"]
-    return True
-
-
 def revoke_stamps(cluster: Cluster, stamps: Mapping[str, Any]) -> None:
     for key in _stamp_keys(stamps):
         _records.mark(cluster, key)
@@ -108,12 +93,27 @@ def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
     if terminate:
         _cancel(cluster, id, "cancel")
     else:
-        cancel_waiting(cluster, id)
+        _cancel_waiting(cluster, id)
     # A row of the outbox has no payload, and neither has a tombstone.
     if payload := view.get("spec", {}).get("payload"):
         announce(cluster, _marker_key(id), id, payload)
     else:
         _records.mark(cluster, _marker_key(id))
+
+
+def _cancel_waiting(cluster: Cluster, id: str) -> None:
+    """Cancels a task, unless it is running or has finished."""
+    attempts = None
+    while not _cancel(cluster, id, "cancel-waiting"):
+        view = cluster.view(id)
+        if view is None or view["state"] not in WAITING:
+            return
+        if view["attempt_count"] == attempts:
+            # The task was waiting throughout, so the node (404) or its leader (409) lacks the operation.
+            warn_once("before taskd 0.5, revoke terminates a task that starts during the call")
+            _cancel(cluster, id, "cancel")
+            return
+        attempts = view["attempt_count"]
 
 
 def _cancel(cluster: Cluster, id: str, route: str) -> bool:

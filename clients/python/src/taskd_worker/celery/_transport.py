@@ -71,7 +71,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if ".reply." in queue:
             return 0
         with _as_operational_error():
-            return _control.purge(self.connection.cluster, queue)
+            return _control.waiting(self.connection.cluster, queue, cancel=True)
 
     def _publish_task(self, raw: dict[str, Any], exchange: str, routing_key: str) -> None:
         cluster, headers = self.connection.cluster, raw["headers"]
