@@ -777,6 +777,37 @@ def test_a_chord_outlasts_the_retention_of_results(
     assert get(celery.result.ResultSet([direct, chained])) == [[1, "a"], [2, "a"]]
 
 
+def test_only_old_results_depend_on_the_archive(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    unreachable = tmp_path / "file"
+    unreachable.touch()
+    node = single_node(taskd, tmp_path, {**SETTINGS, "archive.url": f"file://{unreachable}/archive"})
+    stack.callback(node.close)
+    site = stack.enter_context(Site(stack, tmp_path, node).selected())
+    site.worker()
+    assert shop.app.AsyncResult(str(uuid.uuid4())).state == "PENDING"
+    id = tag()
+    assert [get(shop.echo.apply_async([number], task_id=id)) for number in range(2)] == [0, 1]
+    assert get(celery.chord([shop.add.s(1, 1) | shop.add.s(1), shop.flaky.s(1)], shop.echo.s())()) == [3, 1]
+    assert node.get("/v1/status")["archive"]["error"]
+
+
+@pytest.mark.long
+def test_an_archived_result_outlasts_the_retention_of_its_id(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s"}
+    node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
+    stack.callback(node.close)
+    stack.enter_context(Site(stack, tmp_path, node).selected()).worker()
+    id = shop.add.delay(1, 2).id
+    poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.add")["tasks"], 3 * DEADLINE_S)
+    poll("the expiry of the ID", lambda: not slots.last(shop.app.backend._cluster, id))
+    assert shop.app.AsyncResult(id).state == "SUCCESS"
+    assert get(shop.app.AsyncResult(id)) == 3
+
+
 @pytest.mark.long
 def test_a_reused_id_outlasts_the_retention_of_its_first_uses(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path

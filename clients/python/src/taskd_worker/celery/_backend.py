@@ -69,7 +69,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
 
     def _get_task_meta_for(self, task_id: str) -> Json:
         id = str(task_id)
-        state = _states.read(self._cluster, self, {id: 0})[id]
+        state = _states.read(self._cluster, self, {id: 0}, archived=True)[id]
         if state.is_expired:
             warn_once("a result is no longer retained, so its state is PENDING: see tasks.retention_bytes")
         meta: Json = self.meta_from_decoded(state.meta)
@@ -205,7 +205,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
             cluster = self._cluster.until(min(deadline, time.monotonic() + OUTAGE_SECONDS))
             is_due = time.monotonic() >= period_end
             starts = {id: start for id, start in pending.items() if is_due or id not in tasks}
-            for id, state in _states.read(cluster, self, starts, progress=progress).items():
+            for id, state in _states.read(cluster, self, starts, progress=progress, archived=is_due).items():
                 if state.is_expired:
                     raise ResultExpired(id)
                 tasks.pop(id, None)

@@ -65,6 +65,7 @@ class Cluster:
         self.latest_message: tuple[str, float] = ("", 0)
         """The Celery ID of this process's latest message, unless it was reused, and the monotonic time."""
         self._deadline: float | None = None
+        self._retained_ids_only = True
         self._django_alias = outbox if isinstance(outbox, str) and ":" not in outbox else None
         if self._django_alias:
             from ..django import _outbox as django_outbox
@@ -85,6 +86,12 @@ class Cluster:
         """Returns a copy that retries its requests until `deadline`, according to `time.monotonic`."""
         other = copy.copy(self)
         other._deadline = deadline
+        return other
+
+    def with_archive(self) -> Cluster:
+        """Returns a copy that searches the archive for unknown IDs, and does not retry its requests."""
+        other = self.until(time.monotonic())
+        other._retained_ids_only = False
         return other
 
     def request(self, method: str, path: str, body: object = None, wait: float = 0) -> Json:
@@ -122,7 +129,7 @@ class Cluster:
 
     def outcomes(self, ids: Sequence[str], wait: float = 0) -> dict[str, Json]:
         """Returns the outcome of each finished task, and an empty one for each unknown task."""
-        body = {"ids": ids, "wait_ms": math.ceil(wait * 1000)}
+        body = {"ids": ids, "wait_ms": math.ceil(wait * 1000), "retained_ids_only": self._retained_ids_only}
         response = self.request("POST", "/v1/tasks/wait", body, wait)
         found: dict[str, Json] = {id: {} for id in response.get("unknown", ())}
         found.update((task["id"], task) for task in response.get("tasks", ()))

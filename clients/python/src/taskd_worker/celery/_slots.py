@@ -112,8 +112,8 @@ def submit(cluster: Cluster, key: str, number: int, task: Json) -> str | None:
         try:
             _pin(cluster, key, Slot(number, id, None))
         except RequestError as error:
-            # The task has been accepted. A gate that only the archive has cannot be pinned, but stays known.
-            logger().debug("cannot pin the earlier tasks of %s: %s", key, error)
+            # The task has been accepted, so the caller must not repeat it.
+            logger().warning("the state of %s will expire with its earlier tasks: %s", key, error)
     return id if is_new else None
 
 
@@ -196,7 +196,7 @@ def _slot_id(first: int, number: int) -> str:
 def _outcomes(cluster: Cluster, ids: Sequence[str]) -> tuple[dict[str, Json], bool]:
     """Also returns whether a missing outcome proves that the task is unfinished.
 
-    A node omits unknown tasks too while its archive is unavailable, which the canary reveals.
+    A node that searches an unavailable archive omits unknown tasks too, which the canary reveals.
     """
     outcomes: dict[str, Json] = {}
     is_complete = True

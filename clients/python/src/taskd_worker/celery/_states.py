@@ -136,13 +136,20 @@ def read(
     *,
     progress: bool = True,
     hidden: bool = False,
+    archived: bool = False,
 ) -> dict[str, State]:
     """Returns the state of each Celery ID, ignoring the tasks and the records before the given slots.
 
     `progress` includes the states of unfinished tasks, and `hidden` the ignored results that a chord needs.
+    `archived` includes generated IDs that only the archive has, if that is available.
     """
     keys = {_records.state_key(id): (record_starts or {}).get(id, 0) for id in starts}
     slots = _slots.scan(cluster, {**starts, **keys})
+    unknown = (id for id in starts if not (starts[id] or slots[id] or slots[_records.state_key(id)]))
+    if archived and (old := list(filter(_slots.is_random, unknown))):
+        with suppress(RequestError):
+            old_keys = dict.fromkeys([*old, *map(_records.state_key, old)], 0)
+            slots.update(_slots.scan(cluster.with_archive(), old_keys))
     found = {}
     for id in starts:
         tasks, records = slots[id], slots[_records.state_key(id)]
