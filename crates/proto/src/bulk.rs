@@ -104,7 +104,7 @@ pub struct BulkDone {
 pub mod reason {
     /// The task is only in the archive, which the request does not include.
     pub const ARCHIVED: &str = "archived";
-    /// The archived task has been retried, or its ID reused, since it matched.
+    /// The task has started or been retried, or its ID has been reused, since it matched.
     pub const CHANGED: &str = "changed";
     /// The caller could not submit the task.
     pub const DENIED: &str = "denied";
