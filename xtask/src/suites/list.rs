@@ -165,6 +165,8 @@ pub(super) const SUITES: &[Suite] = &[
         "Generated calls, submitted directly and through an outbox with a small window"),
     suite("outbox-relays", 5, 60, Production, "test --workers --long test_outbox_stalls.py test_outbox_relay.py",
         "Each kind of stalled outbox in the status, the metrics and a notification, and relays in special setups"),
+    suite("outbox-copies", 4, 60, Production, "test --workers --long test_outbox_copies.py",
+        "Snapshots, replicas and restarts of an outbox's database"),
     suite("outbox-libraries", 7, 100, Production, "test --workers --long test_outbox_python.py test_outbox_libraries.py",
         "Commits, rollbacks and migrations with each supported database library"),
     suite("overload", 13, ALONE, Production, "test --workers --long test_overload.py",
