@@ -171,9 +171,9 @@ def test_retries_are_attempts_of_one_task(site: Site) -> None:
         get(exhausted)
 
     waiting = shop.flaky.delay(1, countdown=3600)
-    poll("the retry", lambda: waiting.state == "RETRY")
+    poll("the retry", lambda: site.task(waiting)["state"] == "retrying")
+    assert waiting.state == "RETRY"
     assert isinstance(waiting.result, shop.OutOfStock)
-    assert site.task(waiting)["state"] == "retrying"
     waiting.revoke()
     assert waiting.state == "REVOKED"
 
@@ -695,6 +695,19 @@ def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(
             assert sorted(other.wait_for(id, 2)) == [f"{id} 0", f"{id} 1"]
         assert get(last) == "last"
 
+        finished = shop.echo.delay("first")
+        assert get(finished) == "first"
+        shop.note.apply_async(["revoked"], task_id=finished.id, taskd_outbox=connection)
+        finished.revoke()
+        connection.commit()
+        other.wait_for(f"task_revoked {finished.id}")
+        assert not other.events("revoked")
+
+        pending = shop.add.apply_async((1, 1), countdown=3600, taskd_outbox=connection)
+        connection.commit()
+        pending.revoke()
+        poll("the revocation of the row", lambda: pending.state == "REVOKED")
+
         monkeypatch.setattr(shop.app.backend._cluster, "open_transaction", lambda: connection)
         chord = celery.chord([shop.echo.s("new").set(task_id=last.id), shop.limited.s("a")], shop.echo.s())()
         connection.commit()
@@ -842,6 +855,14 @@ def test_a_token_with_grants_is_sufficient(stack: contextlib.ExitStack, tmp_path
     later.revoke()
     site.wait_for(f"task_revoked {later.id}")
     site.wait_for("tick", 2)
+    publishing = importlib.import_module("taskd_worker.celery._publishing")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            publishing, "append", lambda to, message: to.submit(tag(), publishing._envelope(to, message))
+        )
+        rejected = shop.add.apply_async((1, 1), taskd_options={"lock": "another.app"})
+    with pytest.raises(Exception, match="403"):
+        get(rejected)
     with pytest.raises(kombu_errors.OperationalError, match="require the role reader"):
         shop.app.control.ping()
 

@@ -11,6 +11,7 @@ import time
 import traceback
 import uuid
 from itertools import islice
+from typing import Any
 
 from .. import _json
 from .._context import Context
@@ -18,7 +19,7 @@ from .._errors import Fail, RequestError
 from .._log import logger
 from .._outbox import admission
 from . import _codec, _delivery, _options, _revocation, _slots, _states
-from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient
+from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient, now_ms
 from ._message import Message
 
 # Waiting longer for room in the cluster would occupy the workers that have to make it.
@@ -50,15 +51,17 @@ def append(cluster: Cluster, message: Message) -> None:
     _append(cluster, message, _task(cluster, message))
 
 
-def run_envelope(cluster: Cluster, context: Context) -> None:
+def run_envelope(cluster: Cluster, backend: Any, context: Context) -> None:
     message, payload = Message.decode(context._start["payload"]), _json.loads(context._start["payload"])
-    fields = payload.pop("task")
+    fields, added_ms = payload.pop("task"), payload.pop("added_ms")
     cluster = cluster.until(time.monotonic() + _ENVELOPE_SECONDS)
     try:
-        _append(cluster, message, {**fields, "payload": _codec.dumps(payload)})
+        with _revocation.applying_since(cluster, message.id, added_ms):
+            _append(cluster, message, {**fields, "payload": _codec.dumps(payload)})
     except RequestError as error:
         if is_transient(error):
             raise
+        backend.mark_as_failure(message.id, error)
         raise Fail(f"cannot publish {message.task}[{message.id}]: {error}") from None
 
 
@@ -95,7 +98,9 @@ def _envelope(cluster: Cluster, message: Message) -> Json:
         "priority": INTERNAL_PRIORITY,
         "retries": INTERNAL_RETRIES,
         "lock": [f"{cluster.envelope_kind}/{order}"],
-        "payload": _codec.limited({**payload, "task": task}, f"the message for {message.task}"),
+        "payload": _codec.limited(
+            {**payload, "task": task, "added_ms": now_ms()}, f"the message for {message.task}"
+        ),
     }
 
 

@@ -6,7 +6,8 @@ slot's. A cancelled task without a marker was cancelled by other means, and does
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 from celery import states
@@ -29,6 +30,29 @@ _TOMBSTONE_DELAY = "1h"
 
 
 def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
+    if cluster.app._outbox:
+        # A message in an envelope has no slot yet.
+        _records.append(cluster, _time_key(celery_id), {"at": now_ms()})
+    _revoke_current(cluster, celery_id, terminate)
+
+
+@contextmanager
+def applying_since(cluster: Cluster, celery_id: str, since_ms: int) -> Iterator[None]:
+    """Applies the revocations since the given time to a message that the block publishes."""
+
+    def is_requested() -> bool:
+        slot = _slots.last(cluster, _time_key(celery_id))
+        record = _records.read(cluster, slot) if slot else None
+        return bool(record and record["at"] >= since_ms)
+
+    if is_requested():
+        _revoke_task(cluster, _tombstone(cluster, celery_id, _slots.end(cluster, celery_id)), False)
+    yield
+    if is_requested():
+        _revoke_current(cluster, celery_id, False)
+
+
+def _revoke_current(cluster: Cluster, celery_id: str, terminate: bool) -> None:
     revoked = None
     # A retry or a publisher can take the next slot in the meantime.
     while (id := _target(cluster, celery_id)) and id != revoked:
@@ -80,7 +104,10 @@ def _target(cluster: Cluster, celery_id: str) -> str | None:
         if slot.outcome["state"] == "cancelled":
             _records.mark(cluster, _marker_key(slot.id))
         return None
-    number = slot.number + 1 if slot else 0
+    return _tombstone(cluster, celery_id, slot.number + 1 if slot else 0)
+
+
+def _tombstone(cluster: Cluster, celery_id: str, number: int) -> str:
     name = display_name(f"tombstone of {celery_id}")
     tombstone = {"kind": cluster.record_kind, "name": name, "delay": _TOMBSTONE_DELAY}
     return _slots.submit(cluster, celery_id, number, tombstone) or _slots.task_id(cluster, celery_id, number)
@@ -135,6 +162,10 @@ def _may_continue(outcome: Json) -> bool:
 
 def _marker_key(id: str) -> str:
     return f"revocation of {id}"
+
+
+def _time_key(celery_id: str) -> str:
+    return f"latest revocation of {celery_id}"
 
 
 def _stamp_keys(stamps: Mapping[str, Any]) -> list[str]:

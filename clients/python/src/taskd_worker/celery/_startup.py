@@ -127,7 +127,7 @@ def _register(cluster: Cluster, app: Any, consumer: Consumer) -> None:
         _Kind(cluster.beat_kind, beat.run),
         _Kind(cluster.callback_kind, consumer.run_callback),
         _Kind(cluster.chord_kind, run_join),
-        _Kind(cluster.envelope_kind, lambda context: _publishing.run_envelope(cluster, context)),
+        _Kind(cluster.envelope_kind, lambda context: _publishing.run_envelope(cluster, app.backend, context)),
         _Kind(cluster.record_kind, lambda _: None),
     ]
     cluster.app._tasks.update((handler._spec.kind, handler) for handler in handlers)

@@ -70,6 +70,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _purge(self, queue: str) -> int:
         if ".reply." in queue:
             return 0
+        if self.connection.cluster.app._outbox:
+            warn_once("purge does not cancel the rows of the outbox: use `taskd-worker outbox cancel`")
         with _as_operational_error():
             return _control.waiting(self.connection.cluster, queue, cancel=True)
 
