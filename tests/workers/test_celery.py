@@ -294,7 +294,7 @@ def test_progress_is_visible_while_the_task_runs(site: Site, size: int) -> None:
     result = shop.hold.delay(gate, meta)
     poll("the start", lambda: result.state == "STARTED")
     site.open(f"{gate}-started")
-    poll("the report", lambda: "PROGRESS" in site.task(result)["progress"]["message"])
+    poll("the report", lambda: "PROGRESS" in str(site.task(result)["progress"]))
     assert (result.state, result.info) == ("PROGRESS", meta)
     assert [task["id"] for task in shop.app.control.inspect().active()["celery@main"]] == [result.id]
     states = []
