@@ -162,6 +162,11 @@ def test_a_failure_raises_the_original_exception_and_joins_a_failure_group(site:
     assert "OutOfStock" in str(site.node.get("/v1/failures?kind=shop.fail")["groups"][0]["error"])
 
 
+def test_an_errback_that_raises_does_not_replace_the_failure(site: Site) -> None:
+    with pytest.raises(shop.OutOfStock):
+        get(shop.fail.apply_async(link_error=shop.fail.si()))
+
+
 def test_retries_are_attempts_of_one_task(site: Site) -> None:
     recovered, exhausted = shop.flaky.delay(2), shop.flaky.delay(3)
     assert get(recovered) == 2

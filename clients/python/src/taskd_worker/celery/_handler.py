@@ -87,6 +87,9 @@ class Consumer:
         except Interrupted:
             raise
         except BaseException as cause:  # noqa: BLE001 - a process of Celery's pool would have exited
+            if delivery.entry and delivery.entry["status"] == states.FAILURE:
+                # An errback or a hook has raised after the task's own failure, which remains its outcome.
+                return self._failed(delivery, task, cause)
             # The task has started, so only `acks_late` may repeat it. A failure would use its retries.
             return {"outcome": "lost", "error": describe_error(cause)}
 
