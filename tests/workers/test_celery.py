@@ -165,6 +165,8 @@ def test_a_failure_raises_the_original_exception_and_joins_a_failure_group(site:
 def test_an_errback_that_raises_does_not_replace_the_failure(site: Site) -> None:
     with pytest.raises(shop.OutOfStock):
         get(shop.fail.apply_async(link_error=shop.fail.si()))
+    ignored = shop.fail.apply_async(link_error=shop.fail.si(), ignore_result=True)
+    poll("the failure", lambda: site.task(ignored)["state"] == "failed")
 
 
 def test_retries_are_attempts_of_one_task(site: Site) -> None:

@@ -87,9 +87,6 @@ class Consumer:
         except Interrupted:
             raise
         except BaseException as cause:  # noqa: BLE001 - a process of Celery's pool would have exited
-            if delivery.entry and delivery.entry["status"] == states.FAILURE:
-                # An errback or a hook has raised after the task's own failure, which remains its outcome.
-                return self._failed(delivery, task, cause)
             # The task has started, so only `acks_late` may repeat it. A failure would use its retries.
             return {"outcome": "lost", "error": describe_error(cause)}
 
@@ -188,8 +185,9 @@ class Consumer:
         fields = {**request.request_dict, "is_eager": False, **(request._payload[2] or {})}
         try:
             with soft_limit(soft, expire) if soft else nullcontext():
-                returned, info, runtime, text = task.__trace__(
-                    request.id, request.args, request.kwargs, fields
+                # This also reports a failure if an errback or a hook raises an exception.
+                returned, info, runtime, text = trace.trace_task(
+                    task, request.id, request.args, request.kwargs, fields
                 )
         except Reject as error:
             request.on_failure(ExceptionInfo())
