@@ -4,8 +4,8 @@
 //! of its relays is noticed. A relay has to read the table once, or a misspelled URL would be recorded too.
 //!
 //! An ID has the form `TABLE.SERVER`. Copies of a database share the first part, and a restart, a failover or a move changes the
-//! second. A new server therefore takes over a record of its table that has lost its relay. It gets a record of its own if the
-//! other servers keep their relays.
+//! second. Only the name, which is the database's address, distinguishes these events from a new copy. A new server therefore
+//! takes over a record with its table and name that has lost its relay, and otherwise gets a record of its own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -206,29 +206,28 @@ impl Outboxes {
         }
     }
 
-    /// Returns the recorded outboxes that have the table of the relay's report, on any server.
-    fn with_table(&self, relay: Relay<'_>) -> Vec<(&String, &Outbox)> {
+    /// Returns the recorded outboxes that have the table and the name of the relay's report, on any server.
+    fn at_address(&self, relay: Relay<'_>) -> Vec<(&String, &Outbox)> {
         let Some(table) = table_of(relay.report.id.as_deref()) else { return Vec::new() };
-        self.recorded.iter().filter(|(_, it)| table_of(it.record.id.as_deref()) == Some(table)).collect()
+        let matches =
+            |it: &Record| it.name == relay.report.outbox && table_of(it.id.as_deref()) == Some(table);
+        self.recorded.iter().filter(|(_, it)| matches(&it.record)).collect()
     }
 
     /// Returns true unless the relay of another server may be left over from a failover to the server that appeared at `since`.
     fn is_separate(&self, relay: Relay<'_>, since: Instant, relays: &Relays<'_>) -> bool {
-        self.with_table(relay).into_iter().filter_map(|(key, _)| relays.recorded.get(key)).all(|other| {
+        self.at_address(relay).into_iter().filter_map(|(key, _)| relays.recorded.get(key)).all(|other| {
             let end = since + if other.is_readable() { COPY_AFTER } else { STALLED_AFTER };
             relay.session.seen >= end && other.session.seen >= end
         })
     }
 
-    /// Returns the entry that the relay of a new server takes over. It never ends the stall of an outbox with another name.
+    /// Returns the entry that the relay of a new server takes over.
     fn predecessor(&self, relay: Relay<'_>, relays: &Relays<'_>) -> Option<&String> {
-        let has_name = |outbox: &Outbox| outbox.record.name == relay.report.outbox;
-        self.with_table(relay)
+        self.at_address(relay)
             .into_iter()
-            .filter(|&(key, it)| {
-                !relays.recorded.contains_key(key) && (has_name(it) || !it.record.is_abandoned)
-            })
-            .max_by_key(|&(_, it)| (has_name(it), !it.record.is_abandoned, it.seen))
+            .filter(|&(key, _)| !relays.recorded.contains_key(key))
+            .max_by_key(|&(_, it)| (!it.record.is_abandoned, it.seen))
             .map(|(key, _)| key)
     }
 

@@ -207,13 +207,13 @@ fn a_copy_hides_neither_the_stall_nor_the_absent_relay_of_another() {
 #[test]
 fn a_failover_of_the_database_leaves_no_outbox_behind() {
     let mut leader = Leader::new();
-    let (mut old, mut new) = (relay("a", "primary", Some("t.1")), relay("b", "replica", Some("t.2")));
+    let (mut old, mut new) = (relay("a", "db", Some("t.1")), relay("b", "db", Some("t.2")));
     run_for(&mut leader, 2, &mut [&mut old]);
     run_for(&mut leader, 10, &mut [&mut old, &mut new]);
     report(&mut old).unreadable = true;
     run_for(&mut leader, 30, &mut [&mut old, &mut new]);
     run_for(&mut leader, 65, &mut [&mut new]);
-    assert_eq!(lags(&leader), [("replica".to_owned(), Some(0))]);
+    assert_eq!(lags(&leader), [("db".to_owned(), Some(0))]);
 }
 
 #[test]
@@ -226,4 +226,21 @@ fn a_new_server_ends_a_stall_only_under_the_same_name() {
     assert_eq!(problems(&leader), ["outbox db is stalled: no relay is connected"]);
     run_for(&mut leader, 2, &mut [&mut copy, &mut relay("c", "db", Some("t.3"))]);
     assert_eq!((problems(&leader).len(), lags(&leader).len()), (0, 2));
+}
+
+#[test]
+fn a_copy_under_another_name_never_hides_an_absent_relay() {
+    for (overlap, gap) in [(0, 0), (0, 30), (5, 0), (20, 0)] {
+        for survivor in 0..2 {
+            let mut leader = Leader::new();
+            let (mut first, mut copy) = (relay("a", "db", Some("t.1")), relay("b", "copy", Some("t.2")));
+            run_for(&mut leader, 2, &mut [&mut first]);
+            run_for(&mut leader, gap, &mut []);
+            run_for(&mut leader, overlap, &mut [&mut first, &mut copy]);
+            run_for(&mut leader, 1, &mut [&mut copy]);
+            let (relay, absent) = if survivor == 0 { (&mut first, "copy") } else { (&mut copy, "db") };
+            run_for(&mut leader, 65, &mut [relay]);
+            assert_eq!(problems(&leader), [format!("outbox {absent} is stalled: no relay is connected")]);
+        }
+    }
 }
