@@ -114,10 +114,11 @@ impl NewNodes {
     }
 
     pub(crate) fn acls(&self) -> zk::Acls<'static> {
-        match &self.protection {
-            Some(protection) if !protection.is_open() => zk::Acls::creator_all(),
-            Some(_) | None => zk::Acls::anyone_all(),
-        }
+        if self.are_protected() { zk::Acls::creator_all() } else { zk::Acls::anyone_all() }
+    }
+
+    pub(crate) fn are_protected(&self) -> bool {
+        self.protection.as_ref().is_some_and(|protection| !protection.is_open())
     }
 }
 

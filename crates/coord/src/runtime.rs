@@ -9,13 +9,14 @@
 use std::fmt::Debug;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
+use crate::log::DirectWriter;
 use crate::resolve::{self, Resolver};
 use crate::{Generation, Hosts, Server, standalone};
 
@@ -58,6 +59,7 @@ pub trait Host: Debug + Send + Sync {
 pub struct ClientRuntime {
     host: Arc<dyn Host>,
     resolver: Resolver,
+    direct_writer: OnceLock<Arc<dyn DirectWriter>>,
     generations: AtomicU64,
     live: Arc<watch::Sender<usize>>,
 }
@@ -75,7 +77,22 @@ impl ClientRuntime {
     pub fn with_host(host: Box<dyn Host>) -> Arc<Self> {
         let (live, _) = watch::channel(0);
         let (host, resolver) = (host.into(), Resolver::default());
-        Arc::new(Self { host, resolver, generations: AtomicU64::new(0), live: Arc::new(live) })
+        Arc::new(Self {
+            host,
+            resolver,
+            direct_writer: OnceLock::new(),
+            generations: AtomicU64::new(0),
+            live: Arc::new(live),
+        })
+    }
+
+    /// Makes all later sessions write the task log through `writer`, which must be their server. Only the first call has an effect.
+    pub fn set_direct_writer(&self, writer: Arc<dyn DirectWriter>) {
+        self.direct_writer.get_or_init(|| writer);
+    }
+
+    pub(crate) fn direct_writer(&self) -> Option<Arc<dyn DirectWriter>> {
+        self.direct_writer.get().cloned()
     }
 
     /// Number of ZooKeeper sessions whose client tasks are still running, even if the session was abandoned or its

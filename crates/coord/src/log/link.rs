@@ -5,12 +5,18 @@
 //!
 //! Reads accept late responses. A timeout would make a new leader read the whole log again from a server that is already slow.
 
+use std::time::Duration;
+
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use zookeeper_client as zk;
 
+use super::DirectWriter;
 use super::store::{Connection, ReadError, Step, Store, Stored, SubmitError, Why};
 use crate::{CallError, CallFailure, Limit, Link, LinkState};
+
+/// Upper bound on waiting for the client to notice a lost connection that a [`DirectWriter`] has reported.
+const NOTICE: Duration = Duration::from_millis(100);
 
 impl Store for Link {
     fn writer(&self) -> u64 {
@@ -19,14 +25,19 @@ impl Store for Link {
 
     fn submit(&self, steps: Vec<Step>) -> BoxFuture<'static, Result<(), SubmitError>> {
         let Ok(client) = self.client() else { return ready(Err(SubmitError::Ended)).boxed() };
-        let acls = self.acls();
-        let mut state = self.state();
+        let (link, mut state) = (self.clone(), self.state());
+        let committed = async move {
+            match link.direct_writer() {
+                Some(writer) => commit_directly(&link, writer, steps).await,
+                None => commit(&client, &steps, link.acls()).await,
+            }
+        };
         async move {
             // The client handle is dropped with this future, at the latest when the session terminates: it must not keep the
             // session open.
             tokio::select! {
                 biased;
-                result = commit(&client, &steps, acls) => result,
+                result = committed => result,
                 _ = state.wait_for(|state| state.ended().is_some()) => Err(SubmitError::Ended),
             }
         }
@@ -87,6 +98,19 @@ fn connection(state: &LinkState) -> Connection {
         LinkState::Disconnected { .. } => Connection::Down,
         LinkState::Ended(_) => Connection::Ended,
     }
+}
+
+async fn commit_directly(
+    link: &Link,
+    writer: &dyn DirectWriter,
+    steps: Vec<Step>,
+) -> Result<(), SubmitError> {
+    let result = writer.commit(link.session_id(), steps, link.protects_new_nodes()).await;
+    if result == Err(SubmitError::Unanswered) {
+        // Callers retry without a pause for as long as the session appears to be connected.
+        let _ = tokio::time::timeout(NOTICE, link.down()).await;
+    }
+    result
 }
 
 /// Commits one transaction, which is sent when the future is first polled. Does not read back the metadata that ZooKeeper omits

@@ -41,6 +41,9 @@ pub use keys::KeyMap;
 mod quota;
 pub use quota::KeeperDisk;
 
+mod transaction;
+pub use transaction::{DirectWriter, Step, SubmitError, Why};
+
 pub mod reading;
 
 mod bounds;

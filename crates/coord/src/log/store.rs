@@ -2,47 +2,9 @@
 
 use std::fmt::Debug;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use crate::Limit;
-
-/// One step of a ZooKeeper transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// Fails the transaction unless the node's data has this version.
-    Check { path: String, version: i32 },
-    /// Creates a persistent node that must not exist.
-    Create { path: String, data: Bytes },
-    /// Replaces the data of a node if it has this version.
-    Set { path: String, data: Bytes, version: i32 },
-    /// Deletes a node that must exist.
-    Delete { path: String },
-}
-
-/// Reason why a transaction failed, or may have failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SubmitError {
-    /// The transaction was rejected because this step failed.
-    Rejected { step: usize, why: Why },
-    /// The connection was lost before a response arrived. The transaction may have been committed, or may still be.
-    Lost,
-    /// Like `Lost`, but the client dropped the connection because it received no data.
-    Unanswered,
-    /// The session terminated before a response arrived.
-    Ended,
-}
-
-/// Reason why a step of a transaction failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Why {
-    NodeExists,
-    NoNode,
-    BadVersion,
-    /// A ZooKeeper setting makes the step fail.
-    Limit(Limit),
-    Other(String),
-}
+pub(crate) use super::transaction::{Step, SubmitError, Why};
 
 /// Reason why a read failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

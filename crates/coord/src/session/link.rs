@@ -17,6 +17,7 @@ use super::connect::Opened;
 use super::state::Monitor;
 use super::{CallError, CallFailure, ChildrenFollower, Ended, Generation, LinkState, Node, NodeFollower};
 use super::{SessionId, Stat};
+use crate::log::DirectWriter;
 use crate::protection::{Access, NewNodes, Protection};
 use crate::write::{Submissions, actor};
 use crate::{ClientRuntime, Layout, Limit, Metrics, Op, OpResult, Options, Write, WriteError};
@@ -68,6 +69,7 @@ struct Shared {
     metrics: Metrics,
     publish: watch::Sender<LinkState>,
     writes: Submissions,
+    direct_writer: Option<Arc<dyn DirectWriter>>,
 }
 
 impl fmt::Debug for Link {
@@ -114,6 +116,7 @@ pub(super) fn start(
             metrics: options.metrics.clone(),
             publish: publish.clone(),
             writes,
+            direct_writer: runtime.direct_writer(),
         }),
         accepts_late_responses: false,
     };
@@ -416,6 +419,14 @@ impl Link {
 
     pub(crate) fn acls(&self) -> zk::Acls<'static> {
         self.shared.new_nodes.acls()
+    }
+
+    pub(crate) fn protects_new_nodes(&self) -> bool {
+        self.shared.new_nodes.are_protected()
+    }
+
+    pub(crate) fn direct_writer(&self) -> Option<&dyn DirectWriter> {
+        self.shared.direct_writer.as_deref()
     }
 
     /// Returns a handle on the ZooKeeper client. Keep it for a single call at most, because the session cannot close

@@ -52,6 +52,7 @@ mod builder;
 mod coordination;
 mod data_dir;
 mod dispatchers;
+mod embedded;
 mod encryption;
 mod error;
 mod guard;

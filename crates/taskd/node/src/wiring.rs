@@ -120,7 +120,11 @@ impl Resources {
         };
         let components = Components {
             failsafe: failsafe_ready,
-            keeper: self.keeper_options().map(|options| KeeperStart { options, seed: rng.random() }),
+            keeper: self.keeper_options().map(|options| KeeperStart {
+                options,
+                seed: rng.random(),
+                clients: Arc::clone(&self.runtime),
+            }),
             runner: runner::Runner::new(self.runner_options(to_leader, &failsafe)),
             vips: self.vip_options(rng_seed, &failsafe).map(vip::Vip::new),
             archive,

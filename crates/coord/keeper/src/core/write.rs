@@ -1,9 +1,9 @@
 use bytes::Bytes;
 
 use super::dispatch::RequestInfo;
-use super::{Core, Output};
-use crate::state::Caller;
-use crate::wire::{Code, OpCode, Reply, Request};
+use super::{Core, Now, Output};
+use crate::state::{Caller, Written};
+use crate::wire::{Code, MultiOp, OpCode, Reply, Request};
 
 impl Core {
     /// Performs a write and sends the watch events. Returns the reply.
@@ -19,9 +19,28 @@ impl Core {
             _ if info.op == OpCode::DeleteContainer => self.state.reject(&caller, Code::BadArguments),
             _ => self.state.reject(&caller, Code::MarshallingError),
         };
+        self.finish_write(written, info.now, out)
+    }
+
+    /// Performs a multi with the identities of the session's connection, and returns the reply instead of sending it. Like an
+    /// effect, the reply must wait until `out` is on disk. Returns `None` if the session has no connection.
+    pub fn multi(
+        &mut self,
+        session: i64,
+        ops: Vec<MultiOp>,
+        now: Now,
+        out: &mut Output,
+    ) -> Option<Result<Reply, Code>> {
+        let connection = self.connections.get(self.attached.get(&session)?)?;
+        let caller = Caller { session, ids: connection.identities.as_slice(), cxid: 0, time_ms: now.wall_ms };
+        let written = self.state.write(&caller, Request::Multi(ops));
+        Some(self.finish_write(written, now, out))
+    }
+
+    fn finish_write(&mut self, written: Written, now: Now, out: &mut Output) -> Result<Reply, Code> {
         self.fire(&written.changes, out);
         out.txns.push(written.txn);
-        self.plan_containers(info.now);
+        self.plan_containers(now);
         written.result
     }
 }

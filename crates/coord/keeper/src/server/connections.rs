@@ -20,6 +20,7 @@ use super::connection_state::{ConnectionState, Phase};
 use super::control::Control;
 use super::expiry_grace::ExpiryGrace;
 use super::group::{Group, Groups, Requests};
+use super::local::LocalWrite;
 use super::{LOG_PERIOD, Options};
 use crate::core::{ConnId, Core, Effect, Now};
 use crate::state::{Image, Txn};
@@ -340,6 +341,22 @@ impl Connections {
         progress
     }
 
+    /// Returns whether further transactions may wait for the disk.
+    pub(super) fn has_room(&self) -> bool {
+        !self.groups.are_full(self.options.group_txns_max)
+    }
+
+    /// Executes a write from this process, or drops it if its session has no connection.
+    pub(super) fn execute_local(&mut self, write: LocalWrite) {
+        let (now, bytes) = (self.now(), write.bytes());
+        let group = &mut self.groups.gathered;
+        if let Some(result) = self.core.multi(write.session, write.ops, now, &mut group.output) {
+            group.bytes += bytes;
+            group.local_replies.push((write.reply, result));
+            self.settle();
+        }
+    }
+
     /// Executes the effects that depend on no unwritten transaction, and notifies the disk task if there are transactions to
     /// write. That task runs only after all connections that are ready, so that one sync covers the transactions of all of them.
     fn settle(&mut self) {
@@ -413,6 +430,10 @@ impl Connections {
 
     fn release(&mut self, mut group: Group) {
         let now = self.clock.now();
+        for (sender, reply) in group.local_replies.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = sender.send(reply);
+        }
         for requests in group.requests.drain(..) {
             let latency = now.since(requests.at);
             if let Some(connection) = self.by_id.get_mut(&requests.conn) {
@@ -504,7 +525,7 @@ impl Connections {
         }
         // Four-letter words are served even while the disk is slow.
         let may_be_command = !connection.greeted && progress == Progress::NeedsBytes;
-        if self.groups.are_full(self.options.group_txns_max) && !may_be_command {
+        if !self.has_room() && !may_be_command {
             self.waiting_for_disk.push(conn);
             return Flushed::Waiting;
         }

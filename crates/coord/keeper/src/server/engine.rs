@@ -19,6 +19,7 @@ use super::admission::{Admission, Lookup};
 use super::connection::Connection;
 use super::connections::{self, Connections};
 use super::control::{Control, Ending};
+use super::local::LocalWrite;
 use super::log::{BeforeSync, Jobs, Log, Report};
 use super::net::{self, Listener, Stream};
 use super::{Failure, LOG_PERIOD, Options, StartError};
@@ -52,6 +53,7 @@ pub(super) struct Setup {
     pub(super) seed: [u8; 32],
     pub(super) control: Arc<Control>,
     pub(super) before_sync: BeforeSync,
+    pub(super) local_writes: mpsc::Receiver<LocalWrite>,
     pub(super) ready: oneshot::Sender<Result<SocketAddr, StartError>>,
 }
 
@@ -102,6 +104,7 @@ struct Engine {
     listener: Listener,
     /// Accepted connections that may not be served yet, if the server is private.
     admission: Admission,
+    local_writes: mpsc::Receiver<LocalWrite>,
     log: Log,
     connections: Rc<RefCell<Connections>>,
     connection_tasks: JoinSet<()>,
@@ -135,7 +138,7 @@ impl Engine {
     /// Recovers the state, opens the listener and starts the log thread. Blocks during recovery, as the thread has nothing
     /// else to do yet.
     fn start(setup: Setup) -> Result<(Self, Ready), (StartError, Ready)> {
-        let Setup { mut options, clock, seed, control, before_sync, ready } = setup;
+        let Setup { mut options, clock, seed, control, before_sync, local_writes, ready } = setup;
         let descriptors = getrlimit(Resource::Nofile).current;
         let connections_max = affordable(options.connections_max, descriptors);
         if connections_max < options.connections_max {
@@ -215,6 +218,7 @@ impl Engine {
             control,
             listener,
             admission: Admission::new(access::own_user(), net::opener),
+            local_writes,
             log,
             connections,
             connection_tasks: JoinSet::new(),
@@ -252,10 +256,15 @@ impl Engine {
                 timer.as_mut().reset(wake_at);
                 self.connections.borrow_mut().expiry_grace.plan(self.clock.now() + wait);
             }
+            let has_room = self.connections.borrow().has_room();
             tokio::select! {
                 () = self.control.changed() => {}
-                // A session opened since may be the next to expire.
+                // A session opened since may be the next to expire, and there may be room again.
                 () = self.synced.notified() => {}
+                Some(write) = self.local_writes.recv(), if has_room => {
+                    self.control.hold_while_paused();
+                    self.connections.borrow_mut().execute_local(write);
+                }
                 ended = self.disk.join_next() => return LoopEnd::Failed(disk_ended(ended)),
                 () = &mut timer => {
                     let mut connections = self.connections.borrow_mut();

@@ -5,8 +5,10 @@ use std::mem;
 
 use clock::Instant;
 
+use super::local::ReplySender;
 use crate::core::{ConnId, Output};
 use crate::state::Txn;
+use crate::wire::{Code, Reply};
 
 /// Upper bound on the groups of transactions that the log thread has to write. A few suffice, because the thread writes all
 /// waiting groups with one sync.
@@ -19,6 +21,8 @@ const BYTES_MAX: usize = 16 << 20;
 pub(super) struct Group {
     pub(super) output: Output,
     pub(super) requests: Vec<Requests>,
+    /// Replies to local writes. Each has a transaction in this group.
+    pub(super) local_replies: Vec<(ReplySender, Result<Reply, Code>)>,
     /// Bytes of the group's requests and replies.
     pub(super) bytes: usize,
     /// Number of effects, and of entries in `requests`, that precede the group's first transaction. They need not wait until

@@ -9,7 +9,7 @@ use tracing::warn;
 use super::control::{Control, Ending};
 use super::engine::{self, Ended};
 use super::log::BeforeSync;
-use super::{Failure, Options, StartError, StopError};
+use super::{Failure, LocalWriter, Options, StartError, StopError};
 
 /// A running ZooKeeper-protocol server with its own threads.
 ///
@@ -18,6 +18,7 @@ use super::{Failure, Options, StartError, StopError};
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
+    local_writer: LocalWriter,
     running: Running,
 }
 
@@ -54,14 +55,23 @@ impl Server {
         let control = Arc::new(Control::default());
         let (ready, started) = oneshot::channel();
         let (end, ended) = watch::channel(None);
-        let setup = engine::Setup { options, clock, seed, control: Arc::clone(&control), before_sync, ready };
+        let (local_writer, local_writes) = LocalWriter::channel();
+        let setup = engine::Setup {
+            options,
+            clock,
+            seed,
+            control: Arc::clone(&control),
+            before_sync,
+            local_writes,
+            ready,
+        };
         let thread = std::thread::Builder::new()
             .name("keeper".to_owned())
             .spawn(move || engine::run(setup, &end))
             .map_err(StartError::Thread)?;
         let mut running = Running { control, ended, thread: Some(thread) };
         match started.await {
-            Ok(Ok(address)) => Ok(Self { address, running }),
+            Ok(Ok(address)) => Ok(Self { address, local_writer, running }),
             Ok(Err(error)) => {
                 running.join().await;
                 Err(error)
@@ -73,6 +83,11 @@ impl Server {
     /// Returns the address that clients connect to. If port 0 was requested, it has the port that was chosen.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns a handle for writes from this process.
+    pub fn local_writer(&self) -> LocalWriter {
+        self.local_writer.clone()
     }
 
     /// Waits until the server fails, because of its disk or a panic. Its connections are closed by then.

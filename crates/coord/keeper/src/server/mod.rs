@@ -21,7 +21,7 @@
 //! While the log thread syncs, the engine continues to execute requests and hands over their transactions in groups; the next
 //! sync covers all of them. The effects of a request (replies, watch events) are held until every transaction executed before
 //! them is on disk, also for reads. If no transaction is waiting, a read is served immediately. Effects never leave the engine
-//! thread: they are kept with the group that they wait for.
+//! thread: they are kept with the group that they wait for. The writes of a [`LocalWriter`] join the same groups.
 //!
 //! # Limits
 //!
@@ -69,6 +69,7 @@ mod error;
 mod expiry_grace;
 mod group;
 mod handle;
+mod local;
 mod log;
 mod net;
 mod options;
@@ -80,6 +81,7 @@ mod tests;
 
 pub use error::{Failure, StartError, StopError};
 pub use handle::Server;
+pub use local::LocalWriter;
 pub use options::{InvalidOptions, Options};
 
 /// Shortest time between two log messages of one kind that clients can cause.

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 
 use super::log::BeforeSync;
 use super::{Failure, Options, Server, StopError};
-use crate::wire::ConnectRequest;
+use crate::wire::{Code, ConnectRequest, MultiOp, MultiResult, Reply};
 
 type Hook = Box<dyn FnMut() -> io::Result<()> + Send>;
 
@@ -226,4 +226,53 @@ async fn a_stop_answers_what_it_has_read() {
         assert_eq!((header.xid, header.err), (xid, 0));
     }
     assert_eq!(client.receive().await, None, "and then it closes");
+}
+
+fn set_version(version: i32) -> Vec<MultiOp> {
+    vec![MultiOp::SetData { path: "/a".to_owned(), data: Some(version.to_string().into()), version }]
+}
+
+#[tokio::test]
+async fn local_writes_wait_for_their_sync_and_keep_their_order_beyond_the_limit() {
+    let (permits, hook) = gate();
+    let (_dir, server) = start(|options| options.group_txns_max = 5, hook).await;
+    (0..2).for_each(|_| permits.send(()).expect("the log thread waits"));
+    let mut client = Client::connect(server.address()).await;
+    client.call(&create("/a", b"")).await.expect("it is created");
+    let (writer, session) = (server.local_writer(), client.session.session_id);
+    let mut writes: Vec<_> =
+        (0..200).map(|version| Box::pin(writer.multi(session, set_version(version)))).collect();
+    for write in &mut writes {
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(write.as_mut().poll(&mut context).is_pending());
+    }
+    assert!(tokio::time::timeout(NOTHING_COMES, &mut writes[0]).await.is_err());
+    drop(permits);
+    for write in writes {
+        let reply = soon("the reply", write).await;
+        assert!(
+            matches!(&reply, Ok(Reply::Multi(it)) if matches!(it[..], [MultiResult::SetData(_)])),
+            "{reply:?}"
+        );
+    }
+    assert_eq!(data(&mut client, "/a").await.as_deref(), Some(b"199".as_slice()));
+
+    assert_eq!(writer.multi(session + 1, set_version(200)).await, Err(Code::ConnectionLoss));
+    server.stop().await.expect("it stops in order");
+    assert_eq!(writer.multi(session, set_version(200)).await, Err(Code::ConnectionLoss));
+}
+
+#[tokio::test]
+async fn a_local_write_fails_with_its_sync() {
+    let mut syncs = 0;
+    let hook = move || {
+        syncs += 1;
+        if syncs > 2 { Err(io::Error::other("the disk has failed")) } else { Ok(()) }
+    };
+    let (_dir, server) = start(|_| {}, Box::new(hook)).await;
+    let mut client = Client::connect(server.address()).await;
+    client.call(&create("/a", b"")).await.expect("it is created");
+    let writer = server.local_writer();
+    let reply = soon("the reply", writer.multi(client.session.session_id, set_version(0))).await;
+    assert_eq!(reply, Err(Code::ConnectionLoss));
 }

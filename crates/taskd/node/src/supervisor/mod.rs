@@ -232,6 +232,8 @@ pub(crate) struct Components {
 pub(crate) struct KeeperStart {
     pub(crate) options: keeper::server::Options,
     pub(crate) seed: [u8; 32],
+    /// The runtime of the sessions that use the keeper.
+    pub(crate) clients: Arc<coord::ClientRuntime>,
 }
 
 /// Starts, watches and stops the components of a node.

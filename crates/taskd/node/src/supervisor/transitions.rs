@@ -19,6 +19,7 @@ use super::{
     RECONNECT_PAUSE, RUNNER_BY, Returned, RunningQuorum, StopCause, Supervisor,
 };
 use crate::coordination;
+use crate::embedded::EmbeddedKeeper;
 use client::net;
 use proto::finding::Advice;
 
@@ -123,14 +124,18 @@ impl Supervisor {
     }
 
     pub(super) fn start_keeper(&mut self, keeper: Option<KeeperStart>) {
-        let Some(KeeperStart { options, seed }) = keeper else {
+        let Some(KeeperStart { options, seed, clients }) = keeper else {
             self.keeper = Slot::Done;
             return;
         };
         let clock = Arc::clone(&self.clock);
         self.options.stalls.keeper.phase("Starting", self.clock.now());
         let abort = self.begin(Part::Keeper, "startup", async move {
-            Returned::KeeperStarted(keeper::server::Server::start(options, clock, seed).await.map(Box::new))
+            let started = keeper::server::Server::start(options, clock, seed).await;
+            if let Ok(server) = &started {
+                clients.set_direct_writer(Arc::new(EmbeddedKeeper(server.local_writer())));
+            }
+            Returned::KeeperStarted(started.map(Box::new))
         });
         // Dropping the future cleans up everything that it started, so the token is unused.
         self.keeper = Slot::Booting { cancel: CancellationToken::new(), abort };
