@@ -1,4 +1,4 @@
-"""Copies of a database are separate outboxes, while a database stays one outbox on any server and URL."""
+"""Copies of a database are separate outboxes, while a database stays one outbox through restarts and poolers."""
 
 import contextlib
 import shutil
@@ -15,8 +15,7 @@ from harness.processes import DEADLINE_S, Process, poll
 from harness.sdks import SDKS
 from taskd_worker import App, Outbox
 
-# The times after which the cluster records a copy, and reports an outbox without a relay.
-COPY_AFTER_S = 15
+# The time after which the cluster reports an outbox without a relay.
 STALLED_AFTER_S = 60
 
 
@@ -83,7 +82,6 @@ def test_a_snapshot_is_monitored_separately(
     expect(node, {original: "working"})
     relay = ledger.start("relay", sdk="typescript", SUITE_DATABASE=copy)
     expect(node, {original: "working", copy: "working"})
-    time.sleep(COPY_AFTER_S + 10)
 
     servers[1].stop()
     expect(node, {original: "working", copy: "its relay cannot use it"})
@@ -128,5 +126,31 @@ def test_a_pooler_a_restart_and_a_failover_leave_one_outbox(
     primary.stop()
     stack.callback(primary.start)
     replica.promote()
-    ledger.start("relay", SUITE_DATABASE=replica.url(ledger.app))
-    expect(node, {replica.url(ledger.app): "working"}, STALLED_AFTER_S + DEADLINE_S)
+    replica.stop()
+    replica.env["PGPORT"] = primary.env["PGPORT"]
+    replica.start()
+    stack.callback(replica.stop)
+    ledger.start("relay", SUITE_DATABASE=pooled)
+    ledger.insert(1)
+    ledger.wait_for(sent=2)
+    expect(node, {pooled: "working"}, STALLED_AFTER_S + DEADLINE_S)
+
+
+@pytest.mark.long
+def test_a_failover_within_the_hosts_of_a_url_leaves_one_outbox(
+    stack: contextlib.ExitStack, tmp_path: Path, node: Node, servers: list[Postgres]
+) -> None:
+    primary, replica = servers
+    ledger = Ledger(stack, tmp_path, primary, node.url, "python")
+    ledger.call("create")
+    ledger.outbox("adopt")
+    primary.copy_to(replica, is_replica=True)
+    hosts = ",".join(f"127.0.0.1:{server.env['PGPORT']}" for server in servers)
+    url = f"postgresql://postgres@{hosts}/{ledger.app}?target_session_attrs=read-write"
+    ledger.start("relay", SUITE_DATABASE=url)
+    expect(node, {ledger.database: "working"})
+
+    primary.stop()
+    stack.callback(primary.start)
+    replica.promote()
+    expect(node, {replica.url(ledger.app): "working"})

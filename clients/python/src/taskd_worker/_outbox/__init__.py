@@ -76,7 +76,8 @@ class Outbox:
             database = Database(connect, name)
         else:
             location = url.parse(connect)
-            database = Database(drivers.connector(location), url.address_of(location) or name)
+            name = url.address_of(location) or name
+            database = Database(drivers.connector(location), name, url.failover_hosts(location))
         self._app = app
         self._window = window
         self._inserter = Inserter(statements)

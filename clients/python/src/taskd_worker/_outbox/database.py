@@ -12,7 +12,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from typing import Any
@@ -42,13 +42,14 @@ class DatabaseError(RequestError):
 class Database:
     """Can be shared between threads and forked processes."""
 
-    def __init__(self, connect: Callable[[], Any], name: str) -> None:
+    def __init__(self, connect: Callable[[], Any], name: str, failover_hosts: Sequence[str] = ()) -> None:
         self.name = name
         """The address of the database, without credentials. It is exact once a connection has succeeded."""
         self.is_shared = True
         """False for SQLite, whose relays take no lease."""
         self.file: str | None = None
         """The path of a SQLite database, once a connection has succeeded."""
+        self.failover_hosts = failover_hosts
         self._connect = connect
         self._reset()
 

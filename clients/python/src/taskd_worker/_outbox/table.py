@@ -16,7 +16,7 @@ import re
 from collections.abc import Iterable, Mapping
 
 from .. import _json
-from . import file_id, sql
+from . import identity, sql
 from .database import TIMEOUT_SECONDS, Database, Row
 
 PENDING = ("scheduled", "ready")
@@ -63,7 +63,9 @@ class Table:
         """Returns the owner, and the age of the oldest row in each state. A future row's age is negative."""
         survey = self._run("survey")[0]
         if self.database.file and survey["outbox_id"]:
-            survey["outbox_id"] = file_id.of(survey["outbox_id"], self.database.file)
+            survey["outbox_id"] = identity.of_file(survey["outbox_id"], self.database.file)
+        elif self.database.failover_hosts and survey["outbox_id"]:
+            survey["outbox_id"] = identity.on_hosts(survey["outbox_id"], self.database.failover_hosts)
         return survey
 
     def owner(self) -> str | None:

@@ -1,7 +1,8 @@
-"""Derives the ID of an outbox in a SQLite file. See `outbox_id` in the definition."""
+"""Derives the IDs of outboxes that SQL alone cannot identify. See `outbox_id` in the definition."""
 
 import hashlib
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -9,7 +10,7 @@ from pathlib import Path
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
-def of(token: str, file: str) -> str:
+def of_file(token: str, file: str) -> str:
     """Returns `TABLE.SERVER`. The path belongs to the first part, like the name of a PostgreSQL database."""
     server = ""
     with suppress(OSError):
@@ -17,6 +18,11 @@ def of(token: str, file: str) -> str:
         server = f"{status.st_dev}/{status.st_ino}/"
         server += _BOOT_ID.read_text()
     return f"{_hash(token + os.path.realpath(file))[:32]}.{_hash(server)[:16]}"
+
+
+def on_hosts(id: str, hosts: Sequence[str]) -> str:
+    """Returns an ID that is the same on all servers of one URL, because a failover changes the name."""
+    return f"{id.partition('.')[0]}.{_hash(','.join(hosts))[:16]}"
 
 
 def _hash(text: str) -> str:
