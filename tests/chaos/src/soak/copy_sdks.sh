@@ -4,7 +4,7 @@
 set -e
 mkdir -p current released/clients
 (cd "$1" && cp -r --parents tests/workers clients/python/src clients/typescript/dist clients/typescript/package.json \
-    tests/released/4/sdks.tar.gz "$OLDPWD/current")
+    examples/workflows tests/released/4/sdks.tar.gz "$OLDPWD/current")
 ln -s "$1/clients/typescript/node_modules" current/clients/typescript/
 tar -xzf "$1/tests/released/4/sdks.tar.gz" --no-same-owner -C released/clients
 for release in current released; do
