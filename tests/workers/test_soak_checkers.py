@@ -6,7 +6,7 @@ from pathlib import Path
 
 from harness.marks import Mark
 from harness.records import Execution
-from soak import incidents, outbox, workflows
+from soak import canvas, conversations, incidents, outbox, workflows
 from soak.incidents import Submitted
 from soak.load import Archive, Report, Task
 
@@ -83,6 +83,51 @@ def test_workflows_must_run_each_step_once_and_receive_their_signal() -> None:
     assert "result" in check(Task("", "succeeded", result | {"delivery": 2}), marks).violations[0]
     assert "failed" in check(Task("", "failed"), marks).violations[0]
     assert rules(workflows.check({1: "w"}, {}, {"1": marks[:4]})) == {"pending"}
+
+
+def test_messages_must_arrive_once_and_in_order() -> None:
+    def check(received: str, state: str = "succeeded") -> Report:
+        return conversations.check_messages({"w": [*"abc"]}, {"w": Task("", state, [*received])})
+
+    assert check("abc") == Report({"messages": 3})
+    for report in (check("ab"), check("abca"), check("acb"), check("abc", "failed")):
+        assert rules(report) == {"Messages"}
+    assert rules(conversations.check_messages({"w": ["a"]}, {})) == {"pending"}
+
+
+def test_a_parent_must_return_the_outcome_of_its_only_child() -> None:
+    def check(number: int, result: object, *more: Mark) -> Report:
+        marks = [Mark(name, f"{name}.1", 5) for name in conversations.STEPS[conversations.child_of(number)]]
+        tasks = {"w": Task("", "succeeded", result)}
+        return conversations.check_children({number: "w"}, tasks, {str(number): [*marks, *more]})
+
+    for number, result in enumerate([[5, 105], "failed", "held"]):
+        assert check(number, result) == Report({"children": 1})
+        assert rules(check(number, [6, 106])) == {"ChildResult"}
+    assert not rules(check(0, [5, 105], Mark("slept", "slept.2", None)))
+    assert rules(check(0, [5, 105], Mark("begun", "other.1", 5))) == {"ChildSteps"}
+    assert rules(conversations.check_children({0: "w"}, {}, {})) == {"pending"}
+
+
+def test_celery_calls_must_have_their_result_and_only_late_acks_may_repeat() -> None:
+    class WorkerLostError(Exception):
+        pass
+
+    outcomes: dict[int, object] = {0: 0, 1: 2, 2: [2, 2], 3: 6, 4: [[4, 2], 5, 6]}
+    ids, started, lost = dict.fromkeys(outcomes, "id"), [0, 3, 4], WorkerLostError()
+    assert canvas.check(ids, outcomes, started) == Report({f"Celery {shape}": 1 for shape in canvas.RESULTS})
+    killed = canvas.check(ids, outcomes | {0: lost}, started)
+    assert (rules(killed), killed.counts["Celery early acks"]) == (set(), 0)
+    for number, wrong in enumerate([ValueError(), lost, [2, 3], 4, [5, 6, [4, 2]]]):
+        assert rules(canvas.check(ids, outcomes | {number: wrong}, started)) == {"WrongResult"}
+    many = dict.fromkeys(range(0, 100, 5), "id")
+    for rule, report in [
+        ("RanTwice", canvas.check(ids, outcomes, [*started, 3])),
+        ("WrongResult", canvas.check(ids, outcomes, [0, 3])),
+        ("pending", canvas.check(ids | {5: "id"}, outcomes, started)),
+        ("Lost", canvas.check(many, dict.fromkeys(many, lost), [])),
+    ]:
+        assert rules(report) == {rule}
 
 
 def test_archive_returns_the_newest_complete_record(tmp_path: Path) -> None:

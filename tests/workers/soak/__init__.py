@@ -1,1 +1,1 @@
-"""The applications that `cargo xtask faults --parts soak` starts after its upgrade."""
+"""The applications that `cargo xtask faults --parts soak` runs."""

@@ -55,7 +55,7 @@ class Load(Protocol):
     def release(self) -> None:
         """Lets the remaining work finish after the actions have stopped."""
 
-    def check(self, tasks: Mapping[str, Task]) -> Report:
+    def check(self, tasks: Mapping[str, Task], /) -> Report:
         """Compares the archived tasks with the handlers' records, which must be read afterward."""
 
 

@@ -2,12 +2,13 @@
 
 import contextlib
 import functools
-import itertools
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import psycopg
 from harness.outbox import Ledger
 from harness.postgres import Postgres
 from harness.released import ReleasedRelays
@@ -16,6 +17,37 @@ from harness.sdks import SDKS
 from .load import Report, Service, Task
 
 BATCH_TRANSACTIONS = 24
+# Each relay's application name in PostgreSQL, and the name of its count.
+RELAYS = {
+    "released-python": "rows of the 0.4.0 Python relay",
+    "released-typescript": "rows of the 0.4.0 TypeScript relay",
+    "python": "rows of the Python relay",
+    "typescript": "rows of the TypeScript relay",
+}
+# The time in which the relays notice that the lease has another holder.
+HAND_OVER_S = 3
+# Records the relay that has submitted each row, and the name under which each relay requests the lease.
+RECORD_RELAYS = """
+    CREATE TABLE relayed (number serial, relay text);
+    CREATE FUNCTION record_relay() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO relayed (relay) VALUES (current_setting('application_name'));
+        RETURN NULL;
+    END $$;
+    CREATE TRIGGER record_relay AFTER UPDATE ON taskd_outbox FOR EACH ROW
+        WHEN (OLD.state = 'ready' AND NEW.state = 'sent') EXECUTE FUNCTION record_relay();
+    CREATE TABLE relays (relay text PRIMARY KEY, holder text);
+    CREATE FUNCTION record_holder() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO relays VALUES (current_setting('application_name'), NEW.holder)
+            ON CONFLICT (relay) DO UPDATE SET holder = excluded.holder;
+        RETURN NEW;
+    END $$;
+    CREATE TRIGGER record_holder BEFORE INSERT ON taskd_outbox_lease FOR EACH ROW
+        EXECUTE FUNCTION record_holder()"""
+# Gives the lease to the relay that has been idle for the longest time.
+HAND_OVER = """
+    UPDATE taskd_outbox_lease SET expires_at = now() + interval '10 s', holder = (
+        SELECT holder FROM relays LEFT JOIN relayed USING (relay)
+        GROUP BY holder ORDER BY max(number) NULLS FIRST LIMIT 1)"""
 
 
 def check(orders: Mapping[str, str], tasks: Mapping[str, Task], notes: Sequence[Sequence[Any]]) -> Report:
@@ -36,7 +68,7 @@ def check(orders: Mapping[str, str], tasks: Mapping[str, Task], notes: Sequence[
 
 
 class Outbox:
-    """A database, a producer and a worker of each SDK, and a relay of release 0.4.
+    """A database, and for each SDK a producer, a worker and a relay of release 0.4.
 
     Each worker includes a relay.
     """
@@ -51,15 +83,21 @@ class Outbox:
         ledger.env["TASKD_BEARER"] = token
         ledger.call("create")
         ledger.sql("CREATE TABLE orders (name text PRIMARY KEY, task text)")
-        released, sdks = ReleasedRelays(stack, ledger), itertools.cycle(SDKS)
+        ledger.sql(RECORD_RELAYS)
+        relay = ReleasedRelays(stack, ledger).start
+        worker = functools.partial(ledger.start, "run", "--processes", "1")
         self.services: Sequence[Service] = [
-            *(Service(functools.partial(ledger.start, "run", "--processes", "1", sdk=sdk)) for sdk in SDKS),
-            Service(lambda: released.start(next(sdks))),
+            *(Service(functools.partial(relay, sdk, PGAPPNAME=f"released-{sdk}")) for sdk in SDKS),
+            *(Service(functools.partial(worker, sdk=sdk, PGAPPNAME=sdk)) for sdk in SDKS),
         ]
         self.faults: Sequence[Callable[[], None]] = [*(each.crash for each in self.services), self._crash]
-        self.actions: Sequence[tuple[float, Callable[[int], None]]] = [(6, self._transact)]
+        self.actions: Sequence[tuple[float, Callable[[int], None]]] = [(3, self._transact)]
 
     def _transact(self, call: int) -> None:
+        # After a fault, the next call selects the same relay.
+        with contextlib.suppress(psycopg.OperationalError):
+            self._ledger.sql(HAND_OVER)
+        time.sleep(HAND_OVER_S)
         start = self._transactions
         self._ledger.call("transact", start, BATCH_TRANSACTIONS, self._seed + start, sdk=SDKS[call % 2])
         self._transactions += BATCH_TRANSACTIONS
@@ -78,4 +116,6 @@ class Outbox:
         own = {id: task for id, task in tasks.items() if task.kind.startswith(self._ledger.app)}
         report = check(orders, own, notes)
         report.counts["rollbacks"] = len({str(n + 1) for n in range(finished)} - {*orders.values()})
+        relayed = dict(self._ledger.sql("SELECT relay, count(*) FROM relayed GROUP BY 1"))
+        report.counts |= {name: relayed.get(relay, 0) for relay, name in RELAYS.items()}
         return report

@@ -36,7 +36,7 @@ def persistently(request: Callable[[], object]) -> None:
         try:
             request()
         except ClientError as error:
-            # After a lost response, a workflow can finish before its signal is repeated.
+            # After a lost response, a workflow can finish before its signal or message is repeated.
             return error.name == "ResultExpired" or "already finished" in error.message
         return True
 

@@ -1,4 +1,4 @@
-//! Runs `tests/workers/soak`, which produces and checks failing backlogs, crashing handlers, the outbox and workflows.
+//! Runs `tests/workers/soak`, which produces and checks failing backlogs, crashing handlers, the outbox, workflows and Celery calls.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,8 +19,10 @@ use super::sdks::{CURRENT, Sdks};
 
 /// The name of the process, its log and its directory.
 const NAME: &str = "applications";
+const OLD_PYTHON_RELAY: &str = "rows of the 0.4.0 Python relay";
+const OLD_TYPESCRIPT_RELAY: &str = "rows of the 0.4.0 TypeScript relay";
 /// The counts that the program must report.
-const COUNTS: [&str; 8] = [
+const COUNTS: [&str; 19] = [
     "recoveries from a backlog",
     "successes during a backlog",
     "crashing handlers",
@@ -29,7 +31,19 @@ const COUNTS: [&str; 8] = [
     "rollbacks",
     "workflows",
     "signals",
+    "messages",
+    "children",
+    OLD_PYTHON_RELAY,
+    OLD_TYPESCRIPT_RELAY,
+    "rows of the Python relay",
+    "rows of the TypeScript relay",
+    "Celery early acks",
+    "Celery late acks",
+    "Celery retries",
+    "Celery chains",
+    "Celery chords",
 ];
+const START_WITHIN: Duration = Duration::from_secs(120);
 /// The deadline of the program's exit. The program waits up to three minutes for pending work.
 const FINISH_WITHIN: Duration = Duration::from_secs(360);
 
@@ -40,7 +54,7 @@ pub(super) struct Applications {
     dir: PathBuf,
 }
 
-/// An interpreter with psycopg, and the PostgreSQL server.
+/// An interpreter with psycopg and Celery, and the PostgreSQL server.
 #[derive(Debug)]
 pub(super) struct Tools {
     python: PathBuf,
@@ -55,8 +69,8 @@ impl Tools {
 }
 
 impl Applications {
-    /// Starts the loads, which need feature level 4.
-    pub(super) fn start(sdks: &Sdks, tools: &Tools, seed: u64) -> Result<Self> {
+    /// Starts the outbox, and waits until both relays of 0.4.0 have submitted rows.
+    pub(super) fn start(sdks: &Sdks, tools: &Tools, seed: u64, interrupt: &Interrupt) -> Result<Self> {
         let (dir, mut command) = (sdks.dir.clone(), sdks.command(CURRENT, &tools.python));
         File::options().create(true).append(true).open(dir.join(COPY))?;
         command.current_dir(dir.join(CURRENT).join("tests/workers"));
@@ -68,7 +82,19 @@ impl Applications {
         command.env("TMPDIR", &dir);
         let mut daemon = sdks.daemon(NAME);
         daemon.start(&mut command)?;
+        interrupt.poll("rows from the relays of 0.4.0", START_WITHIN, || {
+            ensure!(daemon.ended()?.is_none(), "{NAME} exited: {}", daemon.last_words());
+            let (counts, _) = results(&dir);
+            let is_idle =
+                counts.contains(&(OLD_PYTHON_RELAY, 0)) || counts.contains(&(OLD_TYPESCRIPT_RELAY, 0));
+            Ok((!is_idle).then_some(()))
+        })?;
         Ok(Self { daemon, dir })
+    }
+
+    /// Starts the remaining loads. The upgrade must have finished.
+    pub(super) fn start_remaining(&self) -> Result<()> {
+        self.daemon.signal(Signal::SIGUSR1)
     }
 
     /// Stops the loads, and waits for their final check. The archive must be read meanwhile.
@@ -95,7 +121,7 @@ struct Check {
 
 /// Returns the latest counts and all violations of the run in `dir`.
 pub(super) fn results(dir: &Path) -> (Counts, Vec<String>) {
-    // The log does not exist before the upgrade has finished.
+    // The log does not exist before the program has started.
     parse(&String::from_utf8_lossy(&fs::read(dir.join(format!("{NAME}.log"))).unwrap_or_default()))
 }
 

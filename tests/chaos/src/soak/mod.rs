@@ -3,14 +3,15 @@
 //! ```text
 //!   0.4.0 ─► rolling upgrade ─► random faults ·································► drain ─► final checks
 //!   commands, schedules, virtual IPs, jobs, notifications, old and new workers ─┤
-//!                               cancellations, applications ────────────────────┤
+//!   the outbox, with old and new relays ────────────────────────────────────────┤
+//!                               cancellations, other applications ──────────────┤
 //! ```
 //!
 //! | Module | Purpose |
 //! |---|---|
 //! | [`site`], [`faults`] | The cluster's settings, its upgrade and its faults |
 //! | [`loads`], [`workers`], [`sdks`] | The workloads that both releases support, most of which come from the other suites |
-//! | [`cancellations`], [`applications`] | Cancelled pipelines, failing backlogs, crashing handlers, the outbox and workflows |
+//! | [`cancellations`], [`applications`] | Cancelled pipelines, failing backlogs, crashing handlers, the outbox, workflows and Celery |
 //! | [`leaders`], [`history`], [`resources`] | Observations of the leaders, the archive and the resource usage |
 //! | [`checks`], [`levels`], [`monitor`] | The verdicts |
 //!
@@ -132,6 +133,7 @@ fn play(
             scope.spawn(|| loads.print(stop_loads)),
             scope.spawn(|| pipelines::resume(&loads.client, &dir.join("jobs"), &loads.resumed, stop_loads)),
         ];
+        let applications = Applications::start(&sdks, tools, seed, interrupt)?;
         site::upgrade(&mut site, (options.length / 180).max(UPGRADE_PAUSE_MIN), journal)
             .context("the upgrade failed")?;
         journal.say("all nodes are upgraded, and the upgrade is finished");
@@ -139,7 +141,7 @@ fn play(
 
         site::apply(&site, &format!("{}\n{}", loads.jobs_config, loads.cancellations.config))?;
         let _worker = loads.cancellations.start_worker(&sdks)?;
-        let applications = Applications::start(&sdks, tools, seed)?;
+        applications.start_remaining()?;
         submitters.extend(cancellations::JOBS.map(|job| {
             scope.spawn(move || {
                 let operated = loads.cancellations.operate(job, loads, seed, [stop_loads, interrupt]);
@@ -148,7 +150,7 @@ fn play(
         }));
         is_complete.set();
         journal.say(
-            "cancelled pipelines, failing backlogs, crashing handlers, the outbox and workflows have joined",
+            "cancelled pipelines, failing backlogs, crashing handlers, workflows and Celery have joined",
         );
 
         inject(&mut site, &mut workers, monitor, options, journal)?;

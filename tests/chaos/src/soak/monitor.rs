@@ -103,7 +103,8 @@ impl<'a> Monitor<'a> {
         };
         format!(
             "{} faults, {} terms, {} commands, {} ticks, {} worker tasks, {} runs, {} notifications, \
-             {} cancelled runs, {} recoveries from a backlog, {} crashing handlers, {} outbox rows, {} workflows, {} archived",
+             {} cancelled runs, {} recoveries from a backlog, {} crashing handlers, {} outbox rows, {} workflows, \
+             {} messages, {} children, {} Celery calls, {} archived",
             self.faults.load(Ordering::Relaxed),
             self.leaders.terms(),
             sum("commands") + sum("outputs"),
@@ -116,6 +117,9 @@ impl<'a> Monitor<'a> {
             sum("crashing handlers"),
             sum("outbox rows"),
             sum("workflows"),
+            sum("messages"),
+            sum("children"),
+            sum(" acks") + sum("Celery retries") + sum("Celery chains") + sum("Celery chords"),
             sum("archived"),
         )
     }

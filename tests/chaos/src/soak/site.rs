@@ -23,7 +23,8 @@ const ADDRESS_INTERVAL: Duration = Duration::from_millis(25);
 /// so both limits delete files, and neither does so before the suite has read them.
 const ARCHIVE_BYTES_PER_S: u64 = 16_000;
 /// The kinds that the workers and their clients may run and submit.
-const KINDS: &[&str] = &["soak.*", "maintenance.*", "incidents.*", "flows.*", "ledger*"];
+const KINDS: &[&str] =
+    &["soak.*", "maintenance.*", "incidents.*", "flows.*", "conversations.*", "canvas.*", "ledger*"];
 
 /// Starts ZooKeeper and three nodes of the release in the LZMA file `packed`, and applies the virtual IPs. The archive
 /// retains its files for `archive_age`.
@@ -83,5 +84,5 @@ fn limit_retention(config: &mut NodeConfig, dir: &Path, age: Duration) {
     config.set("tasks.output_retention_count", "100");
     config.set("tasks.idempotency_count", "100");
     // The outbox requires that IDs are retained for five minutes.
-    config.set("tasks.state_retention_count", "12000");
+    config.set("tasks.state_retention_count", "15000");
 }
