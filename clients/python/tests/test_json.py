@@ -24,10 +24,11 @@ def test_encoding_does_not_depend_on_the_accelerator(
 ) -> None:
     expected = [json.dumps(value, ensure_ascii=False, separators=(",", ":")) for value in VALUES]
     monkeypatch.setattr(json.encoder, "c_make_encoder", accelerator)
-    monkeypatch.setattr(_json, "_encode", _json._encoder())
+    monkeypatch.setattr(_json, "_encode", _json.encoder())
     assert list(map(_json.dumps, VALUES)) == expected
     with pytest.raises(ValueError, match="not JSON compliant"):
         _json.dumps([float("nan")])
+    assert "".join(_json.encoder(allow_nan=True)([float("nan")], 0)) == "[NaN]"
 
 
 @pytest.mark.parametrize("text", ["[1]", "[1]\n", " [1]", "\n[1] \r\n"])

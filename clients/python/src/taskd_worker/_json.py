@@ -17,15 +17,15 @@ _INTEGER_BITS_MAX = 14_000
 _decode_prefix = json.JSONDecoder().raw_decode
 
 
-def _encoder() -> Callable[[Any, int], Iterable[str]]:
+def encoder(*, allow_nan: bool = False) -> Callable[[Any, int], Iterable[str]]:
     """Returns a reusable encoder. For a small value, `json.dumps` spends most of its time creating one."""
     public = json.JSONEncoder(
-        ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":")
+        ensure_ascii=False, allow_nan=allow_nan, check_circular=False, separators=(",", ":")
     )
     try:
         create = json.encoder.c_make_encoder  # type: ignore[attr-defined]
         native: Callable[[Any, int], Iterable[str]] = create(
-            None, public.default, json.encoder.encode_basestring, None, ":", ",", False, False, False
+            None, public.default, json.encoder.encode_basestring, None, ":", ",", False, False, allow_nan
         )
         # The accelerator is undocumented, so it is used only if it behaves as expected.
         sample = {"é": [1.5, None], "a": {}}
@@ -36,7 +36,7 @@ def _encoder() -> Callable[[Any, int], Iterable[str]]:
     return lambda value, _: [public.encode(value)]
 
 
-_encode = _encoder()
+_encode = encoder()
 
 
 def dumps(value: object) -> str:

@@ -11,12 +11,12 @@ from .. import _json
 JSON = "application/json"
 
 # Unlike the SDK's encoder, these accept what Celery's serializer produces: NaN and lone surrogates.
-_encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
+_encode = _json.encoder(allow_nan=True)
 _encode_escaped = json.JSONEncoder(check_circular=False, separators=(",", ":")).encode
 
 
 def dumps(value: object) -> str:
-    text = _encode(value)
+    text = "".join(_encode(value, 0))
     try:
         if not text.isascii():
             text.encode()

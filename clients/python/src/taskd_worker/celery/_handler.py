@@ -59,7 +59,8 @@ class Consumer:
         self._accept = prepare_accept_content(conf.accept_content)
         self._default_limits = (conf.task_time_limit, conf.task_soft_time_limit)
         self._uses_utc = self.app.uses_utc_timezone()
-        for name, task in self.app.tasks.items():
+        self._tasks = self.app.tasks
+        for name, task in self._tasks.items():
             _prevent_return_after_stop(task)
             task.__trace__ = trace.build_tracer(name, task, self.app.loader, self.hostname, app=self.app)
 
@@ -134,7 +135,7 @@ class Consumer:
 
     def _read(self, context: Context) -> tuple[Message, Any]:
         message = Message.decode(context._start["payload"])
-        if (task := self.app.tasks.get(message.task)) is None:
+        if (task := self._tasks.get(message.task)) is None:
             raise Declined(f"this version of the app does not define {message.task}")
         return message, task
 
