@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from harness.cluster import Cluster, Node, short_fence, single_node
@@ -23,6 +24,7 @@ from taskd_worker import RequestError, ResultExpired
 celery: Any = importlib.import_module("celery")
 errors: Any = importlib.import_module("celery.exceptions")
 kombu_errors: Any = importlib.import_module("kombu.exceptions")
+publishing: Any = importlib.import_module("taskd_worker.celery._publishing")
 slots: Any = importlib.import_module("taskd_worker.celery._slots")
 shop: Any = importlib.import_module("frameworks.celery_shop")
 
@@ -200,42 +202,47 @@ def test_the_publisher_sees_that_another_process_has_reused_its_id(site: Site) -
     assert get(first) == "new"
 
 
-@pytest.mark.parametrize(("is_random", "old_slot"), [(False, 4), (False, 9), (True, 1)])
-def test_an_older_result_does_not_return_when_the_first_uses_of_an_id_are_forgotten(
-    site: Site, monkeypatch: pytest.MonkeyPatch, is_random: bool, old_slot: int
+@pytest.mark.parametrize("old_slot", [1, 4, 9])
+def test_an_older_task_does_not_hide_results_when_the_first_uses_of_an_id_are_forgotten(
+    site: Site, old_slot: int
 ) -> None:
-    id, submit = str(uuid.uuid4()) if is_random else tag(), slots.submit
+    id, cluster = str(uuid.uuid4()), shop.app.backend._cluster
+    cluster.submit(slots.task_id(cluster, id, old_slot), {"kind": cluster.record_kind})
+    assert [get(shop.echo.apply_async([number], task_id=id)) for number in range(5)] == list(range(5))
+
+
+def test_a_generated_id_needs_one_request(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = shop.app.backend._cluster
+    shop.add.delay(1, 1)
+    monkeypatch.setattr(cluster, "_send", send := Mock(wraps=cluster._send))
+    shop.add.delay(1, 1)
+    assert send.call_count == 1
+
+
+def test_a_rerun_does_not_repeat_a_message_whose_id_was_reused_meanwhile(site: Site) -> None:
+    gate, id = tag(), tag()
+    parent = shop.crash_after_publishing.delay(gate, id, f"{gate}-reused")
+    site.wait_for(f"child {gate}")
+    assert [get(shop.echo.apply_async([number], task_id=id)) for number in range(2)] == [0, 1]
+    site.open(f"{gate}-reused")
+    assert get(parent) == gate
+    assert shop.app.AsyncResult(id).result == 1
+    assert get(shop.echo.apply_async([2], task_id=id)) == 2
+
+
+def test_a_retried_envelope_publishes_its_message_once(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    id, backend = tag(), shop.app.backend
+    assert get(shop.echo.apply_async(["first"], task_id=id)) == "first"
     with monkeypatch.context() as patch:
-        patch.setattr(slots, "submit", lambda cluster, key, _, *rest: submit(cluster, key, old_slot, *rest))
-        shop.echo.apply_async(["old"], task_id=id)
-        shop.app.backend.store_result(recorded := tag(), "old", "SENT")
-    old = slots.task_id(shop.app.backend._cluster, id, old_slot)
-    poll("the old result", lambda: site.node.get(f"/v1/tasks/{old}")["state"] == "succeeded")
-    for number in range(5):
-        assert get(shop.echo.apply_async([number], task_id=id)) == number
-        assert shop.app.AsyncResult(id).result == number
-        shop.app.backend.store_result(recorded, number, "SENT")
-        assert shop.app.AsyncResult(recorded).result == number
-
-
-def test_a_long_sequence_needs_only_its_pinned_slots(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster, key, count = shop.app.backend._cluster, tag(), 30_753
-    known = {slots.task_id(cluster, key, number) for number in range(count)}
-
-    def submit(id: str, task: Any) -> bool:
-        known.add(id)
-        known.intersection_update(task.get("after", known))
-        return True
-
-    def outcomes(ids: list[str]) -> dict[str, Any]:
-        return {id: {"state": "succeeded"} if id in known else {} for id in ids}
-
-    monkeypatch.setattr(cluster, "submit", submit)
-    monkeypatch.setattr(cluster, "outcomes", outcomes)
-    for number in range(count, count + 4):
-        assert slots.end(cluster, key) == number
-        slots.submit(cluster, key, number, {})
-        assert len(known) < 10
+        patch.setattr(backend._cluster, "submit", submit := Mock())
+        shop.echo.apply_async(["enclosed"], task_id=id, taskd_outbox=object())
+    # The first attempt has failed before its submission.
+    for attempt, expected in ((2, "enclosed"), (3, "later")):
+        publishing.run_envelope(
+            backend._cluster, backend, Mock(_start=submit.call_args[0][1], attempt=attempt)
+        )
+        assert get(shop.app.AsyncResult(id)) == expected
+        assert get(shop.echo.apply_async(["later"], task_id=id)) == "later"
 
 
 def test_only_a_revocation_discards_later_messages_with_the_id(site: Site) -> None:
@@ -520,6 +527,21 @@ def test_nested_chords_call_a_shared_errback_once(site: Site) -> None:
     assert len(site.events("errback")) == earlier + 1
 
 
+@pytest.mark.filterwarnings("ignore:task_allow_error_cb_on_chord_header")
+@pytest.mark.skipif(celery.VERSION < (5, 7), reason="Celery does not call the errbacks of a group's tasks")
+@pytest.mark.parametrize("sizes", [(1, 2), (2, 1), (2, 2)], ids=str)
+def test_only_the_inner_chord_calls_an_errback_if_a_body_is_a_group(
+    site: Site, sizes: tuple[int, int]
+) -> None:
+    chord, earlier = shop.fail.s(), len(site.events("errback"))
+    for size in sizes:
+        body = celery.group(shop.echo.s(), shop.echo.s()) if size == 2 else shop.echo.s()
+        chord = celery.chord([shop.add.s(1, 1), chord], body)
+    chord.link_error(shop.errback.s())
+    poll("the failure", chord().ready)
+    assert len(site.events("errback")) == earlier + sizes[0]
+
+
 def test_an_earlier_failure_of_an_id_does_not_affect_its_next_use(site: Site) -> None:
     single, member, gate = tag(), tag(), tag()
     for id in (single, member):
@@ -675,50 +697,109 @@ def test_another_release_of_celery_is_rejected(other: Site) -> None:
     assert "supports Celery 5.6 and 5.7, but Celery 5.4.0 is installed" in worker.output()
 
 
-def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(
-    other: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def connection(other: Site) -> Iterator[sqlite3.Connection]:
+    """Gives the other application an outbox in `shop.sqlite`."""
     path = str(other.directory / "shop.sqlite")
     other.options["outbox"] = lambda: sqlite3.connect(path)
     with other.selected(), contextlib.closing(sqlite3.connect(path)) as connection:
         connection.executescript(
             run([*WORKER, "outbox", "schema", "--sqlite"], env={"PYTHONPATH": PYTHONPATH})
         )
-        shop.note.apply_async(["rolled back"], taskd_outbox=connection)
-        connection.rollback()
-        result = shop.add.apply_async((1, 2), taskd_outbox=connection)
-        connection.commit()
-        assert result.state == "PENDING"
-        other.worker(SHOP_DATABASE=path)
-        assert get(result) == 3
-        assert not other.events("rolled back")
-        assert not other.node.get(f"/v1/tasks?kind={other.options['name']}.taskd.publish")["tasks"]
+        yield connection
 
-        for id in (result.id, shop.echo.delay("direct").id, tag()):
-            for number in range(2):
-                shop.note.apply_async([f"{id} {number}"], task_id=id, taskd_outbox=connection)
-            last = shop.app.send_task("shop.echo", ["last"], task_id=id, taskd_outbox=connection)
-            connection.commit()
-            assert sorted(other.wait_for(id, 2)) == [f"{id} 0", f"{id} 1"]
-        assert get(last) == "last"
 
-        finished = shop.echo.delay("first")
-        assert get(finished) == "first"
-        shop.note.apply_async(["revoked"], task_id=finished.id, taskd_outbox=connection)
-        finished.revoke()
-        connection.commit()
-        other.wait_for(f"task_revoked {finished.id}")
-        assert not other.events("revoked")
+def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(
+    other: Site, connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop.note.apply_async(["rolled back"], taskd_outbox=connection)
+    connection.rollback()
+    result = shop.add.apply_async((1, 2), taskd_outbox=connection)
+    connection.commit()
+    assert result.state == "PENDING"
+    other.worker(SHOP_DATABASE="shop.sqlite")
+    assert get(result) == 3
+    assert not other.events("rolled back")
+    assert not other.node.get(f"/v1/tasks?kind={other.options['name']}.taskd.publish")["tasks"]
 
-        pending = shop.add.apply_async((1, 1), countdown=3600, taskd_outbox=connection)
+    for id in (result.id, shop.echo.delay("direct").id, tag()):
+        for number in range(2):
+            shop.note.apply_async([f"{id} {number}"], task_id=id, taskd_outbox=connection)
+        last = shop.app.send_task("shop.echo", ["last"], task_id=id, taskd_outbox=connection)
         connection.commit()
-        pending.revoke()
-        poll("the revocation of the row", lambda: pending.state == "REVOKED")
+        assert sorted(other.wait_for(id, 2)) == [f"{id} 0", f"{id} 1"]
+    assert get(last) == "last"
 
-        monkeypatch.setattr(shop.app.backend._cluster, "open_transaction", lambda: connection)
-        chord = celery.chord([shop.echo.s("new").set(task_id=last.id), shop.limited.s("a")], shop.echo.s())()
-        connection.commit()
-        assert get(chord) == ["new", "a"]
+    finished = shop.echo.delay("first")
+    assert get(finished) == "first"
+    shop.note.apply_async(["revoked"], task_id=finished.id, taskd_outbox=connection)
+    finished.revoke()
+    connection.commit()
+    other.wait_for(f"task_revoked {finished.id}")
+    assert not other.events("revoked")
+
+    pending = shop.add.apply_async((1, 1), countdown=3600, taskd_outbox=connection)
+    connection.commit()
+    pending.revoke()
+    poll("the revocation of the row", lambda: pending.state == "REVOKED")
+
+    monkeypatch.setattr(shop.app.backend._cluster, "open_transaction", lambda: connection)
+    chord = celery.chord([shop.echo.s("new").set(task_id=last.id), shop.limited.s("a")], shop.echo.s())()
+    connection.commit()
+    assert get(chord) == ["new", "a"]
+
+
+def test_a_chord_that_enters_the_outbox_during_an_outage_ignores_earlier_results(
+    other: Site, connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other.worker(SHOP_DATABASE="shop.sqlite")
+    finished, enclosed = shop.echo.delay("old"), tag()
+    assert get(finished) == "old"
+    with monkeypatch.context() as patch:
+        patch.setattr(shop.app.backend._cluster, "open_transaction", lambda: connection)
+        patch.setattr(type(shop.app.backend._cluster), "_send", Mock(side_effect=RequestError("unavailable")))
+        shop.echo.apply_async(["old"], task_id=enclosed)
+        chains = [shop.hold.s("new") | shop.echo.s().set(task_id=id) for id in (finished.id, enclosed)]
+        # The other process remains free for the join.
+        for chain in chains:
+            chain.tasks[0].set(taskd_options={"lock": enclosed})
+        chord = celery.chord([*chains, shop.echo.s("direct")], shop.echo.s())()
+    connection.commit()
+    rounds = f"/v1/tasks?kind={other.options['name']}.taskd.chord&state=succeeded"
+    poll("a round of the join", lambda: other.node.get(rounds)["tasks"])
+    other.open("new")
+    assert get(chord) == ["new", "new", "direct"]
+
+
+def test_revoke_does_not_terminate_a_task_whose_row_is_being_submitted(
+    other: Site, connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other.worker()
+    started, waiting = (shop.hold.apply_async([gate], taskd_outbox=connection) for gate in "ab")
+    claim = "UPDATE taskd_outbox SET attempted_at = due_at RETURNING id, document"
+    documents = {id: json.loads(document) for id, document in connection.execute(claim)}
+    connection.commit()
+    cluster, id = shop.app.backend._cluster, started.id.replace("-", "")
+    table, submit = cluster.app._outbox._table, cluster.submit
+
+    def after_the_relay(write: Any) -> Any:
+        def delayed(target: str, *rest: Any) -> Any:
+            if target == id:
+                submit(id, documents[id])
+                other.wait_for("start a")
+            return write(target, *rest)
+
+        return delayed
+
+    monkeypatch.setattr(cluster, "submit", after_the_relay(submit))
+    monkeypatch.setattr(table, "cancel", after_the_relay(table.cancel))
+    shop.app.backend.store_result(waiting.id, None, "SENT")
+    shop.app.control.revoke([started.id, waiting.id])
+    cancelling = connection.execute("SELECT id FROM taskd_outbox WHERE state = 'cancelling'").fetchall()
+    assert cancelling == [(waiting.id.replace("-", ""),)]
+    assert not any(submit(*row) for row in documents.items())
+    other.open("a")
+    assert (get(started), waiting.state) == ("a", "REVOKED")
 
 
 @pytest.mark.long
@@ -842,10 +923,28 @@ def test_a_reused_id_outlasts_the_retention_of_its_first_uses(
         assert get(shop.echo.apply_async([number], task_id=id)) == number
     result = shop.hold.apply_async(["a"], task_id=id)
     poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.echo")["tasks"], 3 * DEADLINE_S)
-    poll("the expiry of the IDs", lambda: len(slots.scan(shop.app.backend._cluster, {id: 0})[id]) <= 3)
+    poll("the expiry of the IDs", lambda: len(slots.scan(shop.app.backend._cluster, {id: 0})[id]) <= 4)
     site.open("a")
     assert get(result) == "a"
     poll("the purge of the pins", lambda: not node.get("/v1/tasks")["tasks"], 3 * DEADLINE_S)
+
+
+@pytest.mark.long
+def test_a_failure_that_outlasts_its_successors_does_not_return(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "archive.url": ""}
+    node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
+    stack.callback(node.close)
+    stack.enter_context(Site(stack, tmp_path, node).selected()).worker()
+    results = reused, forgotten, _ = [shop.fail.delay() for _ in range(3)]
+    poll("the failures", lambda: all(result.failed() for result in results))
+    forgotten.forget()
+    shop.echo.apply_async([1], task_id=reused.id)
+    last = shop.echo.apply_async([2], countdown=2)
+    poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.echo")["tasks"], 3 * DEADLINE_S)
+    poll("the expiry of the IDs", lambda: not slots.last(shop.app.backend._cluster, last.id))
+    assert [shop.app.AsyncResult(each.id).state for each in results] == ["PENDING", "PENDING", "FAILURE"]
 
 
 @pytest.mark.long
@@ -862,12 +961,11 @@ def test_a_token_with_grants_is_sufficient(stack: contextlib.ExitStack, tmp_path
     later.revoke()
     site.wait_for(f"task_revoked {later.id}")
     site.wait_for("tick", 2)
-    publishing = importlib.import_module("taskd_worker.celery._publishing")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
             publishing, "append", lambda to, message: to.submit(tag(), publishing._envelope(to, message))
         )
-        rejected = shop.add.apply_async((1, 1), taskd_options={"lock": "another.app"})
+        rejected = shop.add.apply_async((1, 1), task_id=tag(), taskd_options={"lock": "another.app"})
     with pytest.raises(Exception, match="403"):
         get(rejected)
     with pytest.raises(kombu_errors.OperationalError, match="require the role reader"):

@@ -212,8 +212,9 @@ crash_late = app.task(name="shop.crash_late", acks_late=True)(crash_once)
 
 
 @app.task(name="shop.crash_after_publishing", acks_late=True)
-def crash_after_publishing(tag, child_id):
+def crash_after_publishing(tag, child_id, gate="."):
     note.apply_async([f"child {tag}"], task_id=child_id)
+    wait_for(gate)
     return crash_once(tag)
 
 

@@ -32,9 +32,7 @@ T = TypeVar("T")
 _Step = Request | Callable[[], object] | float
 _Route = Generator[_Step, Any, T]
 
-_TASK_PATH = re.compile(
-    r"/v1/(?:tasks|runs)/([0-9a-f]{32})(/cancel(?:-waiting)?|/(?:signals|messages|published)/.+)?"
-)
+_TASK_PATH = re.compile(r"/v1/(?:tasks|runs)/([0-9a-f]{32})(/cancel|/(?:signals|messages|published)/.+)?")
 
 _QUICK_SECONDS = sql.seconds("quick_ms")
 _POLL_SECONDS_MIN = sql.seconds("poll_min_ms")
@@ -98,7 +96,7 @@ class Router(Transport):
                     raise
         assert row is not None
         is_event = action.startswith(("/signals/", "/messages/"))
-        if action in ("/cancel", "/cancel-waiting") and row["state"] in PENDING:
+        if action == "/cancel" and row["state"] in PENDING:
             yield partial(self._table.cancel, id)
             row = (yield from self._find([id], True, None)).get(id, row)
         elif is_event and row["state"] in PENDING:

@@ -62,8 +62,8 @@ class Backend(BaseBackend):  # type: ignore[misc]
         **_: Any,
     ) -> Any:
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
-        if (delivery := _delivery.current()) and (errbacks := delivery.errbacks.get(str(task_id))):
-            meta["errbacks"] = errbacks
+        if (delivery := _delivery.current()) and delivery.errbacks:
+            meta["errbacks"] = sorted(delivery.errbacks)
         self._store(str(task_id), {**meta, "task_id": str(task_id)})
         return result
 
@@ -77,8 +77,11 @@ class Backend(BaseBackend):  # type: ignore[misc]
 
     def _forget(self, task_id: str) -> None:
         self._cluster.latest_message = ("", 0)
-        entry = {"status": _states.FORGOTTEN, "at": now_ms()}
-        _records.append(self._cluster, _records.state_key(str(task_id)), entry)
+        _records.append_state(self._cluster, str(task_id), {"status": _records.FORGOTTEN, "at": now_ms()})
+
+    def _call_task_errbacks(self, request: Any, exc: BaseException, traceback: str | None) -> None:
+        _chords.omit_called_errbacks(request)
+        super()._call_task_errbacks(request, exc, traceback)
 
     def _save_group(self, group_id: str, result: Any) -> Any:
         packed = _codec.pack(self.encode(result.as_tuple()), self.content_type)
@@ -239,7 +242,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
             entry = self._entry({**meta, "children": []}, flags)
         delivery = _delivery.of(id)
         if delivery is None:
-            _records.append(self._cluster, _records.state_key(id), entry)
+            _records.append_state(self._cluster, id, entry)
             return
         # Celery's other backends also keep a success, for example if a hook fails afterward.
         if delivery.entry and delivery.entry["status"] == states.SUCCESS != meta["status"]:

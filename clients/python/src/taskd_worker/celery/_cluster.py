@@ -8,6 +8,7 @@ import hashlib
 import math
 import re
 import time
+import uuid
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -108,6 +109,22 @@ class Cluster:
         admission.check(task)
         self.app._outbox._inserter.insert(connection, [rows.encode(id, task["kind"], task, document)])
         return True
+
+    def submit_all(self, tasks: Mapping[str, Json]) -> dict[str, bool]:
+        """Submits worker tasks in one request. Returns whether each ID is new, and omits rejected tasks."""
+        body = {"tasks": [{"id": id, "worker": True, **task} for id, task in tasks.items()]}
+        results = zip(tasks, self.request("POST", "/v1/tasks", body)["tasks"], strict=True)
+        return {id: not result["existing"] for id, result in results if not result.get("error")}
+
+    def has_key(self, key: str) -> bool:
+        """Looks up an idempotency key with a submission that its unknown dependency otherwise invalidates."""
+        probe = {"kind": self.record_kind, "idempotency_key": key, "after": {uuid.uuid4().hex: "success"}}
+        try:
+            return not self.submit(uuid.uuid4().hex, probe)
+        except RequestError as error:
+            if error.status != 400:
+                raise
+            return False
 
     def open_transaction(self) -> Any:
         """Returns Django's connection to the outbox's database if it is in an atomic block, or None."""

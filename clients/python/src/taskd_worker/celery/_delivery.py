@@ -34,9 +34,13 @@ class Delivery:
         """The message of `Task.retry`, which is held back until the task has returned."""
         self.added: list[str] = []
         """The IDs that the task has added to its chord."""
-        self.errbacks: dict[str, list[str]] = {}
-        """The digests of the errbacks that a failed chord has called, by the ID of its body."""
-        self._origin = origin or f"{context.id}/{message.retries if message else 0}"
+        self.nested_errbacks: set[str] | None = None
+        """In the join of a failed chord, the digests of the errbacks that nested chords have called."""
+        self.errbacks: set[str] = set()
+        """`nested_errbacks`, and those that this join has called."""
+        # The time distinguishes the task from an earlier one whose ID has expired.
+        retries = message.retries if message else 0
+        self._origin = origin or f"{context.id}/{context._start['submitted_ms']}/{retries}"
         self._publications: Counter[str] = Counter()
 
 

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import sys
 import time
-import traceback
 import uuid
-from itertools import islice
+from types import FrameType
 from typing import Any
 
 from .. import _json
@@ -18,12 +17,14 @@ from .._context import Context
 from .._errors import Fail, RequestError
 from .._log import logger
 from .._outbox import admission
-from . import _codec, _delivery, _options, _revocation, _slots, _states
-from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient, now_ms
+from . import _chords, _codec, _delivery, _options, _records, _revocation, _slots, _states, _vacancies
+from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient
 from ._message import Message
 
 # Waiting longer for room in the cluster would occupy the workers that have to make it.
 _ENVELOPE_SECONDS = 2.0
+
+_CALLS = {"send_task", "apply", "apply_async"}
 
 
 def publish(cluster: Cluster, message: Message) -> None:
@@ -38,26 +39,32 @@ def publish(cluster: Cluster, message: Message) -> None:
             return
     _states.share_outcome(cluster)
     connection = cluster.open_transaction() if connection is None else connection
-    if connection is None:
+    if _is_id_generated():
+        _submit_first(cluster, message, connection)
+    elif connection is None:
         append(cluster, message)
-    elif _is_id_generated():
-        cluster.submit(_slots.task_id(cluster, message.id), _task(cluster, message), connection)
     else:
         cluster.submit(uuid.uuid4().hex, _envelope(cluster, message), connection)
 
 
 def append(cluster: Cluster, message: Message) -> None:
     """Submits a message in the next free slot of its ID."""
-    _append(cluster, message, _task(cluster, message))
+    task = _task(cluster, message)
+    _append(cluster, message, _with_key(cluster, message, task) if _can_run_again() else task, _is_rerun())
 
 
 def run_envelope(cluster: Cluster, backend: Any, context: Context) -> None:
-    message, payload = Message.decode(context._start["payload"]), _json.loads(context._start["payload"])
-    fields, added_ms = payload.pop("task"), payload.pop("added_ms")
+    payload = _json.loads(context._start["payload"])
     cluster = cluster.until(time.monotonic() + _ENVELOPE_SECONDS)
+    if "join" in payload:
+        _chords.resume_start(cluster, backend, payload, context._start["submitted_ms"])
+        return
+    message = Message.decode(context._start["payload"])
+    fields, is_rerun = payload.pop("task"), payload.pop("is_rerun") or context.attempt > 1
+    task = _with_key(cluster, message, {**fields, "payload": _codec.dumps(payload)})
     try:
-        with _revocation.applying_since(cluster, message.id, added_ms):
-            _append(cluster, message, {**fields, "payload": _codec.dumps(payload)})
+        with _revocation.applying_since(cluster, message.id, int(payload["celery"]["added_ms"])):
+            _append(cluster, message, task, is_rerun)
     except RequestError as error:
         if is_transient(error):
             raise
@@ -67,15 +74,35 @@ def run_envelope(cluster: Cluster, backend: Any, context: Context) -> None:
 
 def _is_id_generated() -> bool:
     """Returns true inside a call of `Task.apply_async` without an ID. The message does not reveal that."""
-    calls = (
-        frame
-        for frame, _ in traceback.walk_stack(sys._getframe())
-        if frame.f_globals.get("__name__") in ("celery.app.base", "celery.app.task")
-        and frame.f_code.co_name in ("send_task", "apply", "apply_async")
-    )
-    # The innermost call is `send_task`.
-    caller = next(islice(calls, 1, None), None)
-    return bool(caller and caller.f_code.co_name == "apply_async" and not caller.f_locals["task_id"])
+    frame: FrameType | None = sys._getframe(1)
+    is_innermost = True
+    while frame:
+        name = frame.f_code.co_name
+        if name in _CALLS and frame.f_globals.get("__name__") in ("celery.app.base", "celery.app.task"):
+            # The innermost call is `send_task`.
+            if not is_innermost:
+                return name == "apply_async" and not frame.f_locals["task_id"]
+            is_innermost = False
+        frame = frame.f_back
+    return False
+
+
+def _can_run_again() -> bool:
+    """Returns true inside a task that the cluster repeats after a crash."""
+    delivery = _delivery.current()
+    if delivery and delivery.message:
+        return bool(_options.definition_of(delivery.message.task)[1].acks_late)
+    return delivery is not None
+
+
+def _is_rerun() -> bool:
+    delivery = _delivery.current()
+    return delivery is not None and delivery.context.attempt > 1
+
+
+def _with_key(cluster: Cluster, message: Message, task: Json) -> Json:
+    """Adds a key that identifies the publication after its task has been purged or superseded."""
+    return {**task, "idempotency_key": _slots.task_id(cluster, f"{message.token} of {message.id}")}
 
 
 def _task(cluster: Cluster, message: Message) -> Json:
@@ -90,6 +117,7 @@ def _envelope(cluster: Cluster, message: Message) -> Json:
     task = _task(cluster, message)
     admission.check({"worker": True, **task})
     payload = _json.loads(task.pop("payload"))
+    payload["celery"]["added_ms"] = time.time() * 1000
     # Messages that share a lock, or else an ID, keep their order.
     order = _slots.task_id(cluster, str(task.get("lock") or message.id))
     return {
@@ -99,26 +127,43 @@ def _envelope(cluster: Cluster, message: Message) -> Json:
         "retries": INTERNAL_RETRIES,
         "lock": [f"{cluster.envelope_kind}/{order}"],
         "payload": _codec.limited(
-            {**payload, "task": task, "added_ms": now_ms()}, f"the message for {message.task}"
+            {**payload, "task": task, "is_rerun": _is_rerun()}, f"the message for {message.task}"
         ),
     }
 
 
-def _append(cluster: Cluster, message: Message, task: Json) -> None:
-    # A random ID is usually unused, which saves a request.
-    is_new = _slots.is_random(message.id) and not _delivery.of(message.id)
-    # The last slot may have this message or a revocation.
-    number = 0 if is_new else max(_slots.end(cluster, message.id) - 1, 0)
-    while not _slots.submit(cluster, message.id, number, task):
-        view = cluster.view(taken := _slots.task_id(cluster, message.id, number))
-        if view and _token_of(view) == message.token:
+def _submit_first(cluster: Cluster, message: Message, connection: Any) -> None:
+    """Submits a message with a new ID, which needs no search for a slot."""
+    id, task = _slots.task_id(cluster, message.id), _task(cluster, message)
+    if cluster.submit(id, task, connection):
+        cluster.latest_message = (message.id, time.monotonic())
+    elif (view := cluster.view(id)) and _token_of(view) != message.token:
+        # The message has several queues, or a signal handler has revoked it.
+        _append(cluster, message, task, False)
+
+
+def _append(cluster: Cluster, message: Message, task: Json, is_rerun: bool) -> None:
+    cluster.latest_message = ("", 0)
+    key = task.get("idempotency_key")
+    for vacancy in _vacancies.search(cluster, message.id, _records.state_key(message.id)):
+        if last := vacancy.last:
+            view = cluster.view(last.id) or {}
+            # The submission would find the key too, but would make the slot's ID an alias.
+            if _token_of(view) == message.token or (key and is_rerun and cluster.has_key(key)):
+                return
+            if view and _revocation.blocks_publication(cluster, last.id, view):
+                logger().warning(
+                    "discarding %s[%s], because its ID has been revoked", message.task, message.id
+                )
+                _revocation.announce(
+                    cluster, f"discarded {last.id} {message.token}", last.id, task["payload"]
+                )
+                return
+        if vacancy.take(task):
             return
-        if view and _revocation.blocks_publication(cluster, taken, view):
-            logger().warning("discarding %s[%s], because its ID has been revoked", message.task, message.id)
-            _revocation.announce(cluster, f"discarded {taken} {message.token}", taken, task["payload"])
+        # The client repeats a request whose response is lost.
+        if cluster.has_key(key) if key else _token_of(cluster.view(vacancy.id) or {}) == message.token:
             return
-        number = max(number + 1, _slots.end(cluster, message.id) - 1)
-    cluster.latest_message = (message.id if is_new and number == 0 else "", time.monotonic())
 
 
 def _token_of(view: Json) -> object:

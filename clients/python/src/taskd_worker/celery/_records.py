@@ -8,9 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from celery import states
+
 from .. import _json
-from . import _codec, _slots
+from .._errors import RequestError
+from . import _codec, _slots, _vacancies
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name
+
+# The status of the entry that `AsyncResult.forget` stores.
+FORGOTTEN = "FORGOTTEN"
+
+# The statuses that can replace the outcome of a task.
+FINAL = {*states.READY_STATES, FORGOTTEN}
 
 
 def state_key(celery_id: str) -> str:
@@ -20,9 +29,19 @@ def state_key(celery_id: str) -> str:
 def append(cluster: Cluster, key: str, value: Json) -> None:
     """Replaces the value of `key`. Raises `EncodeError` if it is too large."""
     task = _task(cluster, key, _codec.limited(value, f"the {key}"))
-    number = _slots.end(cluster, key)
-    while not _slots.submit(cluster, key, number, task):
-        number += 1
+    for vacancy in _vacancies.search(cluster, key):
+        if vacancy.take(task):
+            return
+
+
+def append_state(cluster: Cluster, celery_id: str, entry: Json) -> None:
+    """Stores a state with `next_slot`, the number from which the ID's messages are newer."""
+    key = state_key(celery_id)
+    for vacancy in _vacancies.search(cluster, key, celery_id):
+        value = {**entry, "next_slot": _slots.end(vacancy.related)}
+        task = _task(cluster, key, _codec.limited(value, f"the {key}"))
+        if _supersede(vacancy if entry["status"] in FINAL else vacancy._replace(related=[]), task):
+            return
 
 
 def read(cluster: Cluster, slot: _slots.Slot) -> Json | None:
@@ -39,6 +58,19 @@ def mark(cluster: Cluster, key: str) -> None:
 
 def is_any_marked(cluster: Cluster, keys: Iterable[str]) -> bool:
     return _slots.is_any_used(cluster, [_slots.task_id(cluster, key) for key in keys])
+
+
+def _supersede(vacancy: _vacancies.Vacancy, task: Json) -> bool:
+    """Submits a record as a cancelled dependent of the related task, so that it is retained as long."""
+    if vacancy.related:
+        slot = vacancy.related[-1]
+        try:
+            return vacancy.take({**task, "after": {slot.id: "failure" if slot.has_succeeded else "success"}})
+        except RequestError as error:
+            # The ID has just expired, or is that of a row of the outbox.
+            if error.status != 400:
+                raise
+    return vacancy.take(task)
 
 
 def _task(cluster: Cluster, key: str, payload: str) -> Json:

@@ -16,11 +16,14 @@ from celery.utils.functional import maybe_list
 from .. import _json
 from .._errors import RequestError
 from .._log import warn_once
-from . import _records, _slots
+from . import _records, _slots, _vacancies
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, now_ms
 from ._message import Message
 
 WAITING = ("queued", "scheduled", "retrying")
+
+# The name of a task that takes the ID of a revoked row of the outbox.
+PLACEHOLDER = "revoked row"
 
 # Celery's workers also discard messages with a revoked ID for three hours.
 _REVOKED_MS = 3 * 3_600_000
@@ -46,7 +49,9 @@ def applying_since(cluster: Cluster, celery_id: str, since_ms: int) -> Iterator[
         return bool(record and record["at"] >= since_ms)
 
     if is_requested():
-        _revoke_task(cluster, _tombstone(cluster, celery_id, _slots.end(cluster, celery_id)), False)
+        vacancies = _vacancies.search(cluster, celery_id, _records.state_key(celery_id))
+        tombstone = _tombstone(cluster, f"tombstone of {celery_id}")
+        _revoke_task(cluster, next(each.id for each in vacancies if each.take(tombstone)), False)
     yield
     if is_requested():
         _revoke_current(cluster, celery_id, False)
@@ -97,32 +102,40 @@ def announce(cluster: Cluster, key: str, id: str, payload: str) -> None:
 
 def _target(cluster: Cluster, celery_id: str) -> str | None:
     """Returns the task to revoke, which is a new tombstone if the message is not published yet."""
-    slot = _slots.last(cluster, celery_id)
-    if slot and slot.outcome is None:
-        return slot.id
-    if slot and slot.outcome and not _may_continue(slot.outcome):
-        if slot.outcome["state"] == "cancelled":
-            _records.mark(cluster, _marker_key(slot.id))
-        return None
-    return _tombstone(cluster, celery_id, slot.number + 1 if slot else 0)
+    for vacancy in _vacancies.search(cluster, celery_id, _records.state_key(celery_id)):
+        slot = vacancy.last
+        if slot and slot.outcome is None:
+            return slot.id
+        if slot and slot.outcome and not _may_continue(slot.outcome):
+            if slot.outcome["state"] == "cancelled":
+                _records.mark(cluster, _marker_key(slot.id))
+            break
+        if vacancy.take(_tombstone(cluster, f"tombstone of {celery_id}")):
+            return vacancy.id
+    return None
 
 
-def _tombstone(cluster: Cluster, celery_id: str, number: int) -> str:
-    name = display_name(f"tombstone of {celery_id}")
-    tombstone = {"kind": cluster.record_kind, "name": name, "delay": _TOMBSTONE_DELAY}
-    return _slots.submit(cluster, celery_id, number, tombstone) or _slots.task_id(cluster, celery_id, number)
+def _tombstone(cluster: Cluster, name: str) -> Json:
+    return {"kind": cluster.record_kind, "name": display_name(name), "delay": _TOMBSTONE_DELAY}
 
 
 def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
     view = cluster.view(id)
+    if view and "spec" not in view:
+        # A relay may be submitting this row. The cluster accepts either its task or the placeholder.
+        cluster.submit(id, _tombstone(cluster, PLACEHOLDER))
+        view = cluster.view(id)
     if view is None:
         raise RequestError(f"cannot revoke task {id}: it belongs to another owner", 403)
+    if cluster.app._outbox and view["spec"].get("name") == PLACEHOLDER:
+        # The row could otherwise become due after the placeholder's ID has expired.
+        cluster.app._outbox._table.cancel(id)
     if terminate:
         _cancel(cluster, id, "cancel")
     else:
         _cancel_waiting(cluster, id)
-    # A row of the outbox has no payload, and neither has a tombstone.
-    if payload := view.get("spec", {}).get("payload"):
+    # A tombstone has no payload.
+    if payload := view["spec"].get("payload"):
         announce(cluster, _marker_key(id), id, payload)
     else:
         _records.mark(cluster, _marker_key(id))

@@ -24,13 +24,11 @@ from celery.exceptions import BackendStoreError, TaskRevokedError, WorkerLostErr
 from .. import _json
 from .._errors import RequestError
 from .._log import logger
-from . import _codec, _delivery, _records, _slots
+from . import _codec, _delivery, _records, _revocation, _slots
 from ._cluster import Cluster, Json, now_ms
 from ._delivery import Delivery
+from ._records import FINAL, FORGOTTEN
 from ._slots import Slot
-
-# The status of the entry that `AsyncResult.forget` stores.
-FORGOTTEN = "FORGOTTEN"
 
 # The time that the failure callback has to report a crash or a timeout, which may lead to a retry. After it,
 # readers derive the failure from the task.
@@ -45,7 +43,8 @@ class State(NamedTuple):
     """Celery's metadata. An exception is in its encoded form."""
     slots: list[Slot]
     """The tasks of the Celery ID."""
-    is_expired: bool = False
+    records: list[Slot]
+    is_expired: bool
 
     @property
     def is_ready(self) -> bool:
@@ -60,8 +59,8 @@ class State(NamedTuple):
         """The first slot that can still make a state ready, so that the purge of others has no effect."""
         if not self.slots:
             return None
-        number, _, outcome = self.slots[-1]
-        return number + 1 if outcome and outcome["state"] == "succeeded" else number
+        last = self.slots[-1]
+        return last.number + 1 if last.has_succeeded else last.number
 
 
 def entry_of(backend: Any, meta: Json) -> Json:
@@ -100,7 +99,7 @@ def save_checkpoint(cluster: Cluster, delivery: Delivery, **fields: object) -> N
             return
     delivery.context.save_checkpoint(fields)
     if delivery.entry:
-        _records.append(cluster, _records.state_key(delivery.message.id), delivery.entry)
+        _records.append_state(cluster, delivery.message.id, delivery.entry)
 
 
 def save_failure(cluster: Cluster, backend: Any, delivery: Delivery, error: str) -> None:
@@ -124,7 +123,7 @@ def share_outcome(cluster: Cluster) -> None:
     if not (delivery and delivery.message and delivery.entry) or delivery.is_shared or delivery.added:
         return
     if delivery.entry["status"] in states.READY_STATES:
-        _records.append(cluster, _records.state_key(delivery.message.id), delivery.entry)
+        _records.append_state(cluster, delivery.message.id, delivery.entry)
         delivery.is_shared = True
 
 
@@ -149,26 +148,35 @@ def read(
     if archived and (old := list(filter(_slots.is_random, unknown))):
         with suppress(RequestError):
             old_keys = dict.fromkeys([*old, *map(_records.state_key, old)], 0)
-            slots.update(_slots.scan(cluster.with_archive(), old_keys))
+            archive = cluster.with_archive()
+            slots.update(
+                {key: _newest(archive, each) for key, each in _slots.scan(archive, old_keys).items()}
+            )
     found = {}
     for id in starts:
         tasks, records = slots[id], slots[_records.state_key(id)]
+        is_purged = any(slot.is_purged for slot in (tasks or records)[-1:])
         own = _own_entry(cluster, backend, id, tasks, progress)
         record = _records.read(cluster, records[-1]) if records else None
         if own and record and record["status"] != states.PENDING and _is_tombstone(cluster, tasks):
             # As in Celery, a stored state remains until the revoked message is published.
             own = None
-        elif record and record["status"] in states.READY_STATES and tasks:
+        elif record and record["next_slot"] < _slots.end(tasks) and (record["status"] in FINAL or is_purged):
             # A new message supersedes the outcome of an earlier one.
-            record = None if _slots.is_newer(cluster, tasks[-1], records[-1]) else record
+            record = None
         entry = _latest(
             *(each if each and (hidden or not each.get("hidden")) else None for each in (own, record))
         )
         meta = meta_of(backend, entry) if entry else {"status": states.PENDING, "result": None}
-        outcome = (tasks or records)[-1].outcome if tasks or records else None
-        is_purged = (outcome or {}).get("unavailable") == "expired"
-        found[id] = State(meta, tasks, is_purged and meta["status"] not in states.READY_STATES)
+        found[id] = State(meta, tasks, records, is_purged and meta["status"] not in states.READY_STATES)
     return found
+
+
+def _newest(archive: Cluster, slots: list[Slot]) -> list[Slot]:
+    """Returns the archived slot that was submitted last, because a sequence can have started again."""
+    if len(slots) < 2:
+        return slots
+    return sorted(slots, key=lambda slot: (archive.view(slot.id) or {}).get("submitted_ms", 0))[-1:]
 
 
 def _latest(own: Json | None, record: Json | None) -> Json | None:
@@ -186,7 +194,7 @@ def _own_entry(
 ) -> Json | None:
     if (delivery := _delivery.of(celery_id)) and delivery.entry:
         return delivery.entry
-    if not tasks:
+    if not tasks or tasks[-1].is_purged:
         return None
     _, id, outcome = tasks[-1]
     if outcome is None:
@@ -233,7 +241,8 @@ def _is_tombstone(cluster: Cluster, tasks: list[Slot]) -> bool:
     """Returns true if the last slot was taken by the revocation of a task that was not yet published."""
     if not tasks or (tasks[-1].outcome or {}).get("state") != "cancelled":
         return False
-    return bool((cluster.view(tasks[-1].id) or {}).get("spec", {}).get("kind") == cluster.record_kind)
+    spec = (cluster.view(tasks[-1].id) or {}).get("spec", {})
+    return bool(spec.get("kind") == cluster.record_kind and spec["name"] != _revocation.PLACEHOLDER)
 
 
 def _derived(backend: Any, status: str, error: Exception) -> Json:
