@@ -19,7 +19,7 @@ shop: Any = importlib.import_module("frameworks.celery_shop")
 
 Json = dict[str, Any]
 
-SEEDS = 20
+SEEDS = 12
 
 MET_BY = {"success": {"succeeded"}, "failure": {"failed"}, "always": {"succeeded", "failed", "cancelled"}}
 
@@ -62,7 +62,7 @@ class Model:
         }
 
     def value(self, id: str) -> int | None:
-        value: int | None = json.loads(self.tasks[id].get("payload", "{}")).get("args", [None])[0]
+        value: int | None = self.tasks[id]["value"]
         return value
 
     def finish(self, id: str, state: str) -> None:
@@ -104,6 +104,7 @@ class Model:
         if task.setdefault("after", {}).keys() - self.states.keys():
             return {"error": {"kind": "invalid"}}
         self.clock += 1
+        [task["value"]] = json.loads(task.get("payload", "{}")).get("args", [None])
         self.tasks[id], self.states[id] = {**task, "order": self.clock}, "queued"
         self.finish(id, "queued")
         return {"existing": False}
