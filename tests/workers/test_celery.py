@@ -749,26 +749,15 @@ def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(
     assert get(chord) == ["new", "a"]
 
 
-def test_a_chord_that_enters_the_outbox_during_an_outage_ignores_earlier_results(
-    other: Site, connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
+def test_a_chord_does_not_enter_the_outbox_during_an_outage(
+    connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    other.worker(SHOP_DATABASE="shop.sqlite")
-    finished, enclosed = shop.echo.delay("old"), tag()
-    assert get(finished) == "old"
-    with monkeypatch.context() as patch:
-        patch.setattr(shop.app.backend._cluster, "open_transaction", lambda: connection)
-        patch.setattr(type(shop.app.backend._cluster), "_send", Mock(side_effect=RequestError("unavailable")))
-        shop.echo.apply_async(["old"], task_id=enclosed)
-        chains = [shop.hold.s("new") | shop.echo.s().set(task_id=id) for id in (finished.id, enclosed)]
-        # The other process remains free for the join.
-        for chain in chains:
-            chain.tasks[0].set(taskd_options={"lock": enclosed})
-        chord = celery.chord([*chains, shop.echo.s("direct")], shop.echo.s())()
-    connection.commit()
-    rounds = f"/v1/tasks?kind={other.options['name']}.taskd.chord&state=succeeded"
-    poll("a round of the join", lambda: other.node.get(rounds)["tasks"])
-    other.open("new")
-    assert get(chord) == ["new", "new", "direct"]
+    cluster = shop.app.backend._cluster
+    monkeypatch.setattr(cluster, "open_transaction", lambda: connection)
+    monkeypatch.setattr(type(cluster), "_send", Mock(side_effect=RequestError("unavailable")))
+    with pytest.raises(kombu_errors.OperationalError, match="unavailable"):
+        celery.chord([shop.echo.s(1), shop.echo.s(2)], shop.echo.s())()
+    assert not connection.execute("SELECT id FROM taskd_outbox").fetchall()
 
 
 def test_revoke_does_not_terminate_a_task_whose_row_is_being_submitted(
@@ -930,7 +919,7 @@ def test_a_reused_id_outlasts_the_retention_of_its_first_uses(
 
 
 @pytest.mark.long
-def test_a_failure_that_outlasts_its_successors_does_not_return(
+def test_retention_neither_restores_a_failure_nor_ends_a_revocation(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
     retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "archive.url": ""}
@@ -940,11 +929,13 @@ def test_a_failure_that_outlasts_its_successors_does_not_return(
     results = reused, forgotten, _ = [shop.fail.delay() for _ in range(3)]
     poll("the failures", lambda: all(result.failed() for result in results))
     forgotten.forget()
+    shop.app.control.revoke(unpublished := tag())
     shop.echo.apply_async([1], task_id=reused.id)
     last = shop.echo.apply_async([2], countdown=2)
     poll("the purge", lambda: not node.get("/v1/tasks?kind=shop.echo")["tasks"], 3 * DEADLINE_S)
     poll("the expiry of the IDs", lambda: not slots.last(shop.app.backend._cluster, last.id))
     assert [shop.app.AsyncResult(each.id).state for each in results] == ["PENDING", "PENDING", "FAILURE"]
+    assert shop.echo.apply_async([3], task_id=unpublished).state == "REVOKED"
 
 
 @pytest.mark.long

@@ -185,6 +185,36 @@ def test_a_retained_failure_does_not_return(model: Model, later: list[str]) -> N
     assert read("id") == 9
 
 
+def test_a_later_state_does_not_restore_a_forgotten_outcome(model: Model) -> None:
+    run(model, "id", 0)
+    shop.app.backend.forget("id")
+    for value in "ab":
+        shop.app.backend.store_result("id", value, "SENT")
+        model.drop_all_except(0)
+        assert read("id") == value
+    run(model, "id", 1)
+    assert read("id") == 1
+
+
+def test_a_rejected_pin_fails_the_publication_and_its_repetition_adds_it(
+    model: Model, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reject() -> None:
+        if 1 in map(model.value, model.tasks):
+            raise RequestError("the log is full", 429)
+
+    run(model, "id", 0, "failed")
+    monkeypatch.setattr(publishing._delivery, "next_token", lambda _: "token")
+    with monkeypatch.context() as patch:
+        patch.setattr(clusters.Cluster, "submit_all", lambda *_: {})
+        patch.setattr(model, "before_request", reject)
+        with pytest.raises(RequestError):
+            publish("id", 1)
+    run(model, "id", 1)
+    model.drop_all_except(0)
+    assert read("id") is None
+
+
 def test_a_long_sequence_needs_only_its_pinned_slots(model: Model) -> None:
     cluster, count = shop.app.backend._cluster, 30_753
     model.states = {slots.task_id(cluster, "id", number): "succeeded" for number in range(count)}

@@ -13,7 +13,7 @@ from celery.backends.base import BaseBackend
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.result import result_from_tuple
-from kombu.exceptions import EncodeError
+from kombu.exceptions import EncodeError, OperationalError
 
 from .._backoff import Backoff
 from .._errors import RequestError, ResultExpired
@@ -100,7 +100,10 @@ class Backend(BaseBackend):  # type: ignore[misc]
         results = header_result_args[1]
 
         def start(published: int) -> None:
-            _chords.start(self._cluster, self, list(results), body, published)
+            try:
+                _chords.start(self._cluster, self, list(results), body, published)
+            except RequestError as error:
+                raise OperationalError(f"cannot publish the chord: {error}") from error
 
         # Celery passes only the results of the header, which for a generator have other IDs than its tasks.
         if not _generators.defer(sys._getframe(1).f_locals.get("header"), start):

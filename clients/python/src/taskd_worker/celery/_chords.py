@@ -12,10 +12,8 @@ not published yet, such as the end of a chain.
 from __future__ import annotations
 
 import hashlib
-import time
-import uuid
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
@@ -49,16 +47,7 @@ _POLL_RATE = "100/s"
 def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any, published: int) -> None:
     """Submits the joins of a chord. The first `published` members have new IDs, and may exist already."""
     leaves = [id for result in header for id in leaves_of(result)]
-    unpublished = leaves[published:]
-    starts: dict[str, Json]
-    if cluster.open_transaction():
-        starts = {id: {"added_ms": time.time() * 1000, "start": None} for id in unpublished}
-        # The outbox must work without the cluster.
-        with suppress(RequestError):
-            for id, found in _starts(cluster.until(time.monotonic()), unpublished).items():
-                starts[id].update(found)
-    else:
-        starts = _starts(cluster, unpublished)
+    starts = _unused_slots(cluster, leaves[published:])
     # An attempt that runs again after a crash submits the same joins.
     identity = " ".join([_delivery.next_token(f"chord {body.id}"), *leaves])
     key = f"chord {hashlib.sha256(identity.encode()).hexdigest()}"
@@ -73,24 +62,6 @@ def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any, publ
     }
     members = _members(cluster, backend, key, name, header, starts)
     _submit_first(cluster, backend, {"key": key, "name": name, **continuation}, members)
-
-
-def resume_start(cluster: Cluster, backend: Any, envelope: Json, submitted_ms: int) -> None:
-    """Submits a join that was added to the outbox while the cluster was unavailable.
-
-    The relay has submitted its envelope at `submitted_ms`, before those of the header.
-    """
-    members = {each["id"]: each for each in envelope["members"] if "added_ms" in each}
-
-    def is_earlier(id: str, slot: _slots.Slot) -> bool:
-        view = cluster.view(slot.id) or {}
-        if added_ms := _added_ms(view):
-            return bool(added_ms < members[id]["added_ms"])
-        return bool(view.get("submitted_ms", 0) <= submitted_ms)
-
-    starts = _starts(cluster, list(members), is_earlier)
-    resolved = [{**each, **starts.get(each["id"], {})} for each in envelope["members"]]
-    _submit_first(cluster, backend, envelope["join"], resolved)
 
 
 def omit_called_errbacks(request: Any) -> None:
@@ -132,35 +103,12 @@ def _run(cluster: Cluster, backend: Any, join: Json) -> str | None:
         return _complete(backend, join, _failure(backend, None, error))
 
 
-def _starts(
-    cluster: Cluster, ids: Sequence[str], is_earlier: Callable[[str, _slots.Slot], bool] = lambda *_: True
-) -> dict[str, Json]:
-    """Returns the slots after the earlier tasks and records of each ID, which a reused ID has."""
-    slots = _slots.scan(cluster, dict.fromkeys([*ids, *map(_records.state_key, ids)], 0))
-
-    def first(id: str, key: str) -> int:
-        for slot in reversed(slots[key]):
-            if is_earlier(id, slot):
-                # A revoked member is not published.
-                return slot.number if _is_revoked(cluster, slot) else slot.number + 1
-        return 0
-
-    return {id: {"start": first(id, id), "record_start": first(id, _records.state_key(id))} for id in ids}
-
-
-def _added_ms(view: Json) -> float | None:
-    """Returns the publisher's time if a task's message was in an envelope."""
-    payload = _json.loads(view.get("spec", {}).get("payload") or "{}")
-    added_ms: float | None = payload.get("celery", {}).get("added_ms")
-    return added_ms
-
-
-def _is_earlier_message(cluster: Cluster, member: Json, state: _states.State) -> bool:
-    """Returns true if an outcome is that of a message that was in the outbox before the chord."""
-    if not ("added_ms" in member and state.is_ready and state.slots) or _is_revoked(cluster, state.slots[-1]):
-        return False
-    added_ms = _added_ms(cluster.view(state.slots[-1].id) or {})
-    return bool(added_ms and added_ms < member["added_ms"])
+def _unused_slots(cluster: Cluster, ids: Sequence[str]) -> dict[str, int]:
+    """Returns the next slot of each used ID and of its records, as when a frozen chord is applied again."""
+    keys = dict.fromkeys([*ids, *map(_records.state_key, ids)], 0)
+    last = {key: slots[-1] for key, slots in _slots.scan(cluster, keys).items() if slots}
+    # A revoked member is not published.
+    return {id: slot.number if _is_revoked(cluster, slot) else slot.number + 1 for id, slot in last.items()}
 
 
 def _is_revoked(cluster: Cluster, slot: _slots.Slot) -> bool:
@@ -169,7 +117,7 @@ def _is_revoked(cluster: Cluster, slot: _slots.Slot) -> bool:
 
 
 def _members(
-    cluster: Cluster, backend: Any, key: str, name: str, results: Sequence[Any], starts: Mapping[str, Json]
+    cluster: Cluster, backend: Any, key: str, name: str, results: Sequence[Any], starts: Mapping[str, int]
 ) -> list[Json]:
     """Returns at most `_MEMBERS_MAX` members for `results`, and submits the inner joins among them."""
 
@@ -185,7 +133,9 @@ def _members(
                 inner(nested, _members(cluster, backend, nested, name, result.results, starts), False)
             )
         else:
-            members.append({"id": str(result.id), **starts.get(str(result.id), {})})
+            id = str(result.id)
+            record_start = starts.get(_records.state_key(id), 0)
+            members.append({"id": id, "start": starts.get(id, 0), "record_start": record_start})
     while (count := len(members)) > _MEMBERS_MAX:
         offsets = range(0, count, _MEMBERS_MAX)
         members = [inner(f"{key}/{at} of {count}", members[at : at + _MEMBERS_MAX], True) for at in offsets]
@@ -193,27 +143,20 @@ def _members(
 
 
 def _submit_first(cluster: Cluster, backend: Any, join: Json, members: list[Json]) -> None:
-    if any(member.get("start", 0) is None for member in members):
-        envelope = _task(cluster.envelope_kind, join["name"], {"join": join, "members": members})
-        cluster.submit(uuid.uuid4().hex, envelope, cluster.open_transaction())
-        return
     join = {**join, "round": 0, "members": _pack(backend, members)}
     _submit(cluster, join, {"delay": f"{round(_POLL_SECONDS_MIN * 1000)}ms"}, cluster.open_transaction())
 
 
 def _submit(cluster: Cluster, join: Json, timing: Json, connection: Any = None) -> None:
-    task = {**_task(cluster.chord_kind, join["name"], join), **timing}
-    cluster.submit(_slots.task_id(cluster, join["key"], join["round"]), task, connection)
-
-
-def _task(kind: str, name: str, payload: Json) -> Json:
-    return {
-        "kind": kind,
-        "name": name,
+    task = {
+        "kind": cluster.chord_kind,
+        "name": join["name"],
         "priority": INTERNAL_PRIORITY,
         "retries": INTERNAL_RETRIES,
-        "payload": _codec.limited(payload, f"the state of the {name}"),
+        "payload": _codec.limited(join, f"the state of the {join['name']}"),
+        **timing,
     }
+    cluster.submit(_slots.task_id(cluster, join["key"], join["round"]), task, connection)
 
 
 def _pack(backend: Any, members: list[Json]) -> Json:
@@ -232,10 +175,6 @@ def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list
             members.append(member)
             continue
         state = found[member["id"]]
-        if _is_earlier_message(cluster, member, state):
-            record_start = max(member["record_start"], _slots.end(state.records))
-            members.append({**member, "start": _slots.end(state.slots), "record_start": record_start})
-            continue
         added += [
             {"id": id} for slot in state.slots for id in _states.result_of(slot.outcome).get("added", ())
         ]

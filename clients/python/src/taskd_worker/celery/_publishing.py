@@ -17,8 +17,8 @@ from .._context import Context
 from .._errors import Fail, RequestError
 from .._log import logger
 from .._outbox import admission
-from . import _chords, _codec, _delivery, _options, _records, _revocation, _slots, _states, _vacancies
-from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient
+from . import _codec, _delivery, _options, _records, _revocation, _slots, _states, _vacancies
+from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient, now_ms
 from ._message import Message
 
 # Waiting longer for room in the cluster would occupy the workers that have to make it.
@@ -49,22 +49,17 @@ def publish(cluster: Cluster, message: Message) -> None:
 
 def append(cluster: Cluster, message: Message) -> None:
     """Submits a message in the next free slot of its ID."""
-    task = _task(cluster, message)
-    _append(cluster, message, _with_key(cluster, message, task) if _can_run_again() else task, _is_rerun())
+    _append(cluster, message, _task(cluster, message), _is_rerun())
 
 
 def run_envelope(cluster: Cluster, backend: Any, context: Context) -> None:
     payload = _json.loads(context._start["payload"])
     cluster = cluster.until(time.monotonic() + _ENVELOPE_SECONDS)
-    if "join" in payload:
-        _chords.resume_start(cluster, backend, payload, context._start["submitted_ms"])
-        return
     message = Message.decode(context._start["payload"])
     fields, is_rerun = payload.pop("task"), payload.pop("is_rerun") or context.attempt > 1
-    task = _with_key(cluster, message, {**fields, "payload": _codec.dumps(payload)})
     try:
-        with _revocation.applying_since(cluster, message.id, int(payload["celery"]["added_ms"])):
-            _append(cluster, message, task, is_rerun)
+        with _revocation.applying_since(cluster, message.id, payload.pop("added_ms")):
+            _append(cluster, message, {**fields, "payload": _codec.dumps(payload)}, is_rerun)
     except RequestError as error:
         if is_transient(error):
             raise
@@ -87,22 +82,9 @@ def _is_id_generated() -> bool:
     return False
 
 
-def _can_run_again() -> bool:
-    """Returns true inside a task that the cluster repeats after a crash."""
-    delivery = _delivery.current()
-    if delivery and delivery.message:
-        return bool(_options.definition_of(delivery.message.task)[1].acks_late)
-    return delivery is not None
-
-
 def _is_rerun() -> bool:
     delivery = _delivery.current()
     return delivery is not None and delivery.context.attempt > 1
-
-
-def _with_key(cluster: Cluster, message: Message, task: Json) -> Json:
-    """Adds a key that identifies the publication after its task has been purged or superseded."""
-    return {**task, "idempotency_key": _slots.task_id(cluster, f"{message.token} of {message.id}")}
 
 
 def _task(cluster: Cluster, message: Message) -> Json:
@@ -117,7 +99,6 @@ def _envelope(cluster: Cluster, message: Message) -> Json:
     task = _task(cluster, message)
     admission.check({"worker": True, **task})
     payload = _json.loads(task.pop("payload"))
-    payload["celery"]["added_ms"] = time.time() * 1000
     # Messages that share a lock, or else an ID, keep their order.
     order = _slots.task_id(cluster, str(task.get("lock") or message.id))
     return {
@@ -127,7 +108,7 @@ def _envelope(cluster: Cluster, message: Message) -> Json:
         "retries": INTERNAL_RETRIES,
         "lock": [f"{cluster.envelope_kind}/{order}"],
         "payload": _codec.limited(
-            {**payload, "task": task, "is_rerun": _is_rerun()}, f"the message for {message.task}"
+            {**payload, "task": task, "added_ms": now_ms(), "is_rerun": _is_rerun()}, f"the message for {message.task}"
         ),
     }
 
@@ -144,12 +125,15 @@ def _submit_first(cluster: Cluster, message: Message, connection: Any) -> None:
 
 def _append(cluster: Cluster, message: Message, task: Json, is_rerun: bool) -> None:
     cluster.latest_message = ("", 0)
-    key = task.get("idempotency_key")
+    # The key identifies the publication even after its task has been purged or superseded.
+    key = _slots.task_id(cluster, f"{message.token} of {message.id}")
+    task = {**task, "idempotency_key": key}
     for vacancy in _vacancies.search(cluster, message.id, _records.state_key(message.id)):
         if last := vacancy.last:
             view = cluster.view(last.id) or {}
             # The submission would find the key too, but would make the slot's ID an alias.
-            if _token_of(view) == message.token or (key and is_rerun and cluster.has_key(key)):
+            if _token_of(view) == message.token or (is_rerun and cluster.has_key(key)):
+                vacancy.pin_last()
                 return
             if view and _revocation.blocks_publication(cluster, last.id, view):
                 logger().warning(
@@ -159,10 +143,8 @@ def _append(cluster: Cluster, message: Message, task: Json, is_rerun: bool) -> N
                     cluster, f"discarded {last.id} {message.token}", last.id, task["payload"]
                 )
                 return
-        if vacancy.take(task):
-            return
-        # The client repeats a request whose response is lost.
-        if cluster.has_key(key) if key else _token_of(cluster.view(vacancy.id) or {}) == message.token:
+        # If a response was lost, the client's repeated request finds its own task in the slot.
+        if vacancy.take(task) or cluster.has_key(key):
             return
 
 

@@ -26,9 +26,9 @@ def state_key(celery_id: str) -> str:
     return f"state of {celery_id}"
 
 
-def append(cluster: Cluster, key: str, value: Json) -> None:
+def append(cluster: Cluster, key: str, value: Json, **options: object) -> None:
     """Replaces the value of `key`. Raises `EncodeError` if it is too large."""
-    task = _task(cluster, key, _codec.limited(value, f"the {key}"))
+    task = {**_task(cluster, key, _codec.limited(value, f"the {key}")), **options}
     for vacancy in _vacancies.search(cluster, key):
         if vacancy.take(task):
             return
@@ -39,8 +39,20 @@ def append_state(cluster: Cluster, celery_id: str, entry: Json) -> None:
     key = state_key(celery_id)
     for vacancy in _vacancies.search(cluster, key, celery_id):
         value = {**entry, "next_slot": _slots.end(vacancy.related)}
+        previous = read(cluster, vacancy.last) if vacancy.last and vacancy.related else None
+        if not previous or previous["next_slot"] != value["next_slot"]:
+            previous = {"status": states.PENDING}
+        # Later states must not reveal the outcome again.
+        value["forgotten_at"] = entry["at"] if entry["status"] == FORGOTTEN else previous.get("forgotten_at")
         task = _task(cluster, key, _codec.limited(value, f"the {key}"))
-        if _supersede(vacancy if entry["status"] in FINAL else vacancy._replace(related=[]), task):
+        if vacancy.related and (entry["status"] in FINAL or value["forgotten_at"]):
+            # A running task can have shared its outcome.
+            slot = vacancy.related[-1]
+            succeeds = slot.has_succeeded if slot.outcome else previous["status"] == states.SUCCESS
+            is_stored = _take_as_dependent(vacancy, task, {slot.id: "failure" if succeeds else "success"})
+        else:
+            is_stored = vacancy._replace(related=[]).take(task)
+        if is_stored:
             return
 
 
@@ -60,16 +72,14 @@ def is_any_marked(cluster: Cluster, keys: Iterable[str]) -> bool:
     return _slots.is_any_used(cluster, [_slots.task_id(cluster, key) for key in keys])
 
 
-def _supersede(vacancy: _vacancies.Vacancy, task: Json) -> bool:
-    """Submits a record as a cancelled dependent of the related task, so that it is retained as long."""
-    if vacancy.related:
-        slot = vacancy.related[-1]
-        try:
-            return vacancy.take({**task, "after": {slot.id: "failure" if slot.has_succeeded else "success"}})
-        except RequestError as error:
-            # The ID has just expired, or is that of a row of the outbox.
-            if error.status != 400:
-                raise
+def _take_as_dependent(vacancy: _vacancies.Vacancy, task: Json, after: Json) -> bool:
+    """Submits a record that `after` cancels, so that it is retained as long as that dependency."""
+    try:
+        return vacancy.take({**task, "after": after})
+    except RequestError as error:
+        # The ID has just expired, or is that of a row of the outbox.
+        if error.status != 400:
+            raise
     return vacancy.take(task)
 
 

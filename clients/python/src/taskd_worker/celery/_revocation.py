@@ -28,14 +28,11 @@ PLACEHOLDER = "revoked row"
 # Celery's workers also discard messages with a revoked ID for three hours.
 _REVOKED_MS = 3 * 3_600_000
 
-# A tombstone only has to wait until it is cancelled.
-_TOMBSTONE_DELAY = "1h"
-
 
 def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
     if cluster.app._outbox:
-        # A message in an envelope has no slot yet.
-        _records.append(cluster, _time_key(celery_id), {"at": now_ms()})
+        # A message in an envelope has no slot yet. The delay keeps the record from being purged.
+        _records.append(cluster, _time_key(celery_id), {"at": now_ms()}, delay=f"{_REVOKED_MS}ms")
     _revoke_current(cluster, celery_id, terminate)
 
 
@@ -116,7 +113,7 @@ def _target(cluster: Cluster, celery_id: str) -> str | None:
 
 
 def _tombstone(cluster: Cluster, name: str) -> Json:
-    return {"kind": cluster.record_kind, "name": display_name(name), "delay": _TOMBSTONE_DELAY}
+    return {"kind": cluster.record_kind, "name": display_name(name), "delay": f"{_REVOKED_MS}ms"}
 
 
 def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
@@ -130,6 +127,10 @@ def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
     if cluster.app._outbox and view["spec"].get("name") == PLACEHOLDER:
         # The row could otherwise become due after the placeholder's ID has expired.
         cluster.app._outbox._table.cancel(id)
+    if view["spec"]["kind"] == cluster.record_kind and view["spec"].get("name") != PLACEHOLDER:
+        # A waiting dependent keeps the tombstone from being purged before its message is published.
+        hold = {**_tombstone(cluster, f"hold on {id}"), "after": {id: "always"}}
+        cluster.submit(_slots.task_id(cluster, hold["name"]), hold)
     if terminate:
         _cancel(cluster, id, "cancel")
     else:

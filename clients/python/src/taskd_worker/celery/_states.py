@@ -43,7 +43,6 @@ class State(NamedTuple):
     """Celery's metadata. An exception is in its encoded form."""
     slots: list[Slot]
     """The tasks of the Celery ID."""
-    records: list[Slot]
     is_expired: bool
 
     @property
@@ -164,11 +163,13 @@ def read(
         elif record and record["next_slot"] < _slots.end(tasks) and (record["status"] in FINAL or is_purged):
             # A new message supersedes the outcome of an earlier one.
             record = None
+        elif own and record and record["forgotten_at"] and record["next_slot"] == _slots.end(tasks):
+            own = own if own["at"] > record["forgotten_at"] else None
         entry = _latest(
             *(each if each and (hidden or not each.get("hidden")) else None for each in (own, record))
         )
         meta = meta_of(backend, entry) if entry else {"status": states.PENDING, "result": None}
-        found[id] = State(meta, tasks, records, is_purged and meta["status"] not in states.READY_STATES)
+        found[id] = State(meta, tasks, is_purged and meta["status"] not in states.READY_STATES)
     return found
 
 

@@ -16,7 +16,6 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from .._errors import RequestError
-from .._log import logger
 from . import _slots
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name
 from ._slots import Slot
@@ -28,34 +27,43 @@ class Vacancy(NamedTuple):
     cluster: Cluster
     key: str
     id: str
-    last: Slot | None
-    """The current slot."""
+    used: list[Slot]
     gates: list[Slot]
     related: list[Slot]
     """The slots of another sequence, whose current task the new one also supersedes."""
 
+    @property
+    def last(self) -> Slot | None:
+        """The current slot."""
+        return self.used[-1] if self.used else None
+
     def take(self, task: Json) -> bool:
-        """Submits a task. Returns false if the slot is taken."""
-        path = [*self.gates, *filter(None, [self.last])]
+        """Submits a task. Returns false if the slot is taken. After an error, the task may exist."""
+        return self._submit({self.id: task})[self.id]
+
+    def pin_last(self) -> None:
+        """Completes the submission of the current slot, whose pin a full cluster may have rejected."""
+        *earlier, last = self.used
+        self._replace(id=last.id, used=earlier, gates=_slots.gates(earlier))._submit({})
+
+    def _submit(self, tasks: dict[str, Json]) -> dict[str, bool]:
+        path = [*self.gates, *self.used[-1:]]
         pins = self._pins(path) if path else {}
         if self.related:
             pins |= self._pins([*self.gates, *_slots.gates(self.related), self.related[-1]])
         # The first slot may be a row of the outbox, which a link would replace.
         links = {slot.id: self._internal("link", {self.id: "always"}) for slot in path if slot.number}
-        tasks = {self.id: task, **links, **pins}
+        tasks = {**tasks, **links, **pins}
         is_new = self.cluster.submit_all(tasks) if pins else {}
         for id in [id for id in tasks if id not in is_new]:
             try:
                 # Unlike a batch, this waits for room in the cluster.
                 is_new[id] = self.cluster.submit(id, tasks[id])
             except RequestError as error:
-                if id not in pins:
+                # An unknown dependency cannot hide the task.
+                if id not in pins or error.status != 400:
                     raise
-                # The task has been accepted. An unknown dependency (400) cannot hide it.
-                if error.status != 400:
-                    logger().warning("cannot store the pin for %s: %s", self.key, error)
-                    break
-        return is_new[self.id]
+        return is_new
 
     def _pins(self, slots: list[Slot]) -> dict[str, Json]:
         after = {slot.id: "failure" for slot in slots}
@@ -74,11 +82,11 @@ def search(cluster: Cluster, key: str, related_key: str | None = None) -> Iterat
     while True:
         found = _slots.scan(cluster, {key: 0, related_key or key: 0})
         slots, related = found[key], found[related_key] if related_key else []
-        last, number = slots[-1] if slots else None, max(number, _slots.end(slots))
+        used, number = slots.copy(), max(number, _slots.end(slots))
         # If the sequence has started again, a gate can lead to older IDs, which would hide the task.
         while _slots.is_gate(number) and (older := _slots.scan(cluster, {key: number + 1})[key]):
             slots += [Slot(number, _slots.task_id(cluster, key, number), None), *older]
             number = _slots.end(slots)
-        yield Vacancy(cluster, key, _slots.task_id(cluster, key, number), last, _slots.gates(slots), related)
+        yield Vacancy(cluster, key, _slots.task_id(cluster, key, number), used, _slots.gates(slots), related)
         # Readers do not see a slot whose ID has become an alias, so the next search would find it again.
         number += 1
