@@ -13,7 +13,7 @@ from celery.backends.base import BaseBackend
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.result import result_from_tuple
-from kombu.exceptions import EncodeError
+from kombu.exceptions import EncodeError, OperationalError
 
 from .._backoff import Backoff
 from .._errors import RequestError, ResultExpired
@@ -62,8 +62,8 @@ class Backend(BaseBackend):  # type: ignore[misc]
         **_: Any,
     ) -> Any:
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
-        if (delivery := _delivery.current()) and (errbacks := delivery.errbacks.get(str(task_id))):
-            meta["errbacks"] = errbacks
+        if (delivery := _delivery.current()) and delivery.errbacks:
+            meta["errbacks"] = sorted(delivery.errbacks)
         self._store(str(task_id), {**meta, "task_id": str(task_id)})
         return result
 
@@ -77,8 +77,11 @@ class Backend(BaseBackend):  # type: ignore[misc]
 
     def _forget(self, task_id: str) -> None:
         self._cluster.latest_message = ("", 0)
-        entry = {"status": _states.FORGOTTEN, "at": now_ms()}
-        _records.append(self._cluster, _records.state_key(str(task_id)), entry)
+        _records.append_state(self._cluster, str(task_id), {"status": _records.FORGOTTEN, "at": now_ms()})
+
+    def _call_task_errbacks(self, request: Any, exc: BaseException, traceback: str | None) -> None:
+        _chords.omit_called_errbacks(request)
+        super()._call_task_errbacks(request, exc, traceback)
 
     def _save_group(self, group_id: str, result: Any) -> Any:
         packed = _codec.pack(self.encode(result.as_tuple()), self.content_type)
@@ -97,7 +100,10 @@ class Backend(BaseBackend):  # type: ignore[misc]
         results = header_result_args[1]
 
         def start(published: int) -> None:
-            _chords.start(self._cluster, self, list(results), body, published)
+            try:
+                _chords.start(self._cluster, self, list(results), body, published)
+            except RequestError as error:
+                raise OperationalError(f"cannot publish the chord: {error}") from error
 
         # Celery passes only the results of the header, which for a generator have other IDs than its tasks.
         if not _generators.defer(sys._getframe(1).f_locals.get("header"), start):
@@ -239,7 +245,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
             entry = self._entry({**meta, "children": []}, flags)
         delivery = _delivery.of(id)
         if delivery is None:
-            _records.append(self._cluster, _records.state_key(id), entry)
+            _records.append_state(self._cluster, id, entry)
             return
         # Celery's other backends also keep a success, for example if a hook fails afterward.
         if delivery.entry and delivery.entry["status"] == states.SUCCESS != meta["status"]:

@@ -12,9 +12,8 @@ not published yet, such as the end of a chain.
 from __future__ import annotations
 
 import hashlib
-import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
@@ -48,13 +47,7 @@ _POLL_RATE = "100/s"
 def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any, published: int) -> None:
     """Submits the joins of a chord. The first `published` members have new IDs, and may exist already."""
     leaves = [id for result in header for id in leaves_of(result)]
-    if cluster.open_transaction():
-        # The outbox must work without the cluster.
-        starts = {}
-        with suppress(RequestError):
-            starts = _unused_slots(cluster.until(time.monotonic()), leaves[published:])
-    else:
-        starts = _unused_slots(cluster, leaves[published:])
+    starts = _unused_slots(cluster, leaves[published:])
     # An attempt that runs again after a crash submits the same joins.
     identity = " ".join([_delivery.next_token(f"chord {body.id}"), *leaves])
     key = f"chord {hashlib.sha256(identity.encode()).hexdigest()}"
@@ -71,6 +64,16 @@ def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any, publ
     _submit_first(cluster, backend, {"key": key, "name": name, **continuation}, members)
 
 
+def omit_called_errbacks(request: Any) -> None:
+    """Removes the errbacks that nested chords have called, because Celery links a chord's to those too."""
+    delivery = _delivery.current()
+    if delivery and (called := delivery.nested_errbacks) is not None:
+        request.errbacks = [
+            each for each in maybe_list(request.errbacks) or () if _digest(each) not in called
+        ]
+        delivery.errbacks.update(map(_digest, request.errbacks))
+
+
 def leaves_of(result: Any) -> list[str]:
     if isinstance(result, ResultSet):
         return [id for child in result.results for id in leaves_of(child)]
@@ -80,6 +83,10 @@ def leaves_of(result: Any) -> list[str]:
 def run(cluster: Cluster, backend: Any, context: Context) -> str | None:
     """Runs one round, and returns its result."""
     join = _json.loads(context._start["payload"])
+    following = _slots.task_id(cluster, join["key"], join["round"] + 1)
+    if context.attempt > 1 and _slots.is_any_used(cluster, [following]):
+        # Only one round may publish the body.
+        return None
     with _delivery.running(Delivery(context, origin=join["key"])):
         return _run(cluster, backend, join)
 
@@ -264,24 +271,16 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
             raise ChordError(f"Callback error: {error!r}") from error
     except ChordError as error:
         logger().error("the %s has failed: %s", join["name"], error)
-        _omit_errbacks(body, outcome.get("errbacks", []))
+        if delivery := _delivery.current():
+            delivery.nested_errbacks = set(outcome.get("errbacks", ()))
+            delivery.errbacks.update(delivery.nested_errbacks)
         backend.chord_error_from_stack(body, error)
     return None
 
 
-def _omit_errbacks(body: Any, called: list[str]) -> None:
-    """Removes the errbacks that nested chords have called, because Celery links a chord's to those too."""
-
-    def digest(errback: Json) -> str:
-        call = [errback["task"], errback.get("args"), errback.get("kwargs")]
-        return hashlib.sha256(repr(call).encode()).hexdigest()[:16]
-
-    remaining = [
-        each for each in maybe_list(body.options.get("link_error")) or () if digest(each) not in called
-    ]
-    body.options["link_error"] = remaining
-    if delivery := _delivery.current():
-        delivery.errbacks[str(body.id)] = [*called, *map(digest, remaining)]
+def _digest(errback: Json) -> str:
+    call = [errback["task"], list(errback.get("args") or ()), errback.get("kwargs")]
+    return hashlib.sha256(repr(call).encode()).hexdigest()[:16]
 
 
 @contextmanager
