@@ -34,6 +34,9 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 const RECORDS_MAX: usize = 1_000;
 const RECORDS_PER_CALLER_MAX: usize = 50;
 
+/// Upper bound on the other names in a record.
+const ALIASES_MAX: usize = 4;
+
 /// Number of stalled outboxes that the status describes.
 const DESCRIBED_MAX: usize = 8;
 
@@ -43,6 +46,9 @@ struct Record {
     /// The identity of the table and its server. The relays of release 0.4 report none.
     id: Option<String>,
     name: String,
+    /// The names under which earlier relays have read the table, such as that of a pooler. The latest is first.
+    #[serde(default)]
+    aliases: Vec<String>,
     principal: Option<Box<str>>,
     /// True if the outbox is stalled for lack of a relay. A new leader then does not wait again before it reports that.
     is_abandoned: bool,
@@ -90,6 +96,10 @@ fn table_of(id: Option<&str>) -> Option<&str> {
 }
 
 impl Record {
+    fn names(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.name).chain(&self.aliases)
+    }
+
     fn is_duplicate_of(&self, other: &Self) -> bool {
         match (&self.id, &other.id) {
             (Some(id), Some(other_id)) => id == other_id,
@@ -126,6 +136,7 @@ impl Relay<'_> {
         Record {
             id: self.report.id.clone(),
             name: self.report.outbox.clone(),
+            aliases: Vec::new(),
             principal: self.session.principal.clone(),
             is_abandoned: false,
         }
@@ -143,7 +154,10 @@ impl Outbox {
     fn reviewed(&self, relay: Option<Relay<'_>>, now: Now) -> Record {
         let known = self.record.clone();
         match relay {
-            Some(relay) if relay.is_readable() && relay.report.id.is_some() => relay.record(),
+            Some(relay) if relay.is_readable() && relay.report.id.is_some() => {
+                let aliases = known.names().filter(|name| **name != relay.report.outbox);
+                Record { aliases: aliases.take(ALIASES_MAX).cloned().collect(), ..relay.record() }
+            }
             Some(_) => Record { is_abandoned: false, ..known },
             None => Record {
                 is_abandoned: known.is_abandoned || now.at.since(self.seen) >= STALLED_AFTER,
@@ -209,8 +223,9 @@ impl Outboxes {
     /// Returns the recorded outboxes that have the table and the name of the relay's report, on any server.
     fn at_address(&self, relay: Relay<'_>) -> Vec<(&String, &Outbox)> {
         let Some(table) = table_of(relay.report.id.as_deref()) else { return Vec::new() };
-        let matches =
-            |it: &Record| it.name == relay.report.outbox && table_of(it.id.as_deref()) == Some(table);
+        let matches = |it: &Record| {
+            it.names().any(|name| *name == relay.report.outbox) && table_of(it.id.as_deref()) == Some(table)
+        };
         self.recorded.iter().filter(|(_, it)| matches(&it.record)).collect()
     }
 

@@ -244,3 +244,14 @@ fn a_copy_under_another_name_never_hides_an_absent_relay() {
         }
     }
 }
+
+#[test]
+fn a_restarted_database_is_recognized_under_any_of_its_names() {
+    let mut leader = Leader::new();
+    for (worker, name, id) in
+        [("a", "db", "t.1"), ("b", "pool", "t.1"), ("c", "db", "t.2"), ("d", "pool", "t.3")]
+    {
+        run_for(&mut leader, 30, &mut [&mut relay(worker, name, Some(id))]);
+    }
+    assert_eq!(lags(&leader), [("pool".to_owned(), Some(0))]);
+}
