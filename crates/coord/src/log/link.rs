@@ -27,10 +27,14 @@ impl Store for Link {
         let Ok(client) = self.client() else { return ready(Err(SubmitError::Ended)).boxed() };
         let (link, mut state) = (self.clone(), self.state());
         let committed = async move {
-            match link.direct_writer() {
-                Some(writer) => commit_directly(&link, writer, steps).await,
-                None => commit(&client, &steps, link.acls()).await,
+            if let Some(writer) = link.direct_writer() {
+                let result = commit_directly(&link, writer, steps.clone()).await;
+                // The socket confirms an unusual error, because a new connection may not have authenticated yet.
+                if !matches!(result, Err(SubmitError::Rejected { why: Why::Other(_), .. })) {
+                    return result;
+                }
             }
+            commit(&client, &steps, link.acls()).await
         };
         async move {
             // The client handle is dropped with this future, at the latest when the session terminates: it must not keep the

@@ -245,6 +245,8 @@ impl Engine {
 
     async fn serve(&mut self) -> LoopEnd {
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
+        // An elapsed timer must fire before it is set again, because its delay reveals a stall.
+        let mut is_armed = false;
         loop {
             self.control.hold_while_paused();
             if let Some(ending) = self.control.ending() {
@@ -252,7 +254,8 @@ impl Engine {
             }
             let wait = self.wait();
             let wake_at = Instant::now() + wait;
-            if wake_at < timer.deadline() || timer.is_elapsed() {
+            if !is_armed || wake_at < timer.deadline() {
+                is_armed = true;
                 timer.as_mut().reset(wake_at);
                 self.connections.borrow_mut().expiry_grace.plan(self.clock.now() + wait);
             }
@@ -267,6 +270,7 @@ impl Engine {
                 }
                 ended = self.disk.join_next() => return LoopEnd::Failed(disk_ended(ended)),
                 () = &mut timer => {
+                    is_armed = false;
                     let mut connections = self.connections.borrow_mut();
                     connections.tick();
                     connections.sweep();
