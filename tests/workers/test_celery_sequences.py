@@ -2,6 +2,7 @@
 
 import contextlib
 import importlib
+import itertools
 import json
 import random
 import uuid
@@ -185,6 +186,21 @@ def test_a_retained_failure_does_not_return(model: Model, later: list[str]) -> N
     assert read("id") == 9
 
 
+def test_an_id_that_expires_between_two_publishers_does_not_restore_a_failure(model: Model) -> None:
+    def overtake() -> None:
+        if next(requests) == 2:
+            model.drop_all_except()
+            run(model, "id", 2, "failed")
+
+    for value in range(2):
+        run(model, "id", value)
+    requests, model.before_request = itertools.count(), overtake
+    run(model, "id", 3)
+    assert read("id") == 3
+    model.drop_all_except(2)
+    assert read("id") is None
+
+
 def test_a_later_state_does_not_restore_a_forgotten_outcome(model: Model) -> None:
     run(model, "id", 0)
     shop.app.backend.forget("id")
@@ -241,9 +257,9 @@ class History:
         self.has_overlap = False
 
     def step(self) -> None:
-        # An ID outlasts the publication that creates it, and none expires while publishers overlap.
-        self.has_overlap = self.random.random() < 0.2
-        self.older = set() if self.has_overlap else set(self.model.states)
+        self.has_overlap = self.random.random() < 0.4
+        # No task both finishes and expires during one publication.
+        self.older = {id for id, state in self.model.states.items() if state != "queued"}
         self.model.before_request = self._interrupt
         self._publish()
         self.model.before_request = lambda: None

@@ -15,9 +15,11 @@ _HOST_WITH_PORT = re.compile(r"([^:,]*):(\d+)")
 
 _PARAMETER = re.compile(r"([\w.-]+)(?:=|$)")
 
-# It matches only plain names, because the parts of a malformed URL can contain its password.
 _HOSTS = re.compile(r"\w+://(?:[^@/]*@)?([^/?]*)")
 _HOST_PARAMETER = re.compile(r"[?&]host=([^&]*)")
+_PORT_PARAMETER = re.compile(r"[?&]port=([^&]*)")
+
+# It matches only plain names, because the parts of a malformed URL can contain its password.
 _ADDRESS = re.compile(r"postgresql://(?:[^@/]*@)?([\w.-]+)(?::(\d+))?/([\w.-]+)(?:\?[^@]*)?")
 
 # Parameters of SQLAlchemy and its drivers that affect neither the choice of the database nor security.
@@ -75,12 +77,12 @@ def address_of(location: SqliteFile | LibpqUrl) -> str | None:
 
 
 def failover_hosts(location: SqliteFile | LibpqUrl) -> list[str]:
-    """Returns the servers of a URL that lists several, of which a connection uses any one."""
+    """Returns the hosts and ports of a URL with several servers, of which a connection uses any one."""
     if isinstance(location, SqliteFile) or not (match := _HOSTS.match(location.text)):
         return []
     listed = ",".join([match[1], *_HOST_PARAMETER.findall(location.text)])
     hosts = sorted(filter(None, unquote(listed).split(",")))
-    return hosts if len(hosts) > 1 else []
+    return [*hosts, *_PORT_PARAMETER.findall(location.text)] if len(hosts) > 1 else []
 
 
 def quotable_parameters(location: LibpqUrl) -> list[str]:

@@ -128,9 +128,9 @@ def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
         # The row could otherwise become due after the placeholder's ID has expired.
         cluster.app._outbox._table.cancel(id)
     if view["spec"]["kind"] == cluster.record_kind and view["spec"].get("name") != PLACEHOLDER:
-        # A waiting dependent keeps the tombstone from being purged before its message is published.
+        # This marker waits, so that neither it nor the tombstone is purged before the message is published.
         hold = {**_tombstone(cluster, f"hold on {id}"), "after": {id: "always"}}
-        cluster.submit(_slots.task_id(cluster, hold["name"]), hold)
+        cluster.submit(_slots.task_id(cluster, _marker_key(id)), hold)
     if terminate:
         _cancel(cluster, id, "cancel")
     else:

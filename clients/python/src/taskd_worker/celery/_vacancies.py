@@ -5,8 +5,9 @@ their gates, with conditions that cancel the pin. The cluster retains such a tas
 dependencies, and all their IDs as long as the pin. Readers therefore reach a task while it is retained, and
 never stop at a retained task that has been superseded.
 
-The request also has an empty task, a *link*, for each earlier slot that the pin needs. It has an effect only
-if the cluster has forgotten that ID, which can happen at any time.
+The task itself depends on the finished slots that lead to it, so the cluster rejects it if one has expired
+since the search. Otherwise, another publisher could start the sequence again at the same time. A gate that
+has no task gets an empty one, a *link*.
 """
 
 from __future__ import annotations
@@ -38,7 +39,17 @@ class Vacancy(NamedTuple):
         return self.used[-1] if self.used else None
 
     def take(self, task: Json) -> bool:
-        """Submits a task. Returns false if the slot is taken. After an error, the task may exist."""
+        """Submits a task. Returns false if the sequence has changed. After an error, the task may exist."""
+        finished = {slot.id: "always" for slot in (*self.gates, *self.used[-1:]) if slot.outcome}
+        if finished:
+            try:
+                return self._submit({self.id: {**task, "after": finished | task.get("after", {})}})[self.id]
+            except RequestError as error:
+                if error.status != 400:
+                    raise
+            # The cluster also rejects a dependency on a cancelled row of the outbox.
+            if finished.keys() - {slot.id for slot in _slots.scan(self.cluster, {self.key: 0})[self.key]}:
+                return False
         return self._submit({self.id: task})[self.id]
 
     def pin_last(self) -> None:
@@ -51,8 +62,8 @@ class Vacancy(NamedTuple):
         pins = self._pins(path) if path else {}
         if self.related:
             pins |= self._pins([*self.gates, *_slots.gates(self.related), self.related[-1]])
-        # The first slot may be a row of the outbox, which a link would replace.
-        links = {slot.id: self._internal("link", {self.id: "always"}) for slot in path if slot.number}
+        link = self._internal("link", {self.id: "always"})
+        links = {slot.id: link for slot in self.gates if not slot.outcome}
         tasks = {**tasks, **links, **pins}
         is_new = self.cluster.submit_all(tasks) if pins else {}
         for id in [id for id in tasks if id not in is_new]:
@@ -78,15 +89,15 @@ class Vacancy(NamedTuple):
 
 def search(cluster: Cluster, key: str, related_key: str | None = None) -> Iterator[Vacancy]:
     """Yields the next free slot, and a later one each time that the caller continues."""
-    number = 0
+    number, previous_end = 0, None
     while True:
         found = _slots.scan(cluster, {key: 0, related_key or key: 0})
         slots, related = found[key], found[related_key] if related_key else []
-        used, number = slots.copy(), max(number, _slots.end(slots))
+        used, end = slots.copy(), _slots.end(slots)
+        # Readers do not see a slot whose ID has become an alias, so the search finds it again.
+        number, previous_end = number + 1 if end == previous_end else end, end
         # If the sequence has started again, a gate can lead to older IDs, which would hide the task.
         while _slots.is_gate(number) and (older := _slots.scan(cluster, {key: number + 1})[key]):
             slots += [Slot(number, _slots.task_id(cluster, key, number), None), *older]
             number = _slots.end(slots)
         yield Vacancy(cluster, key, _slots.task_id(cluster, key, number), used, _slots.gates(slots), related)
-        # Readers do not see a slot whose ID has become an alias, so the next search would find it again.
-        number += 1
