@@ -493,7 +493,7 @@ def test_a_generator_does_not_hide_that_its_join_was_rejected(
     site: Site, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
     monkeypatch.setattr(shop.app.backend._cluster, "chord_kind", "not a kind")
-    with pytest.raises(RequestError):
+    with pytest.raises(kombu_errors.OperationalError):
         celery.chord(map(shop.echo.s, range(size)), shop.echo.s())()
 
 
