@@ -245,6 +245,36 @@ def test_a_retried_envelope_publishes_its_message_once(site: Site, monkeypatch: 
         assert get(shop.echo.apply_async(["later"], task_id=id)) == "later"
 
 
+def test_revoke_cancels_all_waiting_messages_with_the_id(site: Site) -> None:
+    id = tag()
+    for _ in range(2):
+        shop.echo.apply_async(["later"], task_id=id, countdown=3600)
+    assert get(shop.echo.apply_async(["now"], task_id=id)) == "now"
+    shop.app.control.revoke(id)
+    site.wait_for(f"task_revoked {id}", 2)
+
+
+def test_a_chord_receives_a_forgotten_result(site: Site) -> None:
+    first, second = tag(), tag()
+    chord = celery.chord([shop.hold.s(first), shop.hold.s(second).set(countdown=1)], shop.echo.s())()
+    site.wait_for(f"start {second}")
+    site.open(first)
+    member = chord.parent.results[0]
+    assert get(member) == first
+    member.forget()
+    site.open(second)
+    assert get(chord) == [first, second]
+
+
+def test_a_replacement_bypasses_the_transaction_that_it_aborts(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, connection = shop.app.backend._cluster, Mock(in_atomic_block=True)
+    monkeypatch.setattr(cluster, "_django_alias", "default")
+    monkeypatch.setitem(sys.modules, "django.db", Mock(connections={"default": connection}))
+    monkeypatch.setattr(shop.echo, "on_replace", lambda _: cluster.open_transaction())
+    assert cluster.open_transaction() is connection
+    assert shop.echo.replace(shop.add.s(1, 2)) is None
+
+
 def test_only_a_revocation_discards_later_messages_with_the_id(site: Site) -> None:
     cancelled, revoked = (shop.add.apply_async((1, 1), countdown=3600) for _ in range(2))
     site.node.post(f"/v1/tasks/{site.task(cancelled)['id']}/cancel", {})
@@ -887,7 +917,7 @@ def test_only_old_results_depend_on_the_archive(
 def test_an_archived_result_outlasts_the_retention_of_its_id(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
-    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s"}
+    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "tasks.idempotency_age": "5s"}
     node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
     stack.callback(node.close)
     stack.enter_context(Site(stack, tmp_path, node).selected()).worker()
@@ -902,7 +932,7 @@ def test_an_archived_result_outlasts_the_retention_of_its_id(
 def test_a_reused_id_outlasts_the_retention_of_its_first_uses(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
-    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "archive.url": ""}
+    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "tasks.idempotency_age": "5s", "archive.url": ""}
     node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
     stack.callback(node.close)
     site = stack.enter_context(Site(stack, tmp_path, node).selected())
@@ -922,7 +952,7 @@ def test_a_reused_id_outlasts_the_retention_of_its_first_uses(
 def test_retention_neither_restores_a_failure_nor_ends_a_revocation(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
-    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "archive.url": ""}
+    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "tasks.idempotency_age": "5s", "archive.url": ""}
     node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
     stack.callback(node.close)
     stack.enter_context(Site(stack, tmp_path, node).selected()).worker()

@@ -294,6 +294,7 @@ class History:
                 self.model.purge(id)
             if id in self.older and self.random.random() < self.loss:
                 self.model.expire(id)
+        self.older &= self.model.states.keys()
 
     def _check(self) -> None:
         allowed = {value for value, end in enumerate(self.ends) if end > self.acknowledged}

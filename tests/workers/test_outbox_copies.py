@@ -1,4 +1,4 @@
-"""Copies of a database are separate outboxes, while a database stays one outbox through restarts and poolers."""
+"""Copies of a database are separate outboxes, but a restart or a pooler does not create one."""
 
 import contextlib
 import shutil

@@ -7,7 +7,9 @@ import functools
 import hashlib
 import math
 import re
+import sys
 import time
+import traceback
 import uuid
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -133,7 +135,8 @@ class Cluster:
         from django.db import connections
 
         connection = connections[self._django_alias]
-        return connection if connection.in_atomic_block else None
+        # `replace` raises an exception, which would roll back the replacement.
+        return connection if connection.in_atomic_block and not _is_replacing() else None
 
     def view(self, id: str) -> Json | None:
         """Returns a task, or None if it is unknown or purged, or belongs to another owner."""
@@ -180,6 +183,13 @@ def is_transient(error: BaseException | None) -> bool:
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+def _is_replacing() -> bool:
+    return any(
+        frame.f_code.co_name == "replace" and frame.f_globals.get("__name__") == "celery.app.task"
+        for frame, _ in traceback.walk_stack(sys._getframe())
+    )
 
 
 @functools.cache

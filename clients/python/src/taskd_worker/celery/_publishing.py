@@ -108,7 +108,8 @@ def _envelope(cluster: Cluster, message: Message) -> Json:
         "retries": INTERNAL_RETRIES,
         "lock": [f"{cluster.envelope_kind}/{order}"],
         "payload": _codec.limited(
-            {**payload, "task": task, "added_ms": now_ms(), "is_rerun": _is_rerun()}, f"the message for {message.task}"
+            {**payload, "task": task, "added_ms": now_ms(), "is_rerun": _is_rerun()},
+            f"the message for {message.task}",
         ),
     }
 

@@ -1,7 +1,8 @@
 """Revokes tasks, whether they are waiting, running or not yet published.
 
-A revocation applies to the current slot of an ID, and leaves a *marker*: a task whose ID derives from the
-slot's. A cancelled task without a marker was cancelled by other means, and does not affect later messages.
+A revocation applies to the current slot of an ID and to all unfinished ones. For each, it leaves a *marker*:
+a task whose ID derives from the slot's. A cancelled task without a marker was cancelled by other means, and
+does not affect later messages.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
     if cluster.app._outbox:
         # A message in an envelope has no slot yet. The delay keeps the record from being purged.
         _records.append(cluster, _time_key(celery_id), {"at": now_ms()}, delay=f"{_REVOKED_MS}ms")
+    for id in _slots.unfinished_predecessors(cluster, celery_id):
+        _revoke_task(cluster, id, terminate)
     _revoke_current(cluster, celery_id, terminate)
 
 

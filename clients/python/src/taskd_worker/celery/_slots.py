@@ -72,6 +72,14 @@ def last(cluster: Cluster, key: str) -> Slot | None:
     return slots[-1] if slots else None
 
 
+def unfinished_predecessors(cluster: Cluster, key: str) -> list[str]:
+    """Returns the IDs of all unfinished tasks before the current slot, although a search skips some."""
+    current, first = last(cluster, key), _first(cluster, key)
+    ids = [_slot_id(first, number) for number in range(current.number if current else 0)]
+    outcomes, is_complete = _outcomes(cluster, ids)
+    return [id for id in ids if id not in outcomes and (is_complete or cluster.view(id))]
+
+
 def end(slots: list[Slot]) -> int:
     """Returns the number after that of the last slot."""
     return slots[-1].number + 1 if slots else 0

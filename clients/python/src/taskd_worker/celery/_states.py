@@ -138,7 +138,7 @@ def read(
 ) -> dict[str, State]:
     """Returns the state of each Celery ID, ignoring the tasks and the records before the given slots.
 
-    `progress` includes the states of unfinished tasks, and `hidden` the ignored results that a chord needs.
+    `progress` includes the states of unfinished tasks, and `hidden` the ignored and forgotten results.
     `archived` includes generated IDs that only the archive has, if that is available.
     """
     keys = {_records.state_key(id): (record_starts or {}).get(id, 0) for id in starts}
@@ -156,7 +156,7 @@ def read(
         tasks, records = slots[id], slots[_records.state_key(id)]
         is_purged = any(slot.is_purged for slot in (tasks or records)[-1:])
         own = _own_entry(cluster, backend, id, tasks, progress)
-        record = _records.read(cluster, records[-1]) if records else None
+        record = _last_record(cluster, records, hidden)
         if own and record and record["status"] != states.PENDING and _is_tombstone(cluster, tasks):
             # As in Celery, a stored state remains until the revoked message is published.
             own = None
@@ -171,6 +171,16 @@ def read(
         meta = meta_of(backend, entry) if entry else {"status": states.PENDING, "result": None}
         found[id] = State(meta, tasks, is_purged and meta["status"] not in states.READY_STATES)
     return found
+
+
+def _last_record(cluster: Cluster, slots: list[Slot], ignores_forget: bool) -> Json | None:
+    for slot in reversed(slots):
+        record = _records.read(cluster, slot)
+        if not (record and ignores_forget):
+            return record
+        if record["status"] != FORGOTTEN:
+            return {**record, "forgotten_at": None}
+    return None
 
 
 def _newest(archive: Cluster, slots: list[Slot]) -> list[Slot]:

@@ -5,9 +5,9 @@ their gates, with conditions that cancel the pin. The cluster retains such a tas
 dependencies, and all their IDs as long as the pin. Readers therefore reach a task while it is retained, and
 never stop at a retained task that has been superseded.
 
-The task itself depends on the finished slots that lead to it, so the cluster rejects it if one has expired
-since the search. Otherwise, another publisher could start the sequence again at the same time. A gate that
-has no task gets an empty one, a *link*.
+The task depends on a *guard*, which the cluster rejects if a finished slot that leads to the task has expired
+since the search. Otherwise, another publisher could start the sequence again at the same time. A guard is
+cancelled immediately, so it does not retain those slots. A gate without a task gets an empty one, a *link*.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ class Vacancy(NamedTuple):
     gates: list[Slot]
     related: list[Slot]
     """The slots of another sequence, whose current task the new one also supersedes."""
+    taken: set[str]
+    """The IDs that submissions during this search have found in use."""
 
     @property
     def last(self) -> Slot | None:
@@ -40,15 +42,18 @@ class Vacancy(NamedTuple):
 
     def take(self, task: Json) -> bool:
         """Submits a task. Returns false if the sequence has changed. After an error, the task may exist."""
-        finished = {slot.id: "always" for slot in (*self.gates, *self.used[-1:]) if slot.outcome}
+        path = [*self.gates, *self.used[-1:]]
+        finished = {slot.id: "failure" if slot.has_succeeded else "success" for slot in path if slot.outcome}
         if finished:
+            guard = uuid.uuid4().hex
+            guarded = {**task, "after": {**task.get("after", {}), guard: "always"}}
             try:
-                return self._submit({self.id: {**task, "after": finished | task.get("after", {})}})[self.id]
+                return self._submit({guard: self._internal("guard", finished), self.id: guarded})[self.id]
             except RequestError as error:
                 if error.status != 400:
                     raise
-            # The cluster also rejects a dependency on a cancelled row of the outbox.
-            if finished.keys() - {slot.id for slot in _slots.scan(self.cluster, {self.key: 0})[self.key]}:
+            # Otherwise, the task is invalid, or a slot is a cancelled row of the outbox.
+            if not all(_slots.is_any_used(self.cluster, [id]) for id in finished):
                 return False
         return self._submit({self.id: task})[self.id]
 
@@ -74,6 +79,7 @@ class Vacancy(NamedTuple):
                 # An unknown dependency cannot hide the task.
                 if id not in pins or error.status != 400:
                     raise
+        self.taken.add(self.id)
         return is_new
 
     def _pins(self, slots: list[Slot]) -> dict[str, Json]:
@@ -88,16 +94,23 @@ class Vacancy(NamedTuple):
 
 
 def search(cluster: Cluster, key: str, related_key: str | None = None) -> Iterator[Vacancy]:
-    """Yields the next free slot, and a later one each time that the caller continues."""
-    number, previous_end = 0, None
+    """Yields the next free slot, and searches again each time that the caller continues."""
+    taken: set[str] = set()
     while True:
         found = _slots.scan(cluster, {key: 0, related_key or key: 0})
         slots, related = found[key], found[related_key] if related_key else []
-        used, end = slots.copy(), _slots.end(slots)
-        # Readers do not see a slot whose ID has become an alias, so the search finds it again.
-        number, previous_end = number + 1 if end == previous_end else end, end
-        # If the sequence has started again, a gate can lead to older IDs, which would hide the task.
-        while _slots.is_gate(number) and (older := _slots.scan(cluster, {key: number + 1})[key]):
-            slots += [Slot(number, _slots.task_id(cluster, key, number), None), *older]
-            number = _slots.end(slots)
-        yield Vacancy(cluster, key, _slots.task_id(cluster, key, number), used, _slots.gates(slots), related)
+        used, number = slots.copy(), _slots.end(slots)
+        while True:
+            id, is_gate = _slots.task_id(cluster, key, number), _slots.is_gate(number)
+            if is_gate and (older := _slots.scan(cluster, {key: number + 1})[key]):
+                # The sequence has started again, and this gate leads to older IDs, which would hide the task.
+                slots += [Slot(number, id, None), *older]
+                number = _slots.end(slots)
+            elif id not in taken:
+                break
+            elif is_gate:
+                raise RequestError(f"cannot use {key} again while the cluster retains the alias {id}", 409)
+            else:
+                # Readers do not see a slot whose ID has become the alias of a repeated submission.
+                number += 1
+        yield Vacancy(cluster, key, id, used, _slots.gates(slots), related, taken)
