@@ -917,7 +917,11 @@ def test_only_old_results_depend_on_the_archive(
 def test_an_archived_result_outlasts_the_retention_of_its_id(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
-    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "tasks.idempotency_age": "5s"}
+    retention = {
+        "tasks.retention_age": "5s",
+        "tasks.state_retention_age": "5s",
+        "tasks.idempotency_retention": "5s",
+    }
     node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
     stack.callback(node.close)
     stack.enter_context(Site(stack, tmp_path, node).selected()).worker()
@@ -932,7 +936,12 @@ def test_an_archived_result_outlasts_the_retention_of_its_id(
 def test_a_reused_id_outlasts_the_retention_of_its_first_uses(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
-    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "tasks.idempotency_age": "5s", "archive.url": ""}
+    retention = {
+        "tasks.retention_age": "5s",
+        "tasks.state_retention_age": "5s",
+        "tasks.idempotency_retention": "5s",
+        "archive.url": "",
+    }
     node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
     stack.callback(node.close)
     site = stack.enter_context(Site(stack, tmp_path, node).selected())
@@ -952,7 +961,12 @@ def test_a_reused_id_outlasts_the_retention_of_its_first_uses(
 def test_retention_neither_restores_a_failure_nor_ends_a_revocation(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
 ) -> None:
-    retention = {"tasks.retention_age": "5s", "tasks.state_retention_age": "5s", "tasks.idempotency_age": "5s", "archive.url": ""}
+    retention = {
+        "tasks.retention_age": "5s",
+        "tasks.state_retention_age": "5s",
+        "tasks.idempotency_retention": "5s",
+        "archive.url": "",
+    }
     node = single_node(taskd, tmp_path, {**SETTINGS, **retention})
     stack.callback(node.close)
     stack.enter_context(Site(stack, tmp_path, node).selected()).worker()

@@ -238,7 +238,7 @@ def test_a_long_sequence_needs_only_its_pinned_slots(model: Model) -> None:
         run(model, "id", value)
         model.drop_all_except(value)
         assert (read("id"), slots.last(cluster, "id").number) == (value, count + value)
-        assert len(model.states) < 12
+        assert len(model.states) < 15
 
 
 class History:

@@ -1,13 +1,14 @@
 """Appends tasks to sequences of slots, so that readers find the latest one whatever the cluster forgets.
 
-One request submits a task with its *pin*: a task that depends on it, on the slots that it supersedes and on
-their gates, with conditions that cancel the pin. The cluster retains such a task as long as any of its
-dependencies, and all their IDs as long as the pin. Readers therefore reach a task while it is retained, and
-never stop at a retained task that has been superseded.
+One request submits a task with these empty ones:
 
-The task depends on a *guard*, which the cluster rejects if a finished slot that leads to the task has expired
-since the search. Otherwise, another publisher could start the sequence again at the same time. A guard is
-cancelled immediately, so it does not retain those slots. A gate without a task gets an empty one, a *link*.
+- A *guard* depends on the finished slots that lead to the task, and the task depends on it. The cluster thus
+  rejects both if one of those has expired since the search, when another publisher could start the sequence
+  again. Its conditions cancel it immediately, so it does not retain the slots.
+- A *pin* depends on the task, on the slot that it supersedes and on their gates. It also requires the guard
+  to fail, and is therefore cancelled. The cluster retains such a task as long as any of its dependencies, and
+  all their IDs as long as the pin. Readers reach a retained task, and never stop at a superseded one.
+- A *link* takes each gate that has no task.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ class Vacancy(NamedTuple):
     id: str
     used: list[Slot]
     gates: list[Slot]
+    """The gates that lead to the slot, and its predecessor if the search has skipped an unused gate."""
     related: list[Slot]
     """The slots of another sequence, whose current task the new one also supersedes."""
     taken: set[str]
@@ -44,32 +46,28 @@ class Vacancy(NamedTuple):
         """Submits a task. Returns false if the sequence has changed. After an error, the task may exist."""
         path = [*self.gates, *self.used[-1:]]
         finished = {slot.id: "failure" if slot.has_succeeded else "success" for slot in path if slot.outcome}
-        if finished:
-            guard = uuid.uuid4().hex
-            guarded = {**task, "after": {**task.get("after", {}), guard: "always"}}
-            try:
-                return self._submit({guard: self._internal("guard", finished), self.id: guarded})[self.id]
-            except RequestError as error:
-                if error.status != 400:
-                    raise
-            # Otherwise, the task is invalid, or a slot is a cancelled row of the outbox.
-            if not all(_slots.is_any_used(self.cluster, [id]) for id in finished):
-                return False
-        return self._submit({self.id: task})[self.id]
+        try:
+            return self._submit(task, finished)
+        except RequestError as error:
+            if error.status != 400 or not finished:
+                raise
+        # If none has expired, the task is invalid, or a slot is a cancelled row of the outbox.
+        return all(_slots.is_any_used(self.cluster, [id]) for id in finished) and self._submit(task, {})
 
     def pin_last(self) -> None:
         """Completes the submission of the current slot, whose pin a full cluster may have rejected."""
         *earlier, last = self.used
-        self._replace(id=last.id, used=earlier, gates=_slots.gates(earlier))._submit({})
+        self._replace(id=last.id, used=earlier, gates=_slots.gates(earlier))._submit(None, {})
 
-    def _submit(self, tasks: dict[str, Json]) -> dict[str, bool]:
-        path = [*self.gates, *self.used[-1:]]
-        pins = self._pins(path) if path else {}
-        if self.related:
-            pins |= self._pins([*self.gates, *_slots.gates(self.related), self.related[-1]])
+    def _submit(self, task: Json | None, finished: Json) -> bool:
+        guard = uuid.uuid4().hex
+        pins = {uuid.uuid4().hex: self._pin(path, guard) for path in self._paths()}
+        tasks = {guard: self._internal("guard", finished)} if pins else {}
+        if task:
+            after = {**task.get("after", {}), guard: "always"}
+            tasks[self.id] = {**task, "after": after} if finished else task
         link = self._internal("link", {self.id: "always"})
-        links = {slot.id: link for slot in self.gates if not slot.outcome}
-        tasks = {**tasks, **links, **pins}
+        tasks |= {slot.id: link for slot in self.gates if not slot.outcome} | pins
         is_new = self.cluster.submit_all(tasks) if pins else {}
         for id in [id for id in tasks if id not in is_new]:
             try:
@@ -80,13 +78,16 @@ class Vacancy(NamedTuple):
                 if id not in pins or error.status != 400:
                     raise
         self.taken.add(self.id)
-        return is_new
+        return is_new.get(self.id, False)
 
-    def _pins(self, slots: list[Slot]) -> dict[str, Json]:
-        after = {slot.id: "failure" for slot in slots}
-        # Unless a success is known, only opposite conditions ensure that one pin is cancelled.
-        conditions = ["failure"] if any(slot.has_succeeded for slot in slots) else ["failure", "success"]
-        return {uuid.uuid4().hex: self._internal("pin", {**after, self.id: each}) for each in conditions}
+    def _paths(self) -> Iterator[list[Slot]]:
+        if self.gates or self.used:
+            yield [*self.gates, *self.used[-1:]]
+        if self.related:
+            yield [*self.gates, *_slots.gates(self.related), self.related[-1]]
+
+    def _pin(self, path: list[Slot], guard: str) -> Json:
+        return self._internal("pin", dict.fromkeys([*(slot.id for slot in path), self.id, guard], "failure"))
 
     def _internal(self, role: str, after: Json) -> Json:
         name = display_name(f"{role} for {self.key}")
@@ -113,4 +114,5 @@ def search(cluster: Cluster, key: str, related_key: str | None = None) -> Iterat
             else:
                 # Readers do not see a slot whose ID has become the alias of a repeated submission.
                 number += 1
-        yield Vacancy(cluster, key, id, used, _slots.gates(slots), related, taken)
+        gates = _slots.gates(slots) + slots[len(used) :][-1:]
+        yield Vacancy(cluster, key, id, used, gates, related, taken)
