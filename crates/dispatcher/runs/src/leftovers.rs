@@ -9,7 +9,7 @@ use task_store::Task;
 
 use crate::{Runs, finish};
 
-/// Time for which each scan protects a reported run from purging.
+/// Time for which each scan protects a reported run from the limits of count and age.
 const RETAINED_FOR: Duration = Duration::from_secs(60);
 
 /// Number of runs that the status describes.
@@ -60,9 +60,6 @@ impl Runs {
     }
 
     fn reported<'a>(&'a self, engine: &'a Engine) -> impl Iterator<Item = &'a Task> {
-        let runs = self.leftovers.iter().filter_map(|id| engine.db().get(*id));
-        runs.filter(|run| {
-            run.state().is_final() && run.acknowledged.is_none() && left_in_effect(run).is_some()
-        })
+        self.leftovers.iter().filter_map(|id| engine.db().get(*id)).filter(|run| run.has_leftover_setup())
     }
 }

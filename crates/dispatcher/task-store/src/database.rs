@@ -12,6 +12,7 @@ mod holds;
 mod horizon;
 mod last_results;
 mod learn;
+mod leftovers;
 mod listing;
 mod messages;
 mod meta;
@@ -100,6 +101,7 @@ pub struct Database {
     purged: Box<Purged>,
     aliases: Box<Aliases>,
     term: holds::Term,
+    leftovers: leftovers::Leftovers,
     keys_dirty: BTreeSet<u128>,
     keys_buried: Vec<(u128, u64)>,
     /// The present wall-clock time, in milliseconds since 1970.

@@ -157,3 +157,26 @@ fn a_setup_that_remains_in_effect_is_reported_until_it_is_undone_or_acknowledged
     leader.succeed_in_turn("start");
     assert_eq!((leader.task(run).state(), problems(&leader)), (TaskState::Succeeded, vec![]));
 }
+
+#[test]
+fn the_byte_limit_does_not_end_the_report_of_a_setup() {
+    for is_resumed in [false, true] {
+        let (mut leader, run) = begin(valid_job(backup()));
+        leader.core().engine.internals().settings.retention.bytes = 0;
+        leader.succeed_in_turn("stop copy");
+        leader.exit("start", 1, None);
+        leader.pass(3_000);
+        leader.fail_over();
+        leader.pass(3_000);
+        assert_eq!(problems(&leader).len(), 1);
+        if is_resumed {
+            leader.retry(run);
+            leader.succeed_in_turn("start");
+        } else {
+            let now = leader.cluster.now();
+            leader.core().engine_mut().acknowledge(now, &run.to_string(), Annotation::default()).unwrap();
+        }
+        leader.pass(3_000);
+        assert_eq!(leader.core().engine.db().iter().count(), 0, "{is_resumed}");
+    }
+}

@@ -12,7 +12,7 @@
 //! the tasks' records.
 //!
 //! A task that exceeds the limits and has a [`Hold`] leaves the others until the hold ends. It then counts toward the byte limit
-//! only, or with [`Hold::Pending`] or [`Hold::Archive`] toward no limit.
+//! only, or with [`Hold::Pending`], [`Hold::Archive`] or [`Hold::Leftover`] toward no limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{RangeBounds, RangeInclusive};
@@ -71,7 +71,7 @@ impl Entry {
 
     /// Returns true if no limit of retention can purge the task.
     const fn is_pending(&self) -> bool {
-        matches!(self.group, Group::Held(Hold::Pending(_) | Hold::Archive))
+        matches!(self.group, Group::Held(Hold::Pending(_) | Hold::Archive | Hold::Leftover))
     }
 }
 
@@ -115,7 +115,7 @@ impl Finished {
     }
 
     /// Returns the number of bytes that finished tasks occupy in the log, including large payloads. Tasks with
-    /// [`Hold::Pending`] or [`Hold::Archive`] are left out.
+    /// [`Hold::Pending`], [`Hold::Archive`] or [`Hold::Leftover`] are left out.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -217,9 +217,9 @@ impl Finished {
         }
     }
 
-    /// Ends a task's [`Hold::Archive`], if it has one.
-    pub(super) fn archived(&mut self, end: End) {
-        if self.all.get(&end).is_some_and(|entry| entry.group == Group::Held(Hold::Archive)) {
+    /// Ends a task's hold, if it has this one.
+    pub(super) fn end_hold(&mut self, end: End, hold: Hold) {
+        if self.all.get(&end).is_some_and(|entry| entry.group == Group::Held(hold)) {
             self.pass_on(end);
             self.resolve(end.1);
         }
@@ -233,7 +233,7 @@ impl Finished {
         self.resolve(owner);
     }
 
-    /// Returns true if the task has [`Hold::Pending`] or [`Hold::Archive`].
+    /// Returns true if the task has [`Hold::Pending`], [`Hold::Archive`] or [`Hold::Leftover`].
     pub(super) fn is_pending(&self, end: End) -> bool {
         self.all.get(&end).is_some_and(Entry::is_pending)
     }
@@ -392,7 +392,7 @@ impl Finished {
             }
             Group::Held(Hold::Pending(on)) => _ = self.pending_on.insert((*on, end)),
             Group::Held(Hold::Archive) => self.unarchived_bytes += entry.bytes,
-            Group::Skipped => {}
+            Group::Held(Hold::Leftover) | Group::Skipped => {}
         }
         self.all.insert(end, entry);
     }
@@ -435,7 +435,7 @@ impl Finished {
             }
             Group::Held(Hold::Pending(on)) => _ = self.pending_on.remove(&(*on, end)),
             Group::Held(Hold::Archive) => self.unarchived_bytes -= entry.bytes,
-            Group::Skipped => {}
+            Group::Held(Hold::Leftover) | Group::Skipped => {}
         }
         Some(entry)
     }

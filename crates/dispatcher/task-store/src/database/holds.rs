@@ -1,5 +1,5 @@
 //! Holds: reasons to retain a finished task beyond the limits of count and age. The limit of bytes overrides them, except for
-//! [`Hold::Pending`] and [`Hold::Archive`].
+//! [`Hold::Pending`], [`Hold::Archive`] and [`Hold::Leftover`].
 //!
 //! | task | is retained |
 //! |---|---|
@@ -11,6 +11,7 @@
 //! | one with a rate limit | until its last start has left the period, because the next leader recounts the starts |
 //! | a hook | as long as the failure that it follows |
 //! | the task of a step | as long as its run, unless that has restarted or is a successful child workflow |
+//! | a run that has left a setup in effect | until it is resumed or acknowledged |
 //! | a failure | until its hook has finished |
 //! | one that is not archived yet | until it is, unless the backlog of the archive exceeds its limit |
 //!
@@ -48,6 +49,8 @@ pub(super) enum Hold {
     Pending(TaskId),
     /// The task waits for the archive, whose backlog has a limit of its own.
     Archive,
+    /// The run has [left a setup in effect](super::leftovers).
+    Leftover,
 }
 
 /// One step of retention.

@@ -6,6 +6,7 @@ use proto::{AttemptId, TaskId};
 
 use super::accounts::narrow;
 use super::ages::Ages;
+use super::holds::Hold;
 use super::{Database, TaskEvent, Used, retention};
 use crate::moved::Moved;
 use crate::record::{self, Charge, Returned, Task};
@@ -141,6 +142,12 @@ impl Database {
         self.suspended.update(task);
         if task.unsuccessful_attempts() > unsuccessful {
             *self.tally.failed_attempts.entry(task.spec.kind.clone()).or_default() += 1;
+        }
+        if !task.has_leftover_setup()
+            && self.leftovers.remove(id)
+            && let Some(at) = task.finished_ms
+        {
+            self.finished.end_hold((at, id), Hold::Leftover);
         }
         // The last attempt can finish after its task.
         if retention::purgeable(task).is_some_and(|end| !self.finished.is_pending(end)) {

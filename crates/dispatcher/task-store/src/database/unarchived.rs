@@ -14,6 +14,7 @@ use proto::{ClusterId, Epoch, TaskId};
 use serde::{Deserialize, Serialize};
 
 use super::Database;
+use super::holds::Hold;
 use super::retention::purgeable;
 use crate::record::{Account, Owner, Task};
 use crate::shares::Shares;
@@ -327,7 +328,7 @@ impl Database {
                 && let Some(end) = purgeable(task)
             {
                 backlog.purged(task, task.finished_ms.unwrap_or(self.wall_ms));
-                self.finished.archived(end);
+                self.finished.end_hold(end, Hold::Archive);
             }
         }
     }
@@ -340,7 +341,7 @@ impl Database {
         let numbers = (1, TaskId::from_u128(0))..(open.last + 1, TaskId::from_u128(0));
         for ((_, id), waiting) in backlog.tasks.extract_if(numbers, |_, _| true) {
             backlog.bytes.remove(waiting.account, waiting.bytes as usize);
-            self.finished.archived((waiting.finished_ms, id));
+            self.finished.end_hold((waiting.finished_ms, id), Hold::Archive);
         }
         backlog.is_holding &= !backlog.tasks.is_empty();
         self.save_progress();
