@@ -474,6 +474,7 @@ impl SyncRequest {
         let results = self.ends.iter().filter_map(|end| end.result.as_ref()).map(String::len);
         let results = results.chain(decisions.filter(|bytes| *bytes <= DECISION_BYTES_MAX)).sum();
         let label_bytes = |part: fn((&String, &String)) -> usize| self.labels.iter().map(part).max();
+        let scope = || self.relay.iter().flat_map(|relay| &relay.scope);
         let limits = [
             ("slots", self.slots as usize, SLOTS_MAX as usize),
             ("kinds", self.kinds.len(), KINDS_MAX),
@@ -493,6 +494,8 @@ impl SyncRequest {
                 self.relay.as_ref().and_then(|relay| relay.id.as_ref()).map_or(0, String::len),
                 64,
             ),
+            ("values in the scope of a relay", scope().count(), 4),
+            ("bytes in a value of the scope", scope().map(String::len).max().unwrap_or(0), 64),
             ("bytes in the name", self.name.len(), 256),
             ("bytes in a label key", label_bytes(|(key, _)| key.len()).unwrap_or(0), 64),
             ("bytes in a label value", label_bytes(|(_, value)| value.len()).unwrap_or(0), 256),

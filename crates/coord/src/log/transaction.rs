@@ -20,7 +20,7 @@ pub trait DirectWriter: Debug + Send + Sync {
     ) -> BoxFuture<'_, Result<(), SubmitError>>;
 }
 
-/// One step of a ZooKeeper transaction.
+/// An operation in a ZooKeeper transaction of the task log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Step {

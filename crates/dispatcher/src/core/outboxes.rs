@@ -5,7 +5,8 @@
 //!
 //! An ID has the form `TABLE.SERVER`. Copies of a database share the first part, and a restart, a failover or a move changes the
 //! second. Only the name, which is the database's address, distinguishes these events from a new copy. A new server therefore
-//! takes over a record with its table and name that has lost its relay, and otherwise gets a record of its own.
+//! takes over a record with its table and name that has lost its relay, and otherwise gets a record of its own. A name such
+//! as `localhost` is not an address by itself, so its relay also reports a *scope*, which has to match.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +38,9 @@ const RECORDS_PER_CALLER_MAX: usize = 50;
 /// Upper bound on the other names in a record.
 const ALIASES_MAX: usize = 4;
 
+/// Upper bound on the values in the scope of a record.
+const SCOPE_MAX: usize = 12;
+
 /// Number of stalled outboxes that the status describes.
 const DESCRIBED_MAX: usize = 8;
 
@@ -49,6 +53,9 @@ struct Record {
     /// The names under which earlier relays have read the table, such as that of a pooler. The latest is first.
     #[serde(default)]
     aliases: Vec<String>,
+    /// The values in the scopes of its relays. The latest are first.
+    #[serde(default)]
+    scope: Vec<String>,
     principal: Option<Box<str>>,
     /// True if the outbox is stalled for lack of a relay. A new leader then does not wait again before it reports that.
     is_abandoned: bool,
@@ -100,6 +107,13 @@ impl Record {
         std::iter::once(&self.name).chain(&self.aliases)
     }
 
+    /// Returns true if the name in the report refers to the address at which this outbox was read.
+    fn has_address_of(&self, report: &RelayReport) -> bool {
+        let mut known = self.scope.iter().chain(&self.id);
+        self.names().any(|name| *name == report.outbox)
+            && (report.scope.is_empty() || known.any(|value| report.scope.contains(value)))
+    }
+
     fn is_duplicate_of(&self, other: &Self) -> bool {
         match (&self.id, &other.id) {
             (Some(id), Some(other_id)) => id == other_id,
@@ -137,6 +151,7 @@ impl Relay<'_> {
             id: self.report.id.clone(),
             name: self.report.outbox.clone(),
             aliases: Vec::new(),
+            scope: self.report.scope.clone(),
             principal: self.session.principal.clone(),
             is_abandoned: false,
         }
@@ -156,7 +171,12 @@ impl Outbox {
         match relay {
             Some(relay) if relay.is_readable() && relay.report.id.is_some() => {
                 let aliases = known.names().filter(|name| **name != relay.report.outbox);
-                Record { aliases: aliases.take(ALIASES_MAX).cloned().collect(), ..relay.record() }
+                let earlier = known.scope.iter().filter(|value| !relay.report.scope.contains(value));
+                Record {
+                    aliases: aliases.take(ALIASES_MAX).cloned().collect(),
+                    scope: relay.report.scope.iter().chain(earlier).take(SCOPE_MAX).cloned().collect(),
+                    ..relay.record()
+                }
             }
             Some(_) => Record { is_abandoned: false, ..known },
             None => Record {
@@ -220,12 +240,11 @@ impl Outboxes {
         }
     }
 
-    /// Returns the recorded outboxes that have the table and the name of the relay's report, on any server.
+    /// Returns the recorded outboxes that have the table and the address of the relay's report, on any server.
     fn at_address(&self, relay: Relay<'_>) -> Vec<(&String, &Outbox)> {
         let Some(table) = table_of(relay.report.id.as_deref()) else { return Vec::new() };
-        let matches = |it: &Record| {
-            it.names().any(|name| *name == relay.report.outbox) && table_of(it.id.as_deref()) == Some(table)
-        };
+        let matches =
+            |it: &Record| it.has_address_of(relay.report) && table_of(it.id.as_deref()) == Some(table);
         self.recorded.iter().filter(|(_, it)| matches(&it.record)).collect()
     }
 

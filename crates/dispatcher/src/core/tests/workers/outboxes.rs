@@ -255,3 +255,24 @@ fn a_restarted_database_is_recognized_under_any_of_its_names() {
     }
     assert_eq!(lags(&leader), [("pool".to_owned(), Some(0))]);
 }
+
+#[test]
+fn a_local_name_continues_an_outbox_only_on_its_machine_or_if_the_relay_has_seen_the_change() {
+    let cases = [
+        ("a reboot", "host-1 boot-2", 1),
+        ("a new container", "host-2 boot-1", 1),
+        ("a standby relay with its own proxy", "host-2 boot-2 t.1", 1),
+        ("a copy", "host-2 boot-2", 2),
+        ("a restarted copy", "host-2 boot-2 t.3", 2),
+    ];
+    for (case, scope, outboxes) in cases {
+        let mut leader = Leader::with(|settings| settings.levels = levels(level::FIFTH));
+        for (worker, id, scope) in [("a", "t.1", "host-1 boot-1"), ("b", "t.2", scope)] {
+            let mut relay = relay(worker, "localhost", Some(id));
+            report(&mut relay).scope = scope.split(' ').map(str::to_owned).collect();
+            leader.fail_over();
+            run_for(&mut leader, 65, &mut [&mut relay]);
+        }
+        assert_eq!((lags(&leader).len(), problems(&leader).len()), (outboxes, outboxes - 1), "{case}");
+    }
+}
