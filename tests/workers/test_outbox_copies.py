@@ -14,6 +14,7 @@ from harness.postgres import Postgres, start_pgbouncer
 from harness.processes import DEADLINE_S, Process, poll
 from harness.sdks import SDKS
 from taskd_worker import App, Outbox
+from taskd_worker._outbox import identity
 
 # The time after which the cluster reports an outbox without a relay.
 STALLED_AFTER_S = 60
@@ -154,3 +155,76 @@ def test_a_failover_within_the_hosts_of_a_url_leaves_one_outbox(
     stack.callback(primary.start)
     replica.promote()
     expect(node, {replica.url(ledger.app): "working"})
+
+
+@pytest.mark.parametrize("is_kubernetes", [False, True])
+def test_local_names(monkeypatch, is_kubernetes):
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    if is_kubernetes:
+        monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "kubernetes.example")
+    local = ["localhost", "127.0.1.1", "::1", "/run/postgresql", "host.docker.internal"]
+    hosts = [*local, "db", "db.example", "192.0.2.1", "2001:db8::1"]
+    expected = local if is_kubernetes else [*local, "db"]
+    assert [host for host in hosts if identity.is_local(f"{host}:5432/shop")] == expected
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sdks", [("python", "typescript"), ("typescript", "python")], ids="-".join)
+def test_a_local_name_belongs_to_its_machine(stack, tmp_path, node, servers, sdks):
+    original, copy = servers
+    ledger = Ledger(stack, tmp_path, original, node.url, sdks[0])
+    ledger.call("create")
+
+    def start(sdk, host, boot):
+        (tmp_path / boot).write_text(boot)
+        script = 'hostname "$0" && mount --bind "$1" /proc/sys/kernel/random/boot_id && shift && exec "$@"'
+        wrapper = (
+            "unshare",
+            "--map-root-user",
+            "--uts",
+            "--mount",
+            "sh",
+            "-c",
+            script,
+            host,
+            str(tmp_path / boot),
+        )
+        return ledger.start("relay", sdk=sdk, wrapper=wrapper)
+
+    def expect_working(*expected):
+        def listed():
+            time.sleep(0.2)
+            return sorted(view["lag_ms"] is not None for view in node.get("/v1/workers")["outboxes"])
+
+        poll(f"the outboxes are {expected}", lambda: listed() == list(expected), DEADLINE_S)
+
+    # The first start, a reboot and a new container.
+    for sdk, host, boot in [(sdks[0], "a", "1"), (sdks[1], "a", "2"), (sdks[0], "b", "2")]:
+        original.stop()
+        original.start()
+        relay = start(sdk, host, boot)
+        expect_working(True)
+        stop(relay)
+        expect_working(False)
+
+    # A standby relay on another machine takes over after a restart of the database.
+    relay = start(sdks[0], "b", "2")
+    expect_working(True)
+    checks = ledger.sql("SELECT checks FROM taskd_outbox_lease")
+    standby = start(sdks[1], "c", "3")
+    poll("the standby", lambda: ledger.sql("SELECT checks FROM taskd_outbox_lease") != checks, DEADLINE_S)
+    original.stop()
+    stop(relay)
+    original.start()
+    expect_working(True)
+    stop(standby)
+
+    original.copy_to(copy)
+    original.stop()
+    stack.callback(original.start)
+    copy.stop()
+    copy.env["PGPORT"] = original.env["PGPORT"]
+    copy.start()
+    stack.callback(copy.stop)
+    start(sdks[1], "d", "4")
+    expect_working(False, True)

@@ -67,11 +67,13 @@ class Ledger:
     def result(self, id: str) -> Any:
         return self.call("result", id, DEADLINE_S)
 
-    def start(self, command: str, *flags: str, sdk: str | None = None, **env: str) -> Process:
-        """Starts `taskd-worker run` or `relay`."""
+    def start(
+        self, command: str, *flags: str, sdk: str | None = None, wrapper: tuple[str, ...] = (), **env: str
+    ) -> Process:
+        """Starts `taskd-worker run` or `relay`, optionally through another command."""
         sdk = sdk or self.sdk
         name = f"{sdk}-{command}-{next(self._numbers)}"
-        line = [*COMMANDS[sdk], command, TARGETS[sdk], "--name", name, *flags]
+        line = [*wrapper, *COMMANDS[sdk], command, TARGETS[sdk], "--name", name, *flags]
         process = Process(line, self.directory / f"{name}.log", env=self.env | env)
         self._stack.callback(process.close)
         return process

@@ -4,6 +4,7 @@
 import { isDeepStrictEqual } from "node:util";
 
 import { clip } from "../json.js";
+import { isLocal, machineIds } from "./identity.js";
 import * as sql from "./sql.js";
 import { lagMs, type Survey, type Table } from "./table.js";
 
@@ -20,9 +21,11 @@ interface Round {
 }
 
 export class Progress {
-  id: string | undefined;
   isReadable = false;
   readonly #table: Table;
+  readonly #machine = machineIds();
+  /** The current ID of the outbox, and the two before it. */
+  #ids: string[] = [];
   #lagMs = 0;
   #nowMs = 0;
   #readAt = performance.now();
@@ -34,6 +37,10 @@ export class Progress {
 
   constructor(table: Table) {
     this.#table = table;
+  }
+
+  identify(id: string | null): void {
+    if (id && id !== this.#ids[0]) this.#ids = [id, ...this.#ids.slice(0, 2)];
   }
 
   /** Starts a round. Rejects with `DatabaseError`. */
@@ -78,8 +85,10 @@ export class Progress {
     const [longest] = [...(this.#stalls ?? [])].sort(([, a], [, b]) => a - b);
     const reason = longest && this.#reasons.get(longest[0]);
     const unknownMs = performance.now() - this.#readAt;
+    const [id, ...earlier] = this.#ids;
     return {
-      id: this.id,
+      id,
+      scope: id && isLocal(this.#table.name) ? [...this.#machine, ...earlier] : undefined,
       outbox: clip(this.#table.name, 128),
       lag_ms: Math.round(this.#lagMs),
       invalid: this.#invalid,

@@ -149,7 +149,7 @@ export class Relay {
   /** Reads the state of the table, and checks its owner. */
   async #survey(): Promise<Survey> {
     const survey = await this.#ownership.establish(await this.#table.survey(), this.#session.cluster);
-    this.#progress.id = survey.outbox_id ?? this.#progress.id;
+    this.#progress.identify(survey.outbox_id);
     if (isForeign(survey.cluster, this.#session.cluster)) {
       // The cluster may have been restored, which changes its ID.
       await this.#session.identify();

@@ -14,7 +14,7 @@ pub struct RelayReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Set if other machines can use the same name for other databases. It contains identifiers of the relay's machine, and the
-    /// previous `id` that the relay has read: up to 4 values of 64 bytes.
+    /// earlier IDs that the relay has read: up to 4 values of 64 bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scope: Vec<String>,
     /// The time for which the oldest due, unsent row has waited, in milliseconds. Zero if there is none.

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from .. import _json
-from . import sql
+from . import identity, sql
 from .database import DatabaseError, Row
 from .table import Table, lag_ms
 
@@ -21,8 +21,9 @@ _STALL_MS = sql.number("stall_ms")
 
 class Progress:
     def __init__(self, table: Table) -> None:
-        self.id: str | None = None
         self.is_readable = False
+        # The current ID of the outbox, and the two before it.
+        self._ids: list[str] = []
         self._table = table
         self._lag_ms = 0.0
         self._now_ms = 0
@@ -32,6 +33,10 @@ class Progress:
         # The start of each kind's stall, or None if another relay has held the lease.
         self._stalls: dict[str, int] | None = None
         self._reasons: Mapping[str, str] = {}
+
+    def identify(self, id: str | None) -> None:
+        if id and [id] != self._ids[:1]:
+            self._ids = [id, *self._ids[:2]]
 
     def observe(self, survey: Row) -> None:
         """Starts a round. Raises `DatabaseError`."""
@@ -78,8 +83,10 @@ class Progress:
             "invalid": self._invalid,
             "stalled_ms": 0,
         }
-        if self.id:
-            report["id"] = self.id
+        if self._ids:
+            report["id"] = self._ids[0]
+            if self._table.database.file or identity.is_local(self._table.name):
+                report["scope"] = [*identity.of_machine(), *self._ids[1:]]
         if not self.is_readable:
             unknown_ms = (time.monotonic() - self._read_at) * 1000
             report |= {"unreadable": True, "lag_ms": max(round(self._lag_ms + unknown_ms), 1)}

@@ -137,7 +137,7 @@ class Relay:
     def _survey(self) -> Row:
         """Reads the state of the table, and checks its owner."""
         survey = self._ownership.establish(self._table.survey(), self._session.cluster)
-        self._progress.id = survey["outbox_id"] or self._progress.id
+        self._progress.identify(survey["outbox_id"])
         if ownership.is_foreign(survey["cluster"], self._session.cluster):
             # The cluster may have been restored, which changes its ID.
             self._session.identify()
