@@ -120,6 +120,11 @@ impl Finished {
         self.bytes
     }
 
+    /// Returns the number of bytes that a finished task occupies in the log.
+    pub(super) fn bytes_of(&self, task: &Task) -> u64 {
+        task.finished_ms.and_then(|at| self.all.get(&(at, task.id))).map_or(0, |entry| entry.bytes)
+    }
+
     pub(super) const fn unarchived_bytes(&self) -> u64 {
         self.unarchived_bytes
     }

@@ -8,21 +8,19 @@ use proto::TaskId;
 use super::Database;
 use crate::record::Task;
 
-/// Number of exempt runs and steps from which no further run is exempted, so that a failing job cannot fill the log.
-const TASKS_MAX: usize = 2_000;
-
 /// The runs with [`Hold::Leftover`](super::holds::Hold::Leftover).
 #[derive(Debug, Default)]
 pub(super) struct Leftovers {
-    /// The number of tasks of each run, including itself.
-    runs: BTreeMap<TaskId, usize>,
-    tasks: usize,
+    /// The bytes that each run and its steps occupy in the log.
+    runs: BTreeMap<TaskId, u64>,
+    bytes: u64,
+    bytes_max: u64,
 }
 
 impl Leftovers {
     /// Returns true if the run was exempt.
     pub(super) fn remove(&mut self, id: TaskId) -> bool {
-        self.runs.remove(&id).inspect(|tasks| self.tasks -= tasks).is_some()
+        self.runs.remove(&id).inspect(|bytes| self.bytes -= bytes).is_some()
     }
 }
 
@@ -36,13 +34,21 @@ impl Task {
 }
 
 impl Database {
+    /// Limits the total size of the exempt runs, so that a failing job cannot fill the log.
+    pub const fn limit_leftovers(&mut self, bytes: u64) {
+        self.leftovers.bytes_max = bytes;
+    }
+
     /// Exempts a task that is about to be purged, if it is such a run and there is room. Returns true if it did.
     pub(super) fn exempt_leftover(&mut self, id: TaskId) -> bool {
-        let run = self.get(id).filter(|run| run.has_leftover_setup() && self.leftovers.tasks < TASKS_MAX);
-        let Some(tasks) = run.map(|run| 1 + self.steps_of(run).count()) else { return false };
+        let Some(run) = self.get(id).filter(|run| run.has_leftover_setup()) else { return false };
+        let bytes: u64 = self.steps_of(run).chain([run]).map(|task| self.finished.bytes_of(task)).sum();
         self.leftovers.remove(id);
-        self.leftovers.runs.insert(id, tasks);
-        self.leftovers.tasks += tasks;
-        true
+        let fits = self.leftovers.bytes + bytes <= self.leftovers.bytes_max;
+        if fits {
+            self.leftovers.runs.insert(id, bytes);
+            self.leftovers.bytes += bytes;
+        }
+        fits
     }
 }
