@@ -175,7 +175,7 @@ def test_a_local_name_belongs_to_its_machine(stack, tmp_path, node, servers, sdk
     ledger = Ledger(stack, tmp_path, original, node.url, sdks[0])
     ledger.call("create")
 
-    def start(sdk, host, boot):
+    def start(sdk, host, boot, **env):
         (tmp_path / boot).write_text(boot)
         script = 'hostname "$0" && mount --bind "$1" /proc/sys/kernel/random/boot_id && shift && exec "$@"'
         wrapper = (
@@ -189,7 +189,7 @@ def test_a_local_name_belongs_to_its_machine(stack, tmp_path, node, servers, sdk
             host,
             str(tmp_path / boot),
         )
-        return ledger.start("relay", sdk=sdk, wrapper=wrapper)
+        return ledger.start("relay", sdk=sdk, wrapper=wrapper, **env)
 
     def expect_working(*expected):
         def listed():
@@ -226,5 +226,10 @@ def test_a_local_name_belongs_to_its_machine(stack, tmp_path, node, servers, sdk
     copy.env["PGPORT"] = original.env["PGPORT"]
     copy.start()
     stack.callback(copy.stop)
-    start(sdks[1], "d", "4")
-    expect_working(False, True)
+    # The copy is another outbox, which the next pod of its Deployment continues on another machine.
+    for sdk, pod, boot in [(sdks[1], "shop-5d59d67564-x7k2p", "4"), (sdks[0], "shop-7c6b8f9d4b-q9w4z", "5")]:
+        relay = start(sdk, pod, boot, KUBERNETES_SERVICE_HOST="kubernetes.example")
+        expect_working(False, True)
+        stop(relay)
+        copy.stop()
+        copy.start()

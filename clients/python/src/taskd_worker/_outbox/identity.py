@@ -18,6 +18,9 @@ _LOCAL_NAME = re.compile(
 # A name such as `db` belongs to one machine in Docker Compose, but not in Kubernetes.
 _SHORT_NAME = re.compile(r"[\w-]+:\d+/")
 
+_POD_SUFFIX = re.compile(r"-[a-z\d]{6,10}-[a-z\d]{5}$")
+_CONTAINER_NAME = re.compile(r"[a-f\d]{12}")
+
 
 def of_file(token: str, file: str) -> str:
     """Returns `TABLE.SERVER`. The path belongs to the first part, like the name of a PostgreSQL database."""
@@ -35,15 +38,29 @@ def on_hosts(id: str, hosts: Sequence[str]) -> str:
 
 def is_local(name: str) -> bool:
     """Returns true if the name of a PostgreSQL outbox can refer to another server on another machine."""
-    is_short = _SHORT_NAME.match(name) and "KUBERNETES_SERVICE_HOST" not in os.environ
+    is_short = _SHORT_NAME.match(name) and not _is_kubernetes()
     return bool(is_short or _LOCAL_NAME.match(name))
 
 
 @functools.cache
 def of_machine() -> tuple[str, ...]:
     """Returns one identifier that survives a reboot, and one that survives the replacement of a container."""
-    values = (socket.gethostname() + _read(Path("/etc/machine-id")), _read(_BOOT_ID))
+    values = (_stable_name(), _read(_BOOT_ID))
     return tuple(_hash(value)[:16] for value in values if value)
+
+
+def _stable_name() -> str:
+    """Avoids the generated host names of containers, which change with each deployment."""
+    host = socket.gethostname()
+    if _is_kubernetes():
+        return _POD_SUFFIX.sub("", host)
+    if _CONTAINER_NAME.fullmatch(host):
+        return _read(Path("/sys/class/dmi/id/product_uuid")) or host
+    return host + _read(Path("/etc/machine-id"))
+
+
+def _is_kubernetes() -> bool:
+    return "KUBERNETES_SERVICE_HOST" in os.environ
 
 
 def _read(file: Path) -> str:
