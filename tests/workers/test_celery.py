@@ -273,6 +273,43 @@ def test_a_replacement_bypasses_the_transaction_that_it_aborts(monkeypatch: pyte
     monkeypatch.setattr(shop.echo, "on_replace", lambda _: cluster.open_transaction())
     assert cluster.open_transaction() is connection
     assert shop.echo.replace(shop.add.s(1, 2)) is None
+    monkeypatch.setattr(shop.echo.request, "is_eager", True)
+    assert shop.echo.replace(shop.add.s(1, 2)) is connection
+
+
+def test_a_chord_gains_a_member_only_if_the_transaction_commits(monkeypatch: pytest.MonkeyPatch) -> None:
+    connection, delivery = Mock(), Mock(added=[])
+    monkeypatch.setattr(shop.app.backend._cluster, "open_transaction", lambda: connection)
+    monkeypatch.setattr(publishing._delivery, "current", lambda: delivery)
+    shop.app.backend.add_to_chord("chord", Mock(id="member"))
+    assert not delivery.added
+    connection.on_commit.call_args[0][0]()
+    assert delivery.added == ["member"]
+
+
+def test_revoke_discards_the_retry_of_a_superseded_task(site: Site) -> None:
+    id = shop.poll.delay(gate := tag(), "retry with other arguments").id
+    site.wait_for(f"start {gate}")
+    assert get(shop.echo.apply_async([1], task_id=id)) == 1
+    shop.app.control.revoke(id)
+    site.open(gate)
+    poll("the retry", lambda: site.events(f"task_revoked {id}") or site.events(f"start {gate}")[1:])
+    assert len(site.events(f"start {gate}")) == 1
+
+
+@pytest.mark.parametrize("fault", ["full", "crash"])
+def test_an_accepted_retry_is_not_reported_as_a_failure(other: Site, fault: str) -> None:
+    # With one process, the failure callback precedes the body of the chord.
+    worker = other.start("--concurrency", "1", settings={"imports": ["frameworks.celery_interruptions"]})
+    other.open(fault)
+    members = [shop.count_down.s(1).on_error(shop.errback.s()), shop.extend_and_retry.s()]
+    chord = celery.chord(members, shop.echo.s())()
+    if fault == "full":
+        worker.until("the retries wait for their pins", lambda: len(other.events("rejected")) >= 30)
+        assert not chord.parent.results[0].ready()
+        (other.directory / fault).unlink()
+    assert get(chord) == [1, "retried", "added"]
+    assert not other.events("errback")
 
 
 def test_only_a_revocation_discards_later_messages_with_the_id(site: Site) -> None:

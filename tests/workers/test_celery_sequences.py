@@ -16,6 +16,7 @@ clusters: Any = importlib.import_module("taskd_worker.celery._cluster")
 messages: Any = importlib.import_module("taskd_worker.celery._message")
 publishing: Any = importlib.import_module("taskd_worker.celery._publishing")
 slots: Any = importlib.import_module("taskd_worker.celery._slots")
+vacancies: Any = importlib.import_module("taskd_worker.celery._vacancies")
 shop: Any = importlib.import_module("frameworks.celery_shop")
 
 Json = dict[str, Any]
@@ -38,6 +39,7 @@ class Model:
         """Includes the purged tasks whose IDs are retained."""
         self.clock = 0
         self.before_request: Callable[[], None] = lambda: None
+        self.has_room: Callable[[Json], bool] = lambda _: True
 
     def send(self, method: str, path: str, text: str, wait: float = 0) -> Json:
         self.before_request()
@@ -49,7 +51,7 @@ class Model:
             return {"tasks": [self._submit(task["id"], task) for task in body["tasks"]]}
         if method == "PUT":
             if "error" in (response := self._submit(id, body)):
-                raise RequestError("invalid", 400)
+                raise RequestError("rejected", 429 if response["error"]["kind"] == "full" else 400)
             return response
         if id not in self.tasks:
             raise RequestError("not found", 404)
@@ -104,6 +106,8 @@ class Model:
             return {"existing": True}
         if task.setdefault("after", {}).keys() - self.states.keys():
             return {"error": {"kind": "invalid"}}
+        if not self.has_room(task):
+            return {"error": {"kind": "full"}}
         self.clock += 1
         [task["value"]] = json.loads(task.get("payload", "{}")).get("args", [None])
         self.tasks[id], self.states[id] = {**task, "order": self.clock}, "queued"
@@ -212,22 +216,30 @@ def test_a_later_state_does_not_restore_a_forgotten_outcome(model: Model) -> Non
     assert read("id") == 1
 
 
-def test_a_rejected_pin_fails_the_publication_and_its_repetition_adds_it(
-    model: Model, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("state", ["queued", "failed"])
+@pytest.mark.parametrize("count", [1, 4, 5])
+@pytest.mark.parametrize("rejected", [("pin",), ("guard", "pin"), ("shop",)], ids=str)
+def test_a_publication_fails_only_without_its_task_whose_worker_adds_the_pin(
+    model: Model, rejected: tuple[str], count: int, state: str
 ) -> None:
-    def reject() -> None:
-        if 1 in map(model.value, model.tasks):
-            raise RequestError("the log is full", 429)
-
-    run(model, "id", 0, "failed")
-    monkeypatch.setattr(publishing._delivery, "next_token", lambda _: "token")
-    with monkeypatch.context() as patch:
-        patch.setattr(clusters.Cluster, "submit_all", lambda *_: {})
-        patch.setattr(model, "before_request", reject)
-        with pytest.raises(RequestError):
-            publish("id", 1)
-    run(model, "id", 1)
-    model.drop_all_except(0)
+    for value in range(count):
+        run(model, "id", value, state)
+    model.has_room = lambda task: not task["name"].startswith(rejected)
+    try:
+        publish("id", count)
+    except RequestError:
+        assert count not in map(model.value, model.tasks)
+        return
+    [task] = [task for task in model.tasks.values() if task["value"] == count]
+    arguments = shop.app.backend._cluster, "id", messages.Message.decode(task["payload"]).supports
+    assert not vacancies.try_to_support(*arguments)
+    model.has_room = lambda _: True
+    assert vacancies.try_to_support(*arguments)
+    for id in model.tasks:
+        model.finish(id, "failed")
+    model.drop_all_except(count - 1, count)
+    assert read("id") == count
+    model.drop_all_except(count - 1)
     assert read("id") is None
 
 

@@ -139,6 +139,14 @@ def count_down(self, number):
     return self.request.retries
 
 
+@app.task(name="shop.extend_and_retry", bind=True)
+def extend_and_retry(self):
+    if not self.request.retries:
+        self.add_to_chord(echo.s("added"))
+        raise self.retry(countdown=0)
+    return "retried"
+
+
 @app.task(name="shop.hold", bind=True, base=Audited)
 def hold(self, gate, meta=None):
     record(f"start {gate}")

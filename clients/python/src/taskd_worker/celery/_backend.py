@@ -112,7 +112,11 @@ class Backend(BaseBackend):  # type: ignore[misc]
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         if (delivery := _delivery.current()) is None:
             raise NotImplementedError("taskd supports add_to_chord only in the process that runs the task")
-        delivery.added += _chords.leaves_of(result)
+        if connection := self._cluster.open_transaction():
+            # A rollback discards the member's message.
+            connection.on_commit(lambda: delivery.added.extend(_chords.leaves_of(result)))
+        else:
+            delivery.added += _chords.leaves_of(result)
 
     def mark_as_revoked(
         self,

@@ -175,9 +175,7 @@ def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list
             members.append(member)
             continue
         state = found[member["id"]]
-        added += [
-            {"id": id} for slot in state.slots for id in _states.result_of(slot.outcome).get("added", ())
-        ]
+        added += [id for slot in state.slots for id in _states.result_of(slot.outcome).get("added", ())]
         if state.is_ready:
             culprit = state.meta.get("culprit", member["id"])
             member = {**member, "id": culprit, "status": state.meta["status"], "result": state.meta["result"]}
@@ -190,7 +188,8 @@ def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list
         if "status" not in member and state.unfinished:
             unfinished.append(state.unfinished.id)
         members.append(member)
-    return members + added, unfinished
+    known = {member["id"] for member in previous}
+    return members + [{"id": id} for id in dict.fromkeys(added) if id not in known], unfinished
 
 
 def _continue(

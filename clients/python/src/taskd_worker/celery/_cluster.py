@@ -29,6 +29,9 @@ OPTIONS = ("name", "url", "token", "ca_file", "priorities", "outbox", "beat")
 # The time for which a task or a waiting client retries a request. Abandoning it would break a chain.
 OUTAGE_SECONDS = 300.0
 
+# Waiting longer for room in the cluster would occupy the workers that have to make it.
+ROOM_SECONDS = 2.0
+
 # The internal tasks are short, and other work waits for them.
 INTERNAL_PRIORITY = 100
 
@@ -135,7 +138,7 @@ class Cluster:
         from django.db import connections
 
         connection = connections[self._django_alias]
-        # `replace` raises an exception, which would roll back the replacement.
+        # Unless it is eager, `replace` raises an exception, which would roll back the replacement.
         return connection if connection.in_atomic_block and not _is_replacing() else None
 
     def view(self, id: str) -> Json | None:
@@ -187,7 +190,9 @@ def now_ms() -> int:
 
 def _is_replacing() -> bool:
     return any(
-        frame.f_code.co_name == "replace" and frame.f_globals.get("__name__") == "celery.app.task"
+        frame.f_code.co_name == "replace"
+        and frame.f_globals.get("__name__") == "celery.app.task"
+        and not frame.f_locals["self"].request.is_eager
         for frame, _ in traceback.walk_stack(sys._getframe())
     )
 

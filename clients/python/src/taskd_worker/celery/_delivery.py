@@ -32,8 +32,8 @@ class Delivery:
         """True if a record has the task's outcome."""
         self.retry: Message | None = None
         """The message of `Task.retry`, which is held back until the task has returned."""
-        self.added: list[str] = []
-        """The IDs that the task has added to its chord."""
+        self.added: list[str] = list(message.predecessor.get("added", ())) if message else []
+        """The IDs that the task and its predecessors have added to their chord."""
         self.nested_errbacks: set[str] | None = None
         """In the join of a failed chord, the digests of the errbacks that nested chords have called."""
         self.errbacks: set[str] = set()

@@ -29,7 +29,7 @@ from .._context import TIME_LIMIT_ERROR, Context
 from .._errors import Fail, Interrupted, RequestError
 from .._execution import End, describe_error
 from .._handler import Declined
-from . import _codec, _delivery, _options, _publishing, _revocation, _states
+from . import _codec, _delivery, _options, _publishing, _revocation, _states, _vacancies
 from ._cluster import Cluster, now_ms
 from ._delivery import Delivery
 from ._message import Message
@@ -40,6 +40,9 @@ _class_by_name = functools.cache(symbol_by_name)
 
 # The pause before a task that has raised `Reject(requeue=True)` runs again, which prevents a busy loop.
 _REQUEUE_MS = 100
+
+# The pause before a task whose supports have been rejected tries again.
+_FULL_MS = 5000
 
 
 class Consumer:
@@ -66,6 +69,11 @@ class Consumer:
 
     def run(self, context: Context) -> End:
         message, task = self._read(context)
+        if message.supports and not _vacancies.try_to_support(self._cluster, message.id, message.supports):
+            error = describe_error(
+                Declined("cannot store the task's pin: the cluster is full or unavailable")
+            )
+            return {"outcome": "declined", "error": error, "retry_after_ms": _FULL_MS}
         with _delivery.running(_resumed(self._cluster, context, message)) as delivery:
             return self._deliver(delivery, message, task)
 
@@ -116,6 +124,8 @@ class Consumer:
         if is_reported or (is_revocation and outcome["state"] != "cancelled"):
             return
         message, task = self._read(context)
+        if not is_revocation and _publishing.has_successor(self._cluster, message.id, outcome["id"]):
+            return
         view = self._cluster.view(outcome["id"]) or {}
         message.headers.update(_json.loads(view.get("checkpoint") or "{}").get("headers", {}))
         requeues: list[bool] = []

@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
@@ -38,6 +38,10 @@ class Message:
     """Identifies the publication. A repetition has the same token, and a reuse of the ID has another."""
     assumes_acks_late: bool | None = None
     """Set if the publisher did not have the task's definition."""
+    predecessor: dict[str, Any] = field(default_factory=dict)
+    """The `id` of the task that this message continues, and the members that it has `added` to its chord."""
+    supports: dict[str, Any] = field(default_factory=dict)
+    """`_vacancies` adds these to the encoded message."""
 
     @property
     def id(self) -> str:
@@ -50,6 +54,10 @@ class Message:
     @property
     def retries(self) -> int:
         return int(self.headers.get("retries") or 0)
+
+    @property
+    def is_continuation(self) -> bool:
+        return bool(self.retries or self.headers.get("replaced_task_nesting"))
 
     def eta(self, app: Any) -> datetime | None:
         text = self.headers.get("eta")
@@ -79,6 +87,8 @@ class Message:
         fields = _json.loads(kombu_json.dumps(fields))
         if self.assumes_acks_late is not None:
             fields["assumes_acks_late"] = self.assumes_acks_late
+        if self.predecessor:
+            fields["predecessor"] = self.predecessor
         match _codec.pack(self.body, self.content_type):
             case {"json": [args, kwargs, dict(canvas)]}:
                 payload.update(args=args, kwargs=kwargs)
@@ -111,6 +121,8 @@ class Message:
                 properties,
                 fields["token"],
                 fields.get("assumes_acks_late"),
+                fields.get("predecessor", {}),
+                fields.get("supports", {}),
             )
         except (ValueError, LookupError, TypeError, RecursionError) as error:
             raise Fail(f"invalid payload: only Celery can publish tasks of this kind ({error!r})") from None

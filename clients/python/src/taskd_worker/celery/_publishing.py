@@ -12,17 +12,25 @@ import uuid
 from types import FrameType
 from typing import Any
 
+from kombu.exceptions import EncodeError
+
 from .. import _json
 from .._context import Context
 from .._errors import Fail, RequestError
 from .._log import logger
 from .._outbox import admission
 from . import _codec, _delivery, _options, _records, _revocation, _slots, _states, _vacancies
-from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient, now_ms
+from ._cluster import (
+    INTERNAL_PRIORITY,
+    INTERNAL_RETRIES,
+    ROOM_SECONDS,
+    Cluster,
+    Json,
+    display_name,
+    is_transient,
+    now_ms,
+)
 from ._message import Message
-
-# Waiting longer for room in the cluster would occupy the workers that have to make it.
-_ENVELOPE_SECONDS = 2.0
 
 _CALLS = {"send_task", "apply", "apply_async"}
 
@@ -52,15 +60,25 @@ def append(cluster: Cluster, message: Message) -> None:
     _append(cluster, message, _task(cluster, message), _is_rerun())
 
 
+def has_successor(cluster: Cluster, celery_id: str, id: str) -> bool:
+    """Returns true if the task `id` has published its retry or its replacement."""
+    for slot in reversed(_slots.scan(cluster, {celery_id: 0})[celery_id]):
+        if slot.id == id:
+            break
+        if _fields_of(cluster.view(slot.id) or {}).get("predecessor", {}).get("id") == id:
+            return True
+    return False
+
+
 def run_envelope(cluster: Cluster, backend: Any, context: Context) -> None:
     payload = _json.loads(context._start["payload"])
-    cluster = cluster.until(time.monotonic() + _ENVELOPE_SECONDS)
+    cluster = cluster.until(time.monotonic() + ROOM_SECONDS)
     message = Message.decode(context._start["payload"])
     fields, is_rerun = payload.pop("task"), payload.pop("is_rerun") or context.attempt > 1
     try:
         with _revocation.applying_since(cluster, message.id, payload.pop("added_ms")):
             _append(cluster, message, {**fields, "payload": _codec.dumps(payload)}, is_rerun)
-    except RequestError as error:
+    except (EncodeError, RequestError) as error:
         if is_transient(error):
             raise
         backend.mark_as_failure(message.id, error)
@@ -90,6 +108,8 @@ def _is_rerun() -> bool:
 def _task(cluster: Cluster, message: Message) -> Json:
     app, definition = _options.definition_of(message.task)
     message.token = _delivery.next_token(message.id)
+    if (delivery := _delivery.of(message.id)) and (message.is_continuation or message is delivery.message):
+        message.predecessor = {"id": delivery.context.id, "added": delivery.added}
     message.assumes_acks_late = None if definition else bool(app.conf.task_acks_late)
     fields = _options.fields(cluster, message, app, definition)
     return {**fields, "payload": _codec.limited(message.encode(), f"the message for {message.task}")}
@@ -119,7 +139,7 @@ def _submit_first(cluster: Cluster, message: Message, connection: Any) -> None:
     id, task = _slots.task_id(cluster, message.id), _task(cluster, message)
     if cluster.submit(id, task, connection):
         cluster.latest_message = (message.id, time.monotonic())
-    elif (view := cluster.view(id)) and _token_of(view) != message.token:
+    elif (view := cluster.view(id)) and _fields_of(view).get("token") != message.token:
         # The message has several queues, or a signal handler has revoked it.
         _append(cluster, message, task, False)
 
@@ -133,8 +153,7 @@ def _append(cluster: Cluster, message: Message, task: Json, is_rerun: bool) -> N
         if last := vacancy.last:
             view = cluster.view(last.id) or {}
             # The submission would find the key too, but would make the slot's ID an alias.
-            if _token_of(view) == message.token or (is_rerun and cluster.has_key(key)):
-                vacancy.pin_last()
+            if _fields_of(view).get("token") == message.token or (is_rerun and cluster.has_key(key)):
                 return
             if view and _revocation.blocks_publication(cluster, last.id, view):
                 logger().warning(
@@ -149,6 +168,6 @@ def _append(cluster: Cluster, message: Message, task: Json, is_rerun: bool) -> N
             return
 
 
-def _token_of(view: Json) -> object:
+def _fields_of(view: Json) -> Json:
     payload = _json.loads(view.get("spec", {}).get("payload") or "{}")
-    return payload.get("celery", {}).get("token")
+    return dict(payload.get("celery", {}))

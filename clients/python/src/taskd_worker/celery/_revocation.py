@@ -34,9 +34,10 @@ def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
     if cluster.app._outbox:
         # A message in an envelope has no slot yet. The delay keeps the record from being purged.
         _records.append(cluster, _time_key(celery_id), {"at": now_ms()}, delay=f"{_REVOKED_MS}ms")
+    # In the opposite order, both steps would miss a task that is superseded between them.
+    _revoke_current(cluster, celery_id, terminate)
     for id in _slots.unfinished_predecessors(cluster, celery_id):
         _revoke_task(cluster, id, terminate)
-    _revoke_current(cluster, celery_id, terminate)
 
 
 @contextmanager
@@ -75,8 +76,10 @@ def is_revoked(cluster: Cluster, id: str, message: Message, has_retried: bool) -
     keys = _stamp_keys(message.headers.get("stamps") or {})
     if has_retried:
         keys.append(_marker_key(id))
-    elif message.retries or message.headers.get("replaced_task_nesting"):
+    elif message.is_continuation:
         keys.append(_marker_key(_slots.previous(id)))
+    if message.predecessor:
+        keys.append(_marker_key(message.predecessor["id"]))
     return bool(keys) and _records.is_any_marked(cluster, keys)
 
 

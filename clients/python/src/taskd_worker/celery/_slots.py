@@ -85,10 +85,14 @@ def end(slots: list[Slot]) -> int:
     return slots[-1].number + 1 if slots else 0
 
 
-def is_any_used(cluster: Cluster, ids: Sequence[str]) -> bool:
-    """Returns true if one of the tasks exists. While the archive is unavailable, it must have finished."""
+def unused(cluster: Cluster, ids: Sequence[str]) -> list[str]:
+    """Returns the IDs without a task. While the archive is unavailable, this includes unfinished tasks."""
     outcomes, is_complete = _outcomes(cluster, ids)
-    return any(outcomes.get(id, is_complete) for id in ids)
+    return [id for id in ids if not outcomes.get(id, is_complete)]
+
+
+def is_any_used(cluster: Cluster, ids: Sequence[str]) -> bool:
+    return len(unused(cluster, ids)) < len(ids)
 
 
 def gates(slots: list[Slot]) -> list[Slot]:

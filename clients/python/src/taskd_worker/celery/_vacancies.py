@@ -1,6 +1,6 @@
 """Appends tasks to sequences of slots, so that readers find the latest one whatever the cluster forgets.
 
-One request submits a task with these empty ones:
+One request submits a task with its *supports*, which are empty tasks:
 
 - A *guard* depends on the finished slots that lead to the task, and the task depends on it. The cluster thus
   rejects both if one of those has expired since the search, when another publisher could start the sequence
@@ -9,18 +9,26 @@ One request submits a task with these empty ones:
   to fail, and is therefore cancelled. The cluster retains such a task as long as any of its dependencies, and
   all their IDs as long as the pin. Readers reach a retained task, and never stop at a superseded one.
 - A *link* takes each gate that has no task.
+
+A full cluster can accept a task but reject its supports. A message therefore lists them, and its worker adds
+them before running it, so that the publication depends on the acceptance of the task alone.
 """
 
 from __future__ import annotations
 
+import time
 import uuid
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from .. import _json
 from .._errors import RequestError
-from . import _slots
-from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name
+from . import _codec, _slots
+from ._cluster import INTERNAL_PRIORITY, ROOM_SECONDS, Cluster, Json, display_name, is_transient
 from ._slots import Slot
+
+# The role and the dependencies of each support, by its ID.
+Supports = dict[str, tuple[str, Json]]
 
 
 class Vacancy(NamedTuple):
@@ -43,7 +51,7 @@ class Vacancy(NamedTuple):
         return self.used[-1] if self.used else None
 
     def take(self, task: Json) -> bool:
-        """Submits a task. Returns false if the sequence has changed. After an error, the task may exist."""
+        """Submits a task. Returns false if the sequence has changed."""
         path = [*self.gates, *self.used[-1:]]
         finished = {slot.id: "failure" if slot.has_succeeded else "success" for slot in path if slot.outcome}
         try:
@@ -52,33 +60,39 @@ class Vacancy(NamedTuple):
             if error.status != 400 or not finished:
                 raise
         # If none has expired, the task is invalid, or a slot is a cancelled row of the outbox.
-        return all(_slots.is_any_used(self.cluster, [id]) for id in finished) and self._submit(task, {})
+        return not _slots.unused(self.cluster, list(finished)) and self._submit(task, {})
 
-    def pin_last(self) -> None:
-        """Completes the submission of the current slot, whose pin a full cluster may have rejected."""
-        *earlier, last = self.used
-        self._replace(id=last.id, used=earlier, gates=_slots.gates(earlier))._submit(None, {})
-
-    def _submit(self, task: Json | None, finished: Json) -> bool:
-        guard = uuid.uuid4().hex
-        pins = {uuid.uuid4().hex: self._pin(path, guard) for path in self._paths()}
-        tasks = {guard: self._internal("guard", finished)} if pins else {}
-        if task:
-            after = {**task.get("after", {}), guard: "always"}
-            tasks[self.id] = {**task, "after": after} if finished else task
-        link = self._internal("link", {self.id: "always"})
-        tasks |= {slot.id: link for slot in self.gates if not slot.outcome} | pins
-        is_new = self.cluster.submit_all(tasks) if pins else {}
-        for id in [id for id in tasks if id not in is_new]:
-            try:
-                # Unlike a batch, this waits for room in the cluster.
-                is_new[id] = self.cluster.submit(id, tasks[id])
-            except RequestError as error:
-                # An unknown dependency cannot hide the task.
-                if id not in pins or error.status != 400:
-                    raise
+    def _submit(self, task: Json, finished: Json) -> bool:
+        cluster, guard = self.cluster, uuid.uuid4().hex
+        is_message = task["kind"] != cluster.record_kind
+        is_new: dict[str, bool] = {}
+        if supports := self._supports(guard, finished):
+            if finished:
+                task = {**task, "after": {**task.get("after", {}), guard: "always"}}
+            if is_message:
+                payload = _json.loads(task["payload"])
+                payload["celery"]["supports"] = supports
+                task = {**task, "payload": _codec.limited(payload, f"the message for {task['name']}")}
+            tasks = {id: _task(cluster, self.key, *support) for id, support in supports.items()}
+            is_new = cluster.submit_all({guard: tasks[guard], self.id: task, **tasks})
+        if self.id not in is_new:
+            # Unlike a batch, these wait for room in the cluster.
+            if supports:
+                cluster.submit(guard, tasks[guard])
+            is_new[self.id] = cluster.submit(self.id, task)
         self.taken.add(self.id)
-        return is_new.get(self.id, False)
+        if rejected := {id: support for id, support in supports.items() if id not in is_new}:
+            if is_message:
+                try_to_support(cluster, self.key, rejected)
+            else:
+                _support(cluster, self.key, rejected)
+        return is_new[self.id]
+
+    def _supports(self, guard: str, finished: Json) -> Supports:
+        links = {slot.id: ("link", {self.id: "always"}) for slot in self.gates if not slot.outcome}
+        pinned = ([*(slot.id for slot in path), self.id, guard] for path in self._paths())
+        pins = {uuid.uuid4().hex: ("pin", dict.fromkeys(ids, "failure")) for ids in pinned}
+        return {guard: ("guard", finished), **links, **pins} if pins else {}
 
     def _paths(self) -> Iterator[list[Slot]]:
         if self.gates or self.used:
@@ -86,12 +100,14 @@ class Vacancy(NamedTuple):
         if self.related:
             yield [*self.gates, *_slots.gates(self.related), self.related[-1]]
 
-    def _pin(self, path: list[Slot], guard: str) -> Json:
-        return self._internal("pin", dict.fromkeys([*(slot.id for slot in path), self.id, guard], "failure"))
 
-    def _internal(self, role: str, after: Json) -> Json:
-        name = display_name(f"{role} for {self.key}")
-        return {"kind": self.cluster.record_kind, "name": name, "priority": INTERNAL_PRIORITY, "after": after}
+def try_to_support(cluster: Cluster, key: str, supports: Supports) -> bool:
+    """Submits the missing supports of a message. Returns false if the cluster is full or unavailable."""
+    try:
+        _support(cluster.until(time.monotonic() + ROOM_SECONDS), key, supports)
+    except RequestError as error:
+        return not is_transient(error)
+    return True
 
 
 def search(cluster: Cluster, key: str, related_key: str | None = None) -> Iterator[Vacancy]:
@@ -116,3 +132,21 @@ def search(cluster: Cluster, key: str, related_key: str | None = None) -> Iterat
                 number += 1
         gates = _slots.gates(slots) + slots[len(used) :][-1:]
         yield Vacancy(cluster, key, id, used, gates, related, taken)
+
+
+def _support(cluster: Cluster, key: str, supports: Supports) -> None:
+    for id in _slots.unused(cluster, list(supports)):
+        role, after = supports[id]
+        expired = [each for each, outcome in cluster.outcomes(list(after)).items() if not outcome]
+        after = {each: condition for each, condition in after.items() if each not in expired}
+        try:
+            cluster.submit(id, _task(cluster, key, role, after))
+        except RequestError as error:
+            # A dependency has just expired, or is a row of the outbox.
+            if error.status != 400:
+                raise
+
+
+def _task(cluster: Cluster, key: str, role: str, after: Json) -> Json:
+    name = display_name(f"{role} for {key}")
+    return {"kind": cluster.record_kind, "name": name, "priority": INTERNAL_PRIORITY, "after": after}
