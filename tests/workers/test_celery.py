@@ -305,7 +305,7 @@ def test_an_accepted_retry_is_not_reported_as_a_failure(other: Site, fault: str)
     members = [shop.count_down.s(1).on_error(shop.errback.s()), shop.extend_and_retry.s()]
     chord = celery.chord(members, shop.echo.s())()
     if fault == "full":
-        worker.until("the retries wait for their pins", lambda: len(other.events("rejected")) >= 30)
+        worker.until("the retries wait for their pins", lambda: len(other.events("rejected")) >= 6)
         assert not chord.parent.results[0].ready()
         (other.directory / fault).unlink()
     assert get(chord) == [1, "retried", "added"]

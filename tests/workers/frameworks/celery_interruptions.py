@@ -4,7 +4,6 @@ import os
 from pathlib import Path
 
 from taskd_worker import RequestError
-from taskd_worker.celery import _handler
 from taskd_worker.celery._cluster import Cluster
 
 from .celery_shop import record
@@ -29,4 +28,3 @@ def reject_batch(cluster, tasks):
 
 Cluster.has_published = False
 Cluster.submit, Cluster.submit_all = interrupt_pins, reject_batch
-_handler._FULL_MS = 50

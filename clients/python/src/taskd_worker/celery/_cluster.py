@@ -29,9 +29,6 @@ OPTIONS = ("name", "url", "token", "ca_file", "priorities", "outbox", "beat")
 # The time for which a task or a waiting client retries a request. Abandoning it would break a chain.
 OUTAGE_SECONDS = 300.0
 
-# Waiting longer for room in the cluster would occupy the workers that have to make it.
-ROOM_SECONDS = 2.0
-
 # The internal tasks are short, and other work waits for them.
 INTERNAL_PRIORITY = 100
 

@@ -41,9 +41,6 @@ _class_by_name = functools.cache(symbol_by_name)
 # The pause before a task that has raised `Reject(requeue=True)` runs again, which prevents a busy loop.
 _REQUEUE_MS = 100
 
-# The pause before a task whose supports have been rejected tries again.
-_FULL_MS = 5000
-
 
 class Consumer:
     """Runs an application's messages. It is also the sender of the worker's signals."""
@@ -70,10 +67,7 @@ class Consumer:
     def run(self, context: Context) -> End:
         message, task = self._read(context)
         if message.supports and not _vacancies.try_to_support(self._cluster, message.id, message.supports):
-            error = describe_error(
-                Declined("cannot store the task's pin: the cluster is full or unavailable")
-            )
-            return {"outcome": "declined", "error": error, "retry_after_ms": _FULL_MS}
+            raise Declined("cannot store the pin of a reused ID, because the cluster is full or unavailable")
         with _delivery.running(_resumed(self._cluster, context, message)) as delivery:
             return self._deliver(delivery, message, task)
 

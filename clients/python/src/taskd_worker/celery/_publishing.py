@@ -20,17 +20,11 @@ from .._errors import Fail, RequestError
 from .._log import logger
 from .._outbox import admission
 from . import _codec, _delivery, _options, _records, _revocation, _slots, _states, _vacancies
-from ._cluster import (
-    INTERNAL_PRIORITY,
-    INTERNAL_RETRIES,
-    ROOM_SECONDS,
-    Cluster,
-    Json,
-    display_name,
-    is_transient,
-    now_ms,
-)
+from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient, now_ms
 from ._message import Message
+
+# Waiting longer for room in the cluster would occupy the workers that have to make it.
+_ENVELOPE_SECONDS = 2.0
 
 _CALLS = {"send_task", "apply", "apply_async"}
 
@@ -72,7 +66,7 @@ def has_successor(cluster: Cluster, celery_id: str, id: str) -> bool:
 
 def run_envelope(cluster: Cluster, backend: Any, context: Context) -> None:
     payload = _json.loads(context._start["payload"])
-    cluster = cluster.until(time.monotonic() + ROOM_SECONDS)
+    cluster = cluster.until(time.monotonic() + _ENVELOPE_SECONDS)
     message = Message.decode(context._start["payload"])
     fields, is_rerun = payload.pop("task"), payload.pop("is_rerun") or context.attempt > 1
     try:

@@ -24,7 +24,7 @@ from typing import NamedTuple
 from .. import _json
 from .._errors import RequestError
 from . import _codec, _slots
-from ._cluster import INTERNAL_PRIORITY, ROOM_SECONDS, Cluster, Json, display_name, is_transient
+from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, is_transient
 from ._slots import Slot
 
 # The role and the dependencies of each support, by its ID.
@@ -85,7 +85,7 @@ class Vacancy(NamedTuple):
             if is_message:
                 try_to_support(cluster, self.key, rejected)
             else:
-                _support(cluster, self.key, rejected)
+                _support(cluster, self.key, rejected, cluster)
         return is_new[self.id]
 
     def _supports(self, guard: str, finished: Json) -> Supports:
@@ -104,7 +104,8 @@ class Vacancy(NamedTuple):
 def try_to_support(cluster: Cluster, key: str, supports: Supports) -> bool:
     """Submits the missing supports of a message. Returns false if the cluster is full or unavailable."""
     try:
-        _support(cluster.until(time.monotonic() + ROOM_SECONDS), key, supports)
+        # Waiting for room would occupy the workers that have to make it.
+        _support(cluster, key, supports, cluster.until(time.monotonic()))
     except RequestError as error:
         return not is_transient(error)
     return True
@@ -134,13 +135,13 @@ def search(cluster: Cluster, key: str, related_key: str | None = None) -> Iterat
         yield Vacancy(cluster, key, id, used, gates, related, taken)
 
 
-def _support(cluster: Cluster, key: str, supports: Supports) -> None:
+def _support(cluster: Cluster, key: str, supports: Supports, writer: Cluster) -> None:
     for id in _slots.unused(cluster, list(supports)):
         role, after = supports[id]
         expired = [each for each, outcome in cluster.outcomes(list(after)).items() if not outcome]
         after = {each: condition for each, condition in after.items() if each not in expired}
         try:
-            cluster.submit(id, _task(cluster, key, role, after))
+            writer.submit(id, _task(cluster, key, role, after))
         except RequestError as error:
             # A dependency has just expired, or is a row of the outbox.
             if error.status != 400:
