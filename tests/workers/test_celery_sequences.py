@@ -45,6 +45,7 @@ class Model:
         self.before_request()
         body, id = json.loads(text or "{}"), path.rpartition("/")[2]
         if id == "wait":
+            assert body["ids"]
             known = [each for each in body["ids"] if self.states.get(each, "queued") != "queued"]
             return {"tasks": list(map(self._outcome, known)), "unknown": {*body["ids"]} - self.states.keys()}
         if id == "tasks":

@@ -138,8 +138,9 @@ def search(cluster: Cluster, key: str, related_key: str | None = None) -> Iterat
 def _support(cluster: Cluster, key: str, supports: Supports, writer: Cluster) -> None:
     for id in _slots.unused(cluster, list(supports)):
         role, after = supports[id]
-        expired = [each for each, outcome in cluster.outcomes(list(after)).items() if not outcome]
-        after = {each: condition for each, condition in after.items() if each not in expired}
+        outcomes = cluster.outcomes(list(after)) if after else {}
+        # The cluster rejects a dependency whose ID has expired.
+        after = {each: condition for each, condition in after.items() if outcomes.get(each, True)}
         try:
             writer.submit(id, _task(cluster, key, role, after))
         except RequestError as error:
