@@ -9,7 +9,7 @@ import signal
 import tempfile
 from pathlib import Path
 
-from .processes import Process, free_port, is_listening, run
+from .processes import Process, free_port, is_listening, poll, run
 
 
 class Postgres:
@@ -87,10 +87,19 @@ class Postgres:
     def crash(self) -> None:
         self.signal_all(signal.SIGKILL)
         self._running.close()
-        (self._home / "data/postmaster.pid").unlink()
+        status = self._home / "data/postmaster.pid"
+        segment = status.read_text().splitlines()[6].split()[1]
+        # PostgreSQL does not start while a process of the previous server has its shared memory.
+        poll("the processes of PostgreSQL have exited", lambda: not _is_attached(segment))
+        status.unlink()
 
     def url(self, database: str) -> str:
         return f"postgresql://postgres@{self.env['PGHOST']}:{self.env['PGPORT']}/{database}"
+
+
+def _is_attached(segment: str) -> bool:
+    names, *rows = (line.split() for line in Path("/proc/sysvipc/shm").read_text().splitlines())
+    return any(row[names.index("shmid")] == segment and row[names.index("nattch")] != "0" for row in rows)
 
 
 def start_pgbouncer(stack: contextlib.ExitStack, package: Path, server: Postgres, directory: Path) -> int:
