@@ -312,6 +312,20 @@ def test_an_accepted_retry_is_not_reported_as_a_failure(other: Site, fault: str)
     assert not other.events("errback")
 
 
+def test_a_revoked_message_receives_its_rejected_pin(site, monkeypatch):
+    cluster, id = shop.app.backend._cluster, tag()
+    assert get(shop.echo.apply_async([1], task_id=id)) == 1
+    with monkeypatch.context() as patch:
+        patch.setattr(type(cluster), "submit_all", lambda *_: {})
+        patch.setattr(publishing._vacancies, "try_to_support", lambda *_: False)
+        shop.echo.apply_async([2], task_id=id, countdown=3600)
+    supports = list(publishing._fields_of(cluster.view(slots.last(cluster, id).id))["supports"])
+    assert slots.unused(cluster, supports)
+    shop.app.control.revoke(id)
+    site.wait_for(f"task_revoked {id}")
+    assert not slots.unused(cluster, supports)
+
+
 def test_only_a_revocation_discards_later_messages_with_the_id(site: Site) -> None:
     cancelled, revoked = (shop.add.apply_async((1, 1), countdown=3600) for _ in range(2))
     site.node.post(f"/v1/tasks/{site.task(cancelled)['id']}/cancel", {})

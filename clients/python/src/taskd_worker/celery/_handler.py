@@ -65,9 +65,7 @@ class Consumer:
             task.__trace__ = trace.build_tracer(name, task, self.app.loader, self.hostname, app=self.app)
 
     def run(self, context: Context) -> End:
-        message, task = self._read(context)
-        if message.supports and not _vacancies.try_to_support(self._cluster, message.id, message.supports):
-            raise Declined("cannot store the pin of a reused ID, because the cluster is full or unavailable")
+        message, task = self._admit(context)
         with _delivery.running(_resumed(self._cluster, context, message)) as delivery:
             return self._deliver(delivery, message, task)
 
@@ -117,7 +115,7 @@ class Consumer:
         is_revocation = "failure" not in context._start
         if is_reported or (is_revocation and outcome["state"] != "cancelled"):
             return
-        message, task = self._read(context)
+        message, task = self._admit(context)
         if not is_revocation and _publishing.has_successor(self._cluster, message.id, outcome["id"]):
             return
         view = self._cluster.view(outcome["id"]) or {}
@@ -137,10 +135,13 @@ class Consumer:
             else:
                 _report_loss(request, error.get("message") or "the worker was lost", requeues)
 
-    def _read(self, context: Context) -> tuple[Message, Any]:
+    def _admit(self, context: Context) -> tuple[Message, Any]:
+        """Returns the message and its task. Adds missing supports, also for a revoked message."""
         message = Message.decode(context._start["payload"])
         if (task := self._tasks.get(message.task)) is None:
             raise Declined(f"this version of the app does not define {message.task}")
+        if message.supports and not _vacancies.try_to_support(self._cluster, message.id, message.supports):
+            raise Declined("cannot store the pin of a reused ID, because the cluster is full or unavailable")
         return message, task
 
     def _request(self, message: Message, task: Any, on_reject: Callable[[bool], None]) -> Any:
