@@ -26,7 +26,10 @@ async fn audit(address: &str, args: &[&str], count: usize) -> Value {
             let ran = run_at(address, &[&["audit", "-o", "json"], args].concat()).await;
             assert_eq!(ran.code, 0, "{ran:?}");
             last = ran.json();
-            if last["entries"].as_array().unwrap().len() == count {
+            let entries = last["entries"].as_array_mut().unwrap();
+            // If the leader's lease lapses during a request, the client's retry has an entry of its own.
+            entries.retain(|entry| entry["answer"] != "unknown");
+            if entries.len() == count {
                 return;
             }
         }
