@@ -40,7 +40,9 @@ impl Runs {
     ) {
         let Some(record) = engine.db().get(id).map(record_of) else { return };
         let left_in_effect = left_in_effect(active.runs());
-        self.leftovers.extend(left_in_effect.is_some().then_some(id));
+        if left_in_effect.is_some() {
+            self.leftovers.insert(id);
+        }
         if record.left_in_effect != left_in_effect {
             engine.annotate(id, Annotation::Round(Box::new(RunRecord { left_in_effect, ..record })));
         }

@@ -83,7 +83,7 @@ pub struct Runs {
     roster: Roster,
     backfills: BackfillUsage,
     /// Runs that may have left setups in effect.
-    leftovers: BTreeSet<TaskId>,
+    leftovers: leftovers::Leftovers,
     /// The value of [`Fleet::boots_seen`](placement::Fleet::boots_seen) when the setups were last reviewed.
     boots_seen: u64,
     next_scan: Instant,

@@ -170,7 +170,9 @@ impl Runs {
             self.parked.entry(key.clone()).or_default().insert((place, position));
             return Some(key);
         }
-        if engine.start_run(now, id) {
+        if let Some(reason) = self.leftover_rejection(engine, task) {
+            engine.reject_run(now, id, reason);
+        } else if engine.start_run(now, id) {
             self.activate_run(engine, now, id);
         }
         None

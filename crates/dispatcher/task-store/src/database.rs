@@ -101,7 +101,6 @@ pub struct Database {
     purged: Box<Purged>,
     aliases: Box<Aliases>,
     term: holds::Term,
-    leftovers: leftovers::Leftovers,
     keys_dirty: BTreeSet<u128>,
     keys_buried: Vec<(u128, u64)>,
     /// The present wall-clock time, in milliseconds since 1970.

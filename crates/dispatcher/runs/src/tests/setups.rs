@@ -4,10 +4,10 @@ use proto::job::{Job, JobStep};
 use proto::operate::{Annotation, OperateOrder};
 use proto::task::Condition::Success;
 use proto::task::{AttemptEnd, TaskState};
-use task_engine::testing::LeaderCore;
+use task_engine::testing::{LeaderCore, set_budget};
 
 use super::fixture::{Leader, begin_at_latest_level as begin, reboot};
-use crate::testing::{backup, cleanup, command, step, valid_job};
+use crate::testing::{backup, call, cleanup, command, step, valid_job};
 
 fn on(node: &str, mut step: JobStep) -> JobStep {
     step.task.labels.insert("node".to_owned(), node.to_owned());
@@ -156,6 +156,39 @@ fn a_setup_that_remains_in_effect_is_reported_until_it_is_undone_or_acknowledged
     leader.retry(run);
     leader.succeed_in_turn("start");
     assert_eq!((leader.task(run).state(), problems(&leader)), (TaskState::Succeeded, vec![]));
+}
+
+#[test]
+fn runs_beyond_their_share_of_the_log_stay_reported_and_stop_new_runs() {
+    for is_resumed in [false, true] {
+        let (mut leader, run) = begin(valid_job(backup()));
+        leader.core().engine.internals().settings.retention.bytes = 0;
+        leader.succeed_in_turn("stop copy");
+        leader.exit("start", 1, None);
+        leader.fail_over();
+        set_budget(leader.core(), 8_000);
+        leader.pass(3_000);
+        assert!(problems(&leader)[0].contains("has left step stop in effect"));
+        assert!(problems(&leader)[1].contains("starts no new runs"));
+
+        // The rejected run must be retained for the assertions.
+        leader.core().engine.internals().settings.retention.bytes = 8_000;
+        set_budget(leader.core(), 8_000);
+        let next = leader.submit(call());
+        assert_eq!(leader.task(next).state(), TaskState::Failed);
+        assert!(leader.note(next).contains(&format!("taskd task ack {run}")), "{}", leader.note(next));
+        assert_eq!((leader.names(), problems(&leader).len()), (String::new(), 2));
+
+        if is_resumed {
+            leader.retry(run);
+            leader.succeed_in_turn("start");
+        } else {
+            let now = leader.cluster.now();
+            leader.core().engine_mut().acknowledge(now, &run.to_string(), Annotation::default()).unwrap();
+        }
+        leader.retry(next);
+        assert_eq!(leader.names(), "stop", "{is_resumed}");
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@
 //! | first attempts, and results that unfinished work needs | [delayed](super::backpressure) beyond the allowance |
 //! | steps of workflows, unread signals and messages | [ordered](super::workflow_space), up to a ceiling |
 //! | checkpoints | do not grow beyond the allowance once half of the reserve is used |
+//! | runs that have left a setup in effect | new runs of their job fail beyond its share |
 //! | finished tasks, final states, the archive's backlog, notices | limits of their own, which reduce no allowance |
 
 use coord::log::KeeperDisk;
@@ -34,6 +35,9 @@ const ALLOWANCE_MIN: u64 = 256;
 
 /// Divisor of `tasks.queue_tasks_max` for the further tasks that the allowances of small accounts are taken from.
 const QUEUE_RESERVE: u64 = 8;
+
+/// Divisor of the budget for the runs that have left a setup in effect.
+const LEFTOVERS_SHARE: u64 = 16;
 
 /// Size of the records that one tick rewrites in order to trim them, in bytes. More would delay other commits.
 const TRIMMED_BYTES_MAX: u64 = 256 * 1024;
@@ -120,6 +124,11 @@ impl Engine {
     /// Returns true if the data that retention cannot reclaim exceeds the budget.
     pub fn is_over_budget(&self) -> bool {
         self.space().is_some_and(|space| space.used > space.budget)
+    }
+
+    /// Returns the space for the runs that cannot be purged because they have left a setup in effect, in bytes.
+    pub fn leftover_bytes_max(&self) -> u64 {
+        self.space().map_or(u64::MAX, |space| space.budget / LEFTOVERS_SHARE)
     }
 
     /// Returns the room that is left in the budget after a new task of `bytes`. Returns `None` if the task fits neither into the

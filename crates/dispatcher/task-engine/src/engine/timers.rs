@@ -16,9 +16,6 @@ use crate::effect::Effect;
 /// Upper bound on the number of finished tasks that are purged in one turn.
 const EXPIRE_MAX: usize = 2_048;
 
-/// Divisor of the log's budget for the runs that are retained because they have left a setup in effect.
-const LEFTOVERS_SHARE: u64 = 16;
-
 /// Upper bound on the number of timers that are handled in one turn.
 const FIRED_MAX: usize = 4_096;
 
@@ -129,12 +126,8 @@ impl Engine {
         self.enable_archive();
         self.review_archive_grace(now);
         let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);
-        self.db.limit_leftovers(self.space().map_or(u64::MAX, |space| space.budget / LEFTOVERS_SHARE));
         let mut outputs = Vec::new();
         for task in self.db.expire(&retention, now.wall_ms, EXPIRE_MAX) {
-            if task.has_leftover_setup() {
-                tracing::warn!(target: "dispatcher::failures", run = %task.id(), "purged a run that has left a setup in effect: the task log has no room for more of these; resume or acknowledge the others");
-            }
             if task.spec.kind == task_spec::EXEC {
                 let attempts = task.attempts.iter();
                 outputs.extend(attempts.map(|it| (it.node.clone(), attempt_id(task.id(), it.number))));

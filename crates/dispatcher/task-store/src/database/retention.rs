@@ -131,7 +131,9 @@ impl Database {
                 self.finished.charge_with(end, related);
             }
             match step {
-                Step::Purge(end) if self.exempt_leftover(end.1) => self.finished.hold(end, Hold::Leftover),
+                Step::Purge(end) if self.get(end.1).is_some_and(Task::has_leftover_setup) => {
+                    self.finished.hold(end, Hold::Leftover)
+                }
                 Step::Purge(end) if self.awaits_archive(end.1) => self.finished.hold(end, Hold::Archive),
                 Step::Purge(end) if self.has_archive_grace(end.1) => break,
                 Step::Purge(end) => purged.extend(self.purge(end, retention, now_ms)),

@@ -143,8 +143,8 @@ impl Database {
         if task.unsuccessful_attempts() > unsuccessful {
             *self.tally.failed_attempts.entry(task.spec.kind.clone()).or_default() += 1;
         }
-        if !task.has_leftover_setup()
-            && self.leftovers.remove(id)
+        if task.run.is_some()
+            && !task.has_leftover_setup()
             && let Some(at) = task.finished_ms
         {
             self.finished.end_hold((at, id), Hold::Leftover);
