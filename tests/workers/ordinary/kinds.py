@@ -302,7 +302,7 @@ KINDS = [
     Kind("conversation", begin_conversation, finish_conversation, 5),
     Kind("idempotency-key", reaches("charged", keyed), finish_key),
     Kind("future-rows", begin_future_rows, finish_future_rows),
-    Kind("ordered-rows", begin_ordered_rows, finishes("first", "start", "end", "announced", "last")),
+    Kind("ordered-rows", begin_ordered_rows, finishes("first", "start", "end", "announced", "last"), 5),
     Kind("rows-behind-retries", begin_rows_behind_retries, finish_rows_behind_retries, 5),
     Kind("orders", count_orders, finish_orders),
 ]

@@ -134,9 +134,14 @@ impl Site {
         Ok(())
     }
 
+    /// Returns true if the nodes and the command line have the new release.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.installed.taskd == self.new_release
+    }
+
     /// Installs the new release on one node and restarts it, as `docs/guides/upgrade.md` describes.
     pub(crate) fn upgrade(&mut self, node: usize, journal: &Journal) -> Result<()> {
-        if self.installed.taskd != self.new_release {
+        if !self.is_upgraded() {
             self.lab.nodes[node].upgrade(&self.new_release)?;
         }
         self.restart(node, Signal::SIGTERM, journal)
@@ -144,7 +149,7 @@ impl Site {
 
     /// Upgrades the command line, and raises the feature level.
     pub(crate) fn finish_upgrade(&mut self) -> Result<()> {
-        if self.installed.taskd != self.new_release {
+        if !self.is_upgraded() {
             let link = self.command_line().with_extension("new");
             fs::hard_link(&self.new_release, &link)?;
             fs::rename(&link, self.command_line())?;
