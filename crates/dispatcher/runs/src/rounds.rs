@@ -171,7 +171,7 @@ impl Runs {
             return Some(key);
         }
         if let Some(reason) = self.leftover_rejection(engine, task) {
-            engine.reject_run(now, id, reason);
+            engine.abort(now, id, TaskState::Failed, &reason);
         } else if engine.start_run(now, id) {
             self.activate_run(engine, now, id);
         }

@@ -7,7 +7,7 @@ use proto::task::{AttemptEnd, TaskState};
 use task_engine::testing::{LeaderCore, set_budget};
 
 use super::fixture::{Leader, begin_at_latest_level as begin, reboot};
-use crate::testing::{backup, call, cleanup, command, step, valid_job};
+use crate::testing::{backup, call, cleanup, command, step, valid_job, workload};
 
 fn on(node: &str, mut step: JobStep) -> JobStep {
     step.task.labels.insert("node".to_owned(), node.to_owned());
@@ -165,7 +165,10 @@ fn runs_beyond_their_share_of_the_log_stay_reported_and_stop_new_runs() {
         leader.core().engine.internals().settings.retention.bytes = 0;
         leader.succeed_in_turn("stop copy");
         leader.exit("start", 1, None);
+        leader.pass(3_000);
         leader.fail_over();
+        leader.pass(3_000);
+        assert_eq!(problems(&leader).len(), 1);
         set_budget(leader.core(), 8_000);
         leader.pass(3_000);
         assert!(problems(&leader)[0].contains("has left step stop in effect"));
@@ -188,28 +191,26 @@ fn runs_beyond_their_share_of_the_log_stay_reported_and_stop_new_runs() {
         }
         leader.retry(next);
         assert_eq!(leader.names(), "stop", "{is_resumed}");
+        leader.succeed_in_turn("stop copy start");
+        leader.core().engine.internals().settings.retention.bytes = 0;
+        set_budget(leader.core(), 8_000);
+        leader.pass(3_000);
+        assert_eq!(leader.core().engine.db().iter().count(), 0, "{is_resumed}");
     }
 }
 
 #[test]
-fn the_byte_limit_does_not_end_the_report_of_a_setup() {
-    for is_resumed in [false, true] {
-        let (mut leader, run) = begin(valid_job(backup()));
-        leader.core().engine.internals().settings.retention.bytes = 0;
-        leader.succeed_in_turn("stop copy");
-        leader.exit("start", 1, None);
-        leader.pass(3_000);
-        leader.fail_over();
-        leader.pass(3_000);
-        assert_eq!(problems(&leader).len(), 1);
-        if is_resumed {
-            leader.retry(run);
-            leader.succeed_in_turn("start");
-        } else {
-            let now = leader.cluster.now();
-            leader.core().engine_mut().acknowledge(now, &run.to_string(), Annotation::default()).unwrap();
-        }
-        leader.pass(3_000);
-        assert_eq!(leader.core().engine.db().iter().count(), 0, "{is_resumed}");
-    }
+fn a_blocked_job_does_not_stop_other_jobs() {
+    let (mut leader, _) = begin(valid_job(backup()));
+    let (mut both, mut other) = (workload(valid_job(backup())), call());
+    both.jobs.insert("other".parse().unwrap(), valid_job(backup()));
+    other.rules.get_or_insert_default().job = Some("other".parse().unwrap());
+    leader.configure(both);
+    leader.succeed_in_turn("stop copy");
+    leader.exit("start", 1, None);
+    set_budget(leader.core(), 10_000);
+    leader.pass(3_000);
+    assert!(problems(&leader)[1].contains("job j starts no new runs"));
+    leader.submit(other);
+    assert_eq!(leader.names(), "other/stop");
 }

@@ -26,20 +26,11 @@ impl Control<'_> {
         is_outdated
     }
 
-    /// Fails a queued run without starting it.
-    pub fn reject_run(&mut self, now: Now, id: TaskId, reason: String) {
-        self.0.waiting.clear_queue_deadline(id);
-        self.0.db.change(id, |task| {
-            task.finish(TaskState::Failed, now.wall_ms);
-            task.note = Some(reason.into());
-        });
-    }
-
     /// Starts a queued run whose locks are free. If its job has become invalid, fails the run and returns false.
     pub fn start_run(&mut self, now: Now, id: TaskId) -> bool {
         self.0.waiting.clear_queue_deadline(id);
         if let Err(message) = self.0.copy_definition(id) {
-            self.reject_run(now, id, message);
+            self.abort(now, id, TaskState::Failed, &message);
             return false;
         }
         if self.db.get(id).is_some_and(|task| self.exhausted(&self.run_limits(task)).is_some()) {
