@@ -24,7 +24,13 @@ fn left_in_effect(task: &Task) -> Option<&str> {
 }
 
 fn hint(id: TaskId) -> String {
-    format!("resume the run with taskd task retry {id}, or undo that manually and run taskd task ack {id}")
+    format!(
+        "resume the run with taskd task retry {id}, or undo its step manually and run taskd task ack {id}"
+    )
+}
+
+fn blocked_hint(id: TaskId) -> String {
+    format!("{}; repeat this for the job's other runs in taskd cluster status", hint(id))
 }
 
 #[derive(Debug, Default)]
@@ -90,7 +96,10 @@ impl Runs {
         }
         // An operator may have acknowledged a run since the last scan.
         self.leftovers.measure(engine);
-        self.leftovers.blocked.get(job).map(|id| format!("{}; {}", blocked_problem(job, *id), hint(*id)))
+        self.leftovers
+            .blocked
+            .get(job)
+            .map(|id| format!("{}; {}", blocked_problem(job, *id), blocked_hint(*id)))
     }
 
     /// Describes the setups that finished runs, and unfinished ones on their failed nodes, have left in effect.
@@ -106,7 +115,9 @@ impl Runs {
             problems.push(finding(problem, Some("run taskd job runs".to_owned()), None));
         }
         let blocked = self.leftovers.blocked.iter().take(DESCRIBED_MAX);
-        problems.extend(blocked.map(|(job, id)| finding(blocked_problem(job, *id), Some(hint(*id)), None)));
+        problems.extend(
+            blocked.map(|(job, id)| finding(blocked_problem(job, *id), Some(blocked_hint(*id)), None)),
+        );
         let unfinished =
             self.active.iter().filter(|(_, active)| active.nodes.len() > 1).filter_map(|(id, active)| {
                 let setups = finish::left_in_effect(active.runs().filter(|run| run.outcome().is_some()))?;

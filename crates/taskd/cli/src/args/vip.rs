@@ -309,7 +309,7 @@ pub(crate) struct ApplyArgs {
     /// revision, even an unreadable one
     #[arg(long, value_name = "REV")]
     pub(crate) expect: Option<Expect>,
-    /// Remove services, schedules and quotas that are in the current configuration but not in the file
+    /// Remove services, schedules, jobs and quotas that are in the current configuration but not in the file
     #[arg(long)]
     pub(crate) remove: bool,
     /// Apply the file even if it leaves a held service without an eligible node, which takes its addresses down
