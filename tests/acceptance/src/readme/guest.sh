@@ -56,8 +56,8 @@ holders() { example vips; ip -4 -brief address show eth0; }
 held() { holders | grep -E '^web +held +n1 ' && holders | grep -E "$assigned"; }
 result 'the node holds the virtual IP' "$(example apply; soon held; holders)" '^web +held +n1 ' "$assigned"
 
-# This cluster has one node, and a reader would interrupt `logs -f` after a few lines.
-commands usage | sed -e 's/drain n2/drain n1/' -e 's/^\(taskd task logs -f [^ ]*\)/\1 | head -n 2/' >usage.sh
+# This cluster has one node, which holds the address, and a reader would interrupt `logs -f` after a few lines.
+commands usage | sed -e 's/enter n2/enter n1 --force/' -e 's/^\(taskd task logs -f [^ ]*\)/\1 | head -n 2/' >usage.sh
 output=$(timeout 300 bash -ex usage.sh 2>&1; echo "code: $?")
 echo "$output"
 result 'every command of the usage section succeeds' "$output" '^2$' '^code: 0$'
