@@ -55,7 +55,9 @@ def test_waiting_workflows_survive_a_leader_crash(
     assert client.result(ids[-1])["delivery"] == "last"
     print(f"the newest one finished {time.monotonic() - start:.1f} s after the leader was killed")
     leader = cluster.leader()
-    for id in ids[:1_000]:
-        client.signal(id, "delivered", id)
-    assert [result["delivery"] for result in client.results(ids[:1_000])] == ids[:1_000]
+    # The log is three quarters full, so it retains only about 800 finished workflows.
+    for batch in (ids[:BATCH], ids[BATCH : 2 * BATCH]):
+        for id in batch:
+            client.signal(id, "delivered", id)
+        assert [result["delivery"] for result in client.results(batch)] == batch
     assert cluster.leader() is leader
