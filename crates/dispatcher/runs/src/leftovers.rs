@@ -25,7 +25,7 @@ fn left_in_effect(task: &Task) -> Option<&str> {
 
 fn hint(id: TaskId) -> String {
     format!(
-        "resume the run with taskd task retry {id}, or undo its step manually and run taskd task ack {id}"
+        "resume the run with taskd task retry {id}, or undo its changes manually and run taskd task ack {id}"
     )
 }
 
