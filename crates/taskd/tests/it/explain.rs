@@ -268,7 +268,9 @@ async fn attempts_of_a_lost_leader_wait_for_their_fence_and_the_status_says_so()
         status(&witness.address).await.summary.ends_with(&missing).then_some(())
     })
     .await;
-    assert_eq!(run_at(&witness.address, &["node", "forget", &leader]).await.code, 0);
+    for command in ["release", "forget"] {
+        assert_eq!(run_at(&witness.address, &["node", command, &leader]).await.code, 0);
+    }
     says(&witness.address, "HEALTHY: ").await;
     for id in &ids {
         cluster.cli(&["task", "cancel", id]).await;

@@ -47,6 +47,17 @@ async fn a_node_that_died_is_missed_until_it_is_back_or_forgotten() {
     forget(&leader).await.refused(1, &["is a member of the cluster: stop it first"]);
     forget("n9").await.refused(4, &["node n9 is not listed as missing", &lost]);
     assert_eq!(forget(&lost).await.code, 0);
+    // The node stays on the failsafe roster until an operator confirms that it is off.
+    until("only the roster lists the node", SOON, async || {
+        let (health, text) = status(&cluster, &leader).await;
+        (health == "degraded" && text.contains("absent but on the failsafe roster")).then_some(())
+    })
+    .await;
+    // The leader rejects the release while the node's last heartbeat is recent.
+    until("the release is accepted", SOON, async || {
+        (run_at(&cluster.node(&leader).address, &["node", "release", &lost]).await.code == 0).then_some(())
+    })
+    .await;
     cluster.healthy(1).await;
 }
 
