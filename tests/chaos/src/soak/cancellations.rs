@@ -106,7 +106,7 @@ impl Cancellations {
             let note = run.note.unwrap_or_default().replace('\n', " ");
             self.record(&format!("{id} {job} ! end {} {note}", run.state))?;
             // The cluster is degraded, and retains the run, until the setup is acknowledged.
-            if note.contains("was not undone") {
+            if note.contains("was not undone") && run.state != "cancelled" {
                 abort.poll(&format!("the acknowledgment of run {id}"), WITHIN, || {
                     abort.sleep(POLL_INTERVAL)?;
                     Ok(query(&loads.client, &["task", "ack", id]))

@@ -12,8 +12,8 @@ pub(crate) const PROBE: Duration = Duration::from_millis(80);
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
 /// The duration of a promise for a service in failsafe mode.
 pub(crate) const PROMISE: Duration = Duration::from_secs(2);
-/// The interval between two requests for promises. The other nodes can grant one more than the leader does.
-const RENEWAL: Duration = Duration::from_millis(300);
+/// The interval between two requests for promises. The other nodes can grant one more promise than the leader does.
+const PROMISE_INTERVAL: Duration = Duration::from_millis(300);
 /// The time for which a serving leader promises to a node without a session, with the fence of this suite.
 const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 /// A look at the addresses every 5 ms sees a change that much later, and one more while it looks.
@@ -113,7 +113,7 @@ impl Scenario {
             // The holder may have been the leader. It keeps the addresses until the next leader stops promising.
             Self::CutZookeeper => {
                 let gone = timing.failover() + LEADER_PATIENCE + PROMISE + ms(50) + SIGHT;
-                Bounds { gap: Some(RENEWAL + GRACE + ms(100) + PROBE), gone: Some(gone), ..none }
+                Bounds { gap: Some(PROMISE_INTERVAL + GRACE + ms(100) + PROBE), gone: Some(gone), ..none }
             }
             Self::ZookeeperGone => Bounds { gap: Some(BLACK_HOLE), ..none },
             // From when all servers serve again: a session that is over, the promise that a crashed node assumes, and a grace.

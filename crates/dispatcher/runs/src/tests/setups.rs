@@ -7,7 +7,7 @@ use proto::task::{AttemptEnd, TaskState};
 use task_engine::testing::{LeaderCore, set_budget};
 
 use super::fixture::{Leader, begin_at_latest_level as begin, reboot};
-use crate::testing::{backup, call, cleanup, command, step, valid_job, workload};
+use crate::testing::{RunsCore, backup, call, cleanup, command, step, valid_job, workload};
 
 fn on(node: &str, mut step: JobStep) -> JobStep {
     step.task.labels.insert("node".to_owned(), node.to_owned());
@@ -156,6 +156,29 @@ fn a_setup_that_remains_in_effect_is_reported_until_it_is_undone_or_acknowledged
     leader.retry(run);
     leader.succeed_in_turn("start");
     assert_eq!((leader.task(run).state(), problems(&leader)), (TaskState::Succeeded, vec![]));
+}
+
+#[test]
+fn skipping_the_cleanups_acknowledges_their_setups_unless_one_has_failed() {
+    for (code, state, reports) in [(0, TaskState::Cancelled, 0), (1, TaskState::Failed, 1)] {
+        let steps = [backup(), vec![cleanup("remove", "copy")]].concat();
+        let (mut leader, run) = begin(valid_job(steps));
+        leader.succeed_in_turn("stop copy");
+        leader.exit("remove", code, None);
+        let now = leader.cluster.now();
+        leader.core().engine.cancel_without_cleanup(now, &run.to_string()).unwrap();
+        leader.exit("start", 143, None);
+        leader.fail_over();
+        assert_eq!((leader.task(run).state(), problems(&leader).len()), (state, reports));
+        assert!(leader.note(run).contains("step stop was not undone"), "{}", leader.note(run));
+
+        // The acknowledgment does not extend to the resumed run.
+        let now = leader.cluster.now();
+        leader.core().retry(now, &run.to_string()).unwrap();
+        leader.cancel(run);
+        assert!(leader.note(run).contains("before its pending cleanups ran"), "{}", leader.note(run));
+        assert_eq!(problems(&leader).len(), 1);
+    }
 }
 
 #[test]

@@ -5,11 +5,13 @@ use super::Database;
 use crate::record::Task;
 
 impl Task {
-    /// Returns true if the task is a finished, unacknowledged run that has left a setup in effect.
+    /// Returns true if the task is a finished, unacknowledged run that has left a setup in effect. Skipping the cleanups
+    /// counts as the acknowledgment, unless the run has failed.
     pub fn has_leftover_setup(&self) -> bool {
-        self.run.as_ref().is_some_and(|run| run.left_in_effect.is_some())
-            && self.state().is_final()
-            && self.acknowledged.is_none()
+        let Some(run) = &self.run else { return false };
+        let is_acknowledged =
+            self.acknowledged.is_some() || (run.skips_cleanup && !self.state().is_failure());
+        run.left_in_effect.is_some() && self.state().is_final() && !is_acknowledged
     }
 }
 
