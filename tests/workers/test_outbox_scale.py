@@ -73,10 +73,12 @@ def test_future_rows_add_no_latency(
     full.sql("CHECKPOINT")
     released = [ReleasedRelays(stack, ledger) for ledger in ledgers]
     for sdk in SDKS:
+        # Before the workers start, or a standby could take over the lease that a worker has just acquired.
+        for ledger in ledgers:
+            ledger.expire_lease()
         workers = [ledger.start("run", sdk=sdk) for ledger in ledgers]
         latencies: dict[Ledger, list[float]] = {empty: [], full: []}
         for ledger in ledgers:
-            ledger.expire_lease()
             ledger.result(ledger.add("warm-up"))
         standbys = [relays.start(sdk) for relays in released]
         for number in range(ROUNDS):
