@@ -18,6 +18,8 @@ use crate::time::boot_ns;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Time in which an event that must not happen would have happened.
 const LONG_ENOUGH: Duration = Duration::from_secs(1);
+/// The pause after which the leader counts requests for promises as a new outage. Before that, it may promise nothing.
+const EPISODE_GAP: Duration = Duration::from_secs(10);
 
 impl Side for Cluster {
     fn name(&self) -> String {
@@ -45,6 +47,9 @@ impl Side for Cluster {
     }
 
     fn play(&mut self, scenario: Scenario, eyes: &Observer, hold: Duration) -> Result<Played> {
+        if scenario == Scenario::CutZookeeper {
+            self.interrupt.sleep(EPISODE_GAP)?;
+        }
         if scenario == Scenario::Opposite {
             self.r#move(0, 0)?;
             self.r#move(1, 1)?;
