@@ -17,13 +17,13 @@ const PAGE_TEST_GLOBALS = ["CSS", "Range", "URL", "document", "getComputedStyle"
 
 export default defineConfig(
   globalIgnores(exclude.map((path) => posix.join(PAGE_TYPES, path))),
-  globalIgnores(OLD_PAGE_TESTS.map((name) => `tests/page/${name}.mjs`)),
+  globalIgnores(OLD_PAGE_TESTS.map((name) => `tests/web-ui/${name}.mjs`)),
   js.configs.recommended,
   typescript.configs.strict,
   // tsc reports undefined names, and it knows the browser's globals.
   { files: ["crates/taskd/web/page/**/*.js"], rules: { "no-undef": "off" } },
   {
-    files: ["tests/page/**/*.mjs"],
+    files: ["tests/web-ui/**/*.mjs"],
     languageOptions: { globals: Object.fromEntries(PAGE_TEST_GLOBALS.map((name) => [name, "readonly"])) },
     rules: { "@typescript-eslint/no-unused-vars": ["error", { ignoreRestSiblings: true }] },
   },

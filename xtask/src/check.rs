@@ -51,7 +51,8 @@ enum Step {
     /// The code and the tests have no compiler or clippy warnings
     Clippy,
     /// The public API is compatible with every release, has only accepted additions, and has no rustdoc warnings
-    Face,
+    #[value(alias = "face")]
+    PublicApi,
     /// The binary compiles without the features that tests enable; only when named, or with --all
     Product,
     /// The docs of every crate build without a warning; only when named, or with --all
@@ -75,7 +76,7 @@ enum Outcome {
 /// Runs the steps, also after one has failed, and names those that failed. After a failure, nothing more is compiled.
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let steps = if options.steps.is_empty() { Step::value_variants() } else { &options.steps };
-    let is_selected = |step: &&Step| **step <= Step::Face || options.all || options.steps.contains(step);
+    let is_selected = |step: &&Step| **step <= Step::PublicApi || options.all || options.steps.contains(step);
     let mut steps: Vec<Step> = steps.iter().filter(is_selected).copied().collect();
     // The script checks mostly wait for downloads on a fresh machine, so they run during the build.
     let overlaps = steps.contains(&Step::Scripts) && steps.contains(&Step::Clippy);
@@ -124,7 +125,7 @@ fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Result<(), String
         Step::Alone => {
             workspace.packages.iter().try_for_each(|package| alone(workspace, &package.name)).map(passed)
         }
-        Step::Face => face(workspace, bless).map(passed),
+        Step::PublicApi => public_api(workspace, bless).map(passed),
         Step::Scripts => scripts::run(workspace).map(passed),
         Step::Deny => deny(workspace),
         Step::Zones => zones(workspace),
@@ -163,7 +164,7 @@ fn clippy(workspace: &Workspace) -> Result<()> {
     cargo(workspace, &["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"])
 }
 
-/// Renders the documentation of every crate. That takes minutes, and [`face`] covers the crates of the public API.
+/// Renders the documentation of every crate. That takes minutes, and [`public_api`] covers the crates of the public API.
 fn docs(workspace: &Workspace) -> Result<()> {
     let mut command = workspace.cargo(&["doc", "--quiet", "--workspace", "--no-deps"]);
     shell::run("cargo doc", linted::no_more(&mut command).env("RUSTDOCFLAGS", "-D warnings"))
@@ -203,9 +204,9 @@ fn has_no_failpoints(workspace: &Workspace) -> Result<()> {
 
 /// Compares the public API with that of every release and with the accepted additions, which `bless` updates. Also fails on
 /// rustdoc's warnings in the crates that the API reaches.
-fn face(workspace: &Workspace, bless: bool) -> Result<()> {
+fn public_api(workspace: &Workspace, bless: bool) -> Result<()> {
     // The environment must remain that of the build, or cargo would compile the workspace again.
-    let mut command = workspace.program("face", None)?;
+    let mut command = workspace.program("public-api", None)?;
     if builds_for_tests(Profile::Dev) {
         command.arg("--all-targets");
     }

@@ -207,7 +207,7 @@ mod tests {
                 features: if name.ends_with('!') { vec!["enabled".to_owned()] } else { Vec::new() },
             })
             .collect();
-        let proofs = ["harness", "conformance", "face", "chaos", "model", "bench", "tooling"];
+        let proofs = ["harness", "conformance", "public-api", "faults", "model", "bench", "tooling"];
         let is_proof = proofs.contains(&name) || name.starts_with(WRITTEN_FOR);
         Package { name: name.to_owned(), dependencies, folder: Default::default(), is_proof }
     }
@@ -229,7 +229,7 @@ mod tests {
             ("quorum", "harness", None, "nothing depends on tests/"),
             ("quorum", "harness", Some("dev"), ""),
             ("xtask", "harness", None, ""),
-            ("xtask", "chaos", None, "nothing depends on tests/"),
+            ("xtask", "faults", None, "nothing depends on tests/"),
             ("task-engine", "runs", Some("dev"), "lower layers"),
             ("schedules", "notices", None, "lower layers"),
             ("runs", "dispatcher", Some("dev"), "lower layers"),
@@ -270,13 +270,13 @@ mod tests {
             ("node", "keeper", None, ""),
             ("coord", "keeper", Some("dev"), "speak to one"),
             ("conformance", "harness", None, ""),
-            ("taskd", "chaos", Some("dev"), ""),
-            ("taskd", "chaos", None, "nothing depends on tests/"),
+            ("taskd", "faults", Some("dev"), ""),
+            ("taskd", "faults", None, "nothing depends on tests/"),
             ("hello-tasks", "harness", None, "nothing depends on tests/"),
             ("coord", "failpoints", None, ""),
             ("coord", "failpoints!", None, "no fault to switch on"),
             ("coord", "failpoints!", Some("dev"), ""),
-            ("chaos", "failpoints!", None, ""),
+            ("faults", "failpoints!", None, ""),
             ("election", "coord", None, "without IO"),
         ];
         for (from, to, kind, reason) in rows {

@@ -102,7 +102,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         // The benchmarks only coordinate processes, which they build with optimization.
         Command::Bench(suite) => workspace.launch("bench", Profile::Dev, suite.args),
         Command::Acceptance(suite) => workspace.launch("acceptance", Profile::Dev, suite.args),
-        Command::Faults(suite) => workspace.launch("chaos", Profile::from_args(&suite.args), suite.args),
+        Command::Faults(suite) => workspace.launch("faults", Profile::from_args(&suite.args), suite.args),
         Command::Conformance(suite) => {
             workspace.launch("conformance", suite.optimized_for(&["differential", "crash"]), suite.args)
         }

@@ -172,7 +172,7 @@ fn run(what: &What) -> Result<()> {
         What::Workflows(forwarded) => workers::run_workflows(workspace, &forwarded.args),
         What::Commands(options) => commands::run(workspace, options),
         What::Keeper(forwarded) => forwarded.launch(workspace, "conformance"),
-        What::Vip(forwarded) => forwarded.launch(workspace, "chaos"),
+        What::Vip(forwarded) => forwarded.launch(workspace, "faults"),
         What::VipMachines(options) => vip_machines::run(workspace, options),
     }
 }

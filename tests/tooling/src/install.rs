@@ -302,9 +302,9 @@ pub fn programs(programs: &[(&str, &str)]) -> Result<()> {
     apt_install(&missing)
 }
 
-/// Installs the npm packages of `tests/page` if they are missing, and returns that directory.
+/// Installs the npm packages of `tests/web-ui` if they are missing, and returns that directory.
 pub fn page_tests(workspace: &Workspace) -> Result<PathBuf> {
-    let tests = workspace.root.join("tests/page");
+    let tests = workspace.root.join("tests/web-ui");
     if !tests.join("node_modules").exists() {
         let mut npm = Command::new("npm");
         shell::run(

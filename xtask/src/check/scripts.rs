@@ -34,7 +34,7 @@ const JAVASCRIPT: &[&str] = &[
     "examples/workflows/typescript",
     "tests/bench/scripts",
     "tests/conformance/interop/typescript",
-    "tests/page",
+    "tests/web-ui",
     "tests/workers/apps",
     "tests/workers/frameworks/nest",
     "tests/workers/libraries",

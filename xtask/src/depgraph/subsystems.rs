@@ -83,7 +83,7 @@ mod tests {
             ("crates/quorum", "crates/quorum/election", true),
             ("crates/runner", "crates/failsafe/promises", true),
             ("crates/taskd/node", "crates/vip", true),
-            ("tests/chaos", "crates/taskd", true),
+            ("tests/faults", "crates/taskd", true),
             ("crates/quorum", "crates/runner", false),
             ("crates/dispatcher", "crates/quorum", false),
             ("crates/dispatcher/task-engine", "crates/runner", false),

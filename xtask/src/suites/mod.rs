@@ -208,7 +208,7 @@ fn run_queue(workspace: &Workspace, mut queue: Queue<'static>, dir: &Path, input
 fn command(workspace: &Workspace, suite: &Suite, dir: &Path) -> Command {
     let (variable, words) = suite.words();
     let (program, args) = match words[0] {
-        "faults" => ("chaos", &words[1..]),
+        "faults" => ("faults", &words[1..]),
         driver @ ("acceptance" | "bench" | "conformance") => (driver, &words[1..]),
         _ => ("xtask", &words[..]),
     };

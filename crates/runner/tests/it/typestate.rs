@@ -1,4 +1,4 @@
-//! Checks the runner's phases against the documentation. `tests/refusals` has the compile-fail tests.
+//! Checks the runner's phases against the documentation. `tests/compile-fail` has the compile-fail tests.
 
 #[test]
 fn the_machine_is_the_documented_one() {

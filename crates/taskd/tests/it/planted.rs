@@ -1,12 +1,12 @@
 //! Real processes with one protection disabled: their recorded history shows a violation, and shows none without the bug.
 //!
-//! The histories are checked by the checker of `tests/chaos`, which also checks the long runs.
+//! The histories are checked by the checker of `tests/faults`, which also checks the long runs.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::support::{Cluster, NodeConfig, SESSION_TIMEOUT, SOON, run_at};
-use chaos::history::{End, Life, Report, Rule, Term, Timing, check};
+use faults::history::{End, Life, Report, Rule, Term, Timing, check};
 use clock::{BootClock, Clock};
 use harness::until;
 use nix::sys::signal::Signal;

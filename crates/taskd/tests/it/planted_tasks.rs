@@ -1,10 +1,10 @@
-//! Task protections disabled: the checker of `tests/chaos` finds a violation in the history that the tasks' own processes record,
+//! Task protections disabled: the checker of `tests/faults` finds a violation in the history that the tasks' own processes record,
 //! and finds none without the bug.
 
 use std::path::PathBuf;
 
 use crate::support::{Cluster, Node, NodeConfig, SOON, run_at};
-use chaos::tasks::{Evidence, Job, Lost, Report, Rule, SCRIPT, ScheduleView, View, check};
+use faults::tasks::{Evidence, Job, Lost, Report, Rule, SCRIPT, ScheduleView, View, check};
 use harness::{Disk, until};
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! A leader whose dispatcher makes no progress, while its lease holds and no thread is blocked. Network faults are in `tests/chaos`.
+//! A leader whose dispatcher makes no progress, while its lease holds and no thread is blocked. Network faults are in `tests/faults`.
 
 use harness::until;
 use serde_json::Value;

@@ -22,7 +22,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// A page that somebody has open.
 #[derive(Debug)]
 pub(super) enum Page {
-    /// In a browser, which a Node.js program of `tests/page` drives.
+    /// In a browser, which a Node.js program of `tests/web-ui` drives.
     Browser(Child),
     /// Only its requests, as there is no browser: the stream of events, and the lists at times.
     Requests { node: String, events: TcpStream, due: Instant },

@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use chaos::{Interrupted, archive, failsafe, ordinary, planted, progress, soak, tasks, vips};
+use faults::{Interrupted, archive, failsafe, ordinary, planted, progress, soak, tasks, vips};
 use clap::Parser as _;
 use harness::cluster::Kind;
 use tooling::workspace::{Profile, Workspace};
@@ -77,7 +77,7 @@ fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
 }
 
 fn network(workspace: &Workspace, options: &Options) -> Result<()> {
-    let options = chaos::Options {
+    let options = faults::Options {
         only: options.only()?,
         taskd: options.taskd(workspace)?,
         faults: options.faults,
@@ -89,8 +89,8 @@ fn network(workspace: &Workspace, options: &Options) -> Result<()> {
         keep_logs: options.keep_logs.clone(),
         scratch: options.scratch.clone(),
     };
-    unless_missing(chaos::missing(), || {
-        let results = chaos::run(&options)?;
+    unless_missing(faults::missing(), || {
+        let results = faults::run(&options)?;
         report(&results.table(), results.violations())
     })
 }
@@ -110,7 +110,7 @@ fn workload(
         failpoints: options.failpoints.clone().unwrap_or_default(),
         keep_logs: options.keep_logs.clone(),
     };
-    unless_missing(chaos::missing(), || {
+    unless_missing(faults::missing(), || {
         let results = run(&options)?;
         report(results.table(), results.violations())
     })
@@ -129,7 +129,7 @@ fn history(workspace: &Workspace, options: &Options) -> Result<()> {
 
 fn soak(workspace: &Workspace, options: &Options) -> Result<()> {
     install_network_tools();
-    unless_missing(chaos::missing(), || {
+    unless_missing(faults::missing(), || {
         let options = soak::Options {
             taskd: options.production_taskd(workspace)?,
             length: Duration::from_secs(60) * options.minutes,
@@ -185,7 +185,7 @@ fn lasting_faults(workspace: &Workspace, options: &Options) -> Result<()> {
         return progress::list(&suite).map(|list| print!("{list}"));
     }
     suite.taskd = options.taskd(workspace)?;
-    unless_missing(chaos::missing(), || {
+    unless_missing(faults::missing(), || {
         let results = progress::run(&suite)?;
         report(results.summary(), results.violations())
     })

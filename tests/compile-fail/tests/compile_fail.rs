@@ -40,7 +40,7 @@ fn errors(program: &Path, library: &str) -> String {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
     let output = Command::new(std::env::var_os("RUSTC").unwrap_or("rustc".into()))
         .current_dir(workspace)
-        .arg(Path::new("tests/refusals").join(program))
+        .arg(Path::new("tests/compile-fail").join(program))
         .args(["--edition=2024", "--emit=metadata", "--color=never", "--diagnostic-width=140", "-Adead_code"])
         .args(["--out-dir", env!("CARGO_TARGET_TMPDIR")])
         .arg(format!("-Ldependency={}", deps.display()))

@@ -39,7 +39,7 @@ pub(crate) fn describe(product: &Product, names: Vec<String>) -> Result<Vec<(Str
 
 fn describe_one(product: &Product, name: &str) -> Result<Crate> {
     let library = product.libraries.get(name).with_context(|| format!("no library {name}"))?;
-    let folder = product.target.join("face");
+    let folder = product.target.join("public-api");
     let mut command = command(name, library, &folder);
     // Cargo replaces the compiled file whenever a source or a dependency changes.
     let compiled = fs::metadata(&library.compiled).and_then(|file| file.modified())?;

@@ -41,7 +41,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         "--profile=long",
         "--run-ignored=all",
         "-E",
-        &format!("test({PREFIX}) | (package(chaos) & binary(planted))"),
+        &format!("test({PREFIX}) | (package(faults) & binary(planted))"),
     ]);
     let (ran, ok) = watch(&mut command)?;
     println!("\n{}", table(&bugs, &ran));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use chaos::vips;
+use faults::vips;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tooling::workspace::Profile;
 
