@@ -21,7 +21,7 @@ impl Blocking {
         work: impl FnOnce() -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
         let permit = Arc::clone(&self.0).acquire_owned().await.map_err(io::Error::other)?;
-        let running = tokio::task::spawn_blocking(move || {
+        let running = lifecycle::spawn_blocking(move || {
             let _permit = permit;
             work()
         });

@@ -6,6 +6,7 @@ use std::time::Duration;
 use attempts::{Fence, millis};
 use failpoints::Bug;
 use lifecycle::{Ended, OwnerLoop, Progress};
+use ordered::CollectMap as _;
 use placement::MemberInfo;
 use proto::{Epoch, ScheduleId};
 use rand::SeedableRng;
@@ -104,7 +105,7 @@ fn repeat_last_ticks(db: &mut Database, epoch: Epoch) {
 
 /// Injects a bug for tests: the fences of silent runners start again.
 fn prune_revocations(db: &mut Database) {
-    let extended = db.meta().extended().map(|(node, right)| (node.clone(), millis(right))).collect();
+    let extended = db.meta().extended().map(|(node, right)| (node.clone(), millis(right))).collect_map();
     db.set_fences(millis(db.meta().usual()), extended, Vec::new());
 }
 
@@ -225,7 +226,7 @@ async fn begin(
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, RecoverFailure> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = lifecycle::spawn_blocking(work).await;
     done.map_err(|error| RecoverFailure::Unreadable(format!("replay crashed: {error}")))
 }
 

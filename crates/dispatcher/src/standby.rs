@@ -86,7 +86,7 @@ impl Standby {
     async fn read_on(link: &Link, layout: &Layout) -> Result<(LogFollower, Database), StandbyError> {
         let (ahead, live) = LogFollower::read(link, layout).await?;
         // A replay of a million tasks would block a runtime thread.
-        let replayed = tokio::task::spawn_blocking(move || Database::replay(live));
+        let replayed = lifecycle::spawn_blocking(move || Database::replay(live));
         let replayed = replayed.await.map_err(|error| StandbyError::Unreadable(error.to_string()))?;
         Ok((ahead, replayed.map_err(|error| StandbyError::Unreadable(error.to_string()))?))
     }

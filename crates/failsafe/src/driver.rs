@@ -8,6 +8,7 @@ use coord::NodeFollower;
 use futures::StreamExt;
 use futures::future::join3;
 use futures::stream::{self, BoxStream};
+use ordered::CollectMap as _;
 use promises::{
     Entry, ROSTER_MAX, Registration, Roster, SERVICE_GRACE, SERVICE_PROMISE, SPONSORS_MIN, Standing,
 };
@@ -387,7 +388,7 @@ impl Driver {
         let sponsors = roster.nodes.iter().filter(|it| it.is_admitted && !absent.contains(&it.node)).count();
         let absent = roster.nodes.iter().filter(|entry| absent.contains(&entry.node));
         let absent = absent.map(|entry| (entry.node.clone(), entry.member.clone()));
-        self.absent = absent.map(|key| (key.clone(), *self.absent.get(&key).unwrap_or(&now))).collect();
+        self.absent = absent.map(|key| (key.clone(), *self.absent.get(&key).unwrap_or(&now))).collect_map();
         for ((node, _), since) in &self.absent {
             if now.since(*since) >= ABSENCE_MAX
                 && (sponsors >= SPONSORS_MIN || roster.nodes.len() > ROSTER_MAX)

@@ -5,11 +5,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use lifecycle::{Blocking, spawn_blocking};
 use promises::Owner;
 use proto::failsafe::Peers;
 use proto::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 /// The time after which a read or a write is reported as unresponsive. It continues in the background.
@@ -60,7 +60,7 @@ pub(crate) struct File {
     /// True if another process had changed the file before it was opened.
     was_altered: bool,
     /// The write in progress, which returns its content.
-    writing: Option<JoinHandle<io::Result<Stored>>>,
+    writing: Option<Blocking<io::Result<Stored>>>,
 }
 
 impl File {

@@ -7,6 +7,7 @@ use clock::Instant;
 use failpoints::Bug;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use ordered::CollectMap as _;
 use promises::{Promisers, Promises, ROSTER_MAX, conclude};
 use proto::failsafe::{Denial, Peers, PromiseRequest, PromiseResponse, Subject};
 use proto::{AttemptId, ClusterId, NodeId};
@@ -127,7 +128,7 @@ impl Handle {
         is_binding: bool,
     ) -> Round {
         let options = self.options();
-        let recipients = peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
+        let recipients = peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect_map();
         let request = PromiseRequest {
             cluster,
             asked: recipients,

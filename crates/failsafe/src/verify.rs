@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
+use ordered::CollectMap as _;
 use promises::ROSTER_MAX;
 use proto::failsafe::{Peer, Peers, PromiseRequest, PromiseResponse};
 use proto::{ClusterId, NodeId};
@@ -49,7 +50,7 @@ impl Probe {
         let Membership { cluster, own, others: mut peers } = copy;
         let request = PromiseRequest {
             cluster,
-            asked: peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect(),
+            asked: peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect_map(),
             digest: None,
             is_binding: false,
             subjects: Vec::new(),

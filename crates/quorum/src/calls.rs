@@ -10,6 +10,7 @@ use coord::{
     WriteError,
 };
 use election::{Candidate, LeaderRecord, LeaderSeen, Release, Seen, Survey, Terms, TermsChange};
+use ordered::OrderByKey as _;
 use proto::Epoch;
 use proto::finding::Advice;
 use tokio::sync::watch;
@@ -216,7 +217,7 @@ impl Calls {
         // node counts as registered. An extra candidate is harmless, but an untracked one would remain a candidate when it is no
         // longer ready.
         let Ok(mut all) = self.candidates().await else { return Ok(Seen::Registered) };
-        all.sort_by_key(|candidate| candidate.sequence);
+        all.order_by_key(|candidate| candidate.sequence);
         if all.iter().position(|candidate| candidate.mine).is_some_and(|rank| rank >= max) {
             return Ok(match self.withdraw().await {
                 Seen::Withdrawn => Seen::RegisterRejected,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use election::{Election, Generation};
+use ordered::CollectMap as _;
 use text::span;
 
 use crate::priority;
@@ -22,7 +23,7 @@ pub(crate) fn fill(view: &mut View, election: &Election, now: Instant) {
     view.as_of = now;
     view.generation = election.generation();
     view.line = places.collect();
-    view.reports = line.iter().filter_map(|ranked| Some((ranked.node.clone(), ranked.reach?))).collect();
+    view.reports = line.iter().filter_map(|ranked| Some((ranked.node.clone(), ranked.reach?))).collect_map();
     view.candidates = line.into_iter().map(|ranked| ranked.node).collect();
     view.held_down =
         election.holds().active(now).map(|(node, until)| (node.clone(), until.since(now))).collect();

@@ -227,7 +227,7 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, JoinError> {
     let held = Arc::clone(disk).lock_owned().await;
-    let done = tokio::task::spawn_blocking(move || {
+    let done = lifecycle::spawn_blocking(move || {
         let _held = held;
         work()
     })

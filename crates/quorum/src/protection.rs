@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use coord::{Access, AccessError, CallError, Changed, Layout, Link, Op, ReadBack, Rejection, Undo, Write};
 use coord::{WriteError, change_access, open_node};
+use ordered::OrderByKey as _;
 use proto::NodeId;
 use proto::finding::Advice;
 use proto::level::{Feature, names};
@@ -70,7 +71,7 @@ pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<Advice> {
         }
     }
     let mut groups: Vec<_> = groups.into_values().collect();
-    groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
+    groups.order_by_key(|group| std::cmp::Reverse(group.len()));
     let first = *groups.iter().flatten().chain(&kept_open).next()?;
     let list = |nodes: &[&NodeId]| names(nodes.iter().copied());
     let verb =

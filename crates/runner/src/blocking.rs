@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use tokio::{task, time};
+use tokio::time;
 
 /// Upper bound on waiting for a new thread when an attempt starts. Far less suffices unless threads are exhausted.
 const THREAD_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -16,7 +16,7 @@ const THREAD_WAIT_MAX: Duration = Duration::from_secs(5);
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    task::spawn_blocking(work).await.map_err(io::Error::other)?
+    lifecycle::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Like [`blocking`], but returns an error if no thread is available within [`THREAD_WAIT_MAX`]; `work` then never runs.

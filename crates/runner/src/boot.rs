@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use atomic_file::if_exists;
 use futures::future::join_all;
+use ordered::OrderByKey as _;
 use proto::runner::{Boot, Outcome};
 use proto::task::AttemptEnd;
 use proto::{AttemptId, Incarnation};
@@ -151,7 +152,7 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     };
     let mut ledger = Ledger::new(options.retention);
     let on_disk = |outcome: &Outcome| outcome.output_bytes.min(options.output_bytes_max) + 4096;
-    acknowledged.sort_by_key(|(_, at)| *at);
+    acknowledged.order_by_key(|(_, at)| *at);
     let (outbox, Resumed { unarchived, purged }) = if options.archives_output {
         let ended = acknowledged.iter().map(|(outcome, _)| outcome).chain(&unacknowledged).chain(&concluded);
         let (outbox, resumed) = resume_uploads(options, &store, ended.cloned().collect(), &adopted)
@@ -258,7 +259,7 @@ fn scan(store: &Store) -> io::Result<Scanned> {
             }
         }
     }
-    found.unacknowledged.sort_by_key(|outcome| outcome.ended_ms);
+    found.unacknowledged.order_by_key(|outcome| outcome.ended_ms);
     Ok(found)
 }
 

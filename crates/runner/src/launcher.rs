@@ -13,12 +13,12 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use lifecycle::Blocking;
 use lifecycle::Mutex;
 use proto::task::environment::is_withheld;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, shutdown, socketpair};
 use tokio::sync::oneshot;
-use tokio::task::{self, JoinHandle};
 use tokio::time::{self, Instant};
 
 use crate::adopt::{KnownExit, Shim};
@@ -83,7 +83,7 @@ pub(crate) struct Forked {
     /// Set if the server does not process the request in time.
     server_hangs: Arc<AtomicBool>,
     /// The pending read of whether the shim has started.
-    reading: Option<JoinHandle<io::Result<Option<ProcessId>>>>,
+    reading: Option<Blocking<io::Result<Option<ProcessId>>>>,
 }
 
 impl Forked {
@@ -128,7 +128,7 @@ impl Forked {
     async fn begun(&mut self) -> Option<ProcessId> {
         loop {
             let dir = self.dir.clone();
-            let reading = self.reading.get_or_insert_with(|| task::spawn_blocking(move || begun(&dir)));
+            let reading = self.reading.get_or_insert_with(|| lifecycle::spawn_blocking(move || begun(&dir)));
             let read = reading.await;
             self.reading = None;
             match read.unwrap_or_else(|error| Err(io::Error::other(error))) {

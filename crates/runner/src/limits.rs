@@ -15,6 +15,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use ordered::CollectMap as _;
 use proto::AttemptId;
 use proto::task::Capability;
 
@@ -99,7 +100,7 @@ fn above(own: &Path, dir: &Path) -> Result<(Parent, BTreeMap<Capability, String>
     let lacks = |controller: &str| controllers.split_whitespace().all(|there| there != controller);
     let lacking = CONTROLLERS.iter().filter(|(_, controller)| lacks(controller));
     let why = |controller| format!("the {controller} controller is not available in {}", unit.display());
-    let lacking = lacking.map(|(capability, controller)| (*capability, why(controller))).collect();
+    let lacking = lacking.map(|(capability, controller)| (*capability, why(controller))).collect_map();
     Ok((Parent::at(unit.to_owned(), dir)?, lacking))
 }
 

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use lifecycle::Mutex;
+use ordered::OrderByKey as _;
 use proto::job::{Workspace, WorkspaceId, WorkspaceState};
 use tokio_util::sync::CancellationToken;
 
@@ -188,7 +189,7 @@ impl Workspaces {
         let idle =
             known.iter_mut().filter(|(id, it)| it.state != WorkspaceState::Active && !in_use.contains(id));
         let mut idle: Vec<_> = idle.collect();
-        idle.sort_by_key(|(_, it)| std::cmp::Reverse(it.used_ms));
+        idle.order_by_key(|(_, it)| std::cmp::Reverse(it.used_ms));
         let oldest = idle.iter().rfind(|(_, it)| it.state == WorkspaceState::Resumable).map(|(id, _)| **id);
         let (mut count, mut bytes, mut condemned) = (0, 0_u64, Vec::new());
         for (id, known) in idle {

@@ -17,10 +17,11 @@ use addresses::tcp::{self, Tickler};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use lifecycle::spawn_blocking;
+use ordered::CollectMap as _;
 use proto::NodeId;
 use proto::vip::{Backend, LocalPhase, ServiceName};
 use tokio::sync::{Mutex, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::impact::Fleet;
@@ -86,7 +87,7 @@ impl Table {
             let services = view.config.services.iter().filter(|(_, service)| service.reset_connections);
             let owners = services
                 .flat_map(|(name, it)| it.addresses().map(|address| (address, name.clone())))
-                .collect();
+                .collect_map();
             let scanning = spawn_blocking(move || {
                 *latest = Some((Instant::now(), scan(&owners)?));
                 io::Result::Ok(latest)
@@ -253,7 +254,7 @@ impl Follower<'_> {
                 |error: &io::Error| tracing::warn!(%service, %address, %error, "cannot reset connections");
             Some((address, Tickler::open(address).inspect_err(warn).ok()?))
         };
-        let ticklers: BTreeMap<_, _> = addresses.filter_map(open).collect();
+        let ticklers = addresses.filter_map(open).collect_map();
         for round_ms in ROUNDS_MS {
             sleep_until(begun + Duration::from_millis(round_ms)).await;
             for burst in connections.chunks(BURST) {

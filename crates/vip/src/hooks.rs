@@ -264,7 +264,7 @@ async fn work(
 async fn account(user: Option<String>) -> Result<Option<Account>, String> {
     let Some(user) = user else { return Ok(None) };
     let name = user.clone();
-    let found = match time::timeout(WITHIN, tokio::task::spawn_blocking(move || Account::find(&name))).await {
+    let found = match time::timeout(WITHIN, lifecycle::spawn_blocking(move || Account::find(&name))).await {
         Ok(found) => found.unwrap_or_else(|error| Err(io::Error::other(error))),
         Err(_) => Err(io::ErrorKind::TimedOut.into()),
     };

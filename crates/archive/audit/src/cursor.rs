@@ -71,7 +71,7 @@ impl Audit {
         // The thread holds the permit, so a hung disk blocks a bounded number of threads.
         let permit = Arc::clone(self.searches()).acquire_owned().await.map_err(io::Error::other)?;
         let directory = self.directory().to_owned();
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = lifecycle::spawn_blocking(move || {
             let _permit = permit;
             read(&directory, after, end, bytes_max)
         });

@@ -52,7 +52,7 @@ impl Audit {
         };
         let cancelled = CancellationToken::new();
         let (_guard, directory) = (cancelled.clone().drop_guard(), self.directory().to_owned());
-        let searched = tokio::task::spawn_blocking(move || {
+        let searched = lifecycle::spawn_blocking(move || {
             let _permit = permit;
             let until = Instant::now() + SEARCH_WITHIN;
             search(&directory, &filter, &|| cancelled.is_cancelled() || Instant::now() >= until)

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
+use ordered::OrderByKey as _;
 use proto::ClusterId;
 use proto::archive::Gap;
 use rusqlite::{Connection, Row, params};
@@ -83,7 +84,7 @@ impl Index {
                     })?);
                 }
             }
-            files.sort_by_key(|(name, _)| name.at_ms);
+            files.order_by_key(|(name, _)| name.at_ms);
             files.truncate(limit);
             Ok(files)
         })

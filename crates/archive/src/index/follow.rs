@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ordered::CollectMap as _;
 use proto::ClusterId;
 use tokio::time::{Instant, timeout_at};
 
@@ -259,8 +260,7 @@ impl Follower {
 
     async fn begin(&self, clusters: &[ClusterId]) -> Result<Pass, Error> {
         let began = Instant::now();
-        let mut days: BTreeMap<_, _> =
-            self.index.known_days().await?.into_iter().map(|day| (day, Vec::new())).collect();
+        let mut days = self.index.known_days().await?.into_iter().map(|day| (day, Vec::new())).collect_map();
         for cluster in clusters {
             for stream in Stream::ALL {
                 for day in self.index.0.options.store.days(*cluster, stream).await? {

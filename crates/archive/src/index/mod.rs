@@ -217,6 +217,6 @@ async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
     let stopped = |error: &dyn std::fmt::Display| Error::Store(format!("cannot read the archive: {error}"));
-    tokio::task::spawn_blocking(work).await.map_err(|error| stopped(&error))?;
+    lifecycle::spawn_blocking(work).await.map_err(|error| stopped(&error))?;
     receiver.await.map_err(|error| stopped(&error))
 }

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ordered::OrderByKey as _;
 use tokio::time::{Instant, sleep};
 
 use super::load::Queue;
@@ -87,7 +88,7 @@ impl Index {
         self.0.state.send_modify(|state| {
             before = state.unreadable.len();
             let mut files: Vec<_> = state.unreadable.iter_mut().collect();
-            files.sort_by_key(|(_, file)| file.tried);
+            files.order_by_key(|(_, file)| file.tried);
             for (name, file) in files.into_iter().take(RETRIES_MAX) {
                 file.tried = Instant::now();
                 due.push((name.clone(), file.size));

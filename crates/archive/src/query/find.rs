@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use ordered::CollectMap as _;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::FinishedTask;
@@ -77,7 +78,7 @@ impl Queries {
 
     async fn newest(&self, ids: Vec<TaskId>) -> Result<BTreeMap<TaskId, Record>, Error> {
         let records = self.index.records(ids).await?;
-        Ok(records.into_iter().filter_map(|(id, mut records)| Some((id, records.pop()?))).collect())
+        Ok(records.into_iter().filter_map(|(id, mut records)| Some((id, records.pop()?))).collect_map())
     }
 
     /// Returns the only ID that begins with `digits`. `first` is the lowest ID that does.

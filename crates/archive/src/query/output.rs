@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use ordered::OrderByKey as _;
 use proto::AttemptId;
 use proto::api::ApiError;
 use proto::runner::OutputChunk;
@@ -116,7 +117,7 @@ fn end_of(row: &OutputRow) -> u64 {
 /// Returns the first contiguous bytes at or after `offset`, with their position.
 fn assemble(mut rows: Vec<OutputRow>, offset: u64, bytes_max: usize) -> (u64, Vec<u8>) {
     rows.retain(|row| !row.bytes.is_empty() && end_of(row) > offset && bytes_max > 0);
-    rows.sort_by_key(|row| row.offset);
+    rows.order_by_key(|row| row.offset);
     let first = rows.first().map_or(offset, |row| row.offset.max(offset));
     let mut bytes = Vec::new();
     for row in rows {

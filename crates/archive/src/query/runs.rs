@@ -1,5 +1,6 @@
 //! The steps of an archived run.
 
+use ordered::OrderByKey as _;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::FinishedTask;
 use proto::job::{RunQuery, RunView, StepTask, StepView};
@@ -53,7 +54,7 @@ pub fn run_view(task: &FinishedTask, query: &RunQuery) -> Result<RunView, ApiErr
 /// Returns up to `max` tasks: the unsuccessful ones, then the unfinished ones, then the others.
 fn sample(tasks: &[StepTask], max: usize) -> Vec<StepTask> {
     let mut tasks: Vec<&StepTask> = tasks.iter().collect();
-    tasks.sort_by_key(|task| match task.state {
+    tasks.order_by_key(|task| match task.state {
         state if state.is_failure() => 0,
         state if !state.is_final() => 1,
         TaskState::Cancelled => 2,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::notify::{Notice, VARIOUS};
 use task_engine::Control;
 use task_store::{Account, Database, Owner};
@@ -148,7 +149,7 @@ impl Outbox {
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<String, u64> {
-        self.targets.iter().map(|(target, notices)| (target.clone(), notices.len() as u64)).collect()
+        self.targets.iter().map(|(target, notices)| (target.clone(), notices.len() as u64)).collect_map()
     }
 
     pub(crate) fn of(&self, target: &str) -> Vec<Notice> {

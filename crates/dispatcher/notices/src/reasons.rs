@@ -1,7 +1,6 @@
 //! The reason in the notice of a finished task.
 
-use std::collections::BTreeMap;
-
+use ordered::CollectMap as _;
 use proto::task::TaskState;
 use task_engine::{Engine, last_end, why_finished};
 use task_store::Task;
@@ -25,8 +24,7 @@ pub(crate) fn outcome(engine: &Engine, task: &Task) -> String {
     let Some(run) = task.run.as_ref().filter(|_| task.state().is_failure()) else { return reason };
     // A workflow has no definition, and its code decides which failures matter.
     let steps = engine.definition(task.id()).unwrap_or_default().job.steps;
-    let allowed: BTreeMap<_, _> =
-        steps.iter().filter_map(|it| Some((&it.name, it.allow_failure.as_ref()?))).collect();
+    let allowed = steps.iter().filter_map(|it| Some((&it.name, it.allow_failure.as_ref()?))).collect_map();
     let has_failed = |step: &&Task| {
         let state = step.first_outcome();
         let is_allowed = |name| allowed.get(name).is_some_and(|it| it.include(state, step.exit_code(state)));

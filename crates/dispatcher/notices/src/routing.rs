@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::notify::{Event, Notice, Route};
 use proto::schedule::ScheduleName;
 use task_engine::{Control, Engine, label};
@@ -58,7 +59,7 @@ impl Notices {
     /// Reads the routes and the undelivered notices from the log.
     pub fn recover(engine: &mut Control<'_>) -> Self {
         let routes =
-            engine.db().entries(Owner::Routes).map(|(name, route)| (name.to_owned(), route)).collect();
+            engine.db().entries(Owner::Routes).map(|(name, route)| (name.to_owned(), route)).collect_map();
         let mut notices = Self { routes, outbox: Outbox::recover(engine.db()), ..Self::default() };
         notices.conditions = Conditions::recover(engine);
         notices.suspensions = Suspensions::recover(engine);

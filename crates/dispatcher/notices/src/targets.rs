@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::notify::{DeliveryError, TargetState};
 use task_engine::Control;
 use task_store::{Database, Owner};
@@ -43,7 +44,7 @@ impl Notices {
             pending: counts.get(target).copied().unwrap_or(0),
             ..read(engine.db(), target)
         };
-        self.routes.keys().map(|target| (target.clone(), state(target))).collect()
+        self.routes.keys().map(|target| (target.clone(), state(target))).collect_map()
     }
 
     /// Deletes notices that cannot be delivered, each given by its ID and its count, and counts their events.

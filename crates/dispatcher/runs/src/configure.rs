@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::job::{Job, JobName};
 use task_engine::{Control, Engine};
 use task_store::Database;
 
 /// Returns the current jobs.
 pub fn current_jobs(engine: &Engine) -> BTreeMap<JobName, Job> {
-    engine.jobs().map(|(name, job)| (name.clone(), job.clone())).collect()
+    engine.jobs().map(|(name, job)| (name.clone(), job.clone())).collect_map()
 }
 
 /// Returns the reasons why the new and changed jobs of a configuration cannot run in this cluster, and the bytes that they need.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jobs::{Mode, Run, StepId};
+use ordered::OrderByKey as _;
 use proto::level::names;
 use proto::progress::Progress;
 use proto::task::TaskState;
@@ -185,7 +186,7 @@ fn first_failure<'a>(
         steps.into_iter().filter(|step| run.failures(*step) > 0).flat_map(|step| run.failed_tasks(step));
     let failed = failed.filter_map(|id| engine.db().get(id));
     let mut failed: Vec<_> = failed.collect();
-    failed.sort_by_key(|task| (!task.first_outcome().is_failure(), task.finished_ms, task.order()));
+    failed.order_by_key(|task| (!task.first_outcome().is_failure(), task.finished_ms, task.order()));
     let (first, step) = (*failed.first()?, |task: &'a Task| task.step_of().map(|of| &of.step));
     let ran = |task: &&'a Task| {
         step(task) == step(first) && task.first_outcome().is_failure() && !task.has_not_run()

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ordered::CollectMap as _;
 use proto::TaskId;
 use proto::finding::{Finding, finding};
 use proto::job::JobName;
@@ -61,7 +62,7 @@ impl Leftovers {
         let is_full = jobs.values().map(|(_, bytes)| bytes).sum::<u64>() > space;
         let share = space / jobs.len().max(1) as u64;
         let blocked = jobs.into_iter().filter(|(_, (_, bytes))| is_full && *bytes > share);
-        self.blocked = blocked.map(|(job, (id, _))| (job.clone(), id)).collect();
+        self.blocked = blocked.map(|(job, (id, _))| (job.clone(), id)).collect_map();
     }
 }
 

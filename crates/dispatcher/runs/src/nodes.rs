@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jobs::{Run, StepId};
+use ordered::CollectMap as _;
 use placement::{Need, Runner, extract_requirements};
 use proto::level::Feature;
 use proto::message::ResumeAdvice;
@@ -88,7 +89,7 @@ impl Roster {
         self.profiles = db
             .entries(Owner::Nodes)
             .filter_map(|(node, profile)| Some((node.parse().ok()?, profile)))
-            .collect();
+            .collect_map();
     }
 
     /// Returns the time at which this leader first observed that a node is not responding, in Unix milliseconds.

@@ -5,6 +5,7 @@ mod listing;
 use std::collections::BTreeMap;
 
 use jobs::{Run, StepId};
+use ordered::CollectMap as _;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::hint::Hint;
 use proto::job::{
@@ -229,7 +230,7 @@ fn commands(job: &proto::job::Job) -> BTreeMap<String, Vec<String>> {
     let steps = job.steps.iter().filter(|step| step.task.kind == "exec");
     let argv =
         |payload: &[u8]| serde_json::from_slice::<proto::task::ExecPayload>(payload).ok().map(|it| it.argv);
-    steps.filter_map(|step| Some((step.name.clone(), argv(&step.task.payload)?))).collect()
+    steps.filter_map(|step| Some((step.name.clone(), argv(&step.task.payload)?))).collect_map()
 }
 
 /// Returns a finished run with as many of its steps' tasks as the archive stores.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::{NodeId, TaskId};
 use serde::{Deserialize, Serialize};
 use task_engine::{Control, Engine};
@@ -40,7 +41,7 @@ impl Visits {
             let node = name.strip_prefix(VISIT_PREFIX)?.parse().ok()?;
             Some((node, db.entry::<Visit>(owner, name).filter(|it| it.round >= record.start_round)?))
         });
-        let outcomes: BTreeMap<_, _> = outcomes.collect();
+        let outcomes = outcomes.collect_map();
         let succeeded = outcomes.values().filter(|it| it.skipped.is_none()).count();
         Self {
             nodes: db.entry(owner, &order_entry(record)).unwrap_or_default(),

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use jobs::Run;
+use ordered::OrderByKey as _;
 use placement::extract_requirements;
 use proto::AttemptId;
 use proto::job::{Workspace, WorkspaceId, WorkspaceState};
@@ -52,7 +53,7 @@ impl Exits {
         let steps = (0..run.job().steps.len()).filter(|_| run.job().workspace_bytes.is_some());
         let tasks = steps.flat_map(|step| run.tasks(step, 0)).filter(|(.., end)| end.is_some());
         let mut tasks: Vec<_> = tasks.filter_map(|(_, id, _)| engine.db().get(id)).collect();
-        tasks.sort_by_key(|task| task.finished_ms);
+        tasks.order_by_key(|task| task.finished_ms);
         let mut exits = Self::default();
         tasks.into_iter().for_each(|task| exits.add(run, task));
         exits

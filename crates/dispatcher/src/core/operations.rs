@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use placement::Runner;
 use proto::NodeId;
 use proto::api::ApiError;
@@ -41,7 +42,7 @@ impl Core {
         let absent = settings.drains().filter(|(node, _)| self.engine.fleet().get(node).is_none());
         let absent = absent.map(|(node, _)| (node, None));
         let known = self.engine.fleet().iter().map(|(node, runner)| (node, Some(runner)));
-        let all: BTreeMap<&NodeId, Option<&Runner>> = known.chain(absent).collect();
+        let all: BTreeMap<&NodeId, Option<&Runner>> = known.chain(absent).collect_map();
         let quotas = settings.quotas().map(|(kind, quota)| {
             let Used { queued, bytes } = self.db().used(kind);
             let running = self.engine.fleet().of_kind(kind).map_or(0, |(running, _)| u64::from(running));

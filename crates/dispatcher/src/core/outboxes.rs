@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use attempts::{Worker, millis};
 use clock::Instant;
+use ordered::OrderByKey as _;
 use proto::NodeId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::finding::{Finding, finding};
@@ -343,7 +344,7 @@ impl Outboxes {
             connected.push(Relay { session, report });
         }
         // Known IDs come first, so that a new one only takes over a record without a relay.
-        connected.sort_by_key(|relay| {
+        connected.order_by_key(|relay| {
             let id = relay.report.id.as_deref();
             (id.is_none(), id.is_some_and(|id| !by_id.contains_key(id)), !relay.is_readable())
         });

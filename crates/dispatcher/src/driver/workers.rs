@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
+use ordered::CollectMap as _;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::worker::{ResultAccess, SyncResponse};
 use proto::{NodeId, TaskId};
@@ -55,8 +56,8 @@ impl Driver {
             return self.open_sync(now, sync, reply);
         }
         // A map, so that a duplicate outcome is stored once.
-        let results: BTreeMap<_, _> =
-            large().filter_map(|end| Some((end.attempt, Bytes::from(end.result.clone()?)))).collect();
+        let results =
+            large().filter_map(|end| Some((end.attempt, Bytes::from(end.result.clone()?)))).collect_map();
         let mut writes = Vec::new();
         for (attempt, result) in results {
             let key = self.next_body_key();

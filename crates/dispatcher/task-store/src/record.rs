@@ -136,7 +136,7 @@ pub enum Unreadable {
         /// Key of the record.
         key: u128,
         /// Error of the decoder.
-        source: rmp_serde::decode::Error,
+        source: msgpack::Error,
     },
 }
 
@@ -239,7 +239,7 @@ pub(crate) fn decode_task(bytes: &[u8]) -> Option<Task> {
 /// The record is damaged, or was written by a later release.
 pub(crate) fn decode(key: u128, bytes: &[u8]) -> Result<Record, Unreadable> {
     let damaged = |source| Unreadable::Damaged { key, source };
-    let head: Head = rmp_serde::from_slice(bytes).map_err(damaged)?;
+    let head: Head = msgpack::from_slice(bytes).map_err(damaged)?;
     match (head.v, head.k.as_deref()) {
         (..=PLAIN, _) if key == META_KEY => unwrap(bytes).map(Record::Meta),
         (..=PLAIN, _) => unwrap(bytes).map(|task| Record::Task(Box::new(task))),
@@ -261,8 +261,8 @@ pub(crate) fn decode(key: u128, bytes: &[u8]) -> Result<Record, Unreadable> {
     .map_err(damaged)
 }
 
-fn unwrap<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
-    rmp_serde::from_slice::<Unwrapped<T>>(bytes).map(|unwrapped| unwrapped.r)
+fn unwrap<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, msgpack::Error> {
+    msgpack::from_slice::<Unwrapped<T>>(bytes).map(|unwrapped| unwrapped.r)
 }
 
 #[cfg(test)]
@@ -289,7 +289,7 @@ mod tests {
         };
         let bytes = encode_schedule(&schedule);
         // Such a release checks the format first.
-        assert!(rmp_serde::from_slice::<Head>(&bytes).is_ok_and(|head| head.v > PLAIN));
+        assert!(msgpack::from_slice::<Head>(&bytes).is_ok_and(|head| head.v > PLAIN));
         match decode(schedule.key(), &bytes).expect("this one reads it") {
             Record::Schedule(read) => assert_eq!(*read, schedule),
             other => panic!("{other:?}"),

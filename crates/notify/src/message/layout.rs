@@ -1,5 +1,6 @@
 //! The layout of human-readable messages: failures come first, and space goes to names, then details, then output.
 
+use ordered::OrderByKey as _;
 use proto::runner::TAIL_BYTES_MAX;
 
 use super::plain::{one_line, printable};
@@ -50,7 +51,7 @@ impl Message<'_> {
             (entry.label() + if is_outdated { " earlier" } else { "" }, entry)
         });
         let mut entries: Vec<_> = labeled.collect();
-        entries.sort_by_key(|(_, entry)| entry.urgency());
+        entries.order_by_key(|(_, entry)| entry.urgency());
         entries
     }
 

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clock::{Backoff, Instant, WallMs};
+use ordered::OrderByKey as _;
 use proto::notify::{Event, Notice};
 
 use crate::alert;
@@ -156,7 +157,7 @@ impl Outbox {
             return next;
         }
         if self.has_keys {
-            notices.sort_by_key(Notice::order);
+            notices.order_by_key(Notice::order);
             // A retry after a later notice would reopen or resolve the alert incorrectly.
             let outdated: Vec<_> = alert::superseded(&notices)
                 .filter(|it| self.rejected.contains_key(&it.id))
@@ -189,7 +190,7 @@ impl Outbox {
             return Next::Drop(expired);
         }
         let mut due = select(&|rejection| now.since(rejection.latest) >= REJECTED_INTERVAL);
-        due.sort_by_key(|notice| self.rejected.get(&notice.id).map(|rejection| rejection.latest));
+        due.order_by_key(|notice| self.rejected.get(&notice.id).map(|rejection| rejection.latest));
         if due.is_empty() { Next::Idle } else { Next::Send(batch(due, Some(1))) }
     }
 

@@ -108,5 +108,5 @@ fn status_text(status: hyper::StatusCode) -> String {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+    lifecycle::spawn_blocking(work).await.map_err(|error| error.to_string())?
 }

@@ -112,7 +112,7 @@ impl Budget {
             return Ok((parse(), reservation));
         }
         let parser = timeout(WAIT_MAX, Arc::clone(&self.parsers).acquire_owned()).await.map_err(|_| Busy)?;
-        let parsed = tokio::task::spawn_blocking(move || {
+        let parsed = lifecycle::spawn_blocking(move || {
             let _parser = parser;
             (parse(), reservation)
         });

@@ -1,6 +1,7 @@
 //! Publishes the driver's state as the node's view of the cluster.
 
 use election::Standing;
+use ordered::OrderByKey as _;
 use proto::FencingToken;
 
 use super::Driver;
@@ -37,7 +38,7 @@ impl Driver {
             }
             view.clock_off_ms = self.offset.off_ms();
             view.members = self.members.values().cloned().collect();
-            view.members.sort_by_key(|member| member.sequence);
+            view.members.order_by_key(|member| member.sequence);
             view.exclusions.clone_from(&self.excluding.exclusions);
             view.absent = if self.leading.is_some() { self.absent.clone() } else { Vec::new() };
             view.maintenance.clone_from(&self.maintenance);

@@ -315,7 +315,7 @@ impl Marks {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    lifecycle::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::runner::Capacity;
 use proto::task::Capability;
 
@@ -56,7 +57,7 @@ impl Driver {
         let why = |capability: &Capability| self.lacks(*capability).unwrap_or_default().to_owned();
         let capabilities = Capability::ALL.iter().map(|capability| (capability.to_string(), why(capability)));
         let hook_slots = (proto::hook::CAPABILITY.to_owned(), String::new());
-        capabilities.chain(self.secrets.capabilities()).chain([hook_slots]).collect()
+        capabilities.chain(self.secrets.capabilities()).chain([hook_slots]).collect_map()
     }
 
     /// Returns the reason why this node lacks a capability; none if it is supported.

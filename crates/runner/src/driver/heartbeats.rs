@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::{Backoff, Instant};
+use ordered::OrderByKey as _;
 use proto::AttemptId;
 use proto::leader::{Heartbeat, HeartbeatReply};
 use proto::progress::{AttemptReport, Progress};
@@ -145,7 +146,7 @@ impl Driver {
                 (latest.count > sent_count).then_some((sent_count, *attempt, latest))
             })
             .collect();
-        updates.sort_by_key(|(sent_count, attempt, _)| (*sent_count, *attempt));
+        updates.order_by_key(|(sent_count, attempt, _)| (*sent_count, *attempt));
         let mut room = REPORTS_BYTES_MAX;
         let mut reports = Vec::new();
         self.heartbeats.reported.clear();

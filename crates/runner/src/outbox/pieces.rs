@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ordered::OrderByKey as _;
 use proto::AttemptId;
 use proto::archive::OutputPiece;
 
@@ -26,7 +27,7 @@ pub(super) fn collect(outbox: &Outbox, bytes_max: u64) -> Vec<OutputPiece> {
     let reserved = ended_bytes.min(bytes_max / 2);
     let (mut pieces, mut room) = (Vec::new(), bytes_max - reserved);
     // An attempt that needs less than its share leaves the rest to the larger ones.
-    running.sort_by_key(|(_, upload)| upload.pending_bytes());
+    running.order_by_key(|(_, upload)| upload.pending_bytes());
     for (index, (attempt, upload)) in running.iter().enumerate() {
         let share = room.div_ceil((running.len() - index) as u64);
         room -= read(outbox, *attempt, upload, share, &mut pieces);

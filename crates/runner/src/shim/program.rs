@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::ptr;
 
 use nix::libc;
+use ordered::CollectMap as _;
 
 #[expect(unsafe_code, reason = "`execvp` searches the `PATH` of this variable")]
 unsafe extern "C" {
@@ -59,7 +60,7 @@ impl Program {
         let arguments = [name].into_iter().chain(argv.iter().skip(1).map(String::as_str));
         let arguments = Strings::new(arguments.map(Vec::from), [].into_iter())?;
         let added: BTreeMap<&[u8], &[u8]> =
-            variables.map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
+            variables.map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect_map();
         // SAFETY: no other thread changes the environment.
         let own_variables = unsafe { environ };
         // Copying the inherited variables would take a twentieth of a short command's CPU time.

@@ -4,6 +4,7 @@
 //! terminates it within a deadline. [`StallDetector`] reports tasks of the component that block their thread to a watchdog
 //! outside of the runtime. [`Progress`] distinguishes slow work from hung work, and [`yielding()`] keeps it from delaying others.
 
+mod blocking;
 mod mutex;
 mod owner;
 mod progress;
@@ -12,6 +13,7 @@ mod yielding;
 
 use std::pin::Pin;
 
+pub use blocking::{Blocking, spawn_blocking};
 pub use mutex::Mutex;
 pub use owner::{Ended, OwnerLoop};
 pub use progress::Progress;

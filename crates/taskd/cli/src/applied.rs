@@ -34,7 +34,7 @@ impl Recorder {
             let applied = updates.borrow_and_update().clone();
             if let Some(applied) = applied {
                 let dir = data_dir.to_owned();
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || applied.save(&dir)).await {
+                if let Ok(Err(error)) = lifecycle::spawn_blocking(move || applied.save(&dir)).await {
                     tracing::info!(%error, "cannot record the applied configuration for taskd doctor");
                 }
             }

@@ -15,6 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::Client;
+use ordered::OrderByKey as _;
 use proto::api::{ApiError, ApiErrorKind, Submitted};
 use serde_json::Value;
 use task_spec::graph::{self, Item, Source};
@@ -195,7 +196,7 @@ fn report(
 fn ordered<'a>(items: &'a [Item], results: &'a [Submitted]) -> Vec<(&'a Item, &'a Submitted)> {
     let mut rows =
         task_spec::graph::without_joins(items.iter().map(|item| (item, item.position, item.join)), results);
-    rows.sort_by_key(|(item, _)| item.position);
+    rows.order_by_key(|(item, _)| item.position);
     rows
 }
 

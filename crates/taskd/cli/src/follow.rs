@@ -198,7 +198,7 @@ async fn print(client: &Client, id: &str, attempt: u32, bytes: Vec<u8>) -> Resul
         }
     };
     tokio::select! {
-        written = tokio::task::spawn_blocking(move || raw(&bytes)) => Ok(written.map_err(std::io::Error::other)??),
+        written = lifecycle::spawn_blocking(move || raw(&bytes)) => Ok(written.map_err(std::io::Error::other)??),
         never = renew => never,
     }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::{CallError, Client, JobCalls as _};
+use ordered::OrderByKey as _;
 use proto::api::ListFilter;
 use proto::job::{self, JobName, Resume, RunQuery, RunSummary, RunView};
 use proto::task::{TaskSpec, TaskView, check_run_options};
@@ -161,7 +162,7 @@ async fn all_runs(client: &Client, args: &RunsArgs, period: ListFilter) -> Resul
         Ok((finished, has_more_finished)) => {
             let retained: BTreeSet<_> = runs.iter().map(|(_, run)| run.id).collect();
             runs.extend(finished.into_iter().filter(|(_, run)| !retained.contains(&run.id)));
-            runs.sort_by_key(|(_, run)| Reverse(run.submitted_ms));
+            runs.order_by_key(|(_, run)| Reverse(run.submitted_ms));
             has_more |= has_more_finished || runs.len() > args.limit as usize;
             runs.truncate(args.limit as usize);
         }
@@ -195,7 +196,7 @@ async fn granted_runs(client: &Client, args: &RunsArgs, filter: &ListFilter) -> 
         let page = list::pages(client, filter, args.limit).await?;
         has_more |= page.next.is_some();
         runs.extend(page.tasks.iter().filter_map(summary));
-        runs.sort_by_key(|(_, run)| {
+        runs.order_by_key(|(_, run)| {
             Reverse(run.finished_ms.filter(|_| args.history).unwrap_or(run.submitted_ms))
         });
         has_more |= runs.len() > args.limit as usize;

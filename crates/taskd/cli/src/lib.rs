@@ -249,7 +249,8 @@ fn on_client(
 /// Runs `action` on the calling thread.
 fn on_runtime<T>(action: impl AsyncFnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     let runtime = store::runtime()?;
-    let done = runtime.block_on(action());
+    // Without the box, the runtime's loop would be compiled for each command.
+    let done = runtime.block_on(futures::FutureExt::boxed_local(action()));
     // A pending name lookup or read must not delay the exit.
     runtime.shutdown_background();
     done

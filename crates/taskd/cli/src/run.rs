@@ -7,6 +7,7 @@ pub(super) mod wait;
 use std::time::Duration;
 
 use client::{CallError, Client, JobCalls as _};
+use ordered::OrderByKey as _;
 use proto::job::{RunQuery, RunView, StepState, StepTask, StepView};
 use proto::task::TaskView;
 
@@ -34,7 +35,7 @@ pub(super) async fn read(client: &Client, id: &str, only: Option<&str>) -> Resul
 async fn tasks(client: &Client, run: &str, step: &StepView) -> Result<Vec<StepTask>, CallError> {
     if step.tasks.len() >= created(step) as usize {
         let mut tasks = step.tasks.clone();
-        tasks.sort_by_key(|task| task.index);
+        tasks.order_by_key(|task| task.index);
         return Ok(tasks);
     }
     let (mut tasks, mut offset) = (Vec::new(), 0);

@@ -4,7 +4,7 @@ mod embedded;
 mod file;
 mod restore;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::BufReader;
 use std::path::Path;
 
@@ -12,6 +12,7 @@ use atomic_file::AtomicFile;
 use bytes::Bytes;
 use coord::log::reading::{self, RawSegment, Stored};
 use coord::{Layout, Link};
+use ordered::{CollectMap as _, OrderByKey as _};
 use proto::ClusterId;
 use serde_json::{Value, json};
 
@@ -199,10 +200,10 @@ fn survey(snapshot: &Snapshot) -> Survey {
             Some(RawSegment { sequence, bytes: Bytes::copy_from_slice(data), written_ms: 0 })
         })
         .collect();
-    segments.sort_by_key(|segment| segment.sequence);
+    segments.order_by_key(|segment| segment.sequence);
     let begun = snapshot.get("tasks").is_some_and(|mark| !mark.is_empty());
     let parts = snapshot.children("tasks/bodies");
-    let parts: BTreeMap<_, _> = parts.map(|(name, data)| (name.to_owned(), data.len() as u64)).collect();
+    let parts = parts.map(|(name, data)| (name.to_owned(), data.len() as u64)).collect_map();
     Survey::of(&Found { log: Stored { segments, begun }, parts, epoch: Some(snapshot.header.epoch) })
 }
 

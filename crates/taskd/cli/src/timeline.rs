@@ -1,5 +1,6 @@
 //! `taskd task show --timeline`: a task's events as a table.
 
+use ordered::OrderByKey as _;
 use proto::job::StepState;
 use view::{Event, StepEvent, Timeline, What};
 
@@ -54,7 +55,7 @@ fn run_rows(timeline: &Timeline, first_ms: u64) -> Vec<(Tone, Vec<String>)> {
     });
     let steps = timeline.steps.iter().map(|event| ((event.at_ms, 1), step_row(event, first_ms)));
     let mut rows: Vec<_> = own.chain(steps).collect();
-    rows.sort_by_key(|(position, _)| *position);
+    rows.order_by_key(|(position, _)| *position);
     rows.into_iter().map(|(_, row)| row).collect()
 }
 

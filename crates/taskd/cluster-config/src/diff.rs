@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
+use ordered::CollectMap as _;
 use proto::config::{PlannedSchedule, PresentWorkload, Workload};
 use proto::job::Job;
 use proto::message::ConfigSection;
@@ -104,8 +105,7 @@ fn parts<T: PartialEq>(
     name: fn(&T) -> &String,
     entries: fn(&T) -> Vec<Entry>,
 ) -> Vec<String> {
-    let [before, after] =
-        [old, new].map(|all| all.iter().map(|part| (name(part), part)).collect::<BTreeMap<_, _>>());
+    let [before, after] = [old, new].map(|all| all.iter().map(|part| (name(part), part)).collect_map());
     let mut lines =
         sections(&format!("{noun} "), &before, &after, |old, new| settings(old.copied(), *new, entries));
     let retained = |name: &&String| before.contains_key(name) && after.contains_key(name);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
+use ordered::OrderByKey as _;
 use text::Lines;
 use toml::de::{DeTable, DeValue};
 
@@ -152,7 +153,7 @@ fn root_keys_end(text: &str, root: &DeTable<'_>) -> usize {
             pending.extend(table.values());
         }
     }
-    values.sort_by_key(|span| span.start);
+    values.order_by_key(|span| span.start);
     let (mut values, mut value_end, mut offset) = (values.into_iter().peekable(), 0, 0);
     for line in text.split_inclusive('\n') {
         while let Some(span) = values.next_if(|span| span.start < offset) {

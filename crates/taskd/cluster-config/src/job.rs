@@ -8,6 +8,7 @@ mod step;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use ordered::OrderByKey as _;
 use proto::job::{JOBS_MAX, Job, JobName, PARAMS_MAX, STEPS_MAX, UnavailableNodes};
 use proto::task::Rules;
 use sections::{Field, Problems, Section};
@@ -175,7 +176,7 @@ fn entries<'a, 'i>(
 ) -> Vec<(&'a str, Range<usize>, Field<'a, 'i>)> {
     let Some(field) = field else { return Vec::new() };
     let mut entries = field.table(problems, wanted).map(|table| table.entries()).unwrap_or_default();
-    entries.sort_by_key(|(_, span, _)| span.start);
+    entries.order_by_key(|(_, span, _)| span.start);
     if entries.len() > max {
         field.reject(problems, format!("too many entries ({}); the limit is {max}", entries.len()));
         entries.truncate(max);

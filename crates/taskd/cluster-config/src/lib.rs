@@ -33,6 +33,7 @@ use std::collections::BTreeMap;
 pub use config_store::TEXT_BYTES_MAX;
 pub use diff::diff;
 pub use files::{Combined, File, FileErrors};
+use ordered::CollectMap as _;
 use proto::config::Workload;
 use proto::level::{self, Feature};
 use proto::notify::Condition;
@@ -124,8 +125,8 @@ pub fn parse(text: &str, now_ms: u64) -> Result<ClusterConfig, ConfigErrors> {
                 field.reject(problems, format!("missing name: expected [{}.NAME]", field.key));
             }
         }
-        let jobs = jobs.into_iter().filter_map(|(name, job)| Some((name, job?))).collect();
-        let routes = targets.iter().map(|(name, target)| (name.clone(), target.route.clone())).collect();
+        let jobs = jobs.into_iter().filter_map(|(name, job)| Some((name, job?))).collect_map();
+        let routes = targets.iter().map(|(name, target)| (name.clone(), target.route.clone())).collect_map();
         ClusterConfig {
             services,
             workload: Workload { schedules, quotas, jobs, routes },

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::task::TaskSpec;
 use sections::{Field, Problems};
 use serde_json::Value;
@@ -116,7 +117,7 @@ fn read<'a>(
                 &format!("a table such as {{ {} }}", option.placeholder.replace('=', " = ")),
             );
             let entries = table.iter().flat_map(|table| table.entries()).map(|(key, _, field)| (key, field));
-            entries.collect::<BTreeMap<_, _>>().into_iter().collect()
+            entries.collect_map().into_iter().collect()
         }
     };
     let mut values = Vec::new();

@@ -270,7 +270,7 @@ async fn within(check: &'static str, evaluate: impl FnOnce() -> Report + Send + 
 
 /// Reads facts on a blocking thread. Returns `None` on a timeout.
 async fn read<T: Send + 'static>(facts: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    tokio::time::timeout(READ_WITHIN, tokio::task::spawn_blocking(facts)).await.ok()?.ok()
+    tokio::time::timeout(READ_WITHIN, lifecycle::spawn_blocking(facts)).await.ok()?.ok()
 }
 
 fn timed_out() -> String {

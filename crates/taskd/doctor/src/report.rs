@@ -1,5 +1,6 @@
 //! The result of an examination: findings, passed checks and skipped checks.
 
+use ordered::OrderByKey as _;
 use serde::Serialize;
 
 /// The urgency of a finding. Errors sort before warnings.
@@ -118,7 +119,7 @@ impl Report {
             all.notes.extend(part.notes);
         }
         // The sort is stable, so findings of equal severity stay in the order of their checks.
-        all.findings.sort_by_key(|finding| finding.severity);
+        all.findings.order_by_key(|finding| finding.severity);
         all
     }
 

@@ -76,8 +76,8 @@ impl ToRunners {
         let mut tasks = self.local.lock().await;
         while tasks.try_join_next().is_some() {}
         // Both tasks exit when the client or the set is dropped.
-        tasks.spawn(async move { drop(dispatch.await) });
-        tasks.spawn(requests.for_each_concurrent(LOCAL_BUFFER, |request| request));
+        tasks.spawn(lifecycle::boxed(async move { drop(dispatch.await) }));
+        tasks.spawn(lifecycle::boxed(requests.for_each_concurrent(LOCAL_BUFFER, |request| request)));
         Ok(client)
     }
 }

@@ -9,6 +9,7 @@ use client::net::{Dialing, Duplex, Encrypted, Origin, SharedNetwork, encrypted_l
 use clock::{LogLimiter, SharedClock};
 use listener::{Applicant, Door, first_byte};
 use node_config::{exposed_ports, http_certificate, tls_credentials, tls_name};
+use ordered::OrderByKey as _;
 use proto::NodeId;
 use proto::status::EncryptionStatus;
 use quorum::TlsState;
@@ -264,7 +265,7 @@ impl Encryption {
         let settings = self.settings.borrow();
         let mut names = certificate.names().to_vec();
         // Sort the name that all nodes share last, because it does not identify the caller.
-        names.sort_by_key(|name| name.eq_ignore_ascii_case(tls_name(&settings.tls)));
+        names.order_by_key(|name| name.eq_ignore_ascii_case(tls_name(&settings.tls)));
         Caller::Certificate(names)
     }
 
@@ -284,7 +285,7 @@ impl Encryption {
             let settings = self.settings.borrow().clone();
             let read_as = settings.clone();
             // Read on a blocking thread, because the disk may hang.
-            let reading = tokio::task::spawn_blocking(move || read_as.read());
+            let reading = lifecycle::spawn_blocking(move || read_as.read());
             let Some(Ok(read)) = ending.run_until_cancelled(reading).await else { continue };
             let (is_new, problems) = self.take_up(&settings, read);
             if is_new {

@@ -118,7 +118,7 @@ impl ReconcilerHandle {
 pub(crate) async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ApiError> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = lifecycle::spawn_blocking(work).await;
     done.map_err(|error| ApiError::new(ApiErrorKind::Internal, error.to_string()))
 }
 

@@ -139,7 +139,7 @@ async fn serve(
     }
     let mut accepting = JoinSet::new();
     for (server, _, port) in ports {
-        accepting.spawn(accept(server, port, tls.clone()));
+        accepting.spawn(lifecycle::boxed(accept(server, port, tls.clone())));
     }
     while accepting.join_next().await.is_some() {}
 }
@@ -170,11 +170,11 @@ async fn accept(server: Server, mut port: Box<dyn Acceptor>, tls: Tls) {
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
         if is_ours {
             let (server, tls) = (server.clone(), tls.clone());
-            connections.spawn(async move {
+            connections.spawn(lifecycle::boxed(async move {
                 let passed = pass(stream, &server, &tls).await;
                 drop(place);
                 passed
-            });
+            }));
         }
     }
 }

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use lifecycle::Blocking;
 use tokio::net::TcpStream;
-use tokio::task::JoinHandle;
 use tokio::time;
 
 use super::Links;
@@ -42,8 +42,8 @@ enum ScriptUser {
 #[derive(Debug)]
 enum Busy {
     Program(Group),
-    Scan(JoinHandle<Result<(), String>>),
-    LookUp(JoinHandle<io::Result<Account>>),
+    Scan(Blocking<Result<(), String>>),
+    LookUp(Blocking<io::Result<Account>>),
 }
 
 impl CheckRunner {
@@ -85,7 +85,7 @@ impl CheckRunner {
             }
             Probe::Process(name) => {
                 let name = name.clone();
-                let mut scan = tokio::task::spawn_blocking(move || process(Path::new("/proc"), &name));
+                let mut scan = lifecycle::spawn_blocking(move || process(Path::new("/proc"), &name));
                 match time::timeout(self.timeout, &mut scan).await {
                     Ok(found) => found.unwrap_or_else(|error| Err(format!("cannot list processes: {error}"))),
                     Err(_) => {
@@ -119,7 +119,7 @@ impl CheckRunner {
         };
         let named = user.clone();
         // The lookup may query a directory service over the network.
-        let mut look_up = tokio::task::spawn_blocking(move || Account::find(&named));
+        let mut look_up = lifecycle::spawn_blocking(move || Account::find(&named));
         let found = match time::timeout(self.timeout, &mut look_up).await {
             Ok(found) => found.unwrap_or_else(|error| Err(io::Error::other(error))),
             Err(_) => {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use lifecycle::spawn_blocking;
 use proto::vip::ServiceName;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::count::State;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use humantime::format_duration;
+use ordered::CollectMap as _;
 use proto::vip::ServiceName;
 
 use super::{Config, Service, Vip};
@@ -37,7 +38,7 @@ pub fn moved(old: &Config, new: &Config) -> Vec<Moved> {
         .services
         .iter()
         .flat_map(|(name, service)| service.addresses().map(move |address| (address, name)))
-        .collect();
+        .collect_map();
     let mut moved = Vec::new();
     for (to, service) in &new.services {
         for address in service.addresses() {
@@ -107,8 +108,7 @@ fn entries<T: fmt::Display + PartialEq>(noun: &str, old: &[T], new: &[T], lines:
 }
 
 fn vips(old: &[Vip], new: &[Vip], lines: &mut Vec<String>) {
-    let by_address =
-        |vips: &[Vip]| vips.iter().map(|vip| (vip.address.addr(), vip.clone())).collect::<BTreeMap<_, _>>();
+    let by_address = |vips: &[Vip]| vips.iter().map(|vip| (vip.address.addr(), vip.clone())).collect_map();
     let (old, new) = (by_address(old), by_address(new));
     let addresses: BTreeSet<&IpAddr> = old.keys().chain(new.keys()).collect();
     for address in addresses {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ordered::{CollectMap as _, OrderByKey as _};
 use proto::NodeId;
 use proto::vip::ServiceName;
 use sections::{ConfigErrors, Field, Problems, Section};
@@ -56,7 +57,7 @@ fn services(field: &Field<'_, '_>, config: &mut Config, seen: &mut Seen, problem
     let Some(section) = field.table(problems, "[service.NAME] tables") else { return };
     let mut entries = section.entries();
     // In the order of the text, so that of two equal addresses the later one is reported.
-    entries.sort_by_key(|(_, span, _)| span.start);
+    entries.order_by_key(|(_, span, _)| span.start);
     if entries.len() > SERVICES_MAX {
         let count = entries.len();
         field.reject(problems, format!("has {count} services, but at most {SERVICES_MAX} are allowed"));
@@ -236,7 +237,7 @@ fn labels(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap<String
     let pairs = entries.into_iter().take(NAMES_MAX);
     pairs
         .filter_map(|(name, _, field)| Some((name.to_owned(), short(&field, problems, "a label value")?)))
-        .collect()
+        .collect_map()
 }
 
 fn check(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Check> {

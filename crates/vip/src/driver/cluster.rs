@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use coord::{Generation, GroupLease};
 use futures::FutureExt;
+use ordered::CollectMap as _;
 use proto::NodeId;
 use proto::vip::{ConfigText, Drained, NodeReport, ServiceName};
 
@@ -356,7 +357,7 @@ impl Driver {
         let on_this_node = |(name, service): (&ServiceName, &config::Service)| {
             (name.clone(), service.on_node(&self.options.node))
         };
-        let services: BTreeMap<_, _> = config.services.iter().map(on_this_node).collect();
+        let services = config.services.iter().map(on_this_node).collect_map();
         for (service, definition) in &services {
             match self.services.get_mut(service) {
                 Some(local) => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clock::Instant;
+use ordered::CollectMap as _;
 use promises::{SERVICE_GRACE, SharedLedger};
 use proto::vip::{Drained, ServiceName, VipOrder};
 use proto::{FencingToken, NodeId};
@@ -47,7 +48,7 @@ fn known(
                 .and_then(|ledger| ledger.lock().service_promise(service, now - SERVICE_GRACE)),
         }
     };
-    Some(cluster.services.iter().flatten().map(|service| (service.clone(), known(service))).collect())
+    Some(cluster.services.iter().flatten().map(|service| (service.clone(), known(service))).collect_map())
 }
 
 impl Driver {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ordered::CollectMap as _;
 use proto::vip::{Backend, LocalPhase, ServiceName};
 use tokio::time;
 
@@ -146,7 +147,7 @@ impl Driver {
             self.look_at = Some(time::Instant::now());
             return;
         }
-        self.take_links(interfaces.into_iter().map(|link| (link.name.clone(), link)).collect());
+        self.take_links(interfaces.into_iter().map(|link| (link.name.clone(), link)).collect_map());
         self.own_removals.clear();
         let others = addresses.iter().filter(|address| self.is_other(address));
         let others: BTreeSet<_> = others.map(|address| (address.link, address.address)).collect();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ordered::CollectMap as _;
 use tokio::sync::watch;
 
 use super::{Driver, Mode};
@@ -40,7 +41,7 @@ impl Driver {
         let watch = options.backend.watch().await?;
         let cleaned = clean::clean(&*options.backend, &db, CLEAN_WITHIN).await?;
         let links = options.backend.interfaces().await?;
-        let links = links.into_iter().map(|link| (link.name.clone(), link)).collect();
+        let links = links.into_iter().map(|link| (link.name.clone(), link)).collect_map();
         if options.backend.kind() == BackendKind::DryRun {
             tracing::warn!(
                 target: "vip::driver::prepare::dry_run",

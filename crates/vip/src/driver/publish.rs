@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordered::CollectMap as _;
 use proto::vip::{Backend, Conflict, LocalPhase, LocalService, NodeReport, ServiceName};
 use tokio::time;
 
@@ -181,12 +182,12 @@ impl Driver {
             config_trouble: config_error.clone(),
             timing_trouble: services
                 .filter_map(|(service, local)| Some((service.clone(), local.timing_error.clone()?)))
-                .collect(),
+                .collect_map(),
             drained: drained.clone().unwrap_or_else(|| self.view.borrow().drained.clone()),
             reports: reports.clone(),
             own: self.report(),
             services: if self.connected.is_some() && self.ended.is_none() {
-                seen.iter().map(|(service, seen)| (service.clone(), documents(seen))).collect()
+                seen.iter().map(|(service, seen)| (service.clone(), documents(seen))).collect_map()
             } else {
                 self.view.borrow().services.clone()
             },

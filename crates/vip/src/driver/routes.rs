@@ -1,5 +1,6 @@
 //! Writes the routes of a held service. The backend removes them with their addresses.
 
+use ordered::OrderByKey as _;
 use proto::vip::ServiceName;
 
 use super::Driver;
@@ -25,7 +26,7 @@ impl Driver {
             let routes = local.definition.routes.iter().filter(|route| route.source == source);
             let mut routes: Vec<_> = routes.filter_map(resolve).collect();
             // Direct routes are added first, because a gateway may be reachable only through one.
-            routes.sort_by_key(|route| route.via.is_some());
+            routes.order_by_key(|route| route.via.is_some());
             let written = self.options.backend.set_routes(source, &routes, valid_s);
             error = error.or(written.err().map(|error| error.to_string()));
         }

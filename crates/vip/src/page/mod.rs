@@ -10,6 +10,7 @@ pub use self::failsafe::unprotected;
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::NodeId;
 use proto::vip::{Backend, NodeReport, ServiceName, ServiceState, ServiceView, VipPage, VipView, VipWhy};
 
@@ -175,7 +176,7 @@ fn describe(
         nodes: reports
             .iter()
             .filter_map(|(node, report)| Some((node.clone(), report.services.get(service)?.clone())))
-            .collect(),
+            .collect_map(),
     }
 }
 

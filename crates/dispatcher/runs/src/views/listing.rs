@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use jobs::{Counts, Run, StepId};
+use ordered::CollectMap as _;
 use proto::job::StepState;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
@@ -42,7 +43,7 @@ impl<'a> Listing<'a> {
             .nodes()
             .iter()
             .filter(|node| visits.has_succeeded(node) && record.node_ids().all(|it| it != *node));
-        let positions: BTreeMap<_, _> = finished.zip(0_usize..).collect();
+        let positions = finished.zip(0_usize..).collect_map();
         let children = (!positions.is_empty()).then(|| engine.db().steps_of(task)).into_iter().flatten();
         // Of two tasks for one step, node and item, the later one counts.
         let latest: BTreeMap<_, _> = children
@@ -50,7 +51,7 @@ impl<'a> Listing<'a> {
                 let of = child.step_of().filter(|of| of.round >= record.start_round)?;
                 Some(((run.step_id(&of.step)?, *positions.get(of.for_node.as_ref()?)?, of.index), child))
             })
-            .collect();
+            .collect_map();
         let mut earlier: Vec<Vec<Listed>> = vec![Vec::new(); run.job().steps.len()];
         for ((step, ..), child) in latest {
             if child.state() == TaskState::Succeeded || run.allows(step, first_outcome(child)) {

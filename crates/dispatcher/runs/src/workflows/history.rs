@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::TaskId;
 use proto::task::TaskState;
 use proto::workflow::{
@@ -108,7 +109,7 @@ impl<'a> History<'a> {
         let values = new.values.iter().filter(|(name, _)| is_new(name));
         let unknown = Registration {
             version: new.version.filter(|_| self.version().is_none()),
-            values: values.map(|(name, value)| (name.clone(), value.clone())).collect(),
+            values: values.map(|(name, value)| (name.clone(), value.clone())).collect_map(),
             cleanups: new.cleanups.iter().filter(|it| is_new(&it.name)).cloned().collect(),
         };
         (!unknown.is_empty()).then_some(unknown)

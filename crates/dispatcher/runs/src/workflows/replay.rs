@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::Incarnation;
 use proto::level::Feature;
 use proto::task::TaskState;
@@ -97,7 +98,7 @@ fn changes(engine: &Engine, history: &History<'_>, decider: &Task, retained: Opt
         started_ms: Some(record.restarted.map_or(run.submitted_ms, |restarted| restarted.at_ms)),
         unread_signals: signals::arrivals(engine.db(), run.id())
             .map(|(name, at)| (name.to_owned(), at))
-            .collect(),
+            .collect_map(),
         unread_messages,
         seen: tasks::seen_before(decider),
         forced: record.forced_round.is_some(),

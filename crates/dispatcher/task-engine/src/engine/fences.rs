@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use attempts::{WorkerId, millis};
+use ordered::CollectMap as _;
 use placement::Now;
 use proto::leader::Heartbeat;
 use proto::level::Feature;
@@ -203,7 +204,7 @@ impl Engine {
         });
         Fences {
             usual: millis(earlier.fold(self.settings.fence_after.max(absent), Duration::max)),
-            extended: fence.extensions(now.at).map(|(node, left)| (node.clone(), millis(left))).collect(),
+            extended: fence.extensions(now.at).map(|(node, left)| (node.clone(), millis(left))).collect_map(),
             revoked: revoked.collect(),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::TaskId;
 use proto::level::Feature;
 use proto::task::{ExecPayload, TaskSpec, environment, secret};
@@ -45,7 +46,7 @@ impl Inherited {
             total += bytes;
             (total <= VARIABLES_BYTES_MAX).then_some((name, value))
         });
-        let env: BTreeMap<_, _> = env.collect();
+        let env = env.collect_map();
         if secret::check(&ExecPayload {
             env: env.clone(),
             secrets: secrets.clone(),

@@ -1,5 +1,6 @@
 //! Quotas on the waiting and running tasks of a kind.
 
+use ordered::CollectMap as _;
 use placement::Now;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::operate::{Annotation, Quota, SETTINGS_MAX, check_kind};
@@ -59,7 +60,7 @@ impl Engine {
     /// Applies changed quotas, and recalculates their usage.
     pub(super) fn quotas_changed(&mut self) {
         self.db.recount_usage();
-        let quotas = self.db.settings().quotas().map(|(kind, quota)| (kind.to_owned(), quota)).collect();
+        let quotas = self.db.settings().quotas().map(|(kind, quota)| (kind.to_owned(), quota)).collect_map();
         self.fleet.set_quotas(quotas);
         for (attempt, open) in self.attempts.iter() {
             if let Some(task) = self.db.get(attempt.task) {

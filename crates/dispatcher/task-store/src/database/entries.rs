@@ -162,7 +162,7 @@ impl Database {
     pub fn entry<T: DeserializeOwned>(&self, owner: Owner, name: &str) -> Option<T> {
         let numbers = self.entries.index.get(&owner)?.get(name)?.clone();
         let parts: Vec<&[u8]> = self.entries.parts.range(numbers).map(|(_, part)| &part.data[..]).collect();
-        rmp_serde::from_slice(&parts.concat()).ok()
+        msgpack::from_slice(&parts.concat()).ok()
     }
 
     /// Returns the names of an owner's entries, in order.

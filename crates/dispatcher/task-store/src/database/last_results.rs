@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use ordered::OrderByKey as _;
 use proto::TaskId;
 use proto::job::{JobName, RunSummary};
 use proto::schedule::{RecentRun, Run, ScheduleName, TickEnd};
@@ -129,7 +130,7 @@ impl Database {
 
     fn with_retained_runs(&self, job: &JobName, mut runs: Vec<JobRun>) -> Vec<JobRun> {
         runs.extend(self.runs_of(job).take(JOB_RUNS_MAX).map(job_run));
-        runs.sort_by_key(|(order, _)| Reverse(*order));
+        runs.order_by_key(|(order, _)| Reverse(*order));
         runs.truncate(JOB_RUNS_MAX);
         runs
     }

@@ -81,14 +81,22 @@ impl Database {
     /// `change` must not alter the time of submission, or the kind, idempotency key, unique key, origin or dependencies in the
     /// spec. These are indexed only when the task is inserted.
     pub fn change<R>(&mut self, id: TaskId, change: impl FnOnce(&mut Task) -> R) -> Option<R> {
-        let task = self.tasks.get_mut(id.as_u128())?;
+        let mut change = Some(change);
+        let mut result = None;
+        self.change_and_index(id, &mut |task| result = change.take().map(|change| change(task)));
+        result
+    }
+
+    /// Implements [`change`](Self::change) once for all of its callers.
+    fn change_and_index(&mut self, id: TaskId, change: &mut dyn FnMut(&mut Task)) {
+        let Some(task) = self.tasks.get_mut(id.as_u128()) else { return };
         let (state, finished) = (task.state(), task.finished_ms);
         let (age, unsuccessful) = (Ages::key(task), task.unsuccessful_attempts());
         let was_acknowledged = task.acknowledged.is_some();
         let on_worker = task.attempts.last().filter(|last| last.end.is_none() && task.is_for_worker());
         let on_worker = on_worker.map(|attempt| attempt.number);
         let used = self.usage.before(task);
-        let result = change(task);
+        change(task);
         if let Some(number) = on_worker {
             self.tally.time_attempt(task, number);
         }
@@ -169,7 +177,6 @@ impl Database {
             }
             self.charge_inputs(id);
         }
-        Some(result)
     }
 
     /// Sets whether the configuration has a default failure hook, for tasks that specify none.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectMap as _;
 use proto::task::TaskState;
 
 use crate::record::Task;
@@ -28,7 +29,7 @@ impl Usage {
         kinds: impl Iterator<Item = &'a str>,
         weights: impl Iterator<Item = (&'a str, Used)>,
     ) {
-        self.kinds = kinds.map(|kind| (kind.to_owned(), Used::default())).collect();
+        self.kinds = kinds.map(|kind| (kind.to_owned(), Used::default())).collect_map();
         if self.kinds.is_empty() {
             return;
         }

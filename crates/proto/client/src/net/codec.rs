@@ -173,8 +173,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 
 /// Decodes one message with `seed`.
 pub fn read_with<'de, S: DeserializeSeed<'de>>(bytes: &'de [u8], seed: S) -> io::Result<S::Value> {
-    let mut message = rmp_serde::Deserializer::from_read_ref(bytes);
-    message.set_max_depth(DEPTH_MAX);
+    let mut message = msgpack::Decoder::new(bytes, DEPTH_MAX);
     seed.deserialize(&mut message).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 

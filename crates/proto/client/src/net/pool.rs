@@ -141,7 +141,7 @@ impl<C: Rpc> Pool<C> {
         let tasks = tasks.as_mut()?;
         // Finished tasks would otherwise accumulate.
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(drive(connecting, sender, traffic.clone(), self.idle_max));
+        tasks.spawn(lifecycle::boxed(drive(connecting, sender, traffic.clone(), self.idle_max)));
         if entries.len() >= ADDRESSES_MAX {
             entries.retain(|_, entry| entry.is_open());
         }

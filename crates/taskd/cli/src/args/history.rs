@@ -1,11 +1,11 @@
 //! `taskd task list` and `taskd task show`, and the commands that access the coordination service directly: `taskd db` and
 //! `taskd snapshot`.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
+use ordered::CollectMap as _;
 use proto::NodeId;
 use proto::api::ListFilter;
 use proto::failures::GroupId;
@@ -133,7 +133,7 @@ impl FilterArgs {
             name: self.name.clone(),
             name_prefix: self.name_prefix.clone(),
             node: self.node.clone(),
-            labels: self.labels.iter().cloned().collect::<BTreeMap<_, _>>(),
+            labels: self.labels.iter().cloned().collect_map(),
             schedule: self.schedule.clone(),
             job: self.job.clone(),
             // Older nodes ignore this, and their clusters have no steps.

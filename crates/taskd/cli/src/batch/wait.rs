@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use client::Client;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use ordered::{CollectMap as _, OrderByKey as _};
 use proto::TaskId;
 use proto::api::Submitted;
 use proto::task::TaskState;
@@ -122,7 +123,7 @@ impl<'a> Batch<'a> {
     /// batch was not met counts as skipped: an error handler that was not needed does not fail the batch.
     fn summary(&self) -> (String, Exit) {
         let submitted = self.items.iter().map(|item| item.submission.id);
-        let actual: BTreeMap<_, _> = submitted.zip(self.ids.iter().copied()).collect();
+        let actual = submitted.zip(self.ids.iter().copied()).collect_map();
         let is_skipped = |item: &Item| {
             item.submission.spec.rules().after.iter().any(|dependency| {
                 let state = actual.get(&dependency.task).and_then(|id| self.state(*id));
@@ -138,7 +139,7 @@ impl<'a> Batch<'a> {
                 None => {}
             }
         }
-        unsuccessful.sort_by_key(|(item, _, state, _)| (!state.is_failure(), item.position));
+        unsuccessful.order_by_key(|(item, _, state, _)| (!state.is_failure(), item.position));
         let failed = unsuccessful.iter().filter(|(_, _, state, _)| state.is_failure()).count();
         let counts = [("failed", failed), ("cancelled", unsuccessful.len() - failed), ("skipped", skipped)];
         let mut text = format!(

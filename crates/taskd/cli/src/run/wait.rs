@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use client::{Client, JobCalls as _};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use ordered::OrderByKey as _;
 use proto::TaskId;
 use proto::job::{RunQuery, RunView, StepState, StepTask, StepView};
 use proto::task::{TaskState, TaskView};
@@ -74,7 +75,7 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
     let steps = run.steps.iter().filter(|step| !step.failure_allowed);
     let tasks = steps.flat_map(|step| step.tasks.iter().map(move |task| (step, task)));
     let mut failed: Vec<_> = tasks.filter(|(_, task)| task.state.is_failure()).collect();
-    failed.sort_by_key(|(_, task)| task.finished_ms);
+    failed.order_by_key(|(_, task)| task.finished_ms);
     let mut exit = Exit::Own;
     for (position, (step, task)) in failed.into_iter().take(TAILS_MAX).enumerate() {
         let shown = client.show(&task.id.to_string()).await.ok();
@@ -131,7 +132,7 @@ impl Progress {
     fn update(&mut self, run: &RunView) {
         let mut changed: Vec<_> = run.steps.iter().filter(|step| step.state != StepState::Pending).collect();
         changed.retain(|step| self.states.insert(step.step.name.clone(), step.state) != Some(step.state));
-        changed.sort_by_key(|step| (!is_finished(step), step.finished_ms.unwrap_or(u64::MAX)));
+        changed.order_by_key(|step| (!is_finished(step), step.finished_ms.unwrap_or(u64::MAX)));
         for step in changed {
             self.status
                 .suspend(|| output::eprint_line(&describe::tone(step).paint(&output::clean(&change(step)))));

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use coord::{Layout, Link, Mode, Op, ReadBack, Undo, Write, WriteError};
+use ordered::OrderByKey as _;
 use proto::ClusterId;
 use quorum::{FEATURE_LEVEL, FORMAT};
 use serde_json::Value;
@@ -195,7 +196,7 @@ async fn wipe(link: &Link, layout: &Layout) -> Result<(), Failure> {
             return Ok(());
         }
         // Children before their parents.
-        paths.sort_by_key(|path| (*path != layout.cluster(), std::cmp::Reverse(path.matches('/').count())));
+        paths.order_by_key(|path| (*path != layout.cluster(), std::cmp::Reverse(path.matches('/').count())));
         for chunk in paths.chunks(STEPS_MAX) {
             let Some(last) = chunk.last() else { continue };
             let ops = chunk.iter().map(|path| Op::Delete { path: path.clone(), version: None }).collect();

@@ -1,8 +1,9 @@
 //! `step.NAME` and `defaults` of a job: task options, dependencies, and the keys that only steps have.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
+use ordered::CollectMap as _;
 use proto::job::{Capture, JobStep, STEPS_MAX, StepDependency};
 use proto::task::{Condition, TaskSpec};
 use sections::{Field, Problems};
@@ -162,7 +163,7 @@ fn with_defaults<'a, 'i>(
             _ if !applies => {}
             None => own.push(default.clone()),
             Some(setting) if default.option.shape == Shape::Table => {
-                let merged: BTreeMap<_, _> = default.values.iter().chain(&setting.values).cloned().collect();
+                let merged = default.values.iter().chain(&setting.values).cloned().collect_map();
                 setting.values = merged.into_iter().collect();
             }
             Some(_) => {}

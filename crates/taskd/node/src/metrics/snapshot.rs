@@ -8,6 +8,7 @@ use std::time::Duration;
 use coord::LinkState;
 use dispatcher::{Gauges, NodeGauge, StallCause};
 use instruments::OTHER;
+use ordered::CollectMap as _;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
@@ -337,7 +338,7 @@ pub(super) fn of_stalls(stalls: &Stalls, log: Option<&LogStatus>) -> Vec<Gauge> 
 pub(super) fn states(known: &[NodeGauge], absent: &[AbsentNode]) -> BTreeMap<NodeId, State> {
     let of_absent = |stopped| if stopped { State::Gone } else { State::Silent };
     let mut states: BTreeMap<NodeId, State> =
-        absent.iter().map(|absent| (absent.node.clone(), of_absent(absent.stopped))).collect();
+        absent.iter().map(|absent| (absent.node.clone(), of_absent(absent.stopped))).collect_map();
     for NodeGauge { node, state, drained, attempts, .. } in known {
         let state = match state {
             // The operator drained the node, so its absence is expected.

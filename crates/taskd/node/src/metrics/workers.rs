@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use instruments::OTHER;
+use ordered::OrderByKey as _;
 use proto::worker::{KindView, OutboxView, WorkerList};
 
 use super::snapshot::{Gauge, by, number, one};
@@ -80,7 +81,7 @@ fn by_outbox(
 /// Keeps the kinds with the most tasks, and sums up the rest as `other`. A kind with that name is part of the sum.
 fn bounded(kinds: &[KindView]) -> Vec<KindView> {
     let mut kinds = kinds.to_vec();
-    kinds.sort_by_key(|kind| (kind.kind == OTHER, Reverse(kind.queued + kind.running)));
+    kinds.order_by_key(|kind| (kind.kind == OTHER, Reverse(kind.queued + kind.running)));
     let rest = kinds.split_off(kinds.len().min(KINDS_MAX));
     let other = rest.into_iter().reduce(|sum, kind| KindView {
         workers: sum.workers + kind.workers,

@@ -12,6 +12,7 @@ use coord::LinkState;
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
+use ordered::CollectMap as _;
 use proto::NodeId;
 use proto::millis;
 use proto::status::{ProbeFailure, Stalls};
@@ -172,7 +173,7 @@ impl Prober {
                 && !is_excluded(member)
                 && !denied.contains(&member.node.as_str().to_ascii_lowercase())
         });
-        others.map(|member| (member.sequence, member)).collect()
+        others.map(|member| (member.sequence, member)).collect_map()
     }
 
     async fn silent(&self, dispatcher: dispatcher::Handle) -> Done {

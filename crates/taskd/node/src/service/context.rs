@@ -162,7 +162,7 @@ impl Context {
         work: impl FnOnce() -> Result<T, TaskError> + Send + 'static,
     ) -> Result<T, TaskError> {
         let hold = self.task.holds.hold();
-        let done = tokio::task::spawn_blocking(move || {
+        let done = lifecycle::spawn_blocking(move || {
             let _hold = hold;
             work()
         });

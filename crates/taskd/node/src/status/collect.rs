@@ -10,6 +10,7 @@ use diagnosis::input::{
     EndingFor, Excluded, Holder, InLine, Link, Own, OwnTerm, Rollback, Service, StatusInput, TermState,
     Timing, VipProblem, Vips, WedgedFor,
 };
+use ordered::CollectMap as _;
 use proto::failsafe::FailsafeStatus;
 use quorum::{Pause, Role, View};
 
@@ -80,7 +81,7 @@ pub(super) fn input(
             .pending_since
             .iter()
             .map(|(node, since)| (node.clone(), now.since(*since)))
-            .collect(),
+            .collect_map(),
         vips: Vips::default(),
         timing: Timing {
             session: view.map_or(identity.session_timeout, |view| view.session_timeout),

@@ -41,7 +41,7 @@ impl Machine {
                 let _turn = turn;
                 facts()
             };
-            tokio::task::spawn_blocking(facts).await.ok()
+            lifecycle::spawn_blocking(facts).await.ok()
         };
         tokio::time::timeout(READ_WITHIN, read).await.ok().flatten()
     }
@@ -120,6 +120,8 @@ mod tests {
         if Path::new(ZONES).join("Europe/Berlin").exists() {
             let berlin = pair("Europe/Berlin", "CET-1CEST,M3.5.0,M10.5.0/3");
             assert_eq!(zone(Some(":Europe/Berlin")), berlin);
+        } else {
+            harness::skip("tzdata is not installed");
         }
     }
 

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use diagnosis::input::StatusInput;
 use diagnosis::{MemberNote, MemberRole};
 use dispatcher::RunnerSeen;
+use ordered::OrderByKey as _;
 use proto::operate::Operations;
 use proto::status::{LeaderStatus, MemberStatus};
 use quorum::{Member, View};
@@ -83,7 +84,7 @@ pub(crate) fn leader(view: &View) -> Option<LeaderStatus> {
 /// expires the old one, which must not count as a duplicate node ID.
 fn latest_memberships(members: &[Member]) -> Vec<&Member> {
     let mut members: Vec<_> = members.iter().collect();
-    members.sort_by_key(|member| Reverse(member.sequence));
+    members.order_by_key(|member| Reverse(member.sequence));
     let mut daemons = BTreeSet::new();
     members.retain(|&member| daemons.insert((member.incarnation, &member.address)));
     members.reverse();

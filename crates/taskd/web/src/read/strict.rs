@@ -6,7 +6,9 @@
 use std::marker::PhantomData;
 
 use serde::de::value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer};
-use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Unexpected, Visitor};
+use serde::de::{
+    DeserializeOwned, Deserializer, Error as _, Expected, IntoDeserializer, Unexpected, Visitor,
+};
 use serde::forward_to_deserialize_any;
 use serde_json::value::RawValue;
 use serde_json::{Error, Value};
@@ -65,6 +67,23 @@ impl<'a> Strict<'a> {
         }
     }
 
+    /// Returns the fields of an object, all of which must be in `names`.
+    fn known_fields(
+        self,
+        names: &'static [&'static str],
+        expected: &dyn Expected,
+    ) -> Result<Fields<'a>, Error> {
+        match self.open()?.json {
+            // By default, serde would accept an array of the fields in declaration order.
+            Json::Text(text) if is_list(text) => Err(Error::custom("expected an object, found an array")),
+            Json::Text(text) => Err(mismatch(&scalar(text)?, expected)),
+            Json::Object(fields) => match fields.keys().find(|field| !names.contains(&field.as_str())) {
+                Some(field) => Err(Error::unknown_field(field, names)),
+                None => Ok(fields),
+            },
+        }
+    }
+
     const fn below(text: &'a RawValue, depth: usize) -> Self {
         Self { json: Json::Text(text), depth: depth + 1 }
     }
@@ -84,7 +103,13 @@ impl<'de> Deserializer<'de> for Strict<'_> {
                     .map(|item| Strict::below(item, depth));
                 SeqDeserializer::new(items).deserialize_any(visitor)
             }
-            Json::Text(text) => scalar(text)?.deserialize_any(visitor),
+            // `Value::deserialize_any` would compile each visitor again, for its own arrays and objects.
+            Json::Text(text) => match scalar(text)? {
+                Value::Bool(value) => visitor.visit_bool(value),
+                Value::Number(number) => number.deserialize_any(visitor),
+                Value::String(text) => visitor.visit_string(text),
+                _ => visitor.visit_unit(),
+            },
         }
     }
 
@@ -109,20 +134,8 @@ impl<'de> Deserializer<'de> for Strict<'_> {
         names: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let opened = self.open()?;
-        match &opened.json {
-            // By default, serde would accept an array of the fields in declaration order.
-            Json::Text(text) if is_list(text) => {
-                return Err(Error::custom("expected an object, found an array"));
-            }
-            Json::Text(_) => {}
-            Json::Object(fields) => {
-                if let Some(field) = fields.keys().find(|field| !names.contains(&field.as_str())) {
-                    return Err(Error::unknown_field(field, names));
-                }
-            }
-        }
-        opened.deserialize_any(visitor)
+        let depth = self.depth;
+        entries(self.known_fields(names, &visitor)?, depth).deserialize_any(visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -137,7 +150,10 @@ impl<'de> Deserializer<'de> for Strict<'_> {
                 MapAccessDeserializer::new(entries(fields, depth)).deserialize_enum(name, variants, visitor)
             }
             Json::Text(list) if is_list(list) => Err(Error::invalid_type(Unexpected::Seq, &"string or map")),
-            Json::Text(text) => scalar(text)?.deserialize_enum(name, variants, visitor),
+            Json::Text(text) => match scalar(text)? {
+                Value::String(variant) => visitor.visit_enum(variant.into_deserializer()),
+                other => Err(mismatch(&other, &"string or map")),
+            },
         }
     }
 
@@ -163,6 +179,21 @@ fn is_list(text: &RawValue) -> bool {
 fn scalar(text: &RawValue) -> Result<Value, Error> {
     raw::check_scalar(text).map_err(Error::custom)?;
     serde_json::from_str(text.get())
+}
+
+/// Returns the error for a scalar in place of another type.
+fn mismatch(scalar: &Value, expected: &dyn Expected) -> Error {
+    let found = match scalar {
+        Value::Bool(value) => Unexpected::Bool(*value),
+        Value::String(text) => Unexpected::Str(text),
+        Value::Number(number) => match (number.as_u64(), number.as_i64()) {
+            (Some(value), _) => Unexpected::Unsigned(value),
+            (_, Some(value)) => Unexpected::Signed(value),
+            _ => Unexpected::Float(number.as_f64().unwrap_or(f64::NAN)),
+        },
+        _ => Unexpected::Unit,
+    };
+    Error::invalid_type(found, expected)
 }
 
 fn entries<'de>(

@@ -133,7 +133,7 @@ impl Announcer for Packets {
         let others = self.subscribe(port, addresses, Interest::Held)?;
         let (sender, conflicts) = mpsc::channel(CONFLICTS_MAX);
         let mut tasks = JoinSet::new();
-        tasks.spawn(report(others, sender, Arc::clone(&self.clock)));
+        tasks.spawn(lifecycle::boxed(report(others, sender, Arc::clone(&self.clock))));
         Ok(Listening { conflicts, tasks })
     }
 }

@@ -102,7 +102,7 @@ impl Backend for DryRun {
             let (table, names) = (Arc::clone(&self.table), Arc::clone(&self.names));
             let (to, events) = mpsc::channel(EVENTS_MAX);
             let mut tasks = JoinSet::new();
-            tasks.spawn(async move {
+            tasks.spawn(lifecycle::boxed(async move {
                 let forward = async {
                     while let Some(event) = real.next().await {
                         if let NetEvent::LinkSet(interface) = &event {
@@ -118,7 +118,7 @@ impl Backend for DryRun {
                     () = forward => {}
                     () = table.feed(changes, to.clone()) => {}
                 }
-            });
+            }));
             Ok(Watch { events, tasks })
         }
         .boxed()

@@ -265,7 +265,7 @@ impl Backend for Memory {
             let (to, events) = mpsc::channel(EVENTS_MAX);
             let machine = Arc::clone(&self.0);
             let mut tasks = JoinSet::new();
-            tasks.spawn(async move { machine.table.feed(changes, to).await });
+            tasks.spawn(lifecycle::boxed(async move { machine.table.feed(changes, to).await }));
             Ok(Watch { events, tasks })
         }
         .boxed()

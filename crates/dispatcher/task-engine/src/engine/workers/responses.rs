@@ -2,6 +2,7 @@
 
 use attempts::{OpenSync, Sent, WorkerId};
 use coord::log::BodyRef;
+use ordered::CollectMap as _;
 use placement::Now;
 use proto::level::Feature;
 use proto::task::{LostPolicy, TaskState};
@@ -40,8 +41,9 @@ impl Engine {
         response.worker = name.to_string();
         response.registered = !std::mem::replace(&mut worker.is_registered, true);
         if let Some(relay) = self.sessions.get(name).and_then(|worker| worker.relay.as_ref()) {
-            let by_kind =
-                |count: &dyn Fn(&str) -> u64| relay.kinds.iter().map(|it| (it.clone(), count(it))).collect();
+            let by_kind = |count: &dyn Fn(&str) -> u64| {
+                relay.kinds.iter().map(|it| (it.clone(), count(it))).collect_map()
+            };
             response.backlog = Some(by_kind(&|kind| self.db.backlog_of(kind).waiting()));
             response.runnable = Some(by_kind(&|kind| self.runnable(now, kind)));
             response.cluster = Some(self.settings.token.cluster);

@@ -182,7 +182,7 @@ impl Backend for Netlink {
             let names = watch::list_names().await.map_err(|why| explain(doing, "", why))?;
             let (to, events) = mpsc::channel(EVENTS_MAX);
             let mut tasks = JoinSet::new();
-            tasks.spawn(watch::run(socket, names, to));
+            tasks.spawn(lifecycle::boxed(watch::run(socket, names, to)));
             Ok(Watch { events, tasks })
         }
         .boxed()
