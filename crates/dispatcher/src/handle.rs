@@ -1,9 +1,9 @@
 //! The dispatcher's API: a cheaply cloneable handle whose calls go to the owner loop, each with a deadline.
 
 mod archive;
-mod incidents;
 mod jobs;
 mod operations;
+mod requests;
 pub(crate) mod restore;
 mod search;
 mod tasks;

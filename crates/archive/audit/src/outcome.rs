@@ -1,9 +1,10 @@
 //! Descriptions of responses for the audit log.
 
 use proto::api::describe::TASKS_MAX;
-use proto::api::{ApiError, ApiErrorKind, ApiResponse, Submitted, failure};
+use proto::api::{ApiError, ApiErrorKind, ApiResponse, Submitted};
 use proto::audit::AuditAnswer;
 use proto::task::TaskView;
+use proto::{NodeId, TaskId, with_result};
 use text::and;
 
 /// The outcome of a request.
@@ -20,71 +21,167 @@ pub(crate) struct Outcome {
 
 /// Describes the response to a request.
 pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
-    match response {
-        ApiResponse::Submit(result) => result.as_ref().map_or_else(failed, |tasks| submission(tasks)),
-        ApiResponse::Cancel(result)
-        | ApiResponse::CancelWaiting(result)
-        | ApiResponse::CancelWithoutCleanup(result)
-        | ApiResponse::Retry(result)
-        | ApiResponse::RunNow(result)
-        | ApiResponse::Wake(result)
-        | ApiResponse::Acknowledge(result) => of(result, |task| (task_names(task), None)),
-        ApiResponse::RetryWithDependents(result) | ApiResponse::RetryIgnoringDependencies(result) => {
-            of(result, |tasks| {
-                let dependents = tasks.len().saturating_sub(1);
-                let on = tasks.iter().take(TASKS_MAX).map(ToString::to_string).collect();
-                (on, (dependents > 0).then(|| format!("including dependents: {dependents}")))
-            })
-        }
-        ApiResponse::ResumeRun(result) => of(result, |plan| (vec![plan.run.to_string()], None)),
-        ApiResponse::Signal(result) => of(result, |receipt| (vec![receipt.run.to_string()], None)),
-        ApiResponse::SendMessage(result) => of(result, |receipt| (vec![receipt.run.to_string()], None)),
-        ApiResponse::Backfill(result) => {
-            of(result, |plan| (Vec::new(), Some(format!("{} runs", plan.backfill.total))))
-        }
-        ApiResponse::Restricted(result) => result.as_deref().map_or_else(failed, outcome),
-        ApiResponse::Handover(result) => of(result, |leader| (vec![leader.to_string()], None)),
-        ApiResponse::ConfigApply(result) | ApiResponse::ConfigChange(result) => {
-            let mut outcome =
-                of(result, |applied| (Vec::new(), Some(format!("revision {}", applied.revision))));
-            // The remaining lines list the errors in the file, and may quote arguments of commands.
-            if let Some((first, _)) = outcome.message.as_deref().and_then(|message| message.split_once('\n'))
-            {
-                outcome.message = Some(first.trim_end_matches(':').to_owned());
-            }
-            outcome
-        }
-        ApiResponse::FinishUpgrade(result) => {
-            of(result, |finished| (Vec::new(), Some(format!("level {}", finished.level))))
-        }
-        ApiResponse::AcceptRollback(result) => of(result, |accepted| {
-            (Vec::new(), Some(accepted.evidence.as_deref().unwrap_or("no rollback was pending").to_owned()))
-        }),
-        ApiResponse::ReleaseNode(result) => {
-            of(result, |released| (Vec::new(), Some(format!("attempts released: {}", released.attempts))))
-        }
-        ApiResponse::WorkerSync(result) => of(result, |synced| (vec![synced.worker.clone()], None)),
-        ApiResponse::Bulk(result)
-        | ApiResponse::BulkGroup(result)
-        | ApiResponse::BulkSearch(result)
-        | ApiResponse::BulkIgnoringDependencies(result) => of(result, |done| {
-            let rejected = done.refused.len() as u64 + done.refused_more;
-            let rejected = (rejected > 0).then(|| format!(", {rejected} rejected"));
-            (Vec::new(), Some(format!("{} tasks{}", done.done, rejected.unwrap_or_default())))
-        }),
-        _ => failure(response).map_or_else(|| done((Vec::new(), None)), failed),
-    }
+    with_result!(response, |result| of(result))
+}
+
+fn of<T: Audited>(result: &Result<T, ApiError>) -> Outcome {
+    result.as_ref().map_or_else(T::failed, T::succeeded)
 }
 
 /// The objects and the detail that a response adds to the description of its request.
-type Additions = (Vec<String>, Option<String>);
+trait Audited {
+    fn succeeded(&self) -> Outcome {
+        done(Vec::new(), None)
+    }
 
-fn of<T>(result: &Result<T, ApiError>, additions: impl FnOnce(&T) -> Additions) -> Outcome {
-    result.as_ref().map(additions).map_or_else(failed, done)
+    fn failed(error: &ApiError) -> Outcome {
+        failed(error)
+    }
 }
 
-fn done((on, detail): Additions) -> Outcome {
+impl Audited for Vec<Submitted> {
+    fn succeeded(&self) -> Outcome {
+        submission(self)
+    }
+}
+
+impl Audited for TaskView {
+    fn succeeded(&self) -> Outcome {
+        done([Some(self.id.to_string()), self.spec.name.clone()].into_iter().flatten().collect(), None)
+    }
+}
+
+/// A retried task, followed by its dependents.
+impl Audited for Vec<TaskId> {
+    fn succeeded(&self) -> Outcome {
+        let dependents = self.len().saturating_sub(1);
+        let on = self.iter().take(TASKS_MAX).map(ToString::to_string).collect();
+        done(on, (dependents > 0).then(|| format!("including dependents: {dependents}")))
+    }
+}
+
+impl Audited for proto::job::ResumePlan {
+    fn succeeded(&self) -> Outcome {
+        done(vec![self.run.to_string()], None)
+    }
+}
+
+impl Audited for proto::gate::SignalReceipt {
+    fn succeeded(&self) -> Outcome {
+        done(vec![self.run.to_string()], None)
+    }
+}
+
+impl Audited for proto::workflow::MessageReceipt {
+    fn succeeded(&self) -> Outcome {
+        done(vec![self.run.to_string()], None)
+    }
+}
+
+impl Audited for proto::backfill::BackfillPlan {
+    fn succeeded(&self) -> Outcome {
+        detailed(format!("{} runs", self.backfill.total))
+    }
+}
+
+impl Audited for Box<ApiResponse> {
+    fn succeeded(&self) -> Outcome {
+        outcome(self)
+    }
+}
+
+impl Audited for NodeId {
+    fn succeeded(&self) -> Outcome {
+        done(vec![self.to_string()], None)
+    }
+}
+
+impl Audited for proto::vip::Applied {
+    fn succeeded(&self) -> Outcome {
+        detailed(format!("revision {}", self.revision))
+    }
+
+    fn failed(error: &ApiError) -> Outcome {
+        let mut outcome = failed(error);
+        // The remaining lines list the errors in the file, and may quote arguments of commands.
+        if let Some((first, _)) = error.message.split_once('\n') {
+            outcome.message = Some(first.trim_end_matches(':').to_owned());
+        }
+        outcome
+    }
+}
+
+impl Audited for proto::level::UpgradeFinished {
+    fn succeeded(&self) -> Outcome {
+        detailed(format!("level {}", self.level))
+    }
+}
+
+impl Audited for proto::rollback::RollbackAccepted {
+    fn succeeded(&self) -> Outcome {
+        detailed(self.evidence.as_deref().unwrap_or("no rollback was pending").to_owned())
+    }
+}
+
+impl Audited for proto::operate::NodeReleased {
+    fn succeeded(&self) -> Outcome {
+        detailed(format!("attempts released: {}", self.attempts))
+    }
+}
+
+impl Audited for proto::worker::SyncResponse {
+    fn succeeded(&self) -> Outcome {
+        done(vec![self.worker.clone()], None)
+    }
+}
+
+impl Audited for proto::bulk::BulkDone {
+    fn succeeded(&self) -> Outcome {
+        let rejected = self.refused.len() as u64 + self.refused_more;
+        let rejected = (rejected > 0).then(|| format!(", {rejected} rejected"));
+        detailed(format!("{} tasks{}", self.done, rejected.unwrap_or_default()))
+    }
+}
+
+// The request describes these changes completely.
+impl Audited for () {}
+impl Audited for String {}
+impl Audited for proto::maintenance::MaintenanceStatus {}
+impl Audited for proto::operate::OperateDone {}
+impl Audited for proto::schedule::ScheduleDone {}
+
+// Successful reads are not recorded.
+impl Audited for Vec<Option<bool>> {}
+impl Audited for Vec<TaskView> {}
+impl Audited for Vec<proto::notify::TargetStatus> {}
+impl Audited for Vec<proto::vip::ConfigEntry> {}
+impl Audited for proto::Incarnation {}
+impl Audited for proto::api::TaskPage {}
+impl Audited for proto::api::Why {}
+impl Audited for proto::archive::Trends {}
+impl Audited for proto::audit::AuditPage {}
+impl Audited for proto::change::Changes {}
+impl Audited for proto::failures::FailureList {}
+impl Audited for proto::job::JobList {}
+impl Audited for proto::job::RunView {}
+impl Audited for proto::operate::Operations {}
+impl Audited for proto::runner::OutputChunk {}
+impl Audited for proto::schedule::SchedulePage {}
+impl Audited for proto::schedule::ScheduleView {}
+impl Audited for proto::status::ClusterStatus {}
+impl Audited for proto::token::TokenList {}
+impl Audited for proto::vip::ConfigText {}
+impl Audited for proto::vip::VipPage {}
+impl Audited for proto::vip::VipWhy {}
+impl Audited for proto::worker::WaitResponse {}
+impl Audited for proto::worker::WorkerList {}
+
+fn done(on: Vec<String>, detail: Option<String>) -> Outcome {
     Outcome { answer: AuditAnswer::Done, message: None, on, detail }
+}
+
+fn detailed(detail: String) -> Outcome {
+    done(Vec::new(), Some(detail))
 }
 
 fn failed(error: &ApiError) -> Outcome {
@@ -134,13 +231,8 @@ fn submission(tasks: &[Submitted]) -> Outcome {
     Outcome { answer: outcome, message, on, detail: (!parts.is_empty()).then(|| and(&parts)) }
 }
 
-fn task_names(task: &TaskView) -> Vec<String> {
-    [Some(task.id.to_string()), task.spec.name.clone()].into_iter().flatten().collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use proto::TaskId;
     use proto::task::TaskState;
 
     use super::*;

@@ -4,12 +4,8 @@ use std::collections::BTreeMap;
 
 use proto::NodeId;
 use proto::api::ApiError;
-use proto::gate::{Signal, SignalReceipt};
-use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
+use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::notify::{DeliveryError, Notice, TargetState};
-use proto::operate::Annotation;
-use proto::task::TaskView;
-use proto::workflow::{Message, MessageReceipt};
 
 use super::{Handle, immediately};
 use crate::driver::{Class, Driver};
@@ -33,54 +29,6 @@ impl Handle {
             Ok(RunView { task: driver.as_recorded(view.task), ..view })
         })
         .await
-    }
-
-    /// Cancels a run together with its cleanups. Returns the run once that is stored durably.
-    ///
-    /// # Errors
-    /// The task is not a run of a job, or there is one of the errors of [`cancel`](Self::cancel).
-    pub async fn cancel_without_cleanup(&self, id: String) -> Result<TaskView, ApiError> {
-        self.change(move |driver, now| driver.core.engine.cancel_without_cleanup(now, &id)).await
-    }
-
-    /// Resumes a run with options, or only returns the plan for doing so.
-    ///
-    /// # Errors
-    /// The options do not apply to the run, or there is one of the errors of [`retry`](Self::retry).
-    pub async fn resume_run(&self, id: String, options: Resume) -> Result<ResumePlan, ApiError> {
-        self.change(move |driver, now| driver.core.resume_run(now, &id, &options)).await
-    }
-
-    /// Stores a signal for a run. Returns once that is stored durably.
-    ///
-    /// # Errors
-    /// The run does not accept the signal, or there is one of the errors of [`show`](Self::show).
-    pub async fn signal(&self, id: String, signal: Signal) -> Result<SignalReceipt, ApiError> {
-        self.change(move |driver, now| driver.core.signal(now, &id, &signal)).await
-    }
-
-    /// Stores a message for a workflow. Returns once that is stored durably.
-    ///
-    /// # Errors
-    /// The workflow does not accept the message, or there is one of the errors of [`show`](Self::show).
-    pub async fn send_message(&self, id: String, message: Message) -> Result<MessageReceipt, ApiError> {
-        self.change(move |driver, now| driver.core.send_message(now, &id, message)).await
-    }
-
-    /// Ends a sleep early. Returns its task once that is stored durably.
-    ///
-    /// # Errors
-    /// The arguments select no single sleep, or there is one of the errors of [`show`](Self::show).
-    pub async fn wake(&self, id: String, step: Option<String>) -> Result<TaskView, ApiError> {
-        self.change(move |driver, now| driver.core.wake(now, &id, step.as_deref())).await
-    }
-
-    /// Acknowledges the failure of a task. Returns the task once that is stored durably.
-    ///
-    /// # Errors
-    /// The task has not finished unsuccessfully, or there is one of the errors of [`show`](Self::show).
-    pub async fn acknowledge(&self, id: String, annotation: Annotation) -> Result<TaskView, ApiError> {
-        self.change(move |driver, now| driver.core.engine.acknowledge(now, &id, annotation)).await
     }
 
     /// Returns the number of undelivered notices of each target that has any.

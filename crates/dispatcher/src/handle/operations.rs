@@ -61,7 +61,7 @@ impl Handle {
         let found =
             self.query(move |driver, now| Ok((driver.core.schedule_view(now, &name)?.spec, now.wall_ms)));
         let (spec, now_ms) = found.await?;
-        let listed = tokio::task::spawn_blocking(move || TickRange::list(spec.cron, spec.zone, &new, now_ms));
+        let listed = lifecycle::spawn_blocking(move || TickRange::list(spec.cron, spec.zone, &new, now_ms));
         listed.await.map_err(|_| crate::event::not_leading(&self.node))?
     }
 

@@ -217,7 +217,7 @@ impl Handle {
     ) -> Result<T, ApiError> {
         let run = async {
             let permit = Arc::clone(&self.searching).acquire_owned().await.ok()?;
-            let running = tokio::task::spawn_blocking(move || {
+            let running = lifecycle::spawn_blocking(move || {
                 let _permit = permit;
                 work()
             });

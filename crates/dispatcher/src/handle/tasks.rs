@@ -5,6 +5,7 @@ use std::time::Duration;
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Why};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
+use proto::failures::GroupScope;
 use proto::runner::{OutputChunk, RunnerError};
 use proto::task::{TaskSpec, TaskView};
 use proto::{NodeId, TaskId};
@@ -210,6 +211,15 @@ impl Handle {
     /// See [`bulk`](Self::bulk).
     pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
         self.run_bulk(BulkRequest::new(order, Unmet::Ignore), None).await
+    }
+
+    /// Like [`bulk`](Self::bulk), for the tasks of one failure group.
+    ///
+    /// # Errors
+    /// See [`bulk`](Self::bulk).
+    pub async fn bulk_group(&self, order: BulkOrder, scope: GroupScope) -> Result<BulkDone, ApiError> {
+        self.run_bulk(BulkRequest { scope: Some(scope), ..BulkRequest::new(order, Unmet::Reject) }, None)
+            .await
     }
 
     pub(super) async fn run_bulk(

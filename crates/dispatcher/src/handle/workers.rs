@@ -82,14 +82,6 @@ impl Handle {
         self.execute(Class::Any, immediately, move |driver, now| Ok(driver.core.workers(now, true))).await
     }
 
-    /// Removes the outboxes of this name that have no relay. Returns once that is stored durably.
-    ///
-    /// # Errors
-    /// There is no such outbox, or this node is not the leader.
-    pub async fn remove_outbox(&self, name: String) -> Result<(), ApiError> {
-        self.change(move |driver, now| driver.core.remove_outbox(now, &name)).await
-    }
-
     /// Waits until one of the tasks has finished or is unknown, and returns the results of all finished ones.
     ///
     /// # Errors

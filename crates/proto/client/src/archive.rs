@@ -1,13 +1,10 @@
 //! Trends, and the administration of the archive.
 
 use proto::ClusterId;
+use proto::api::call;
 use proto::archive::{TrendQuery, Trends};
 
 use super::{CallError, Client, Repeat, TimeLimits};
-use crate::rpc;
-
-/// The first release that supports these calls.
-const SINCE: &str = "0.3.0";
 
 /// The calls for the archive. They are not methods of [`Client`], which would make their types public API.
 ///
@@ -22,13 +19,12 @@ pub trait ArchiveCalls {
 
 impl ArchiveCalls for Client {
     async fn trends(&self, query: TrendQuery) -> Result<Trends, CallError> {
-        let mut trends: Trends =
-            self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(trends(query))).await?;
+        let mut trends: Trends = self.call(TimeLimits::short(), Repeat::Yes, call::trends(query)).await?;
         proto::archive::note_earlier_release(&mut trends);
         Ok(trends)
     }
 
     async fn adopt_archive(&self, cluster: ClusterId) -> Result<(), CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(adopt_archive(cluster))).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::adopt_archive(cluster)).await
     }
 }

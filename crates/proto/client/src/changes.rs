@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use proto::api::call;
 use proto::bulk::{BulkAction, BulkDone, BulkOrder};
 use proto::change::Changes;
 
-use super::jobs::release_for_filter;
 use super::{CallError, Client, Repeat, TimeLimits};
-use crate::rpc;
 
 /// The timeout of a bulk operation. The leader cancels tens of thousands of tasks per second.
 pub(crate) const BULK_WITHIN: Duration = Duration::from_secs(60);
@@ -20,8 +19,7 @@ impl Client {
     /// Returns an error if the leader or the contacted node runs a release before 0.2.0. See [`CallError`] for other errors.
     pub async fn changes(&self, after: Option<String>, timeout: Duration) -> Result<Changes, CallError> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        self.call_since("0.2.0", TimeLimits::poll(timeout), Repeat::Yes, rpc!(changes(after, timeout_ms)))
-            .await
+        self.call(TimeLimits::poll(timeout), Repeat::Yes, call::changes(after, timeout_ms)).await
     }
 
     /// Cancels or retries all tasks that match a filter. If [`BulkOrder::expect`] is not set, only counts them.
@@ -33,8 +31,7 @@ impl Client {
     /// Returns an error without changing any task if more tasks match than expected, or if the leader or the contacted node runs
     /// a release before 0.2.0. See [`CallError`] for other errors.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, CallError> {
-        let since = release_for_filter(&order.filter, "0.2.0");
-        self.call_since(since, TimeLimits::poll(BULK_WITHIN), repeatable(&order), rpc!(bulk(order))).await
+        self.call(TimeLimits::poll(BULK_WITHIN), repeatable(&order), call::bulk(order)).await
     }
 
     /// Like [`bulk`](Self::bulk), but retries tasks in the same way as
@@ -43,13 +40,8 @@ impl Client {
     /// # Errors
     /// Returns the same errors as `bulk`, and also fails if the leader or the contacted node runs a release before 0.3.0.
     pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, CallError> {
-        self.call_since(
-            "0.3.0",
-            TimeLimits::poll(BULK_WITHIN),
-            repeatable(&order),
-            rpc!(bulk_ignoring_dependencies(order)),
-        )
-        .await
+        self.call(TimeLimits::poll(BULK_WITHIN), repeatable(&order), call::bulk_ignoring_dependencies(order))
+            .await
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::api::{Submission, Submitted, Via};
+use proto::api::{Submission, Submitted, call};
 use tokio::time::{Instant, timeout_at};
 
 use crate::submit::{batches, wait_for_known};
@@ -43,11 +43,8 @@ pub async fn differences(
     let batches = batches(&tasks, &(0..tasks.len()).collect::<Vec<_>>());
     let tasks = &tasks;
     let compared = until_deadline(batches, move |batch| async move {
-        let compared = client.call_since("0.3.0", TimeLimits::short(), Repeat::No, |api, context| {
-            let tasks = batch.iter().map(|&i| tasks[i].clone()).collect();
-            async move { api.compare_tasks(context, Via::Client, tasks).await }
-        });
-        compared.await.ok()
+        let tasks = batch.iter().map(|&i| tasks[i].clone()).collect();
+        client.call(TimeLimits::short(), Repeat::No, call::compare_tasks(tasks)).await.ok()
     });
     for (i, result) in compared.await {
         differs[indices[i]] = result;

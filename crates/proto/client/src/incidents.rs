@@ -1,6 +1,7 @@
 //! Paused kinds, failure groups and other calls for incidents. They fail if the leader or the contacted node runs a release before
 //! 0.4.0.
 
+use proto::api::call;
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::{FailureList, GroupScope};
 use proto::operate::{Annotation, OperateDone};
@@ -8,9 +9,6 @@ use proto::task::TaskView;
 
 use super::changes::{BULK_WITHIN, repeatable};
 use super::{CallError, Client, Repeat, TimeLimits};
-use crate::rpc;
-
-const SINCE: &str = "0.4.0";
 
 /// Pauses a kind, or resumes it if `pause` is `None`.
 ///
@@ -21,13 +19,7 @@ pub async fn pause_kind(
     kind: &str,
     pause: Option<&Annotation>,
 ) -> Result<OperateDone, CallError> {
-    let call = client.call_since(
-        SINCE,
-        TimeLimits::short(),
-        Repeat::Yes,
-        rpc!(pause_kind(kind.to_owned(), pause.cloned())),
-    );
-    call.await
+    client.call(TimeLimits::short(), Repeat::Yes, call::pause_kind(kind.to_owned(), pause.cloned())).await
 }
 
 /// Lists the largest failure groups of all kinds, or of one kind.
@@ -35,9 +27,7 @@ pub async fn pause_kind(
 /// # Errors
 /// See [`CallError`].
 pub async fn failures(client: &Client, kind: Option<&str>) -> Result<FailureList, CallError> {
-    let call =
-        client.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(failures(kind.map(str::to_owned))));
-    call.await
+    client.call(TimeLimits::short(), Repeat::Yes, call::failures(kind.map(str::to_owned))).await
 }
 
 /// Like [`Client::bulk`], for the tasks of one failure group.
@@ -50,9 +40,7 @@ pub async fn bulk_group(
     scope: &GroupScope,
 ) -> Result<BulkDone, CallError> {
     let limits = TimeLimits::poll(BULK_WITHIN);
-    let call =
-        client.call_since(SINCE, limits, repeatable(order), rpc!(bulk_group(order.clone(), scope.clone())));
-    call.await
+    client.call(limits, repeatable(order), call::bulk_group(order.clone(), scope.clone())).await
 }
 
 /// Ends the delay or the backoff of a task. Requires release 0.5.0.
@@ -61,7 +49,7 @@ pub async fn bulk_group(
 /// See [`CallError`].
 pub async fn run_now(client: &Client, id: &str) -> Result<TaskView, CallError> {
     // A resent request could end the next backoff.
-    client.call_since("0.5.0", TimeLimits::short(), Repeat::No, rpc!(run_now(id.to_owned()))).await
+    client.call(TimeLimits::short(), Repeat::No, call::run_now(id.to_owned())).await
 }
 
 /// Returns the effects that the cancellation of a task would have. Requires release 0.5.0.
@@ -69,5 +57,5 @@ pub async fn run_now(client: &Client, id: &str) -> Result<TaskView, CallError> {
 /// # Errors
 /// See [`CallError`].
 pub async fn preview_cancel(client: &Client, id: &str) -> Result<BulkDone, CallError> {
-    client.call_since("0.5.0", TimeLimits::short(), Repeat::Yes, rpc!(preview_cancel(id.to_owned()))).await
+    client.call(TimeLimits::short(), Repeat::Yes, call::preview_cancel(id.to_owned())).await
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::api::ListFilter;
+use proto::api::call;
 use proto::gate::{Signal, SignalReceipt};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::TargetStatus;
@@ -11,10 +11,6 @@ use proto::task::TaskView;
 use proto::workflow::{Message, MessageReceipt};
 
 use super::{CallError, Client, Repeat, TimeLimits};
-use crate::rpc;
-
-/// The first release that supports these calls.
-const SINCE: &str = "0.3.0";
 
 /// The time that the leader may need to deliver a test message, in addition to the usual timeout of a call.
 const DELIVERY_WITHIN: Duration = Duration::from_secs(30);
@@ -64,66 +60,45 @@ pub trait JobCalls {
 
 impl JobCalls for Client {
     async fn jobs(&self, name: Option<JobName>) -> Result<JobList, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(jobs(name))).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::jobs(name)).await
     }
 
     async fn run(&self, id: &str, query: RunQuery) -> Result<RunView, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(run(id.to_owned(), query))).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::run(id.to_owned(), query)).await
     }
 
     async fn cancel_without_cleanup(&self, id: &str) -> Result<TaskView, CallError> {
-        self.call_since(
-            "0.4.0",
-            TimeLimits::short(),
-            Repeat::Yes,
-            rpc!(cancel_without_cleanup(id.to_owned())),
-        )
-        .await
+        self.call(TimeLimits::short(), Repeat::Yes, call::cancel_without_cleanup(id.to_owned())).await
     }
 
     async fn resume_run(&self, id: &str, options: Resume) -> Result<ResumePlan, CallError> {
         let repeat = if options.dry_run { Repeat::Yes } else { Repeat::No };
-        self.call_since("0.4.0", TimeLimits::short(), repeat, rpc!(resume_run(id.to_owned(), options))).await
+        self.call(TimeLimits::short(), repeat, call::resume_run(id.to_owned(), options)).await
     }
 
     async fn signal(&self, id: &str, signal: Signal) -> Result<SignalReceipt, CallError> {
         // A resent signal could approve the next gate with this name.
-        self.call_since("0.4.0", TimeLimits::short(), Repeat::No, rpc!(signal(id.to_owned(), signal))).await
+        self.call(TimeLimits::short(), Repeat::No, call::signal(id.to_owned(), signal)).await
     }
 
     async fn send_message(&self, id: &str, message: Message) -> Result<MessageReceipt, CallError> {
-        self.call_since("0.5.0", TimeLimits::short(), Repeat::Yes, rpc!(send_message(id.to_owned(), message)))
-            .await
+        self.call(TimeLimits::short(), Repeat::Yes, call::send_message(id.to_owned(), message)).await
     }
 
     async fn wake(&self, id: &str, step: Option<String>) -> Result<TaskView, CallError> {
         // A resent request could end the next sleep.
-        self.call_since("0.5.0", TimeLimits::short(), Repeat::No, rpc!(wake(id.to_owned(), step))).await
+        self.call(TimeLimits::short(), Repeat::No, call::wake(id.to_owned(), step)).await
     }
 
     async fn acknowledge(&self, id: &str, annotation: Annotation) -> Result<TaskView, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(acknowledge(id.to_owned(), annotation)))
-            .await
+        self.call(TimeLimits::short(), Repeat::Yes, call::acknowledge(id.to_owned(), annotation)).await
     }
 
     async fn notify_targets(&self) -> Result<Vec<TargetStatus>, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(notify_targets())).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::notify_targets()).await
     }
 
     async fn notify_test(&self, target: &str) -> Result<String, CallError> {
-        self.call_since(
-            SINCE,
-            TimeLimits::poll(DELIVERY_WITHIN),
-            Repeat::No,
-            rpc!(notify_test(target.to_owned())),
-        )
-        .await
+        self.call(TimeLimits::poll(DELIVERY_WITHIN), Repeat::No, call::notify_test(target.to_owned())).await
     }
-}
-
-/// Returns the oldest release that applies `filter` correctly, or `otherwise` if that is not restricted. An older node would ignore
-/// `job`, `run` and `history`, and match all tasks. It may ignore the other new conditions, because its cluster has no steps or
-/// acknowledgments.
-pub(crate) fn release_for_filter(filter: &ListFilter, otherwise: &'static str) -> &'static str {
-    if filter.job.is_some() || filter.run.is_some() || filter.history { SINCE } else { otherwise }
 }

@@ -18,7 +18,6 @@ mod jobs;
 mod operate;
 #[cfg(test)]
 mod retry_tests;
-mod rpc;
 mod schedules;
 mod submit;
 mod task;
@@ -31,14 +30,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clock::{Backoff, Jitter};
-use proto::api::{ApiClient, ApiError, ApiErrorKind, ListFilter, TaskPage, Why};
-use proto::level::is_older;
+use proto::api::{
+    self, ApiClient, ApiError, ApiErrorKind, ApiRequest, ApiResponse, Call, ListFilter, TaskPage, Why, call,
+};
+use proto::level::{self, Feature, is_older};
 use proto::runner::OutputChunk;
 use proto::status::ClusterStatus;
 use proto::task::TaskView;
 use proto::{NodeId, TaskId};
 use tarpc::client::RpcError;
-use tarpc::context::Context;
 use tokio::time::Instant;
 
 pub use archive::ArchiveCalls;
@@ -207,7 +207,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn show(&self, id: &str) -> Result<TaskView, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, rpc!(show(id.to_owned()))).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::show(id.to_owned())).await
     }
 
     /// Lists tasks, newest first, without payloads.
@@ -215,8 +215,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn list(&self, filter: ListFilter) -> Result<TaskPage, CallError> {
-        let since = jobs::release_for_filter(&filter, "");
-        self.call_since(since, TimeLimits::short(), Repeat::Yes, rpc!(list(filter))).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::list(filter)).await
     }
 
     /// Explains why a task is in its current state.
@@ -224,7 +223,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn why(&self, id: &str) -> Result<Why, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, rpc!(why(id.to_owned()))).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::why(id.to_owned())).await
     }
 
     /// Requests cancellation of a task. Its processes may keep running briefly, and the task becomes cancelled only after they
@@ -233,7 +232,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn cancel(&self, id: &str) -> Result<TaskView, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, rpc!(cancel(id.to_owned()))).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::cancel(id.to_owned())).await
     }
 
     /// Requeues a task that finished unsuccessfully.
@@ -241,7 +240,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn retry(&self, id: &str) -> Result<TaskView, CallError> {
-        self.call(TimeLimits::short(), Repeat::No, rpc!(retry(id.to_owned()))).await
+        self.call(TimeLimits::short(), Repeat::No, call::retry(id.to_owned())).await
     }
 
     /// Requeues a task that finished unsuccessfully, along with the tasks that were cancelled because they depended on it.
@@ -250,7 +249,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn retry_with_dependents(&self, id: &str) -> Result<Vec<TaskId>, CallError> {
-        self.call(TimeLimits::short(), Repeat::No, rpc!(retry_with_dependents(id.to_owned()))).await
+        self.call(TimeLimits::short(), Repeat::No, call::retry_with_dependents(id.to_owned())).await
     }
 
     /// Requeues a task even if its dependencies finished with results that do not allow it to run. Returns the ID of the task,
@@ -263,11 +262,10 @@ impl Client {
         id: &str,
         with_dependents: bool,
     ) -> Result<Vec<TaskId>, CallError> {
-        self.call_since(
-            "0.3.0",
+        self.call(
             TimeLimits::short(),
             Repeat::No,
-            rpc!(retry_ignoring_dependencies(id.to_owned(), with_dependents)),
+            call::retry_ignoring_dependencies(id.to_owned(), with_dependents),
         )
         .await
     }
@@ -283,7 +281,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Vec<TaskView>, CallError> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        self.call(TimeLimits::poll(timeout), Repeat::Yes, rpc!(watch(tasks, timeout_ms))).await
+        self.call(TimeLimits::poll(timeout), Repeat::Yes, call::watch(tasks, timeout_ms)).await
     }
 
     /// Reads up to `bytes_max` bytes of an attempt's output, starting at `offset`. Attempt 0 selects the latest attempt.
@@ -297,7 +295,7 @@ impl Client {
         offset: u64,
         bytes_max: u32,
     ) -> Result<OutputChunk, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, rpc!(output(id.to_owned(), attempt, offset, bytes_max)))
+        self.call(TimeLimits::short(), Repeat::Yes, call::output(id.to_owned(), attempt, offset, bytes_max))
             .await
     }
 
@@ -306,7 +304,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn status(&self) -> Result<ClusterStatus, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, rpc!(status())).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::status()).await
     }
 
     /// Transfers leadership to the node `to`, or to the next candidate if `to` is `None`. Returns the new leader.
@@ -314,7 +312,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn handover(&self, to: Option<NodeId>) -> Result<NodeId, CallError> {
-        self.call(TimeLimits::short(), Repeat::No, rpc!(handover(to))).await
+        self.call(TimeLimits::short(), Repeat::No, call::handover(to)).await
     }
 
     /// Sets the election priority of a node. The candidate with the highest priority is elected.
@@ -322,35 +320,39 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn set_priority(&self, node: NodeId, priority: i32) -> Result<(), CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, rpc!(set_priority(node, priority))).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::set_priority(node, priority)).await
     }
 
     /// Sends a request to any reachable node. If the response is lost and `repeat` permits it, retries until the time limits are
     /// reached.
-    async fn call<T, F>(
-        &self,
-        timeout: TimeLimits,
-        repeat: Repeat,
-        make: impl FnOnce(ApiClient, Context) -> F + Clone,
-    ) -> Result<T, CallError>
-    where
-        F: Future<Output = Result<Result<T, ApiError>, RpcError>>,
-    {
-        self.call_since("", timeout, repeat, make).await
+    async fn call<T>(&self, timeout: TimeLimits, repeat: Repeat, call: Call<T>) -> Result<T, CallError> {
+        self.call_with(timeout, repeat, || Call {
+            request: api::duplicate(&call.request),
+            result: call.result,
+        })
+        .await
     }
 
-    /// Sends a request like [`call`](Self::call), but only to nodes of the release `since` or later. Older nodes do not know the
-    /// request and would close the connection.
-    async fn call_since<T, F>(
+    /// Like [`call`](Self::call), but creates the request for each attempt, which saves a copy of a large one.
+    async fn call_with<T>(
         &self,
-        since: &str,
         timeout: TimeLimits,
         repeat: Repeat,
-        make: impl FnOnce(ApiClient, Context) -> F + Clone,
-    ) -> Result<T, CallError>
-    where
-        F: Future<Output = Result<Result<T, ApiError>, RpcError>>,
-    {
+        create: impl Fn() -> Call<T> + Sync,
+    ) -> Result<T, CallError> {
+        let Call { request, result } = create();
+        Ok(result(Box::pin(self.send(timeout, repeat, request, &|| create().request)).await?)?)
+    }
+
+    /// Implements [`call`](Self::call) for all RPCs. Skips the nodes whose release is too old for the request.
+    async fn send(
+        &self,
+        timeout: TimeLimits,
+        repeat: Repeat,
+        mut request: ApiRequest,
+        recreate: &(dyn Fn() -> ApiRequest + Sync),
+    ) -> Result<ApiResponse, CallError> {
+        let since = required_release(&request);
         let begun = Instant::now();
         let (mut lost_at, mut too_old) = (None, 0);
         let mut backoff = backoff();
@@ -365,7 +367,7 @@ impl Client {
                     });
                 }
             };
-            if is_older(&release, since) {
+            if let Some(since) = since.as_ref().filter(|since| is_older(&release, since)) {
                 self.next_address(turn);
                 too_old += 1;
                 if too_old < self.addresses.len() {
@@ -393,18 +395,21 @@ impl Client {
             context.deadline = by.into_std();
             // tarpc enforces the deadline only after it has written the request. Without this timeout, a request would wait
             // forever behind a full socket, or if it was queued just as the connection closed.
-            let response = tokio::time::timeout_at(by, Box::pin(make.clone()(api, context))).await;
+            let response = api::channel(&api).call(context, request);
+            let response = tokio::time::timeout_at(by, response).await;
             let response = response.unwrap_or(Err(RpcError::DeadlineExceeded));
-            if matches!(&response, Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader) {
+            let error = response.as_ref().ok().and_then(api::failure);
+            let is_leaderless = error.is_some_and(|error| error.kind == ApiErrorKind::NoLeader);
+            if is_leaderless {
                 // This node may be the only one that is cut off from the leader or from ZooKeeper.
                 self.next_address(turn);
             }
             match response {
                 // This attempt had no effect, but an earlier one whose response was lost may have been executed.
-                Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader && lost_at.is_some() => {
+                Ok(_) if is_leaderless && lost_at.is_some() => {
                     return Err(CallError::NoAnswer { address, within: begun.elapsed() });
                 }
-                Ok(result) => return Ok(result?),
+                Ok(response) => return Ok(response),
                 Err(error) => {
                     tracing::debug!(address, %error, "no response to a request");
                     net::evict_if_silent(&self.peers, proto::hello::Service::Api, &address);
@@ -417,6 +422,7 @@ impl Client {
                     }
                     tokio::time::sleep_until(retry_at).await;
                     lost_at = Some(address);
+                    request = recreate();
                 }
             }
         }
@@ -479,6 +485,13 @@ struct Reached {
     address: String,
     api: ApiClient,
     release: Arc<str>,
+}
+
+/// Returns the oldest release that supports a request and its arguments, or `None` if every release does.
+fn required_release(request: &ApiRequest) -> Option<String> {
+    let of_arguments = api::feature(request).map_or(level::FIRST, Feature::level);
+    let level = api::declaration(request).since.level().max(of_arguments);
+    (level > level::FIRST).then(|| format!("0.{level}.0"))
 }
 
 /// Returns the delays for one retry loop. They are jittered, because the clients of a node all lose it at the same time.

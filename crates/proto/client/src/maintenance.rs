@@ -3,14 +3,11 @@
 use std::time::Duration;
 
 use proto::NodeId;
+use proto::api::call;
 use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
 use proto::token::TokenList;
 
 use super::{CallError, Client, Repeat, TimeLimits};
-use crate::rpc;
-
-/// The first release that supports these calls.
-const SINCE: &str = "0.5.0";
 
 /// The time allowed for moving virtual IPs and the leadership, in addition to the usual call timeout.
 const MOVES: Duration = Duration::from_secs(20);
@@ -26,7 +23,7 @@ pub async fn set(
     node: NodeId,
     request: Option<MaintenanceRequest>,
 ) -> Result<MaintenanceStatus, CallError> {
-    client.call_since(SINCE, TimeLimits::poll(MOVES), Repeat::Yes, rpc!(set_maintenance(node, request))).await
+    client.call(TimeLimits::poll(MOVES), Repeat::Yes, call::set_maintenance(node, request)).await
 }
 
 /// Returns the progress of [`set`].
@@ -34,7 +31,7 @@ pub async fn set(
 /// # Errors
 /// Returns an error if the contacted node runs a release before 0.5.0. See [`CallError`] for other errors.
 pub async fn status(client: &Client, node: NodeId) -> Result<MaintenanceStatus, CallError> {
-    client.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(maintenance(node))).await
+    client.call(TimeLimits::short(), Repeat::Yes, call::maintenance(node)).await
 }
 
 /// Lists the secrets of the tokens with their last use.
@@ -42,5 +39,5 @@ pub async fn status(client: &Client, node: NodeId) -> Result<MaintenanceStatus, 
 /// # Errors
 /// Returns an error if the contacted node runs a release before 0.5.0. See [`CallError`] for other errors.
 pub async fn tokens(client: &Client) -> Result<TokenList, CallError> {
-    client.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(tokens())).await
+    client.call(TimeLimits::short(), Repeat::Yes, call::tokens()).await
 }

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use proto::ScheduleId;
+use proto::api::call;
 use proto::backfill::{BackfillPlan, BackfillRequest};
-use proto::level;
 use proto::schedule::{
     Misfire, Overlap, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView,
 };
 
 use super::{CallError, Client, Handle, Repeat, Task, TimeLimits, draw_id};
-use crate::rpc;
 
 /// A schedule to be added to a cluster.
 ///
@@ -93,11 +92,7 @@ impl Client {
             ScheduleOrder::Remove(_) => Repeat::No,
             _ => Repeat::Yes,
         };
-        let since = match &order {
-            ScheduleOrder::Add { spec, .. } => crate::workers::release_of(level::of_schedule(spec)),
-            _ => "",
-        };
-        self.call_since(since, TimeLimits::short(), repeat, rpc!(schedule_order(order))).await
+        self.call(TimeLimits::short(), repeat, call::schedule_order(order)).await
     }
 
     /// Returns the schedule with the given name.
@@ -105,7 +100,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn schedule(&self, name: &ScheduleName) -> Result<ScheduleView, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, rpc!(schedule(name.clone()))).await
+        self.call(TimeLimits::short(), Repeat::Yes, call::schedule(name.clone())).await
     }
 
     /// Returns every schedule, sorted by name, without payloads.
@@ -116,7 +111,7 @@ impl Client {
         let mut schedules: Vec<ScheduleView> = Vec::new();
         loop {
             let after = schedules.last().map(|last| last.name.clone());
-            let page = self.call(TimeLimits::short(), Repeat::Yes, rpc!(schedules(after))).await?;
+            let page = self.call(TimeLimits::short(), Repeat::Yes, call::schedules(after)).await?;
             if page.schedules.is_empty() {
                 return Ok(schedules);
             }
@@ -137,7 +132,7 @@ pub async fn backfill(
     name: ScheduleName,
     request: BackfillRequest,
 ) -> Result<BackfillPlan, CallError> {
-    client.call_since("0.4.0", TimeLimits::short(), Repeat::Yes, rpc!(backfill(name, request))).await
+    client.call(TimeLimits::short(), Repeat::Yes, call::backfill(name, request)).await
 }
 
 /// Returns a new random schedule ID.

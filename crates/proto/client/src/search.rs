@@ -5,15 +5,12 @@
 
 use std::time::Duration;
 
-use proto::api::{ListFilter, TaskPage};
+use proto::api::{ListFilter, TaskPage, call};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::search::Conditions;
 
 use super::changes::{BULK_WITHIN, repeatable};
 use super::{CallError, Client, Repeat, TimeLimits};
-use crate::rpc;
-
-const SINCE: &str = "0.5.0";
 
 /// The time that the leader may spend on one page, in addition to the usual timeout of a call.
 const PAGE_WITHIN: Duration = Duration::from_secs(5);
@@ -31,9 +28,7 @@ pub async fn list(
         return client.list(filter).await;
     }
     let conditions = Box::new(conditions.clone());
-    client
-        .call_since(SINCE, TimeLimits::poll(PAGE_WITHIN), Repeat::Yes, rpc!(search(filter, conditions)))
-        .await
+    client.call(TimeLimits::poll(PAGE_WITHIN), Repeat::Yes, call::search(filter, conditions)).await
 }
 
 /// Like [`Client::bulk`] or [`Client::bulk_ignoring_dependencies`], for the tasks that also match the conditions.
@@ -54,5 +49,5 @@ pub async fn bulk(
     }
     let conditions = Box::new(conditions.clone());
     let (limits, repeat) = (TimeLimits::poll(BULK_WITHIN), repeatable(&order));
-    client.call_since(SINCE, limits, repeat, rpc!(bulk_search(order, conditions, ignore_dependencies))).await
+    client.call(limits, repeat, call::bulk_search(order, conditions, ignore_dependencies)).await
 }

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::api::{ApiError, ApiErrorKind, Submission, Submitted, Via};
+use proto::api::{ApiError, ApiErrorKind, Submission, Submitted, call};
 use proto::task::TaskSpec;
 use proto::{BATCH_BYTES_MAX, BATCH_TASKS_MAX, TaskId};
 use tokio::time::Instant;
 
-use super::workers::release_for;
 use super::{ATTEMPT, CallError, Client, Repeat, TimeLimits, backoff};
 
 /// The timeout for one node's response to a submission. It is longer than usual, because ZooKeeper must write the tasks to disk.
@@ -73,18 +72,9 @@ impl Client {
             }
             // Send the batches sequentially, because a task must exist before another can depend on it.
             'batches: for batch in batches(&tasks, &open) {
-                let outcome = self
-                    .call_since(
-                        release_for(batch.iter().map(|&i| &tasks[i].spec)),
-                        limits(begun, deadline, self.addresses.len(), batch.len()),
-                        Repeat::Yes,
-                        |api, context| {
-                            let sent = batch.iter().map(|&i| tasks[i].clone()).collect();
-                            async move { api.submit(context, Via::Client, sent).await }
-                        },
-                    )
-                    .await;
-                match outcome {
+                let limits = limits(begun, deadline, self.addresses.len(), batch.len());
+                let submission = || call::submit(batch.iter().map(|&i| tasks[i].clone()).collect());
+                match self.call_with(limits, Repeat::Yes, submission).await {
                     Ok(got) if got.len() == batch.len() => {
                         let mut known = BTreeMap::new();
                         for (&i, submitted) in batch.iter().zip(got) {

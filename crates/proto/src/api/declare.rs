@@ -1,60 +1,154 @@
-//! The macro that declares each RPC with its signature, its required permission and its description in the audit log.
+//! The macro from which clients, the guard, the forwarder and the audit log derive their handling of an RPC.
 
-/// The permission that an RPC requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
-    /// The caller is a reader. Content of others' tasks is removed from the response.
-    Read,
-    /// The caller is a reader, or has a grant and sees only its own tasks and the runs that the grant covers.
-    ReadOwn,
-    /// The caller is a reader, or has a `submit` grant and sees only its own schedules.
-    ReadOwnSchedule,
-    /// The caller is a reader, or has a `run` grant and sees only these jobs, their trends and its own runs of them.
-    ReadJobs,
-    /// The caller is an operator, or has a `work` grant for all kinds in the request.
-    Work,
-    /// The caller is a submitter or has a `submit` or `run` grant. The call names no existing task or schedule.
-    Submit,
-    /// The caller owns the task, or is an operator.
-    OwnTask,
-    /// The call applies to those matching tasks that the caller owns, or to all if the caller is an operator.
-    OwnTasks,
-    /// The caller owns the schedule or adds a new one, or is an operator.
-    OwnSchedule,
-    /// The caller has an `approve` grant for the job, owns the workflow and could submit it, or is an operator.
-    Signal,
-    /// The caller is an operator.
-    Operate,
-}
-
-/// Generates the `Api` trait and the functions that cover every RPC. Each method needs an attribute with these arguments:
+/// Generates the `Api` trait and the functions that cover every RPC. Each method needs an attribute with
+/// these arguments, in this order:
 ///
-/// | argument | meaning |
-/// |---|---|
-/// | the first | the method's name in camel case, which tarpc gives to its request and response |
-/// | `need` | the [`Need`] that the guard enforces |
-/// | `audit` | the request's `Description`, or an `Option` of it that is `None` if the request changes nothing |
-/// | `denied` (optional) | the description of a denied request for which `audit` is `None` |
+/// | Argument | Required | Meaning |
+/// |---|---|---|
+/// | the first | yes | The method's name in camel case, which tarpc gives to its request and response |
+/// | `need` | yes | The [`Need`](super::Need) that the guard enforces |
+/// | `since` | yes | The release, as a [`Since`](super::Since) |
+/// | `uses` | no | The `Option<Feature>` that the arguments require of the cluster |
+/// | `leader` | no | The [`CallKind`](super::CallKind), if the call can be forwarded to the leader |
+/// | `task(ID)` | with `OwnTask` | The [`TaskAction`](super::TaskAction) on the task in the argument `ID` |
+/// | `audit` | yes | The request's `Description`, or an `Option` that is `None` if it changes nothing |
+/// | `denied` | no | The description of a denied request for which `audit` is `None` |
 ///
-/// Both expressions can use the method's arguments by reference.
+/// `uses`, `audit` and `denied` can use the method's arguments by reference.
 macro_rules! declare_api {
+    (@optional) => { None };
+    (@optional $value:expr) => { Some($value) };
     ($(
         $(#[doc = $doc:literal])*
-        #[rpc($variant:ident, need = $need:ident, audit = $audit:expr $(, denied = $denied:expr)?)]
-        async fn $method:ident($via:ident: Via $(, $arg:ident: $type:ty)* $(,)?) -> $output:ty;
+        #[rpc(
+            $variant:ident, need = $need:ident, since = $since:ident $release:tt,
+            $(uses = $uses:expr,)?
+            $(leader = $leader:ident,)?
+            $(task($task:ident) = $action:ident $(($participle:literal))?,)?
+            audit = $audit:expr $(, denied = $denied:expr)?
+        )]
+        async fn $method:ident($via:ident: Via $(, $arg:ident: $type:ty)* $(,)?)
+            -> Result<$output:ty, ApiError>;
     )*) => {
         /// RPC service for clients and peers, served by every node.
         #[tarpc::service]
         pub trait Api {
-            $($(#[doc = $doc])* async fn $method($via: Via $(, $arg: $type)*) -> $output;)*
+            $($(#[doc = $doc])* async fn $method($via: Via $(, $arg: $type)*) -> Result<$output, ApiError>;)*
         }
 
-        // These are not methods, because the members of `ApiRequest` and `ApiResponse` are public API.
+        /// An RPC without its arguments.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Method {
+            $(#[doc = concat!("[`Api::", stringify!($method), "`].")] $variant,)*
+        }
 
-        /// Returns the permission that a request requires.
-        pub const fn need(request: &ApiRequest) -> Need {
+        impl Method {
+            /// All RPCs.
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+
+            /// Returns the RPC of a request.
+            pub const fn of(request: &ApiRequest) -> Self {
+                match request {
+                    $(ApiRequest::$variant { .. } => Self::$variant,)*
+                }
+            }
+
+            /// Returns this RPC's response with an error.
+            pub const fn rejection(self, error: ApiError) -> ApiResponse {
+                match self {
+                    $(Self::$variant => ApiResponse::$variant(Err(error)),)*
+                }
+            }
+
+            /// Returns the declared properties.
+            pub const fn declaration(self) -> &'static Declaration {
+                match self {
+                    $(Self::$variant => &Declaration {
+                        name: stringify!($method),
+                        need: Need::$need,
+                        since: Since::$since $release,
+                        leader: declare_api!(@optional $(CallKind::$leader)?),
+                        task: declare_api!(@optional $(TaskAction::$action $(($participle))?)?),
+                    },)*
+                }
+            }
+        }
+
+        $(const _: () = assert!(
+            !matches!(Need::$need, Need::OwnTask) || Method::$variant.declaration().task.is_some(),
+            concat!(stringify!($method), " needs `task(ID)` for the ownership check"),
+        );)*
+
+        /// The requests of a client, with the types of their responses.
+        pub mod call {
+            use super::*;
+
+            $(
+                #[doc = concat!("Creates a call of [`Api::", stringify!($method), "`].")]
+                pub fn $method($($arg: $type),*) -> Call<$output> {
+                    Call {
+                        request: ApiRequest::$variant { $via: Via::Client $(, $arg)* },
+                        result: |response| match response {
+                            ApiResponse::$variant(result) => result,
+                            _ => Err(unexpected_response()),
+                        },
+                    }
+                }
+            )*
+        }
+
+        /// Evaluates an expression with the result in an `ApiResponse`. The expression must compile for the
+        /// response type of every RPC, so a trait that it uses cannot be forgotten for a new type.
+        #[macro_export]
+        macro_rules! with_result {
+            ($response:expr, |$result:ident| $body:expr) => {
+                match $response {
+                    $($crate::api::ApiResponse::$variant($result) => $body,)*
+                }
+            };
+        }
+
+        // These are not methods, because the members of the types that tarpc generates are public API.
+
+        /// Returns the connection of a client, which sends any request.
+        pub const fn channel(client: &ApiClient) -> &tarpc::client::Channel<ApiRequest, ApiResponse> {
+            &client.0
+        }
+
+        /// Returns the declared properties of a request's RPC.
+        pub const fn declaration(request: &ApiRequest) -> &'static Declaration {
+            Method::of(request).declaration()
+        }
+
+        /// Returns the feature that the arguments of a request use. An older node would ignore them.
+        #[expect(unused_variables, reason = "a feature depends on only some of the arguments")]
+        pub fn feature(request: &ApiRequest) -> Option<Feature> {
             match request {
-                $(ApiRequest::$variant { .. } => Need::$need,)*
+                $(ApiRequest::$variant { $($arg,)* .. } => None$(.or($uses))?,)*
+            }
+        }
+
+        /// Returns the ID or prefix of the task to which a request applies its [`TaskAction`].
+        pub const fn task_id(request: &mut ApiRequest) -> Option<&mut String> {
+            match request {
+                $($(ApiRequest::$variant { $task, .. } => Some($task),)?)*
+                _ => None,
+            }
+        }
+
+        /// Returns a copy of a request.
+        pub fn duplicate(request: &ApiRequest) -> ApiRequest {
+            match request {
+                $(ApiRequest::$variant { $via $(, $arg)* } => {
+                    ApiRequest::$variant { $via: *$via $(, $arg: Clone::clone($arg))* }
+                })*
+            }
+        }
+
+        /// Sets the origin of a request.
+        pub const fn set_via(request: &mut ApiRequest, origin: Via) {
+            match request {
+                $(ApiRequest::$variant { $via, .. } => *$via = origin,)*
             }
         }
 
@@ -67,9 +161,7 @@ macro_rules! declare_api {
 
         /// Returns the response that rejects a request.
         pub const fn rejection(request: &ApiRequest, error: ApiError) -> ApiResponse {
-            match request {
-                $(ApiRequest::$variant { .. } => ApiResponse::$variant(Err(error)),)*
-            }
+            Method::of(request).rejection(error)
         }
 
         /// Returns the error in a response, if any.

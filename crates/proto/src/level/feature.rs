@@ -37,10 +37,8 @@ macro_rules! features {
 
 features! {
     AccessRules = 2, "access rules";
-    BulkChanges = 2, "changes of tasks by filter";
     /// See [`Capability`](crate::task::Capability) and [`secret`](crate::task::secret).
     Capabilities = 2, "secrets (--secret), --pid-namespace never and task-wide limits (such as --task-memory-max)";
-    ChangeFeed = 2, "change feeds";
     FailureHooks = 2, "failure hooks (--on-failure)";
     /// Earlier releases do not record a graceful shutdown, so it would look like a crash.
     NodeDepartures = 2, "records of absent nodes";
@@ -62,15 +60,12 @@ features! {
     FinalStates = 3, "stored final states of purged tasks";
     FinishedInHeartbeats = 3, "heartbeats that list finished attempts";
     HookInheritance = 3, "stored settings that failure hooks inherit";
-    IgnoreDependencies = 3, "retries that ignore dependencies";
     Jobs = 3, "jobs";
-    NodeRelease = 3, "requests to release the tasks of a node";
     Notifications = 3, "notifications and acknowledgments";
     OutputTails = 3, "stored output tails of failed tasks";
     QueueKeys = 3, "rate limits, fairness keys and unique tasks";
     ReachabilityProbes = 3, "reachability probes";
     RemovedSchedules = 3, "records of removed schedules";
-    ResultWaits = 3, "requests that wait for results";
     /// A runner of an earlier release accepts the start of an attempt that has already finished there, without running it.
     ReusedIds = 3, "reused task IDs";
     /// Release 0.2.0 rejects these keys and spellings in a schedule, even with their default values.
@@ -79,7 +74,6 @@ features! {
     ServiceHooks = 3, "service hooks";
     ServicePriorities = 3, "service priorities";
     ServiceRoutes = 3, "service routes";
-    TaskComparison = 3, "comparisons of tasks";
     TimingOptions = 3, "the options jitter, stop_grace and warn_after";
     WeightedChecks = 3, "weighted checks";
     Workers = 3, "workers";
@@ -95,7 +89,6 @@ features! {
     ConditionalSteps = 4, "conditional steps (when)";
     CorruptionWarnings = 4, "warnings about corrupt archive files in task lists";
     FailureCallbacks = 4, "failure callbacks (on_failure_kind)";
-    FailureGroups = 4, "failure groups";
     Gates = 4, "sleeps and signals";
     HttpTargetOptions = 4, "the keys body, headers, proxy and user of HTTP notification targets";
     /// Release 0.3.0 rejects these keys even with their default values.
@@ -104,8 +97,6 @@ features! {
     LastResults = 4, "stored summaries of purged runs";
     LostResultRetries = 4, "retries of tasks that failed because of a lost result";
     NodeByNode = 4, "jobs that run node by node";
-    PausedKinds = 4, "paused kinds";
-    Permits = 4, "permits that the leader checks";
     RepeatedRuns = 4, "runs that repeat the scheduled time of another run";
     RetainedIds = 4, "reports of how long task IDs are retained";
     RunOptions = 4, "the options for cancelling and resuming runs";
@@ -118,7 +109,6 @@ features! {
     ConnectionResets = 5, "connection resets (reset_connections)";
     CancelPreviews = 5, "previews of cancellations";
     ChildWorkflows = 5, "child workflows";
-    ConditionalCancels = 5, "conditional cancellations";
     ForcedRetries = 5, "forced retries of workflows";
     IncrementalHistories = 5, "incremental histories of workflows";
     LargeWorkflowPayloads = 5, "payloads above 16 KiB in workflows";
@@ -129,13 +119,10 @@ features! {
     PipelineKeys = 5, "the keys max_failures, on, once, reboot and survives_reboot, and parallel nodes of jobs";
     PublishedValues = 5, "published values of workflows";
     Restarts = 5, "restarts of workflows";
-    RunningNow = 5, "requests to end a delay";
-    Searches = 5, "searches";
     ServiceTrials = 5, "trials of proposed services";
     SetupGuarantees = 5, "the protection of setups from drains, reboots and full nodes";
     StarvationReports = 5, "reports of starved nodes";
     TokenUsage = 5, "reports of token usage";
-    Waking = 5, "requests to end a sleep";
     WorkerTolerance = 5, "disconnect tolerances of worker tasks";
 }
 
@@ -165,27 +152,26 @@ mod tests {
     #[rustfmt::skip]
     const LEVELS: [(u32, &[Feature]); 4] = [
         (2, &[
-            AccessRules, BulkChanges, Capabilities, ChangeFeed, FailureHooks, NodeDepartures, Workload,
-            ZooKeeperCredentials,
+            AccessRules, Capabilities, FailureHooks, NodeDepartures, Workload, ZooKeeperCredentials,
         ]),
         (3, &[
             AddressLabels, AddressesWithoutPrefix, AllNodes, Archive, ChecksOnSelectedNodes, CronExtensions,
-            DisconnectTolerance, FailbackDelays, Failsafe, FenceRevocations, FinalStates, FinishedInHeartbeats,
-            HookInheritance, IgnoreDependencies, Jobs, NodeRelease, Notifications, OutputTails, QueueKeys,
-            ReachabilityProbes, RemovedSchedules, ResultWaits, ReusedIds, ScheduleKeys, ServiceHooks,
-            ServicePriorities, ServiceRoutes, TaskComparison, TimingOptions, WeightedChecks, Workers,
+            DisconnectTolerance, FailbackDelays, Failsafe, FenceRevocations, FinalStates,
+            FinishedInHeartbeats, HookInheritance, Jobs, Notifications, OutputTails, QueueKeys,
+            ReachabilityProbes, RemovedSchedules, ReusedIds, ScheduleKeys, ServiceHooks, ServicePriorities,
+            ServiceRoutes, TimingOptions, WeightedChecks, Workers,
         ]),
         (4, &[
             Aliases, AllowedFailures, ApprovalNotifications, ArchivedRetries, Backfills, CapturedResults,
             CleanupSteps, ConditionNotifications, ConditionalSteps, CorruptionWarnings, FailureCallbacks,
-            FailureGroups, Gates, HttpTargetOptions, JobKeys, JobLocks, LastResults, LostResultRetries,
-            NodeByNode, PausedKinds, Permits, RepeatedRuns, RetainedIds, RunOptions, SelectorPlaceholders,
-            SuccessOrSkipped, UnavailableNodes, Workflows, Workspaces,
+            Gates, HttpTargetOptions, JobKeys, JobLocks, LastResults, LostResultRetries, NodeByNode,
+            RepeatedRuns, RetainedIds, RunOptions, SelectorPlaceholders, SuccessOrSkipped, UnavailableNodes,
+            Workflows, Workspaces,
         ]),
         (5, &[
-            CancelPreviews, ChildWorkflows, ConditionalCancels, ConnectionResets, ForcedRetries, IncrementalHistories,
-            LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues, Restarts,
-            RunningNow, Searches, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, Waking, WorkerTolerance,
+            CancelPreviews, ChildWorkflows, ConnectionResets, ForcedRetries, IncrementalHistories,
+            LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues,
+            Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
     ];
 

@@ -6,7 +6,6 @@ use access::{BadToken, Caller, Opener};
 use audit::Recorded;
 use client::net::Origin;
 use futures::future::BoxFuture;
-use proto::api::{Api, ApiClient};
 use tarpc::server::Serve;
 use tokio::sync::OnceCell;
 use web::{Backend, Calls, Check, CheckError, Proxied, ProxyError, Session};
@@ -116,18 +115,12 @@ impl Backend for HttpConnection {
             };
             let named = audit::Caller { who: caller.to_string(), from: self.from.clone() };
             let audit = api.options.audit.clone();
-            let recorded = Recorded::new(api.clone().of(&caller).serve(), audit.clone(), named.clone());
+            let recorded = Recorded::new(api.clone().of(&caller), audit.clone(), named.clone());
             let guard = Guard::new(recorded, gate.clone(), audit, (caller, named.clone()), false).over(hop);
             let role = guard.role();
             let permits = Arc::new(guard.clone());
             let calls = Calls::new(move |context, request| Box::pin(guard.clone().serve(context, request)));
-            Ok(Session {
-                who: named.who,
-                role,
-                node: api.options.node.to_string(),
-                api: ApiClient::from(calls),
-                permits,
-            })
+            Ok(Session { who: named.who, role, node: api.options.node.to_string(), api: calls, permits })
         })
     }
 }

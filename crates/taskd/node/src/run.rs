@@ -9,7 +9,6 @@ use client::net::{Duplex, Lane, Origin};
 use clock::SharedClock;
 use failpoints::Failpoints;
 use listener::{Applicant, Incoming, serve, serve_metered};
-use proto::api::Api;
 use proto::hello::Service as Wanted;
 use proto::leader::LeaderRpc;
 use proto::runner::RunnerRpc;
@@ -104,7 +103,7 @@ impl NodeTask {
         reading.spawn(
             stalls.vip.watch("the connection resetter", lifecycle::boxed(resetter.run(ending.clone()))),
         );
-        reading.spawn(servers.encryption.clone().keep(Arc::clone(&clock), ending.clone()));
+        reading.spawn(lifecycle::boxed(servers.encryption.clone().keep(Arc::clone(&clock), ending.clone())));
         supervisor::record(&failpoints, &clock, "open", "listener");
         stalls.listener.phase("Listening", clock.now());
         let supervise = supervisor.run(components, stop);
@@ -119,14 +118,14 @@ impl NodeTask {
                             let is_client = incoming.service == Wanted::Api;
                             let served = stalls.listener.watch("a connection", servers.serve_while_accepted(*incoming));
                             if is_client {
-                                connections.spawn(clients.run(served));
+                                connections.spawn(lifecycle::boxed(clients.run(served)));
                             } else {
-                                connections.spawn(served);
+                                connections.spawn(lifecycle::boxed(served));
                             }
                         }
                         Accepted::Http(arrival) => {
                             let served = servers.handle_http(arrival);
-                            visits.spawn(clients.run(stalls.listener.watch("an HTTP connection", served)));
+                            visits.spawn(lifecycle::boxed(clients.run(stalls.listener.watch("an HTTP connection", served))));
                         }
                     }
                 }
@@ -241,7 +240,7 @@ impl Servers {
             };
             let named = audit::Caller { who: caller.to_string(), from };
             let audit = api.options.audit.clone();
-            let recorded = Recorded::new(api.of(&caller).serve(), audit.clone(), named.clone());
+            let recorded = Recorded::new(api.of(&caller), audit.clone(), named.clone());
             // Callers that may not submit need no large requests, so they all use a single share of the budget.
             let may_submit = gate.role(&caller) >= Role::Submitter || !gate.grants(&caller).is_empty();
             let account = if may_submit { named.who.clone() } else { String::new() };

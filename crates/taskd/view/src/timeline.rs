@@ -1,5 +1,6 @@
 //! The events of a task in chronological order, derived only from recorded data.
 
+use proto::api::{Method, TaskAction};
 use proto::audit::{AuditAnswer, AuditEntry, AuditFilter, ENTRIES_MAX};
 use proto::job::{RunView, is_run};
 use proto::operate::Annotation;
@@ -210,12 +211,17 @@ impl Timeline {
             |entry: &&AuditEntry| matches!(entry.answer, AuditAnswer::Done | AuditAnswer::Unknown);
         // Go from oldest to newest, because the first of several identical requests is the one that took effect.
         for entry in entries.iter().rev().filter(had_effect) {
-            let event = match entry.call.as_str() {
-                "submit" | "schedule_order" => self.nearest(entry, |event| event.what == What::Submitted),
-                "retry" | "retry_with_dependents" | "retry_ignoring_dependencies" | "resume_run" => {
+            let Some(method) = Method::ALL.iter().find(|it| it.declaration().name == entry.call) else {
+                continue;
+            };
+            let event = match (method, method.declaration().task) {
+                (Method::Submit | Method::ScheduleOrder, _) => {
+                    self.nearest(entry, |event| event.what == What::Submitted)
+                }
+                (_, Some(TaskAction::Retry | TaskAction::Resume)) => {
                     self.nearest(entry, |event| event.what == What::Queued)
                 }
-                "cancel" | "cancel_waiting" | "cancel_without_cleanup" => self
+                (_, Some(TaskAction::Cancel)) => self
                     .nearest(entry, |event| event.what == What::CancelAsked)
                     .or_else(|| self.nearest(entry, |event| event.state == Some(TaskState::Cancelled))),
                 _ => None,

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use access::{BadToken, Grants, Role};
 use futures::future::BoxFuture;
-use proto::api::{ApiClient, ApiError, ApiRequest, ApiResponse};
+use proto::api::{ApiError, ApiRequest, ApiResponse, Method};
 use tarpc::ServerError;
 use tarpc::context::Context;
-use tarpc::server::Serve;
 
 use crate::proxy::{Proxied, ProxyError};
 
@@ -65,7 +64,7 @@ pub struct Session {
     /// The ID of the responding node.
     pub node: String,
     /// The node's API.
-    pub api: ApiClient<Calls>,
+    pub api: Calls,
     /// The authorization check that runs before a request body is read.
     pub permits: Arc<dyn Permits>,
 }
@@ -85,37 +84,18 @@ pub trait Permits: fmt::Debug + Send + Sync {
 /// The description of a call that is available from its method and path, before its body is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Intent<'a> {
-    /// Name of the RPC, in snake case.
-    pub call: &'static str,
-    /// The right that the call needs.
-    pub right: Right,
+    /// The RPC that the request becomes.
+    pub method: Method,
     /// The task, schedule, node or service in the path.
     pub object: Option<&'a str>,
     /// The request's method and path.
     pub request: &'a str,
 }
 
-/// The right that a call with a body needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Right {
-    /// The caller may submit tasks.
-    Submit,
-    /// The caller may change its own tasks.
-    OwnTask,
-    /// The caller may wait for tasks.
-    Wait,
-    /// The caller may approve runs, or signal its own workflows.
-    Signal,
-    /// The caller may run a worker.
-    Work,
-    /// The caller is an operator.
-    Operate,
-}
-
 /// The future response to an API request.
 pub type ResponseFuture = BoxFuture<'static, Result<ApiResponse, ServerError>>;
 
-/// The node's in-process API, as a stub for [`ApiClient`]. Cheap to clone.
+/// The node's in-process API. Cheap to clone.
 #[derive(Clone)]
 pub struct Calls(Arc<dyn Fn(Context, ApiRequest) -> ResponseFuture + Send + Sync>);
 
@@ -124,19 +104,14 @@ impl Calls {
     pub fn new(handler: impl Fn(Context, ApiRequest) -> ResponseFuture + Send + Sync + 'static) -> Self {
         Self(Arc::new(handler))
     }
+
+    pub(crate) fn send(&self, context: Context, request: ApiRequest) -> ResponseFuture {
+        (self.0)(context, request)
+    }
 }
 
 impl fmt::Debug for Calls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Calls")
-    }
-}
-
-impl Serve for Calls {
-    type Req = ApiRequest;
-    type Resp = ApiResponse;
-
-    async fn serve(self, context: Context, request: ApiRequest) -> Result<ApiResponse, ServerError> {
-        (self.0)(context, request).await
     }
 }

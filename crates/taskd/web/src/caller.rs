@@ -9,11 +9,10 @@ use axum::http::{HeaderMap, StatusCode, header};
 use headers::authorization::Bearer;
 use headers::{Authorization, HeaderMapExt as _};
 
-use proto::api::{ApiClient, ApiError};
+use proto::api::{ApiRequest, ApiResponse, Call};
 use tarpc::client::RpcError;
-use tarpc::context::Context;
 
-use crate::backend::{Calls, Session};
+use crate::backend::Session;
 use crate::problem::{ApiResult, Problem};
 use crate::proxy::Proxied;
 use crate::server::Site;
@@ -47,19 +46,16 @@ impl Caller {
     ///
     /// # Errors
     /// The node rejects the call, or the call times out.
-    pub(crate) async fn call<T, F>(
-        &self,
-        within: Duration,
-        call: impl FnOnce(ApiClient<Calls>, Context) -> F,
-    ) -> ApiResult<T>
-    where
-        F: Future<Output = Result<Result<T, ApiError>, RpcError>>,
-    {
+    pub(crate) async fn call<T>(&self, within: Duration, call: Call<T>) -> ApiResult<T> {
+        Ok((call.result)(self.send(within, call.request).await?)?)
+    }
+
+    async fn send(&self, within: Duration, request: ApiRequest) -> Result<ApiResponse, RpcError> {
         let mut context = tarpc::context::current();
         context.deadline = Instant::now() + within;
         // An in-process call has no transport that would enforce the deadline.
-        let response = tokio::time::timeout(within, call(self.0.api.clone(), context)).await;
-        Ok(response.unwrap_or(Err(RpcError::DeadlineExceeded))??)
+        let response = tokio::time::timeout(within, self.0.api.send(context, request)).await;
+        response.map_err(|_| RpcError::DeadlineExceeded)?.map_err(RpcError::Server)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The HTTP server of a node: health checks, metrics, the JSON API, live events, and the web UI.
 //!
 //! ```text
-//! connection ──► Server ──► browser (Host, Origin) ──► Caller (authentication) ──► handler ──► in-process ApiClient
+//! connection ──► Server ──► browser (Host, Origin) ──► Caller (authentication) ──► handler ──► in-process API
 //! ```
 //!
 //! **Invariant** a handler has no logic of its own: it translates a request into a call of [`proto::api::Api`], which the node
@@ -55,7 +55,7 @@ mod sse;
 mod tests;
 mod timeout_stream;
 
-pub use backend::{Backend, Calls, Check, CheckError, Intent, Permits, ResponseFuture, Right, Session};
+pub use backend::{Backend, Calls, Check, CheckError, Intent, Permits, ResponseFuture, Session};
 pub use proxy::{Proxied, ProxyError};
 pub use server::{Limits, Server};
 pub use slots::{Slot, Slots};

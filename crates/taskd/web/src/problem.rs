@@ -21,7 +21,7 @@ const QUOTING_BYTES_MAX: usize = 1_000;
 
 /// An error response (RFC 9457).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub(crate) struct Problem {
     /// Always `about:blank`; `status` and `kind` identify the problem.
     #[serde(rename = "type")]
@@ -42,7 +42,7 @@ pub(crate) struct Problem {
 
 /// Whether a failed request was executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Done {
     /// The request had no effect.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use access::{BadToken, Grants, Role};
 use futures::future::BoxFuture;
-use proto::api::{ApiClient, ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submitted};
+use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Need, Submitted};
 use proto::change::Changes;
 use proto::runner::OutputChunk;
 use proto::task::TaskView;
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_util::task::TaskTracker;
 
-use crate::{Backend, Calls, Check, CheckError, Intent, Limits, Permits, Right, Server, Session, Slot};
+use crate::{Backend, Calls, Check, CheckError, Intent, Limits, Permits, Server, Session, Slot};
 
 const TASK: &str = "0123456789abcdef0123456789abcdef";
 
@@ -36,12 +36,12 @@ struct Node {
 
 impl Permits for Role {
     fn check(&self, intent: &Intent<'_>) -> Result<(), ApiError> {
-        let least = match intent.right {
-            Right::OwnTask | Right::Wait => Self::Reader,
-            Right::Submit | Right::Signal => Self::Submitter,
-            Right::Operate | Right::Work => Self::Operator,
+        let least = match intent.method.declaration().need {
+            Need::OwnTask | Need::OwnTasks | Need::ReadOwn => Self::Reader,
+            Need::Submit | Need::OwnSchedule | Need::Signal => Self::Submitter,
+            _ => Self::Operator,
         };
-        if *self >= least { Ok(()) } else { Err(ApiError::forbidden(intent.call)) }
+        if *self >= least { Ok(()) } else { Err(ApiError::forbidden(intent.method.declaration().name)) }
     }
 
     fn grants(&self) -> Grants {
@@ -155,7 +155,7 @@ impl Backend for Node {
             role,
             permits: Arc::new(role),
             node: "n1".to_owned(),
-            api: ApiClient::from(calls),
+            api: calls,
         };
         Box::pin(
             async move { if token.as_deref() == Some("bad") { Err(BadToken::Unknown) } else { Ok(session) } },

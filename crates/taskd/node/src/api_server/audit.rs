@@ -1,12 +1,12 @@
 //! The audit logs of all members and the archived entries, merged by time.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use audit::Pages;
 use client::net::VERSION;
 use futures::StreamExt as _;
 use futures::stream;
+use ordered::CollectMap as _;
 use proto::api::Via;
 use proto::audit::{AuditFilter, AuditPage};
 use proto::level::is_older;
@@ -80,8 +80,7 @@ impl ApiServer {
         let Some(view) = self.node_state.view() else { return };
         // Compared by address, because another member may have the same id by mistake.
         let others = view.members.iter().filter(|member| member.address != self.options.address);
-        let mut silent: BTreeMap<_, _> =
-            others.map(|member| (member.address.clone(), member.node.clone())).collect();
+        let mut silent = others.map(|member| (member.address.clone(), member.node.clone())).collect_map();
         let responses = stream::iter(silent.clone())
             .map(|(address, node)| async move {
                 let response = tokio::time::timeout(MEMBER_WITHIN, self.query_audit(&address, filter)).await;

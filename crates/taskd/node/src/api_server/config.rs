@@ -11,15 +11,13 @@ use cluster_config::ClusterConfig;
 use config_store::error::{ReadError, StoreError};
 use config_store::{ApplyError, ConfigStore};
 use coord::LeaseTiming;
-use proto::api::{ApiError, ApiErrorKind, Via};
+use proto::api::{ApiError, ApiErrorKind, CallKind, Via, call};
 use proto::config::{ConfigChange, PresentWorkload};
-use proto::level::Feature;
 use proto::vip::{Applied, ConfigEntry, ConfigText};
 use tarpc::context::Context;
 use vip::config::{Config, Moved};
 
 use super::ApiServer;
-use super::forward::{CallKind, at_leader};
 use super::stores::{read_failed, store_failed};
 use crate::settler::aside;
 
@@ -102,13 +100,13 @@ impl ApiServer {
             feature.require(&view.levels())?;
         }
         if via == Via::Peer {
-            return self.change_as_leader(context, via, change).await;
+            return self.call_leader(context, via, call::config_change(change)).await;
         }
         // Reserve half of the time for the fallback, in case the leader is lost or there is none.
         let half = context.deadline.saturating_duration_since(Instant::now()) / 2;
         let mut first = context;
         first.deadline = Instant::now() + half;
-        match self.change_as_leader(first, via, change.clone()).await {
+        match self.call_leader(first, via, call::config_change(change.clone())).await {
             Err(error) if error.kind == ApiErrorKind::NoLeader => {
                 // Older releases could not read the revision. A node that has not joined yet cannot determine whether any member
                 // runs one.
@@ -125,18 +123,6 @@ impl ApiServer {
         }
     }
 
-    async fn change_as_leader(
-        &self,
-        context: Context,
-        via: Via,
-        change: ConfigChange,
-    ) -> Result<Applied, ApiError> {
-        self.leader_supports(Feature::Workload, "apply jobs, schedules, quotas or notification targets")?;
-        at_leader!(self, context, via, Config, config_change(change), |handle| {
-            self.change_here(&change, Some(handle))
-        })
-    }
-
     /// Determines whether a lost leader committed the revision, and if so, has the next leader finish applying it.
     async fn recover_lost_apply(
         &self,
@@ -150,8 +136,13 @@ impl ApiServer {
             return Err(lost);
         }
         let expected = Some(now.revision);
-        let finished =
-            self.change_as_leader(context, Via::Client, ConfigChange { expected, ..change.clone() }).await;
+        let finished = self
+            .call_leader(
+                context,
+                Via::Client,
+                call::config_change(ConfigChange { expected, ..change.clone() }),
+            )
+            .await;
         let (old, new) =
             (self.parse(&before.text).await.unwrap_or_default(), self.parse(&change.text).await?);
         let drift = drift(PresentWorkload::from(&old.workload), &new).await?;
@@ -169,7 +160,7 @@ impl ApiServer {
 
     /// Applies a configuration on this node. `leader` is the local dispatcher, if this node leads and the old or new
     /// configuration has jobs, schedules, quotas or notification targets.
-    async fn change_here(
+    pub(super) async fn change_here(
         &self,
         change: &ConfigChange,
         leader: Option<dispatcher::Handle>,

@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use clock::{Backoff, Jitter};
 use futures::future::{Either, select};
-use proto::api::{ApiClient, ApiError, ApiErrorKind, Via};
+use proto::api::{self, ApiClient, ApiError, ApiErrorKind, ApiRequest, ApiResponse, Call, CallKind, Via};
 use proto::hello::Service;
+use proto::permit::Action;
+use proto::worker::WAIT_MS_MAX;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 
@@ -32,92 +34,113 @@ const LAST_ATTEMPT: Duration = Duration::from_millis(50);
 /// Time for which responses of a former leader may still be in transit after another node has taken over.
 const LAST_RESPONSES: Duration = Duration::from_millis(500);
 
-/// The purpose of a forwarded call, which determines how long it waits for a leader, and its error message if none responds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CallKind {
-    /// Reads state.
-    Read,
-    /// Waits for changes in a long poll.
-    Watch,
-    /// Waits for the results of tasks.
-    Wait,
-    /// Exchanges the state of a worker.
-    Sync,
-    /// Changes tasks.
-    Write,
-    /// Changes schedules.
-    Schedule,
-    /// Changes the leadership or the list of known nodes.
-    Lead,
-    /// Moves virtual IPs.
-    Vip,
-    /// Changes operators' settings: pauses, drains, quotas.
-    Operate,
-    /// Changes the cluster's configuration.
-    Config,
-    /// Sends a test notification.
-    Notify,
-    /// Adopts the archived files of another cluster.
-    Archive,
+/// Upper bound on the time that a call of this kind waits for the cluster to have a leader.
+const fn leader_timeout(kind: CallKind) -> Duration {
+    match kind {
+        CallKind::Read | CallKind::Sync => LEADERLESS_READ_MAX,
+        CallKind::Watch
+        | CallKind::Wait
+        | CallKind::Write
+        | CallKind::Schedule
+        | CallKind::Lead
+        | CallKind::Vip
+        | CallKind::Operate
+        | CallKind::Config
+        | CallKind::Notify
+        | CallKind::Archive => LEADERLESS_WAIT_MAX,
+    }
 }
 
-impl CallKind {
-    /// Upper bound on the time that a call of this kind waits for the cluster to have a leader.
-    const fn leader_timeout(self) -> Duration {
-        match self {
-            Self::Read | Self::Sync => LEADERLESS_READ_MAX,
-            Self::Watch
-            | Self::Wait
-            | Self::Write
-            | Self::Schedule
-            | Self::Lead
-            | Self::Vip
-            | Self::Operate
-            | Self::Config
-            | Self::Notify
-            | Self::Archive => LEADERLESS_WAIT_MAX,
+/// Returns the hint for a call whose response was lost after the leader may have executed it.
+const fn lost_response_hint(kind: CallKind) -> &'static str {
+    match kind {
+        CallKind::Read | CallKind::Watch | CallKind::Wait => "try again",
+        CallKind::Sync => "the request may have been executed. Send a new one with a higher seq",
+        CallKind::Write => {
+            "the request may have been executed. Check with taskd task list before retrying; \
+             resubmitting with the same ID is safe"
         }
-    }
-
-    /// Returns the hint for a call whose response was lost after the leader may have executed it.
-    const fn lost_response_hint(self) -> &'static str {
-        match self {
-            Self::Read | Self::Watch | Self::Wait => "try again",
-            Self::Sync => "the request may have been executed. Send a new one with a higher seq",
-            Self::Write => {
-                "the request may have been executed. Check with taskd task list before retrying; \
-                 resubmitting with the same ID is safe"
-            }
-            Self::Schedule => {
-                "the request may have been executed. Check with taskd schedule list before retrying; \
-                 adding the same schedule again is safe"
-            }
-            Self::Operate => {
-                "the request may have been executed. Check with taskd node list; repeating the \
-                 request is safe"
-            }
-            Self::Config => {
-                "the request may have been executed. Check with taskd config history; applying the \
-                 same file again is safe"
-            }
-            Self::Lead => {
-                "the request may have been executed. Check with taskd cluster status before retrying"
-            }
-            // The way to check the result depends on the command, so the caller adds that hint.
-            Self::Vip => "the request may have been executed",
-            Self::Notify => "the test message may have been sent",
-            Self::Archive => "the request may have been executed; repeating it is safe",
+        CallKind::Schedule => {
+            "the request may have been executed. Check with taskd schedule list before retrying; \
+             adding the same schedule again is safe"
         }
+        CallKind::Operate => {
+            "the request may have been executed. Check with taskd node list; repeating the \
+             request is safe"
+        }
+        CallKind::Config => {
+            "the request may have been executed. Check with taskd config history; applying the \
+             same file again is safe"
+        }
+        CallKind::Lead => {
+            "the request may have been executed. Check with taskd cluster status before retrying"
+        }
+        // The way to check the result depends on the command, so the caller adds that hint.
+        CallKind::Vip => "the request may have been executed",
+        CallKind::Notify => "the test message may have been sent",
+        CallKind::Archive => "the request may have been executed; repeating it is safe",
     }
 }
 
 /// The leader's dispatcher: either in this process, or reached through an RPC client at an address.
 pub(super) enum Leader {
     Here(dispatcher::Handle),
-    There(ApiClient, Context, String),
+    There(ApiClient, String),
 }
 
 impl ApiServer {
+    /// Has the leader execute a request, in this process or on another node. Retries if the called node
+    /// responds that it is not the leader, which is safe because such a node has changed nothing.
+    pub(super) async fn at_leader(
+        &self,
+        context: Context,
+        request: ApiRequest,
+    ) -> Result<ApiResponse, ApiError> {
+        let kind = kind_of(&request)?;
+        let via = api::via(&request);
+        self.check_release(&context, kind, &request).await?;
+        // A worker retries with a new sequence number and its current state.
+        if kind == CallKind::Sync {
+            let leader = self.leader(&context, via, kind).await?;
+            return self.attempt(leader, context, request).await;
+        }
+        let mut retries = Retries::new(kind);
+        loop {
+            let leader = self.leader(&context, via, kind).await?;
+            let error =
+                match self.attempt(leader, context, remainder(&request, retries.begun.elapsed())).await {
+                    Err(error) if error.kind == ApiErrorKind::NoLeader && via == Via::Client => error,
+                    response => return response,
+                };
+            retries.wait(self, &context, error).await?;
+        }
+    }
+
+    /// Like [`at_leader`](Self::at_leader), for a handler that uses the result.
+    pub(super) async fn call_leader<T>(
+        &self,
+        context: Context,
+        via: Via,
+        mut call: Call<T>,
+    ) -> Result<T, ApiError> {
+        api::set_via(&mut call.request, via);
+        (call.result)(self.at_leader(context, call.request).await?)
+    }
+
+    async fn attempt(
+        &self,
+        leader: Leader,
+        context: Context,
+        request: ApiRequest,
+    ) -> Result<ApiResponse, ApiError> {
+        into_result(match leader {
+            Leader::Here(live) => self.execute(live, context, request).await?,
+            Leader::There(client, address) => {
+                Box::pin(self.forward(&client, &address, context, request)).await?
+            }
+        })
+    }
+
     /// Returns the leader. If the cluster has none, waits for one, but not beyond the caller's deadline.
     pub(super) async fn leader(
         &self,
@@ -127,7 +150,7 @@ impl ApiServer {
     ) -> Result<Leader, ApiError> {
         let now = Instant::now();
         let left = context.deadline.saturating_duration_since(now).saturating_sub(RETURN_TRIP);
-        let give_up = now + left.min(kind.leader_timeout());
+        let give_up = now + left.min(leader_timeout(kind));
         let mut node_state = self.node_state.clone();
         loop {
             let mut cause = None;
@@ -150,7 +173,7 @@ impl ApiServer {
                         _ => Box::pin(peers.api(&address)).await,
                     };
                     match client {
-                        Ok(client) => return Ok(Leader::There(client, *context, address)),
+                        Ok(client) => return Ok(Leader::There(client, address)),
                         Err(error) => {
                             cause = Some(format!("the leader at {address} is not responding: {error}"));
                         }
@@ -169,14 +192,18 @@ impl ApiServer {
         }
     }
 
-    /// Waits for the response to a call that was forwarded to the leader at `address`. If that leader has become unreachable, the
-    /// wait ends when another node takes over, not at the caller's deadline.
-    pub(super) async fn forward<T>(
+    /// Sends a request to the leader at `address`. If that leader has become unreachable, the wait ends when
+    /// another node takes over, not at the caller's deadline.
+    async fn forward(
         &self,
+        client: &ApiClient,
         address: &str,
-        call: impl Future<Output = Result<Result<T, ApiError>, RpcError>>,
-        kind: CallKind,
-    ) -> Result<T, ApiError> {
+        context: Context,
+        mut request: ApiRequest,
+    ) -> Result<ApiResponse, ApiError> {
+        let kind = kind_of(&request)?;
+        api::set_via(&mut request, Via::Peer);
+        let call = api::channel(client).call(context, request);
         let response = match select(pin!(call), pin!(self.leader_replaced(address, kind))).await {
             Either::Left((response, _)) => response,
             Either::Right((error, _)) => return Err(error),
@@ -185,7 +212,7 @@ impl ApiServer {
             // A request that is stuck in the connection would block all later ones.
             client::net::evict_if_silent(&self.options.peers, Service::Api, address);
         }
-        relay(response, kind)
+        relay(response.map(Ok), kind)
     }
 
     /// Waits until another node has replaced the leader at `address`, and returns the error for a call that is still pending.
@@ -205,8 +232,41 @@ impl ApiServer {
             CallKind::Read | CallKind::Watch | CallKind::Wait => {
                 ApiError::new(ApiErrorKind::NoLeader, replaced)
             }
-            _ => ApiError::new(ApiErrorKind::Unknown, format!("{replaced}; {}", kind.lost_response_hint())),
+            _ => ApiError::new(ApiErrorKind::Unknown, format!("{replaced}; {}", lost_response_hint(kind))),
         }
+    }
+}
+
+fn kind_of(request: &ApiRequest) -> Result<CallKind, ApiError> {
+    if let ApiRequest::Restricted { action, .. } = request {
+        return Ok(kind_of_action(action));
+    }
+    let message = "internal error: the request is not declared for the leader; this is a bug in taskd";
+    api::declaration(request).leader.ok_or_else(|| ApiError::new(ApiErrorKind::Internal, message))
+}
+
+pub(super) const fn kind_of_action(action: &Action) -> CallKind {
+    match action {
+        Action::ScheduleOrder(_) | Action::Backfill(..) => CallKind::Schedule,
+        _ => CallKind::Write,
+    }
+}
+
+/// Copies a request for an attempt. A wait for results lasts only for the time that remains of it.
+fn remainder(request: &ApiRequest, elapsed: Duration) -> ApiRequest {
+    let mut copy = api::duplicate(request);
+    if let ApiRequest::Wait { request, .. } = &mut copy {
+        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        request.wait_ms = request.wait_ms.min(WAIT_MS_MAX).saturating_sub(elapsed_ms);
+    }
+    copy
+}
+
+/// Returns a successful response, or else its error.
+pub(super) fn into_result(response: ApiResponse) -> Result<ApiResponse, ApiError> {
+    match api::failure(&response) {
+        Some(error) => Err(error.clone()),
+        None => Ok(response),
     }
 }
 
@@ -230,7 +290,7 @@ fn nothing_done(kind: CallKind, cause: &str) -> ApiError {
 }
 
 /// The pauses between the attempts of one call to reach the leader.
-pub(super) struct Retries {
+struct Retries {
     kind: CallKind,
     begun: Instant,
     backoff: Backoff,
@@ -239,19 +299,14 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    pub(super) fn new(kind: CallKind) -> Self {
+    fn new(kind: CallKind) -> Self {
         Self { kind, begun: Instant::now(), backoff: BACKOFF.jittered(Jitter::random()), leader: None }
     }
 
     /// Pauses after an attempt that failed with `error`. Fails immediately if no time remains for another attempt.
-    pub(super) async fn wait(
-        &mut self,
-        server: &ApiServer,
-        context: &Context,
-        error: ApiError,
-    ) -> Result<(), ApiError> {
+    async fn wait(&mut self, server: &ApiServer, context: &Context, error: ApiError) -> Result<(), ApiError> {
         let left = context.deadline.saturating_duration_since(Instant::now()).saturating_sub(RETURN_TRIP);
-        let left = left.min(self.kind.leader_timeout().saturating_sub(self.begun.elapsed()));
+        let left = left.min(leader_timeout(self.kind).saturating_sub(self.begun.elapsed()));
         if left <= LAST_ATTEMPT {
             // During an outage, a former leader's response does not name the cause.
             let cause = server.options.status.why_disconnected().unwrap_or(error.message);
@@ -283,62 +338,5 @@ pub(super) fn relay<T>(result: Result<Result<T, ApiError>, RpcError>, kind: Call
         Err(RpcError::DeadlineExceeded) => "timed out waiting for the leader".to_owned(),
         Err(error) => format!("lost the connection to the leader ({error})"),
     };
-    Err(ApiError::new(ApiErrorKind::Unknown, format!("{lost}; {}", kind.lost_response_hint())))
+    Err(ApiError::new(ApiErrorKind::Unknown, format!("{lost}; {}", lost_response_hint(kind))))
 }
-
-/// Calls a method of the leader, in this process or on another node. Retries if the called node responds that it is not the
-/// leader, which is safe because such a node has changed nothing.
-///
-/// | Form | Action on the leader |
-/// |---|---|
-/// | `METHOD(…)` | Calls the dispatcher |
-/// | `history.METHOD(…)` | Falls back to the archive |
-/// | `METHOD(id, …), "retried"` | Reports that an archived task can no longer be retried |
-/// | `METHOD(…), CLOSURE` | Passes the dispatcher's handle to the closure |
-macro_rules! at_leader {
-    ($self:ident, $context:ident, $via:ident, $kind:ident, history.$method:ident($($arg:expr),*)) => {
-        at_leader!(
-            $self, $context, $via, $kind, $method($($arg),*),
-            |handle| Box::pin($self.history(handle).$method($($arg.clone()),*))
-        )
-    };
-    ($self:ident, $context:ident, $via:ident, $kind:ident, $method:ident($id:ident $(, $arg:expr)*), $changed:literal) => {
-        at_leader!(
-            $self, $context, $via, $kind, $method($id $(, $arg)*),
-            |handle| $self.history(handle.clone()).change(&$id, $changed, handle.$method($id.clone() $(, $arg.clone())*))
-        )
-    };
-    ($self:ident, $context:ident, $via:ident, $kind:ident, $method:ident($($arg:expr),*)) => {
-        at_leader!($self, $context, $via, $kind, $method($($arg),*), |handle| handle.$method($($arg.clone()),*))
-    };
-    ($self:ident, $context:ident, $via:ident, $kind:ident, $method:ident($($arg:expr),*), |$handle:pat_param| $here:expr) => {
-        at_leader!(
-            $self, $context, $via, $kind, |$handle| $here,
-            |client, context| client.$method(context, Via::Peer, $($arg.clone()),*)
-        )
-    };
-    (
-        $self:ident, $context:ident, $via:ident, $kind:ident,
-        |$handle:pat_param| $here:expr, |$client:ident, $inner:ident| $there:expr
-    ) => {{
-        use $crate::api_server::forward::{CallKind, Leader, Retries};
-        let mut retries = Retries::new(CallKind::$kind);
-        loop {
-            let response = match $self.leader(&$context, $via, CallKind::$kind).await? {
-                Leader::Here($handle) => $here.await,
-                // An unoptimized build reserves stack space for the futures of all handlers in one frame.
-                Leader::There($client, $inner, address) => {
-                    Box::pin($self.forward(&address, $there, CallKind::$kind)).await
-                }
-            };
-            match response {
-                Err(error) if error.kind == ApiErrorKind::NoLeader && $via == Via::Client => {
-                    Box::pin(retries.wait(&$self, &$context, error)).await?;
-                }
-                response => return response,
-            }
-        }
-    }};
-}
-
-pub(super) use at_leader;

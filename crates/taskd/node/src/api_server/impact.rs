@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use config_store::error::ReadError;
+use ordered::CollectMap as _;
 use proto::NodeId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::config::ConfigChange;
@@ -44,7 +45,8 @@ impl ApiServer {
     pub(super) async fn vip_state_under(&self, config: Config) -> Result<VipState, ApiError> {
         let store = self.vip_store()?;
         let reports = store.reports().await.map_err(|error| read_failed(&error))?;
-        let reports = reports.into_iter().filter_map(|(node, report)| Some((node, report.ok()?))).collect();
+        let reports =
+            reports.into_iter().filter_map(|(node, report)| Some((node, report.ok()?))).collect_map();
         let drained = match store.drained().await {
             Err(ReadError::Garbage(_)) => BTreeMap::new(),
             drained => drained.map_err(|error| read_failed(&error))?,

@@ -11,6 +11,14 @@ use super::ApiServer;
 use crate::links;
 
 impl ApiServer {
+    pub(super) async fn set_priority(&self, node: NodeId, priority: i32) -> Result<(), ApiError> {
+        if !(-100..=100).contains(&priority) {
+            let message = format!("priority {priority} is out of range: expected -100 to 100");
+            return Err(ApiError::new(ApiErrorKind::Invalid, message));
+        }
+        self.joined_quorum()?.set_priority(node, priority).await.map_err(|error| priority_failed(&error))
+    }
+
     /// Returns this node's quorum, for requests that any member serves.
     pub(super) fn joined_quorum(&self) -> Result<quorum::Handle, ApiError> {
         let message = "this node has not joined the cluster yet; see taskd cluster status";

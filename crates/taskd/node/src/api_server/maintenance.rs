@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use failsafe::Listing;
+use ordered::CollectMap as _;
 use proto::NodeId;
-use proto::api::{Api as _, ApiError, ApiErrorKind, Via};
+use proto::api::{ApiError, ApiErrorKind, Via, call};
 use proto::level::Feature;
 use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
 use proto::operate::{DEADLINE_MS_MAX, NodeState, NodeView, OperateOrder, REASON_BYTES_MAX};
@@ -111,12 +112,12 @@ impl ApiServer {
         }
         let order =
             OperateOrder::Drain { node: node.clone(), deadline_in_ms, absent: true, said: annotation };
-        Box::pin(self.clone().operate(context, Via::Client, order)).await?;
+        self.call(context, call::operate(order)).await?;
         quorum.set_maintenance(node.clone(), true).await.map_err(|error| priority_failed(&error))?;
         // Without this request, the leader would hand over only after `election.hysteresis`.
         if self.leads(&node)
             && self.has_successor(&node)
-            && let Err(error) = Box::pin(self.clone().handover(context, Via::Client, None)).await
+            && let Err(error) = self.call(context, call::handover(None)).await
         {
             tracing::info!(%node, %error, "the node in maintenance has not handed over its leadership yet");
         }
@@ -153,7 +154,7 @@ impl ApiServer {
     pub(super) async fn undo_maintenance(&self, context: Context, node: &NodeId) -> Result<(), ApiError> {
         self.unmark(node).await?;
         let order = OperateOrder::Undrain { node: node.clone() };
-        Box::pin(self.clone().operate(context, Via::Client, order)).await.map(drop)
+        self.call(context, call::operate(order)).await.map(drop)
     }
 
     /// Removes the mark of a node and the drain of its virtual IPs.
@@ -195,7 +196,7 @@ impl ApiServer {
                 problems.push(format!("service {service} was interrupted and is moving back, because no other node added its addresses"));
                 store.undrain(node).await.map_err(|error| store_failed(&error))?;
                 let order = VipOrder::Move { service: service.clone(), to: Some(node.clone()) };
-                if let Err(error) = Box::pin(self.clone().vip_order(context, Via::Client, order)).await {
+                if let Err(error) = self.call(context, call::vip_order(order)).await {
                     tracing::info!(%service, %error, "the service was not moved back to its previous holder");
                 }
             }
@@ -257,8 +258,7 @@ impl ApiServer {
             client.status(context, Via::Peer).await.map_err(no_response)?.map_err(no_response)
         };
         let others = self.query_others(Feature::Failsafe, &filter, query).await.into_iter();
-        let mut statuses: BTreeMap<_, _> =
-            others.filter_map(|(node, status)| Some((node, status.ok()?))).collect();
+        let mut statuses = others.filter_map(|(node, status)| Some((node, status.ok()?))).collect_map();
         if filter(&self.options.node) {
             statuses.insert(self.options.node.clone(), self.options.status.report(Via::Peer).await);
         }
@@ -333,13 +333,11 @@ impl ApiServer {
     /// Reads the state of a node. Rejects a name that nothing refers to, as a likely typing error.
     async fn facts<'a>(&self, context: Context, node: &'a NodeId) -> Result<Facts<'a>, ApiError> {
         self.joined_quorum()?.refresh();
-        let operations = Box::pin(self.clone().operations(context, Via::Client)).await.map_err(|error| {
-            match error.kind {
-                ApiErrorKind::NoLeader => {
-                    ApiError::new(error.kind, "maintenance requires a leader; see taskd cluster status")
-                }
-                _ => error,
+        let operations = self.call(context, call::operations()).await.map_err(|error| match error.kind {
+            ApiErrorKind::NoLeader => {
+                ApiError::new(error.kind, "maintenance requires a leader; see taskd cluster status")
             }
+            _ => error,
         })?;
         let listing = self.options.failsafe.listing(node).await;
         let listing = listing.map_err(|error| ApiError::new(ApiErrorKind::NoLeader, error.to_string()))?;

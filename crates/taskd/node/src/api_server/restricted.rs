@@ -7,16 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use proto::api::{Api, ApiError, ApiErrorKind, ApiResponse, ListFilter, Via};
+use proto::api::{ApiError, ApiErrorKind, ApiResponse, ListFilter, Method, Via, call};
 use proto::bulk::BulkOrder;
-use proto::level::Feature;
 use proto::permit::{Action, Permit};
 use proto::task::{TaskState, TaskView};
 use tarpc::context::Context;
 use task_spec::authorize;
 
 use super::ApiServer;
-use super::forward::{CallKind, at_leader};
+use super::forward::{into_result, kind_of_action};
 
 type Response = Result<Box<ApiResponse>, ApiError>;
 
@@ -29,46 +28,17 @@ impl ApiServer {
         mut action: Box<Action>,
     ) -> Response {
         self.permit = Some(Arc::new(permit.clone()));
-        let is_schedule = matches!(*action, Action::ScheduleOrder(_) | Action::Backfill(..));
-        self.leader(&context, via, if is_schedule { CallKind::Schedule } else { CallKind::Write }).await?;
-        if via == Via::Client && self.leader_supports(Feature::Permits, "check permits").is_err() {
+        self.leader(&context, via, kind_of_action(&action)).await?;
+        let since = Method::Restricted.declaration().since.level();
+        if via == Via::Client && self.leader_supports(since, "check permits").is_err() {
             Box::pin(self.check_for_old_leader(context, &permit, &mut action)).await?;
-            return Box::pin(self.execute(context, via, *action)).await;
+            return self.execute_action(context, via, *action).await;
         }
-        // `Via::Peer` prevents a deposed leader from forwarding the action without the permit.
-        let here = || Box::pin(self.clone().execute(context, Via::Peer, Action::clone(&action)));
-        if is_schedule {
-            at_leader!(self, context, via, Schedule, restricted(permit, action), |_| here())
-        } else {
-            at_leader!(self, context, via, Write, restricted(permit, action), |_| here())
-        }
+        self.call_leader(context, via, call::restricted(permit, action)).await
     }
 
-    async fn execute(self, context: Context, via: Via, action: Action) -> Response {
-        Ok(Box::new(match action {
-            Action::Retry(id) => ApiResponse::Retry(Ok(self.retry(context, via, id).await?)),
-            Action::RetryWithDependents(id) => {
-                ApiResponse::RetryWithDependents(Ok(self.retry_with_dependents(context, via, id).await?))
-            }
-            Action::RetryIgnoringDependencies(id, with_dependents) => {
-                let ids = self.retry_ignoring_dependencies(context, via, id, with_dependents).await?;
-                ApiResponse::RetryIgnoringDependencies(Ok(ids))
-            }
-            Action::Bulk(order) => ApiResponse::Bulk(Ok(self.bulk(context, via, order).await?)),
-            Action::BulkIgnoringDependencies(order) => {
-                let done = self.bulk_ignoring_dependencies(context, via, order).await?;
-                ApiResponse::BulkIgnoringDependencies(Ok(done))
-            }
-            Action::BulkGroup(order, scope) => {
-                ApiResponse::BulkGroup(Ok(self.bulk_group(context, via, order, scope).await?))
-            }
-            Action::ScheduleOrder(order) => {
-                ApiResponse::ScheduleOrder(Ok(self.schedule_order(context, via, order).await?))
-            }
-            Action::Backfill(name, request) => {
-                ApiResponse::Backfill(Ok(self.backfill(context, via, name, request).await?))
-            }
-        }))
+    pub(super) async fn execute_action(&self, context: Context, via: Via, action: Action) -> Response {
+        into_result(self.clone().respond(context, proto::permit::request(via, action)).await).map(Box::new)
     }
 
     async fn check_for_old_leader(
@@ -97,7 +67,7 @@ impl ApiServer {
 
     /// Checks the direct and indirect dependents of a task, including blocked ones, which could be cancelled before the retry.
     async fn check_dependents(&self, context: Context, permit: &Permit, id: String) -> Result<(), ApiError> {
-        let root = self.clone().show(context, Via::Client, id).await?.id;
+        let root = self.call(context, call::show(id)).await?.id;
         let filter =
             ListFilter { states: vec![TaskState::Blocked, TaskState::Cancelled], ..ListFilter::default() };
         // The tasks on which a denied task depends. Lists are newest first, so each task precedes its dependencies.
@@ -125,7 +95,7 @@ impl ApiServer {
         order: &mut BulkOrder,
     ) -> Result<(), ApiError> {
         let count = BulkOrder { expect: None, as_of_ms: None, ..order.clone() };
-        let now_ms = self.clone().bulk(context, Via::Client, count).await?.as_of_ms;
+        let now_ms = self.call(context, call::bulk(count)).await?.as_of_ms;
         order.as_of_ms = Some(order.as_of_ms.map_or(now_ms, |ms| ms.min(now_ms)));
         let mut filter = ListFilter { without_steps: true, ..order.filter.clone() };
         if filter.state.is_none() && filter.states.is_empty() {
@@ -153,7 +123,7 @@ impl ApiServer {
     ) -> Result<(), ApiError> {
         filter.limit = Some(u32::MAX);
         while Instant::now() < context.deadline {
-            let page = self.clone().list(context, Via::Client, filter.clone()).await?;
+            let page = self.call(context, call::list(filter.clone())).await?;
             page.tasks.iter().try_for_each(&mut check)?;
             filter.after = page.next;
             if filter.after.is_none() {

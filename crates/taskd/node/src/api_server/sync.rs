@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use proto::api::{ApiError, ApiErrorKind, Via};
+use proto::api::{ApiError, ApiErrorKind, Via, call};
 use proto::failsafe::Subject;
-use proto::level::Feature;
 use proto::worker::{SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse};
 use proto::{AttemptId, NodeId};
 use tarpc::context::Context;
 use tokio::time::{Instant, timeout_at};
 
 use super::ApiServer;
-use super::forward::{CallKind, Leader};
 
 /// Divisor of the lease for the time that a leader has to respond, in addition to the request's own wait. The SDKs time out
 /// after a quarter of the lease, which leaves time to collect the promises.
@@ -42,7 +40,7 @@ impl ApiServer {
         let worker = may_renew.then(|| dispatcher::worker_name(&session, &request.name)).flatten();
         let wait = Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
         let holding = request.holding.clone();
-        let mut forwarded = Box::pin(self.sync_at_leader(context, via, session, request));
+        let mut forwarded = Box::pin(self.call_leader(context, via, call::worker_sync(session, request)));
         let Some(worker) = worker else { return forwarded.await };
 
         let due = Instant::now() + (fence / TIMEOUTS_PER_LEASE).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
@@ -69,24 +67,6 @@ impl ApiServer {
                     None => forwarded.await,
                 },
             },
-        }
-    }
-
-    /// Passes a sync to the leader exactly once. The worker retries with a new sequence number and its current state.
-    async fn sync_at_leader(
-        &self,
-        context: Context,
-        via: Via,
-        session: Session,
-        request: SyncRequest,
-    ) -> Result<SyncResponse, ApiError> {
-        let kind = CallKind::Sync;
-        self.require_feature(&context, via, kind, Feature::Workers).await?;
-        match self.leader(&context, via, kind).await? {
-            Leader::Here(handle) => handle.worker_sync(session, request).await,
-            Leader::There(client, context, address) => {
-                self.forward(&address, client.worker_sync(context, Via::Peer, session, request), kind).await
-            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::api::{Api, ApiError, ApiErrorKind, Via};
+use proto::api::{ApiError, ApiErrorKind, Via, call};
 use proto::level::{FinishUpgrade, UpgradeFinished, names};
 use proto::operate::NodeState;
 use quorum::UpgradeError;
@@ -62,7 +62,7 @@ impl ApiServer {
     /// Returns a note that names the nodes whose releases could not be checked because they are absent. `None` if no node is
     /// absent.
     async fn away(&self, context: Context) -> Option<String> {
-        let known = self.clone().operations(context, Via::Client).await.ok()?;
+        let known = self.call(context, call::operations()).await.ok()?;
         let away = known.nodes.iter().filter(|node| node.state == NodeState::Gone);
         let away: Vec<_> = away.map(|node| &node.node).collect();
         let (are, them) = if away.len() == 1 { ("is", "it") } else { ("are", "them") };

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use proto::NodeId;
-use proto::api::{ApiError, ApiErrorKind, Via};
+use proto::api::{ApiError, ApiErrorKind, CallKind, Via};
 use proto::vip::{Drained, ServiceName, VipOrder, VipPage, VipWhy};
 use tarpc::context::Context;
 use vip::OrderError;
 use vip::config::Config;
 
 use super::ApiServer;
-use super::forward::{CallKind, RETURN_TRIP, relay};
+use super::forward::{RETURN_TRIP, relay};
 use super::stores::store_failed;
 
 impl ApiServer {
@@ -64,6 +64,21 @@ impl ApiServer {
         };
         vip::why(known(&view)?, leader.as_ref(), &service)
             .ok_or_else(|| no_such_service(&service, &view.config))
+    }
+
+    /// Drains or undrains a node, which needs no leader. Undraining a node also ends its maintenance.
+    pub(super) async fn change_vip_drain(
+        &self,
+        context: Context,
+        order: VipOrder,
+    ) -> Result<String, ApiError> {
+        if let VipOrder::Undrain { node } = &order
+            && self.is_in_maintenance(node)
+        {
+            self.undo_maintenance(context, node).await?;
+            return Ok(format!("{node} is no longer in maintenance"));
+        }
+        self.vip_order_here(context, order).await
     }
 
     /// Returns a client for the leader, for requests that this node cannot serve. `None` if this node leads, the leader is

@@ -50,7 +50,7 @@ impl Directory {
         let lookup = async {
             let permit = Arc::clone(&self.permits).acquire_owned().await.ok()?;
             let (look_up, this) = (self.look_up, self.clone());
-            let task = tokio::task::spawn_blocking(move || {
+            let task = lifecycle::spawn_blocking(move || {
                 let user = look_up(id);
                 this.cache(user.clone());
                 drop(permit);

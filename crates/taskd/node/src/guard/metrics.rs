@@ -1,11 +1,7 @@
 //! Counters of API calls, by method and result.
 
 use instruments::{ByName, ByValue, Registry, Value};
-use proto::api::{ApiError, ApiErrorKind, ApiRequest};
-use tarpc::RequestName;
-
-/// The maximum number of methods that are counted separately. It must cover all methods of the API.
-const METHODS_MAX: usize = 64;
+use proto::api::{ApiError, ApiErrorKind, Method};
 
 /// Results of calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
@@ -40,7 +36,7 @@ pub(crate) struct Requests(ByName<ByValue<CallResult>>);
 
 impl Default for Requests {
     fn default() -> Self {
-        Self(ByName::new("method", [], METHODS_MAX, ByValue::default))
+        Self(ByName::new("method", [], Method::ALL.len(), ByValue::default))
     }
 }
 
@@ -54,14 +50,8 @@ impl Requests {
     }
 
     /// Starts tracking a call, which is counted once its result is known.
-    pub(crate) fn begin(&self, request: &ApiRequest) -> Call {
-        let name = request.name();
-        self.begin_named(name.strip_prefix("Api.").unwrap_or(name))
-    }
-
-    /// Starts tracking a call of the RPC `method`.
-    pub(crate) fn begin_named(&self, method: &str) -> Call {
-        Call(self.0.of(method).clone())
+    pub(crate) fn begin(&self, method: Method) -> Call {
+        Call(self.0.of(method.declaration().name).clone())
     }
 }
 

@@ -46,7 +46,7 @@ pub(crate) async fn is_proxy<F: Future<Output = bool>>(
 
 /// Returns true if the user runs a proxy that adds nothing to requests, or if that cannot be determined in time.
 pub(crate) async fn runs_proxy(user: u32) -> bool {
-    let scan = tokio::task::spawn_blocking(move || Relay::running(Some(user)).any(|it| it.is_silent_proxy()));
+    let scan = lifecycle::spawn_blocking(move || Relay::running(Some(user)).any(|it| it.is_silent_proxy()));
     !matches!(tokio::time::timeout(SCAN_TIMEOUT, scan).await, Ok(Ok(false)))
 }
 

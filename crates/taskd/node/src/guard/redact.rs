@@ -1,8 +1,10 @@
 //! Removes from responses the content that only a task's owner and operators may see: arguments, variables, input, output, and
 //! messages that the task has written.
 
+mod responses;
+
 use access::Role;
-use proto::api::{ApiError, ApiErrorKind, ApiResponse, Why};
+use proto::api::Why;
 use proto::failures::FailureGroup;
 use proto::gate::Gate;
 use proto::job::{self, JobName, JobView, RunSummary, RunView};
@@ -10,16 +12,12 @@ use proto::schedule::ScheduleView;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskView};
 use proto::workflow::WorkflowView;
 
+pub(super) use self::responses::{hide, hide_task, redact};
 use super::grants::job_of;
 use super::rights::Rights;
 
 /// The replacement for an error message that may quote the task's content.
 const HIDDEN: &str = "(details visible only to the owner and operators)";
-
-/// The errors for callers that see only their own tasks and schedules.
-const NO_TASK: &str =
-    "task not found: it does not exist, has been purged or belongs to another owner; use the full ID";
-const NO_SCHEDULE: &str = "schedule not found: it does not exist or belongs to another owner";
 
 /// A caller that is not an operator.
 #[derive(Clone, Copy, Debug)]
@@ -79,72 +77,6 @@ impl Viewer<'_> {
 
     fn has_role(self) -> bool {
         self.rights.role > Role::Denied
-    }
-}
-
-/// Removes the content of all tasks and schedules that the caller does not own, and the content of jobs.
-pub(super) fn redact(response: &mut ApiResponse, caller: Viewer<'_>) {
-    match response {
-        ApiResponse::Show(Ok(task))
-        | ApiResponse::Cancel(Ok(task))
-        | ApiResponse::CancelWaiting(Ok(task))
-        | ApiResponse::Retry(Ok(task))
-        | ApiResponse::RunNow(Ok(task))
-        | ApiResponse::Acknowledge(Ok(task)) => view(task, caller),
-        ApiResponse::List(Ok(page)) | ApiResponse::Search(Ok(page)) => {
-            page.tasks.iter_mut().for_each(|task| view(task, caller))
-        }
-        ApiResponse::Watch(Ok(tasks)) => tasks.iter_mut().for_each(|task| view(task, caller)),
-        ApiResponse::Schedule(Ok(found)) => schedule(found, caller),
-        ApiResponse::Schedules(Ok(page)) => {
-            page.schedules.iter_mut().for_each(|found| schedule(found, caller))
-        }
-        ApiResponse::ScheduleOrder(Ok(done)) => schedule(&mut done.schedule, caller),
-        ApiResponse::Jobs(Ok(list)) => list.jobs.iter_mut().for_each(|job| definition(job, caller)),
-        ApiResponse::Failures(Ok(list)) => list.groups.iter_mut().for_each(|group| failures(group, caller)),
-        ApiResponse::Run(Ok(found)) => run(found, caller),
-        _ => {}
-    }
-}
-
-/// Omits the tasks, schedules and jobs that a caller without a role may not see, or reports them as not found.
-pub(super) fn hide(response: &mut ApiResponse, caller: Viewer<'_>) {
-    match response {
-        ApiResponse::Show(found) => hide_task(found, caller),
-        ApiResponse::Watch(found) => {
-            conceal(found, |tasks| !tasks.iter().all(|task| caller.sees(task)), NO_TASK)
-        }
-        ApiResponse::List(Ok(page)) | ApiResponse::Search(Ok(page)) => {
-            page.tasks.retain(|task| caller.sees(task));
-            page.total = None;
-        }
-        ApiResponse::Schedule(found) => conceal(found, |found| !caller.owns(&found.spec.task), NO_SCHEDULE),
-        ApiResponse::Jobs(Ok(list)) => {
-            list.jobs.retain(|job| caller.rights.sees_job(job.name.as_str()));
-            for job in &mut list.jobs {
-                job.schedules.clear();
-                job.recent.retain(|run| caller.reads_summary(&job.name, run));
-                job.awaiting_approval.retain(|run| caller.reads_summary(&job.name, run));
-            }
-        }
-        ApiResponse::Trends(Ok(trends)) => {
-            trends.series.retain(|series| caller.rights.sees_job(&series.name));
-        }
-        _ => {}
-    }
-}
-
-/// Like [`hide`], for one task.
-pub(super) fn hide_task(found: &mut Result<TaskView, ApiError>, caller: Viewer<'_>) {
-    conceal(found, |task| !caller.sees(task), NO_TASK);
-}
-
-/// Makes a hidden object indistinguishable from a missing one. The leader's messages can name other tasks.
-fn conceal<T>(found: &mut Result<T, ApiError>, is_hidden: impl FnOnce(&T) -> bool, message: &str) {
-    let is_missing =
-        |error: &ApiError| matches!(error.kind, ApiErrorKind::NotFound | ApiErrorKind::Ambiguous);
-    if found.as_ref().map_or_else(is_missing, is_hidden) {
-        *found = Err(ApiError::new(ApiErrorKind::NotFound, message));
     }
 }
 

@@ -10,14 +10,17 @@ use access::{Caller, Grants, Role};
 use audit::Audit;
 use client::net::Origin;
 use clock::SharedClock;
-use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Need, Via, failure, rejection, via};
+use proto::api::{
+    ApiError, ApiErrorKind, ApiRequest, ApiResponse, Declaration, Method, Need, Via, failure, rejection,
+    unexpected_response, via,
+};
 use proto::audit::AuditAnswer;
 use proto::permit::Permit;
 use proto::task::TaskView;
 use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
-use web::{Intent, Permits, Right};
+use web::{Intent, Permits};
 
 use super::denial;
 use super::gate::{Gate, Mode};
@@ -191,36 +194,24 @@ pub(crate) fn owner(caller: &Caller) -> Option<Box<str>> {
         .then(|| caller.to_string().into())
 }
 
-fn unexpected_response() -> ApiError {
-    ApiError::new(
-        ApiErrorKind::Internal,
-        "internal error: the response does not match the request; this is a bug in taskd",
-    )
-}
-
 impl<S> Permits for Guard<S>
 where
     S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone + Send + Sync,
 {
     fn check(&self, intent: &Intent<'_>) -> Result<(), ApiError> {
         let rights = self.rights();
-        let need = match intent.right {
-            Right::Submit => Need::Submit,
-            Right::OwnTask => Need::OwnTask,
-            Right::Wait => Need::ReadOwn,
-            // The body, which shows whether the session is that of a relay, has not been read yet.
-            Right::Work if rights.may_relay() => return Ok(()),
-            Right::Work => Need::Work,
-            Right::Signal => Need::Signal,
-            Right::Operate => Need::Operate,
-        };
+        let Declaration { name, need, .. } = *intent.method.declaration();
+        // The body, which shows whether the session is that of a relay, has not been read yet.
+        if need == Need::Work && rights.may_relay() {
+            return Ok(());
+        }
         self.check_rights(&rights, need).inspect_err(|error| {
-            self.gate.requests().begin_named(intent.call).end(Some(error));
+            self.gate.requests().begin(intent.method).end(Some(error));
             let audit::Caller { who, from } = self.connection.named.clone();
             self.audit.record(audit::Entry {
                 who,
                 from,
-                call: intent.call.to_owned(),
+                call: name.to_owned(),
                 on: intent.object.map(str::to_owned).into_iter().collect(),
                 detail: Some(intent.request.to_owned()),
                 answer: AuditAnswer::Refused,
@@ -258,7 +249,7 @@ where
                 self.who()
             ))
         } else {
-            let counted = call.insert(self.gate.requests().begin(&request));
+            let counted = call.insert(self.gate.requests().begin(Method::of(&request)));
             let rights = self.rights();
             match self.admit(&rights, context, &mut request).await {
                 Ok(()) => {

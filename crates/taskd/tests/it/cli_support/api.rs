@@ -5,33 +5,25 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::api::{
-    Api, ApiError, ApiErrorKind, ApiResponse, ListFilter, Submission, Submitted, TaskPage, Via, Why,
+    ApiError, ApiErrorKind, ApiRequest as Request, ApiResponse as Response, ListFilter, Submission,
+    Submitted, TaskPage, Why, rejection,
 };
-use proto::archive::{TrendQuery, Trends};
-use proto::audit::{AuditFilter, AuditPage};
-use proto::bulk::{BulkDone, BulkOrder};
+use proto::audit::AuditPage;
+use proto::bulk::BulkDone;
 use proto::change::Changes;
-use proto::config::ConfigChange;
-use proto::failures::{FailureList, GroupScope};
-use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
+use proto::job::JobList;
 use proto::level::{FinishUpgrade, UpgradeFinished};
-use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
-use proto::notify::TargetStatus;
-use proto::operate::{Annotation, NodeReleased, OperateDone, OperateOrder, Operations};
-use proto::permit::{Action, Permit};
-use proto::rollback::{AcceptRollback, RollbackAccepted};
+use proto::operate::{OperateDone, OperateOrder, Operations};
+use proto::rollback::RollbackAccepted;
 use proto::runner::OutputChunk;
-use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
-use proto::search::Conditions;
-use proto::status::ClusterStatus;
+use proto::schedule::{ScheduleName, SchedulePage};
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskState, TaskView};
-use proto::token::TokenList;
-use proto::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
-use proto::worker::{
-    ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
-};
+use proto::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipWhy};
+use proto::worker::WorkerList;
 use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId, TaskId};
+use tarpc::ServerError;
 use tarpc::context::Context;
+use tarpc::server::Serve;
 
 use super::node;
 use super::responses::{status, vip_page};
@@ -71,8 +63,76 @@ fn no_schedule(name: &ScheduleName) -> ApiError {
     ApiError::new(ApiErrorKind::NotFound, format!("there is no schedule {name}"))
 }
 
-impl Api for Fake {
-    async fn submit(self, _: Context, _: Via, tasks: Vec<Submission>) -> Result<Vec<Submitted>, ApiError> {
+impl Serve for Fake {
+    type Req = Request;
+    type Resp = Response;
+
+    async fn serve(self, _: Context, request: Request) -> Result<Response, ServerError> {
+        Ok(match request {
+            Request::Submit { tasks, .. } => Response::Submit(self.submit(tasks)),
+            Request::Show { id, .. } => Response::Show(self.find(&id)),
+            Request::List { filter, .. } => Response::List(self.list(filter)),
+            Request::Why { id, .. } => Response::Why(self.why(id)),
+            Request::Cancel { id, .. } => Response::Cancel(self.cancel(id)),
+            Request::Retry { id, .. } => Response::Retry(self.retry(id)),
+            Request::RetryWithDependents { id, .. } => {
+                Response::RetryWithDependents(self.find(&id).map(|task| vec![task.id]))
+            }
+            Request::Watch { tasks, patience_ms, .. } => {
+                Response::Watch(self.watch(tasks, patience_ms).await)
+            }
+            Request::ScheduleOrder { order, .. } => Response::ScheduleOrder(Err(no_schedule(order.name()))),
+            Request::Schedule { name, .. } => Response::Schedule(Err(no_schedule(&name))),
+            Request::Schedules { .. } => {
+                Response::Schedules(Ok(SchedulePage { schedules: Vec::new(), total: 0 }))
+            }
+            Request::Output { id, offset, bytes_max, .. } => {
+                Response::Output(self.output(id, offset, bytes_max))
+            }
+            Request::Status { .. } => Response::Status(Ok(status())),
+            Request::FinishUpgrade { order, .. } => Response::FinishUpgrade(self.finish_upgrade(order)),
+            Request::AcceptRollback { .. } => Response::AcceptRollback(Ok(RollbackAccepted::default())),
+            Request::ForgetNode { node, .. } => Response::ForgetNode(self.forget_node(node)),
+            Request::CompareTasks { tasks, .. } => Response::CompareTasks(Ok(vec![None; tasks.len()])),
+            Request::Workers { .. } => Response::Workers(Ok(WorkerList::default())),
+            Request::Jobs { .. } => Response::Jobs(Ok(JobList::default())),
+            Request::Run { id, .. } => {
+                Response::Run(Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found"))))
+            }
+            Request::PreviewCancel { id, .. } => Response::PreviewCancel(
+                self.find(&id).map(|_| BulkDone { matched: 1, ..BulkDone::default() }),
+            ),
+            Request::ReleaseNode { node, .. } => Response::ReleaseNode(Err(ApiError::new(
+                ApiErrorKind::NotFound,
+                format!("no node {node} is missing"),
+            ))),
+            Request::Incarnation { .. } => Response::Incarnation(Ok(Incarnation::from_u128(1))),
+            Request::Changes { .. } => Response::Changes(Ok(Changes::default())),
+            Request::Bulk { order, .. } => {
+                Response::Bulk(Ok(BulkDone { done: order.expect.unwrap_or_default(), ..BulkDone::default() }))
+            }
+            Request::Operate { order, .. } => Response::Operate(self.operate(order)),
+            Request::Operations { .. } => Response::Operations(Ok(Operations::default())),
+            Request::Handover { to, .. } => Response::Handover(
+                to.ok_or_else(|| ApiError::new(ApiErrorKind::Conflict, "no other node is ready")),
+            ),
+            Request::SetPriority { node, .. } => Response::SetPriority(self.set_priority(node)),
+            Request::Vips { .. } => Response::Vips(Ok(vip_page())),
+            Request::VipWhy { service, .. } => Response::VipWhy(self.vip_why(service)),
+            Request::VipOrder { order, .. } => Response::VipOrder(self.vip_order(order)),
+            Request::ConfigGet { revision, .. } => Response::ConfigGet(self.config_get(revision)),
+            Request::ConfigHistory { .. } => Response::ConfigHistory(self.config_history()),
+            Request::ConfigApply { text, expected, .. } => {
+                Response::ConfigApply(self.config_apply(text, expected))
+            }
+            Request::Audit { .. } => Response::Audit(Ok(AuditPage::default())),
+            other => rejection(&other, ApiError::new(ApiErrorKind::Internal, "the fake node lacks this RPC")),
+        })
+    }
+}
+
+impl Fake {
+    fn submit(&self, tasks: Vec<Submission>) -> Result<Vec<Submitted>, ApiError> {
         let mut known = self.tasks.lock().unwrap();
         Ok(tasks
             .into_iter()
@@ -127,11 +187,7 @@ impl Api for Fake {
             .collect())
     }
 
-    async fn show(self, _: Context, _: Via, id: String) -> Result<TaskView, ApiError> {
-        self.find(&id)
-    }
-
-    async fn list(self, _: Context, _: Via, filter: ListFilter) -> Result<TaskPage, ApiError> {
+    fn list(&self, filter: ListFilter) -> Result<TaskPage, ApiError> {
         let tasks = self.tasks.lock().unwrap();
         let matching: Vec<_> = tasks
             .values()
@@ -149,7 +205,7 @@ impl Api for Fake {
         })
     }
 
-    async fn why(self, _: Context, _: Via, id: String) -> Result<Why, ApiError> {
+    fn why(&self, id: String) -> Result<Why, ApiError> {
         let task = self.find(&id)?;
         let remedy = Some(format!("taskd task cancel {}", task.id));
         Ok(Why {
@@ -162,47 +218,18 @@ impl Api for Fake {
         })
     }
 
-    async fn cancel(self, _: Context, _: Via, id: String) -> Result<TaskView, ApiError> {
+    fn cancel(&self, id: String) -> Result<TaskView, ApiError> {
         let mut task = self.find(&id)?;
         task.state = TaskState::Cancelling;
         Ok(task)
     }
 
-    async fn retry(self, _: Context, _: Via, id: String) -> Result<TaskView, ApiError> {
+    fn retry(&self, id: String) -> Result<TaskView, ApiError> {
         let task = self.find(&id)?;
         Err(ApiError::new(ApiErrorKind::Conflict, format!("task {} is {}", task.id, task.state)))
     }
 
-    async fn retry_ignoring_dependencies(
-        self,
-        context: Context,
-        via: Via,
-        id: String,
-        _: bool,
-    ) -> Result<Vec<TaskId>, ApiError> {
-        self.retry_with_dependents(context, via, id).await
-    }
-
-    async fn bulk_ignoring_dependencies(
-        self,
-        context: Context,
-        via: Via,
-        order: BulkOrder,
-    ) -> Result<BulkDone, ApiError> {
-        self.bulk(context, via, order).await
-    }
-
-    async fn retry_with_dependents(self, _: Context, _: Via, id: String) -> Result<Vec<TaskId>, ApiError> {
-        self.find(&id).map(|task| vec![task.id])
-    }
-
-    async fn watch(
-        self,
-        _: Context,
-        _: Via,
-        tasks: Vec<(TaskId, u64)>,
-        patience_ms: u64,
-    ) -> Result<Vec<TaskView>, ApiError> {
+    async fn watch(&self, tasks: Vec<(TaskId, u64)>, patience_ms: u64) -> Result<Vec<TaskView>, ApiError> {
         let views: Vec<_> = {
             let known = self.tasks.lock().unwrap();
             tasks.iter().filter_map(|(id, _)| known.get(id).cloned()).collect()
@@ -215,32 +242,7 @@ impl Api for Fake {
         Ok(views)
     }
 
-    async fn schedule_order(
-        self,
-        _: Context,
-        _: Via,
-        order: ScheduleOrder,
-    ) -> Result<ScheduleDone, ApiError> {
-        Err(no_schedule(order.name()))
-    }
-
-    async fn schedule(self, _: Context, _: Via, name: ScheduleName) -> Result<ScheduleView, ApiError> {
-        Err(no_schedule(&name))
-    }
-
-    async fn schedules(self, _: Context, _: Via, _: Option<ScheduleName>) -> Result<SchedulePage, ApiError> {
-        Ok(SchedulePage { schedules: Vec::new(), total: 0 })
-    }
-
-    async fn output(
-        self,
-        _: Context,
-        _: Via,
-        id: String,
-        _attempt: u32,
-        offset: u64,
-        bytes_max: u32,
-    ) -> Result<OutputChunk, ApiError> {
+    fn output(&self, id: String, offset: u64, bytes_max: u32) -> Result<OutputChunk, ApiError> {
         let task = self.find(&id)?;
         let payload: ExecPayload = serde_json::from_slice(&task.spec.payload).unwrap();
         // Small chunks force the client to make several requests.
@@ -251,250 +253,19 @@ impl Api for Fake {
         Ok(OutputChunk { offset: from as u64, bytes: all[from..to].to_vec(), complete })
     }
 
-    async fn status(self, _: Context, _: Via) -> Result<ClusterStatus, ApiError> {
-        Ok(status())
-    }
-
-    async fn finish_upgrade(
-        self,
-        _: Context,
-        _: Via,
-        order: FinishUpgrade,
-    ) -> Result<UpgradeFinished, ApiError> {
+    fn finish_upgrade(&self, order: FinishUpgrade) -> Result<UpgradeFinished, ApiError> {
         let notes = order.without.iter().map(|node| format!("{node} is away")).collect();
         Ok(UpgradeFinished { level: 2, was: 1, notes })
     }
 
-    async fn accept_rollback(
-        self,
-        _: Context,
-        _: Via,
-        _: AcceptRollback,
-    ) -> Result<RollbackAccepted, ApiError> {
-        Ok(RollbackAccepted::default())
-    }
-
-    async fn forget_node(self, _: Context, _: Via, node: NodeId) -> Result<(), ApiError> {
+    fn forget_node(&self, node: NodeId) -> Result<(), ApiError> {
         if node.as_str() == "n9" {
             return Ok(());
         }
         Err(ApiError::new(ApiErrorKind::NotFound, format!("no node {node} is missing")))
     }
 
-    async fn compare_tasks(
-        self,
-        _: Context,
-        _: Via,
-        tasks: Vec<Submission>,
-    ) -> Result<Vec<Option<bool>>, ApiError> {
-        Ok(vec![None; tasks.len()])
-    }
-
-    async fn worker_sync(
-        self,
-        _: Context,
-        _: Via,
-        _: Session,
-        _: SyncRequest,
-    ) -> Result<SyncResponse, ApiError> {
-        Ok(SyncResponse::default())
-    }
-
-    async fn workers(self, _: Context, _: Via) -> Result<WorkerList, ApiError> {
-        Ok(WorkerList::default())
-    }
-
-    async fn wait(
-        self,
-        _: Context,
-        _: Via,
-        _: WaitRequest,
-        _: ResultAccess,
-    ) -> Result<WaitResponse, ApiError> {
-        Ok(WaitResponse::default())
-    }
-
-    async fn jobs(self, _: Context, _: Via, _: Option<JobName>) -> Result<JobList, ApiError> {
-        Ok(JobList::default())
-    }
-
-    async fn run(self, _: Context, _: Via, id: String, _: RunQuery) -> Result<RunView, ApiError> {
-        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
-    }
-
-    async fn acknowledge(
-        self,
-        context: Context,
-        via: Via,
-        id: String,
-        _: Annotation,
-    ) -> Result<TaskView, ApiError> {
-        self.show(context, via, id).await
-    }
-
-    async fn pause_kind(
-        self,
-        _: Context,
-        _: Via,
-        _: String,
-        _: Option<Annotation>,
-    ) -> Result<OperateDone, ApiError> {
-        Ok(OperateDone { changed: false, now: Operations::default() })
-    }
-
-    async fn failures(self, _: Context, _: Via, _: Option<String>) -> Result<FailureList, ApiError> {
-        Ok(FailureList::default())
-    }
-
-    async fn search(
-        self,
-        _: Context,
-        _: Via,
-        _: ListFilter,
-        _: Box<Conditions>,
-    ) -> Result<TaskPage, ApiError> {
-        Err(ApiError::new(ApiErrorKind::Conflict, "this node cannot search"))
-    }
-
-    async fn bulk_search(
-        self,
-        _: Context,
-        _: Via,
-        _: BulkOrder,
-        _: Box<Conditions>,
-        _: bool,
-    ) -> Result<BulkDone, ApiError> {
-        Ok(BulkDone::default())
-    }
-
-    async fn bulk_group(self, _: Context, _: Via, _: BulkOrder, _: GroupScope) -> Result<BulkDone, ApiError> {
-        Ok(BulkDone::default())
-    }
-
-    async fn notify_targets(self, _: Context, _: Via) -> Result<Vec<TargetStatus>, ApiError> {
-        Ok(Vec::new())
-    }
-
-    async fn notify_test(self, _: Context, _: Via, target: String) -> Result<String, ApiError> {
-        Err(ApiError::new(ApiErrorKind::NotFound, format!("target {target} not found")))
-    }
-
-    async fn trends(self, _: Context, _: Via, _: TrendQuery) -> Result<Trends, ApiError> {
-        Ok(Trends::default())
-    }
-
-    async fn cancel_without_cleanup(
-        self,
-        context: Context,
-        via: Via,
-        id: String,
-    ) -> Result<TaskView, ApiError> {
-        self.cancel(context, via, id).await
-    }
-
-    async fn resume_run(self, _: Context, _: Via, id: String, _: Resume) -> Result<ResumePlan, ApiError> {
-        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
-    }
-
-    async fn signal(
-        self,
-        _: Context,
-        _: Via,
-        id: String,
-        _: proto::gate::Signal,
-    ) -> Result<proto::gate::SignalReceipt, ApiError> {
-        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
-    }
-
-    async fn send_message(
-        self,
-        _: Context,
-        _: Via,
-        id: String,
-        _: proto::workflow::Message,
-    ) -> Result<proto::workflow::MessageReceipt, ApiError> {
-        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
-    }
-
-    async fn run_now(self, _: Context, _: Via, id: String) -> Result<TaskView, ApiError> {
-        self.find(&id)
-    }
-
-    async fn cancel_waiting(self, _: Context, _: Via, id: String) -> Result<TaskView, ApiError> {
-        self.find(&id)
-    }
-
-    async fn preview_cancel(self, _: Context, _: Via, id: String) -> Result<BulkDone, ApiError> {
-        self.find(&id).map(|_| BulkDone { matched: 1, ..BulkDone::default() })
-    }
-
-    async fn wake(self, _: Context, _: Via, id: String, _: Option<String>) -> Result<TaskView, ApiError> {
-        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
-    }
-
-    async fn backfill(
-        self,
-        _: Context,
-        _: Via,
-        name: ScheduleName,
-        _: proto::backfill::BackfillRequest,
-    ) -> Result<proto::backfill::BackfillPlan, ApiError> {
-        Err(ApiError::new(ApiErrorKind::NotFound, format!("schedule {name} not found")))
-    }
-
-    async fn adopt_archive(self, _: Context, _: Via, _: ClusterId) -> Result<(), ApiError> {
-        Ok(())
-    }
-
-    async fn set_maintenance(
-        self,
-        _: Context,
-        _: Via,
-        _: NodeId,
-        _: Option<MaintenanceRequest>,
-    ) -> Result<MaintenanceStatus, ApiError> {
-        Ok(MaintenanceStatus::default())
-    }
-
-    async fn maintenance(self, _: Context, _: Via, _: NodeId) -> Result<MaintenanceStatus, ApiError> {
-        Ok(MaintenanceStatus::default())
-    }
-
-    async fn tokens(self, _: Context, _: Via) -> Result<TokenList, ApiError> {
-        Ok(TokenList::default())
-    }
-
-    async fn remove_outbox(self, _: Context, _: Via, _: String) -> Result<(), ApiError> {
-        Ok(())
-    }
-
-    async fn restricted(
-        self,
-        _: Context,
-        _: Via,
-        _: Permit,
-        _: Box<Action>,
-    ) -> Result<Box<ApiResponse>, ApiError> {
-        Err(ApiError::forbidden("only nodes send this request"))
-    }
-
-    async fn release_node(self, _: Context, _: Via, node: NodeId) -> Result<NodeReleased, ApiError> {
-        Err(ApiError::new(ApiErrorKind::NotFound, format!("no node {node} is missing")))
-    }
-
-    async fn incarnation(self, _: Context, _: Via) -> Result<Incarnation, ApiError> {
-        Ok(Incarnation::from_u128(1))
-    }
-
-    async fn changes(self, _: Context, _: Via, _: Option<String>, _: u64) -> Result<Changes, ApiError> {
-        Ok(Changes::default())
-    }
-
-    async fn bulk(self, _: Context, _: Via, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        Ok(BulkDone { done: order.expect.unwrap_or_default(), ..BulkDone::default() })
-    }
-
-    async fn operate(self, _: Context, _: Via, order: OperateOrder) -> Result<OperateDone, ApiError> {
+    fn operate(&self, order: OperateOrder) -> Result<OperateDone, ApiError> {
         match order {
             OperateOrder::Drain { node, .. } | OperateOrder::Undrain { node } => {
                 Err(ApiError::new(ApiErrorKind::NotFound, format!("there is no node {node}")))
@@ -503,15 +274,7 @@ impl Api for Fake {
         }
     }
 
-    async fn operations(self, _: Context, _: Via) -> Result<Operations, ApiError> {
-        Ok(Operations::default())
-    }
-
-    async fn handover(self, _: Context, _: Via, to: Option<NodeId>) -> Result<NodeId, ApiError> {
-        to.ok_or_else(|| ApiError::new(ApiErrorKind::Conflict, "no other node is ready"))
-    }
-
-    async fn set_priority(self, _: Context, _: Via, node: NodeId, _: i32) -> Result<(), ApiError> {
+    fn set_priority(&self, node: NodeId) -> Result<(), ApiError> {
         if node.as_str() == "n1" {
             Ok(())
         } else {
@@ -519,11 +282,7 @@ impl Api for Fake {
         }
     }
 
-    async fn vips(self, _: Context, _: Via) -> Result<VipPage, ApiError> {
-        Ok(vip_page())
-    }
-
-    async fn vip_why(self, _: Context, _: Via, service: ServiceName) -> Result<VipWhy, ApiError> {
+    fn vip_why(&self, service: ServiceName) -> Result<VipWhy, ApiError> {
         let page = vip_page();
         let found = page.services.into_iter().find(|known| known.service == service);
         let found = found.ok_or_else(|| {
@@ -540,7 +299,7 @@ impl Api for Fake {
         })
     }
 
-    async fn vip_order(self, _: Context, _: Via, order: VipOrder) -> Result<String, ApiError> {
+    fn vip_order(&self, order: VipOrder) -> Result<String, ApiError> {
         match order {
             // The request was accepted, but its response is lost because the connection closes.
             VipOrder::Move { service, .. } if service.as_str() == "nfs" => {
@@ -555,7 +314,7 @@ impl Api for Fake {
         }
     }
 
-    async fn config_get(self, _: Context, _: Via, revision: Option<u64>) -> Result<ConfigText, ApiError> {
+    fn config_get(&self, revision: Option<u64>) -> Result<ConfigText, ApiError> {
         let texts = self.texts.lock().unwrap();
         let newest = u64::try_from(texts.len()).unwrap();
         if revision.is_none() && texts.last().is_some_and(|text| text.contains(UNREADABLE)) {
@@ -570,7 +329,7 @@ impl Api for Fake {
         }
     }
 
-    async fn config_history(self, _: Context, _: Via) -> Result<Vec<ConfigEntry>, ApiError> {
+    fn config_history(&self) -> Result<Vec<ConfigEntry>, ApiError> {
         let texts = self.texts.lock().unwrap();
         let mut entries: Vec<_> = (1_u64..)
             .zip(texts.iter())
@@ -583,13 +342,7 @@ impl Api for Fake {
         Ok(entries)
     }
 
-    async fn config_apply(
-        self,
-        _: Context,
-        _: Via,
-        text: String,
-        expected: Option<u64>,
-    ) -> Result<Applied, ApiError> {
+    fn config_apply(&self, text: String, expected: Option<u64>) -> Result<Applied, ApiError> {
         let mut texts = self.texts.lock().unwrap();
         let found = u64::try_from(texts.len()).unwrap();
         if let Some(expected) = expected.filter(|expected| *expected != found) {
@@ -604,14 +357,6 @@ impl Api for Fake {
             warnings,
             pending: None,
         })
-    }
-
-    async fn config_change(self, _: Context, _: Via, _: ConfigChange) -> Result<Applied, ApiError> {
-        Err(ApiError::new(ApiErrorKind::Internal, "a configuration of virtual IPs needs no such call"))
-    }
-
-    async fn audit(self, _: Context, _: Via, _: AuditFilter) -> Result<AuditPage, ApiError> {
-        Ok(AuditPage::default())
     }
 }
 

@@ -7,7 +7,6 @@ use std::process::Output;
 use std::time::Duration;
 
 use proto::NodeId;
-use proto::api::Api;
 use taskd::net::{Identity, Limits, Listener, Tcp, serve};
 use tokio::task::JoinSet;
 
@@ -45,7 +44,7 @@ impl FakeNode {
             let mut connections = JoinSet::new();
             loop {
                 let incoming = listener.accept().await;
-                connections.spawn(serve(incoming, fake.clone().serve()));
+                connections.spawn(serve(incoming, fake.clone()));
             }
         });
         Self { address, runtime: Some(runtime) }

@@ -1,22 +1,21 @@
 //! `/v1/audit`: the audit log.
 
-use axum::Router;
-use axum::routing::get;
-use client::rpc;
+use proto::api::call;
 use proto::audit::AuditFilter;
 use serde::Deserialize;
 
+use super::route::routes;
 use super::{JsonResponse, READ_WITHIN};
 use crate::caller::Caller;
 use crate::problem::ApiResult;
 use crate::read::{Flag, QueryParams};
 
-pub(super) fn routes() -> Router {
-    Router::new().route("/v1/audit", get(list))
+routes! {
+    get "/v1/audit" => list;
 }
 
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
     /// Only entries written at or after this Unix time, in milliseconds.
@@ -28,7 +27,7 @@ struct Query {
     /// Only entries for this caller: `user:ada` or `ada`.
     who: Option<String>,
     /// Only denied requests.
-    #[cfg_attr(test, param(value_type = bool))]
+    #[cfg_attr(feature = "schema", param(value_type = bool))]
     #[serde(default)]
     refused: Flag,
     /// Maximum number of entries: 100 by default, at most 1,000.
@@ -36,7 +35,7 @@ struct Query {
 }
 
 /// Lists audit log entries from all members, newest first.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/audit",
     params(Query),
@@ -45,6 +44,6 @@ struct Query {
 async fn list(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResult<JsonResponse> {
     let Query { since_ms, until_ms, on, who, refused: Flag(denied), limit } = query;
     let filter = AuditFilter { since_ms, until_ms, on, who, refused: denied, limit };
-    let page = caller.call(READ_WITHIN, rpc!(audit(filter))).await?;
+    let page = caller.call(READ_WITHIN, call::audit(filter)).await?;
     Ok(JsonResponse::new(&page))
 }

@@ -1,40 +1,37 @@
 //! `/v1/status` and `/v1/cluster`: the cluster status and cluster-wide commands.
 
-use axum::Router;
-use axum::routing::{get, post};
-use client::rpc;
 use proto::NodeId;
-use proto::api::{ApiError, ApiErrorKind};
+use proto::api::{ApiError, ApiErrorKind, call};
 use proto::operate::{Annotation, OperateOrder};
 use serde::{Deserialize, Serialize};
 
+use super::route::routes;
 use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN};
 use crate::caller::Caller;
 use crate::problem::ApiResult;
 use crate::read::Body;
 
-pub(super) fn routes() -> Router {
-    Router::new()
-        .route("/v1/status", get(status))
-        .route("/v1/cluster/pause", post(pause))
-        .route("/v1/cluster/resume", post(resume))
-        .route("/v1/cluster/handover", post(handover))
+routes! {
+    get "/v1/status" => status;
+    post "/v1/cluster/pause" => pause, options(Operate);
+    post "/v1/cluster/resume" => resume, options(Operate);
+    post "/v1/cluster/handover" => handover, options(Handover);
 }
 
 /// Returns the cluster status as reported by this node. Does not require a leader.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/status",
     responses((status = 200, description = "The cluster status", body = proto::status::ClusterStatus)),
 ))]
 async fn status(caller: Caller) -> ApiResult<JsonResponse> {
-    let status = caller.call(READ_WITHIN, rpc!(status())).await?;
+    let status = caller.call(READ_WITHIN, call::status()).await?;
     Ok(JsonResponse::new(&status))
 }
 
 /// Options for pausing the cluster or a task kind.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct Pause {
     /// Reason for the pause, visible to all users.
@@ -42,7 +39,7 @@ pub(super) struct Pause {
 }
 
 /// Pauses the cluster: no new attempts start on any node.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/cluster/pause",
     request_body(content = Pause, example = json!({"reason": "new switch"})),
@@ -60,7 +57,7 @@ async fn pause(caller: Caller, Body(Pause { reason }): Body<Pause>) -> ApiResult
 }
 
 /// Resumes a paused cluster.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/cluster/resume",
     request_body(content = Nothing, example = json!({})),
@@ -77,13 +74,13 @@ async fn resume(caller: Caller, Body(Nothing {}): Body<Nothing>) -> ApiResult<Js
 }
 
 pub(super) async fn operate(caller: &Caller, order: OperateOrder) -> ApiResult<JsonResponse> {
-    let done = caller.call(WRITE_WITHIN, rpc!(operate(order))).await?;
+    let done = caller.call(WRITE_WITHIN, call::operate(order)).await?;
     Ok(JsonResponse::new(&done))
 }
 
 /// Options for a leadership handover.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Handover {
     /// Node to transfer leadership to. Defaults to the next candidate.
@@ -92,14 +89,14 @@ struct Handover {
 
 /// Result of a leadership handover.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Leader {
     /// ID of the new leader.
     leader: NodeId,
 }
 
 /// Transfers leadership to another node.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/cluster/handover",
     request_body(content = Handover, example = json!({"to": "n2"})),
@@ -107,7 +104,7 @@ struct Leader {
 ))]
 async fn handover(caller: Caller, Body(Handover { to }): Body<Handover>) -> ApiResult<JsonResponse> {
     let target = to.clone();
-    let leader = caller.call(WRITE_WITHIN, rpc!(handover(target))).await?;
+    let leader = caller.call(WRITE_WITHIN, call::handover(target)).await?;
     match to.filter(|to| *to != leader) {
         Some(to) => {
             let message = format!("leadership was not transferred to {to}; the leader is {leader}");

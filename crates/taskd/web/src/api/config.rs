@@ -1,24 +1,24 @@
 //! `/v1/config`: the cluster's configuration, as the text that was applied.
 
-use axum::Router;
 use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse;
-use axum::routing::get;
-use client::rpc;
+use proto::api::call;
 use proto::config::ConfigChange;
 use serde::Deserialize;
 
+use super::route::routes;
 use super::{JsonResponse, READ_WITHIN, WRITE_WITHIN};
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
 use crate::read::{QueryParams, Text};
 
-pub(super) fn routes() -> Router {
-    Router::new().route("/v1/config", get(show).put(apply))
+routes! {
+    get "/v1/config" => show;
+    put "/v1/config" => apply, document(ConfigChange);
 }
 
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
     /// Revision to return. Defaults to the current revision.
@@ -26,7 +26,7 @@ struct Query {
 }
 
 /// Returns the cluster configuration as TOML. The `ETag` header contains its revision. Does not require a leader.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/config",
     params(Query),
@@ -41,12 +41,12 @@ struct Query {
     ),
 ))]
 async fn show(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResult<impl IntoResponse> {
-    let config = caller.call(READ_WITHIN, rpc!(config_get(query.revision))).await?;
+    let config = caller.call(READ_WITHIN, call::config_get(query.revision)).await?;
     Ok(([(header::ETAG, format!("\"{}\"", config.revision))], config.text))
 }
 
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Options {
     /// Report the changes without applying them.
@@ -60,7 +60,7 @@ struct Options {
 /// Replaces the cluster configuration: virtual IPs, schedules and quotas.
 ///
 /// To avoid overwriting a concurrent change, send the `ETag` of the revision that you edited in `If-Match`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     put,
     path = "/v1/config",
     params(
@@ -89,7 +89,7 @@ async fn apply(
     let expected = headers.get(header::IF_MATCH).map(|tag| tag.to_str().unwrap_or("?")).map(revision);
     let expected = expected.transpose()?.flatten();
     let change = ConfigChange { text, expected, dry_run, force, ..ConfigChange::default() };
-    let applied = caller.call(WRITE_WITHIN, rpc!(config_change(change))).await?;
+    let applied = caller.call(WRITE_WITHIN, call::config_change(change)).await?;
     Ok(JsonResponse::new(&applied))
 }
 

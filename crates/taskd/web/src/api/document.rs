@@ -8,10 +8,7 @@ use axum::http::StatusCode;
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
-use super::{
-    audit, cluster, config, events, incidents, jobs, login, maintenance, nodes, output, schedules, submit,
-    tasks, trends, vips, workers, workflows,
-};
+use super::{all_routes, submit};
 use crate::problem::Problem;
 
 /// The environment variable that makes the test write the document instead of comparing it.
@@ -22,71 +19,6 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
     info(
         title = "taskd",
         description = "The HTTP API of a taskd node. See docs/reference/http.md for usage."
-    ),
-    paths(
-        audit::list,
-        cluster::handover,
-        cluster::pause,
-        cluster::resume,
-        cluster::status,
-        config::apply,
-        config::show,
-        events::listen,
-        incidents::bulk,
-        incidents::list,
-        incidents::pause,
-        incidents::cancel_waiting,
-        incidents::preview_cancel,
-        incidents::resume,
-        incidents::run_now,
-        jobs::cancel_without_cleanup,
-        jobs::list,
-        jobs::resume,
-        jobs::run,
-        jobs::show,
-        jobs::signal,
-        jobs::start,
-        jobs::wake,
-        login::login,
-        login::logout,
-        login::me,
-        maintenance::enter,
-        maintenance::exit,
-        maintenance::show,
-        nodes::drain,
-        nodes::list,
-        nodes::release,
-        nodes::undrain,
-        output::read,
-        schedules::backfill,
-        schedules::cancel_backfill,
-        schedules::list,
-        schedules::pause,
-        schedules::put,
-        schedules::remove,
-        schedules::resume,
-        schedules::show,
-        schedules::trigger,
-        submit::many,
-        submit::one,
-        tasks::acknowledge,
-        tasks::bulk,
-        tasks::cancel,
-        tasks::list,
-        tasks::retry,
-        tasks::show,
-        tasks::timeline,
-        tasks::why,
-        trends::trends,
-        vips::change,
-        vips::list,
-        vips::release,
-        vips::why,
-        workers::list,
-        workers::sync,
-        workers::wait,
-        workflows::published,
-        workflows::send,
     ),
     components(schemas(
         Problem,
@@ -122,7 +54,9 @@ const PROBLEMS: [(StatusCode, &str, bool); 13] = [
 
 /// Generates the document in the form in which it is committed.
 fn document() -> Value {
-    let mut document = serde_json::to_value(Document::openapi()).expect("it is JSON");
+    let mut document = Document::openapi();
+    all_routes().for_each(|route| document.merge((route.document)()));
+    let mut document = serde_json::to_value(document).expect("it is JSON");
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
     document["components"]["securitySchemes"] = json!({ "token": { "type": "http", "scheme": "bearer" } });
     // A token is optional, because local callers are identified by their connection.
@@ -307,6 +241,17 @@ fn the_committed_document_is_that_of_the_code() {
     let first = written.lines().zip(committed.lines()).find(|(now, then)| now != then);
     assert!(
         written == committed,
-        "docs/openapi.json is out of date at {first:?}: {WRITE}=1 cargo test -p web document"
+        "docs/openapi.json is out of date at {first:?}: {WRITE}=1 cargo test -p web -F schema committed"
     );
+}
+
+#[test]
+fn each_route_matches_its_documentation() {
+    for route in all_routes() {
+        let document = serde_json::to_value((route.document)()).expect("it is JSON");
+        let operation = &document["paths"][route.path][route.verb];
+        let name = format!("{} {}", route.verb, route.path);
+        assert!(operation.is_object(), "{name} is documented with another method or path");
+        assert_eq!(operation.get("requestBody").is_some(), route.body.is_some(), "the body of {name}");
+    }
 }

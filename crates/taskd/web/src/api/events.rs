@@ -1,24 +1,24 @@
 //! `/v1/events`: the live event stream.
 
+use axum::Extension;
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
-use axum::routing::get;
-use axum::{Extension, Router};
 use futures::stream;
 use serde::Deserialize;
 
+use super::route::routes;
 use crate::caller::Caller;
 use crate::problem::ApiResult;
 use crate::read::QueryParams;
 use crate::server::Site;
 use crate::sse;
 
-pub(super) fn routes() -> Router {
-    Router::new().route("/v1/events", get(listen))
+routes! {
+    get "/v1/events" => listen;
 }
 
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
     /// ID of the last change that the client received. Browsers send it in `Last-Event-ID`.
@@ -29,7 +29,7 @@ struct Query {
 ///
 /// `status` is sent immediately, whenever a field other than a time changes, and at least every 10 seconds. `change` reports one
 /// change in the cluster. `reset` indicates that changes were missed and that the client must reload its lists.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/events",
     params(Query, ("last-event-id" = Option<String>, Header, description = "Equivalent to `after`")),

@@ -1,32 +1,30 @@
 //! The routes for incidents: paused kinds, failure groups, and the delays and cancellations of single tasks.
 
-use axum::Router;
-use axum::routing::{get, post};
-use client::rpc;
+use proto::api::call;
 use proto::failures::GroupAction;
 use proto::operate::Annotation;
 use serde::Deserialize;
 
 use super::cluster::Pause;
+use super::route::routes;
 use super::tasks::BULK_WITHIN;
 use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN};
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
 use crate::read::{Body, Named, QueryParams};
 
-pub(super) fn routes() -> Router {
-    Router::new()
-        .route("/v1/kinds/{kind}/pause", post(pause))
-        .route("/v1/kinds/{kind}/resume", post(resume))
-        .route("/v1/failures", get(list))
-        .route("/v1/failures/bulk", post(bulk))
-        .route("/v1/tasks/{id}/run-now", post(run_now))
-        .route("/v1/tasks/{id}/cancel-waiting", post(cancel_waiting))
-        .route("/v1/tasks/{id}/cancel-preview", get(preview_cancel))
+routes! {
+    post "/v1/kinds/{kind}/pause" => pause, options(PauseKind);
+    post "/v1/kinds/{kind}/resume" => resume, options(PauseKind);
+    get "/v1/failures" => list;
+    post "/v1/failures/bulk" => bulk, options(BulkGroup);
+    post "/v1/tasks/{id}/run-now" => run_now, options(RunNow);
+    post "/v1/tasks/{id}/cancel-waiting" => cancel_waiting, options(CancelWaiting);
+    get "/v1/tasks/{id}/cancel-preview" => preview_cancel;
 }
 
 /// Pauses a task kind: its tasks are accepted but do not start. The request is safe to retry.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/kinds/{kind}/pause",
     params(("kind" = String, Path, description = "Task kind")),
@@ -42,7 +40,7 @@ async fn pause(
 }
 
 /// Resumes a paused task kind with its previous quota. The request is safe to retry.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/kinds/{kind}/resume",
     params(("kind" = String, Path, description = "Task kind")),
@@ -58,12 +56,12 @@ async fn resume(
 }
 
 async fn set_pause(caller: &Caller, kind: String, pause: Option<Annotation>) -> ApiResult<JsonResponse> {
-    let done = caller.call(WRITE_WITHIN, rpc!(pause_kind(kind, pause)));
+    let done = caller.call(WRITE_WITHIN, call::pause_kind(kind, pause));
     Ok(JsonResponse::new(&done.await?))
 }
 
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct FailureQuery {
     /// Only groups of this kind.
@@ -71,7 +69,7 @@ struct FailureQuery {
 }
 
 /// Lists the tasks that are being retried or have failed, grouped by error.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/failures",
     params(FailureQuery),
@@ -81,17 +79,17 @@ async fn list(
     caller: Caller,
     QueryParams(FailureQuery { kind }): QueryParams<FailureQuery>,
 ) -> ApiResult<JsonResponse> {
-    let list = caller.call(READ_WITHIN, rpc!(failures(kind)));
+    let list = caller.call(READ_WITHIN, call::failures(kind));
     Ok(JsonResponse::new(&list.await?))
 }
 
 /// An action to apply to the tasks of a failure group.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct GroupRequest {
     /// The `id` of a group from `GET /v1/failures`.
-    #[cfg_attr(test, schema(pattern = "^[A-Za-z0-9._-]{1,64}:[0-9a-fA-F]{16}$"))]
+    #[cfg_attr(feature = "schema", schema(pattern = "^[A-Za-z0-9._-]{1,64}:[0-9a-fA-F]{16}$"))]
     group: String,
     /// `retry`, `cancel` or `acknowledge`.
     action: GroupAction,
@@ -109,7 +107,7 @@ struct GroupRequest {
 }
 
 /// Retries, cancels or acknowledges the tasks of a failure group, or counts them.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/failures/bulk",
     request_body(
@@ -123,14 +121,14 @@ async fn bulk(caller: Caller, Body(request): Body<GroupRequest>) -> ApiResult<Js
     let (mut order, scope) = action.request(group.parse().map_err(Problem::invalid)?, reason);
     (order.expect, order.as_of_ms) = (expect, as_of_ms);
     (order.filter.history, order.filter.after) = (history, cursor);
-    let done = caller.call(BULK_WITHIN, rpc!(bulk_group(order, scope)));
+    let done = caller.call(BULK_WITHIN, call::bulk_group(order, scope));
     Ok(JsonResponse::new(&done.await?))
 }
 
 /// Queues a scheduled or retrying task immediately.
 ///
 /// For a run or a workflow that has started, the request ends the backoff of its retrying steps.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/tasks/{id}/run-now",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
@@ -142,11 +140,11 @@ async fn run_now(
     Named(id): Named<String>,
     Body(Nothing {}): Body<Nothing>,
 ) -> ApiResult<JsonResponse> {
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(run_now(id))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::run_now(id)).await?))
 }
 
 /// Cancels a task only if it is waiting. A running task is unaffected, and the response is 409.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/tasks/{id}/cancel-waiting",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
@@ -158,16 +156,16 @@ async fn cancel_waiting(
     Named(id): Named<String>,
     Body(Nothing {}): Body<Nothing>,
 ) -> ApiResult<JsonResponse> {
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(cancel_waiting(id))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::cancel_waiting(id)).await?))
 }
 
 /// Returns the effects that the cancellation of a task would have on workflows, runs, cleanups and dependent tasks.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/tasks/{id}/cancel-preview",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     responses((status = 200, description = "The count, as for a bulk cancellation", body = proto::bulk::BulkDone)),
 ))]
 async fn preview_cancel(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonResponse> {
-    Ok(JsonResponse::new(&caller.call(READ_WITHIN, rpc!(preview_cancel(id))).await?))
+    Ok(JsonResponse::new(&caller.call(READ_WITHIN, call::preview_cancel(id)).await?))
 }

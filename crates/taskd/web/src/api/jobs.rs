@@ -2,39 +2,37 @@
 
 use std::collections::BTreeMap;
 
-use axum::Router;
 use axum::http::HeaderMap;
 use axum::response::Response;
-use axum::routing::{get, post, put};
-use client::{draw_id, rpc};
+use client::draw_id;
 use proto::TaskId;
-use proto::api::Submission;
+use proto::api::{Submission, call};
 use proto::gate::Signal;
 use proto::job::{self, JobList, JobName, Resume, RunQuery};
 use proto::task::{Rules, TaskSpec};
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::route::routes;
 use super::workflows::{IdAndName, id_and_name, value_and_fields};
 use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN, submit};
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
 use crate::read::{Body, Named, QueryParams, Unread};
 
-pub(super) fn routes() -> Router {
-    Router::new()
-        .route("/v1/jobs", get(list))
-        .route("/v1/jobs/{name}", get(show))
-        .route("/v1/jobs/{name}/runs", post(start))
-        .route("/v1/runs/{id}", get(run))
-        .route("/v1/runs/{id}/cancel-without-cleanup", post(cancel_without_cleanup))
-        .route("/v1/runs/{id}/resume", post(resume))
-        .route("/v1/runs/{id}/wake", post(wake))
-        .route("/v1/tasks/{id}/signals/{name}", put(signal))
+routes! {
+    get "/v1/jobs" => list;
+    get "/v1/jobs/{name}" => show;
+    post "/v1/jobs/{name}/runs" => start, options(Submit);
+    get "/v1/runs/{id}" => run;
+    post "/v1/runs/{id}/cancel-without-cleanup" => cancel_without_cleanup, options(CancelWithoutCleanup);
+    put "/v1/tasks/{id}/signals/{name}" => signal, options(Signal);
+    post "/v1/runs/{id}/wake" => wake, options(Wake);
+    post "/v1/runs/{id}/resume" => resume, options(ResumeRun);
 }
 
 /// Lists the jobs, sorted by name.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/jobs",
     responses((status = 200, description = "The jobs", body = JobList)),
@@ -44,7 +42,7 @@ async fn list(caller: Caller) -> ApiResult<JsonResponse> {
 }
 
 /// Returns a job with its parameters, steps and most recent runs.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/jobs/{name}",
     params(("name" = JobName, Path, description = "Name of the job", example = "backup")),
@@ -60,12 +58,12 @@ async fn show(caller: Caller, Named(name): Named<JobName>) -> ApiResult<JsonResp
 }
 
 async fn jobs(caller: &Caller, name: Option<JobName>) -> ApiResult<JobList> {
-    caller.call(READ_WITHIN, rpc!(jobs(name))).await
+    caller.call(READ_WITHIN, call::jobs(name)).await
 }
 
 /// The parameters and the identity of a new run.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewRun {
     /// Values of the parameters, by name. A value is a string, a number, a boolean, or an array of strings for a list.
@@ -128,7 +126,7 @@ fn param(value: Value) -> Result<String, &'static str> {
 /// Starts a run of a job.
 ///
 /// The run is a task: use the task endpoints to wait for it, to cancel it, and to resume it with `retry`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/jobs/{name}/runs",
     params(
@@ -156,7 +154,7 @@ async fn start(
 }
 
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
     /// List up to 1,000 tasks of this step, and none of other steps. By default, each step lists up to 20 tasks, starting with the
@@ -168,7 +166,7 @@ struct Query {
 }
 
 /// Returns a run with the states of its steps.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/runs/{id}",
     operation_id = "show",
@@ -181,12 +179,12 @@ async fn run(
     QueryParams(query): QueryParams<Query>,
 ) -> ApiResult<JsonResponse> {
     let query = RunQuery { step: query.step, offset: query.offset, omits_steps: false };
-    let run = caller.call(READ_WITHIN, rpc!(run(id, query))).await?;
+    let run = caller.call(READ_WITHIN, call::run(id, query)).await?;
     Ok(JsonResponse::new(&run))
 }
 
 /// Cancels a run together with its cleanups. Requires the operator role.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/runs/{id}/cancel-without-cleanup",
     params(("id" = String, Path, description = "Run ID, or a prefix of at least 4 digits")),
@@ -198,12 +196,12 @@ async fn cancel_without_cleanup(
     Named(id): Named<String>,
     Body(Nothing {}): Body<Nothing>,
 ) -> ApiResult<JsonResponse> {
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(cancel_without_cleanup(id))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::cancel_without_cleanup(id)).await?))
 }
 
 /// The content of a signal.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewSignal {
     /// Result of the step that waits for the signal: any JSON, up to 4 KiB.
@@ -218,7 +216,7 @@ struct NewSignal {
 /// Approves or rejects a step of a run, or sends a signal to a workflow.
 ///
 /// An identical repetition succeeds, and any other one is a conflict.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     put,
     path = "/v1/tasks/{id}/signals/{name}",
     operation_id = "signal",
@@ -247,12 +245,12 @@ async fn signal(
         Ok(Signal { name, value, reject, by: None, key })
     });
     let signal = signal.await?;
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(signal(id, signal))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::signal(id, signal)).await?))
 }
 
 /// The sleep to end.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct WakeOptions {
     /// Name of the step. Required if the run has several sleeps.
@@ -260,7 +258,7 @@ struct WakeOptions {
 }
 
 /// Ends a sleep of a run or a workflow early. Requires the operator role.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/runs/{id}/wake",
     params(("id" = String, Path, description = "ID of the run or of its sleeping step, or a prefix of at least 4 digits")),
@@ -272,12 +270,12 @@ async fn wake(
     Named(id): Named<String>,
     Body(WakeOptions { step }): Body<WakeOptions>,
 ) -> ApiResult<JsonResponse> {
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(wake(id, step))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::wake(id, step)).await?))
 }
 
 /// Options for resuming a run.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct ResumeOptions {
     /// Steps to repeat even if they have succeeded, together with the steps that depend on them.
@@ -301,7 +299,7 @@ struct ResumeOptions {
 }
 
 /// Resumes a run from chosen steps or with the job's current definition, or forces the retry of a workflow. Requires the operator role.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/runs/{id}/resume",
     operation_id = "resume_run",
@@ -316,7 +314,7 @@ async fn resume(
 ) -> ApiResult<JsonResponse> {
     let ResumeOptions { from, current_definition, start_over, skip_cleanup, force, dry_run } = options;
     let options = Resume { from, current_definition, start_over, skip_cleanup, force, dry_run };
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(resume_run(id, options))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::resume_run(id, options)).await?))
 }
 
 #[cfg(test)]

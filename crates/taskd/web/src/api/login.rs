@@ -1,26 +1,28 @@
 //! `/v1/me`, `/v1/login` and `/v1/logout`: the caller's identity and the browser's token cookie.
 
+use axum::Extension;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Extension, Router};
-use client::rpc;
 use proto::ClusterId;
+use proto::api::call;
 use serde::{Deserialize, Serialize};
 
+use super::route::routes;
 use super::{JsonResponse, Nothing, READ_WITHIN};
 use crate::caller::{COOKIE, Caller};
 use crate::problem::{ApiResult, Problem};
 use crate::read::Body;
 use crate::server::Site;
 
-pub(super) fn routes() -> Router {
-    Router::new().route("/v1/me", get(me)).route("/v1/login", post(login)).route("/v1/logout", post(logout))
+routes! {
+    get "/v1/me" => me;
+    post "/v1/login" => login, login();
+    post "/v1/logout" => logout, login();
 }
 
 /// The caller's identity and the responding node.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Me {
     /// The caller's name in the access rules.
     who: String,
@@ -28,23 +30,23 @@ struct Me {
     role: String,
     /// The kinds that the caller is granted to run as a worker. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(test, schema(required = false))]
+    #[cfg_attr(feature = "schema", schema(required = false))]
     work: Vec<String>,
     /// The kinds of worker tasks that the caller is granted to submit. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(test, schema(required = false))]
+    #[cfg_attr(feature = "schema", schema(required = false))]
     submit: Vec<String>,
     /// The jobs that the caller is granted to start. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(test, schema(required = false))]
+    #[cfg_attr(feature = "schema", schema(required = false))]
     run: Vec<String>,
     /// The jobs whose runs the caller is granted to view and approve. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(test, schema(required = false))]
+    #[cfg_attr(feature = "schema", schema(required = false))]
     approve: Vec<String>,
     /// The jobs whose runs the caller is granted to read, regardless of their owner. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(test, schema(required = false))]
+    #[cfg_attr(feature = "schema", schema(required = false))]
     view: Vec<String>,
     /// ID of the responding node.
     node: String,
@@ -55,14 +57,14 @@ struct Me {
 }
 
 /// Returns the caller's identity and role.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/me",
     responses((status = 200, description = "The caller's identity and role", body = Me)),
 ))]
 async fn me(caller: Caller) -> JsonResponse {
     let cluster = match caller.require_reader() {
-        Ok(()) => caller.call(READ_WITHIN, rpc!(status())).await.ok().and_then(|status| status.cluster),
+        Ok(()) => caller.call(READ_WITHIN, call::status()).await.ok().and_then(|status| status.cluster),
         // Skip the call, which would add a denied request to the audit log for a mere identity query.
         Err(_) => None,
     };
@@ -84,7 +86,7 @@ async fn me(caller: Caller) -> JsonResponse {
 
 /// A bearer token.
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Login {
     /// The token, as printed by `taskd token new`.
@@ -92,7 +94,7 @@ struct Login {
 }
 
 /// Validates a bearer token and stores it in a cookie.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/login",
     request_body(content = Login, example = json!({"token": "taskd_…"})),
@@ -112,7 +114,7 @@ async fn login(
 }
 
 /// Clears the token cookie.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/logout",
     request_body(content = Nothing, example = json!({})),

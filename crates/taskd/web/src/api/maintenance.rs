@@ -1,36 +1,37 @@
 //! `/v1/nodes/{id}/maintenance`: takes a node out of service and returns it.
 
-use axum::Router;
-use axum::routing::get;
-use client::rpc;
 use proto::NodeId;
+use proto::api::call;
 use proto::maintenance::MaintenanceRequest;
 use proto::operate::Annotation;
 use serde::Deserialize;
 
+use super::route::routes;
 use super::{JsonResponse, READ_WITHIN, WRITE_WITHIN};
 use crate::caller::Caller;
 use crate::problem::ApiResult;
 use crate::read::{Body, Named};
 
-pub(super) fn routes() -> Router {
-    Router::new().route("/v1/nodes/{id}/maintenance", get(show).put(enter).delete(exit))
+routes! {
+    get "/v1/nodes/{id}/maintenance" => show;
+    put "/v1/nodes/{id}/maintenance" => enter, options(SetMaintenance);
+    delete "/v1/nodes/{id}/maintenance" => exit;
 }
 
 /// Returns what remains until a node in maintenance can be switched off, or until any other node is in service.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/nodes/{id}/maintenance",
     params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
     responses((status = 200, description = "The progress", body = proto::maintenance::MaintenanceStatus)),
 ))]
 async fn show(caller: Caller, Named(node): Named<NodeId>) -> ApiResult<JsonResponse> {
-    Ok(JsonResponse::new(&caller.call(READ_WITHIN, rpc!(maintenance(node))).await?))
+    Ok(JsonResponse::new(&caller.call(READ_WITHIN, call::maintenance(node)).await?))
 }
 
 /// Options for taking a node out of service.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct MaintenanceOptions {
     /// Reason for the maintenance, visible to all users.
@@ -46,7 +47,7 @@ struct MaintenanceOptions {
 ///
 /// The machine can be switched off when `waiting_for` is empty. The request is rejected if no other node can hold one of the
 /// addresses.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     put,
     path = "/v1/nodes/{id}/maintenance",
     params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
@@ -62,16 +63,16 @@ async fn enter(
     request.annotation = Annotation { by: Some(caller.0.who.clone()), reason: options.reason, at_ms: 0 };
     request.deadline_in_ms = options.deadline_in_ms;
     request.force = options.force;
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(set_maintenance(node, Some(request)))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::set_maintenance(node, Some(request))).await?))
 }
 
 /// Returns a node to service, and removes its drains.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     delete,
     path = "/v1/nodes/{id}/maintenance",
     params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
     responses((status = 200, description = "The progress", body = proto::maintenance::MaintenanceStatus)),
 ))]
 async fn exit(caller: Caller, Named(node): Named<NodeId>) -> ApiResult<JsonResponse> {
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(set_maintenance(node, None))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::set_maintenance(node, None)).await?))
 }

@@ -5,7 +5,7 @@ mod audit;
 mod cluster;
 mod config;
 mod decisions;
-#[cfg(test)]
+#[cfg(all(test, feature = "schema"))]
 mod document;
 mod events;
 mod incidents;
@@ -15,6 +15,7 @@ mod maintenance;
 mod nodes;
 mod output;
 pub(crate) mod parse;
+mod route;
 mod schedules;
 mod submit;
 mod tasks;
@@ -33,7 +34,7 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(crate) use self::workers::long_poll_routes;
+use self::route::{Route, router};
 
 /// The timeout for a read-only call.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -43,24 +44,36 @@ const WRITE_WITHIN: Duration = Duration::from_secs(20);
 /// The OpenAPI document. A test checks that it matches the handlers.
 const DOCUMENT: &str = include_str!("../../../../../docs/openapi.json");
 
+fn all_routes() -> impl Iterator<Item = Route> {
+    let modules = [
+        audit::routes(),
+        cluster::routes(),
+        config::routes(),
+        events::routes(),
+        incidents::routes(),
+        jobs::routes(),
+        login::routes(),
+        maintenance::routes(),
+        nodes::routes(),
+        output::routes(),
+        schedules::routes(),
+        tasks::routes(),
+        submit::routes(),
+        trends::routes(),
+        vips::routes(),
+        workers::routes(),
+        workflows::routes(),
+    ];
+    modules.into_iter().flatten()
+}
+
+/// Returns the routes that remain available while all connection slots are in use.
+pub(crate) fn long_poll_routes() -> Router {
+    router(all_routes().filter(Route::is_long_poll))
+}
+
 pub(crate) fn routes() -> Router {
-    Router::new()
-        .merge(audit::routes())
-        .merge(cluster::routes())
-        .merge(config::routes())
-        .merge(events::routes())
-        .merge(incidents::routes())
-        .merge(jobs::routes())
-        .merge(login::routes())
-        .merge(maintenance::routes())
-        .merge(nodes::routes())
-        .merge(output::routes())
-        .merge(schedules::routes())
-        .merge(tasks::routes())
-        .merge(trends::routes())
-        .merge(vips::routes())
-        .merge(workers::routes())
-        .merge(workflows::routes())
+    router(all_routes())
         .layer(middleware::map_response(uncached))
         .route("/openapi.json", get(async || ([(header::CONTENT_TYPE, "application/json")], DOCUMENT)))
 }
@@ -89,6 +102,6 @@ impl IntoResponse for JsonResponse {
 
 /// The body of a request that has no options.
 #[derive(Clone, Copy, Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Nothing {}

@@ -1,29 +1,27 @@
 //! `/v1/nodes`: the nodes as the leader sees them, their drains, and the release of their tasks.
 
-use axum::Router;
-use axum::routing::{get, post};
-use client::rpc;
 use proto::NodeId;
+use proto::api::call;
 use proto::operate::{Annotation, NodeView, OperateOrder};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::operate;
+use super::route::routes;
 use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN};
 use crate::caller::Caller;
 use crate::problem::ApiResult;
 use crate::read::{Body, Named};
 
-pub(super) fn routes() -> Router {
-    Router::new()
-        .route("/v1/nodes", get(list))
-        .route("/v1/nodes/{id}/drain", post(drain))
-        .route("/v1/nodes/{id}/undrain", post(undrain))
-        .route("/v1/nodes/{id}/release", post(release))
+routes! {
+    get "/v1/nodes" => list;
+    post "/v1/nodes/{id}/drain" => drain, options(Operate);
+    post "/v1/nodes/{id}/undrain" => undrain, options(Operate);
+    post "/v1/nodes/{id}/release" => release, options(ReleaseNode);
 }
 
 /// The nodes, and whether the cluster is paused.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Nodes {
     /// Author, reason and time of the pause. Null if the cluster is not paused.
     paused: Option<Annotation>,
@@ -32,19 +30,19 @@ struct Nodes {
 }
 
 /// Lists the nodes known to the leader.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/nodes",
     responses((status = 200, description = "The nodes", body = Nodes)),
 ))]
 async fn list(caller: Caller) -> ApiResult<JsonResponse> {
-    let now = caller.call(READ_WITHIN, rpc!(operations())).await?;
+    let now = caller.call(READ_WITHIN, call::operations()).await?;
     Ok(JsonResponse::new(&Nodes { paused: now.paused, nodes: now.nodes }))
 }
 
 /// Options for draining a node.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct DrainOrder {
     /// Reason for the drain, visible to all users.
@@ -58,7 +56,7 @@ struct DrainOrder {
 }
 
 /// Drains a node so that no new attempts start on it.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/nodes/{id}/drain",
     params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
@@ -82,7 +80,7 @@ async fn drain(
 }
 
 /// Cancels the drain of a node.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/nodes/{id}/undrain",
     params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
@@ -107,7 +105,7 @@ async fn undrain(
 ///
 /// An attempt that is still running on the node will overlap with the next attempt of its task. The request is rejected while
 /// the node is a member or is sending heartbeats.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/nodes/{id}/release",
     params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
@@ -125,6 +123,6 @@ async fn release(
     Named(node): Named<NodeId>,
     Body(Nothing {}): Body<Nothing>,
 ) -> ApiResult<JsonResponse> {
-    let released = caller.call(WRITE_WITHIN, rpc!(release_node(node))).await?;
+    let released = caller.call(WRITE_WITHIN, call::release_node(node)).await?;
     Ok(JsonResponse::new(&released))
 }

@@ -3,28 +3,28 @@
 mod events;
 mod reader;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Extension, Router};
 use futures::{TryStreamExt as _, stream};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
 use self::reader::Reader;
+use super::route::routes;
 use crate::caller::Caller;
 use crate::problem::ApiResult;
 use crate::read::{Flag, Named, QueryParams};
 use crate::server::Site;
 use crate::sse;
 
-pub(super) fn routes() -> Router {
-    Router::new().route("/v1/tasks/{id}/output", get(read))
+routes! {
+    get "/v1/tasks/{id}/output" => read;
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
     /// Attempt number; 0 selects the latest attempt.
@@ -36,7 +36,7 @@ struct Query {
     /// Start this many lines before the end of the output.
     tail: Option<u32>,
     /// Stream new output until the attempt finishes.
-    #[cfg_attr(test, param(value_type = bool))]
+    #[cfg_attr(feature = "schema", param(value_type = bool))]
     #[serde(default)]
     follow: Flag,
 }
@@ -48,7 +48,7 @@ struct Query {
 ///
 /// With `Accept: text/event-stream`, the response consists of `output` events with the data `{"text": "…"}`, followed by an
 /// `end` event. This format keeps proxies from timing out while the task is silent, and can be resumed with `Last-Event-ID`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/tasks/{id}/output",
     params(

@@ -1,30 +1,32 @@
 //! `/v1/schedules`: cron schedules and their backfills.
 
-use axum::Router;
-use axum::routing::{get, post};
-use client::{draw_id, draw_schedule_id, rpc};
+use client::{draw_id, draw_schedule_id};
+use proto::api::call;
 use proto::backfill::{BackfillRequest, NewBackfill};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, ScheduleView};
 use proto::{ScheduleId, TaskId};
 use serde::{Deserialize, Serialize};
 
+use super::route::routes;
 use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN, parse};
 use crate::caller::Caller;
 use crate::problem::ApiResult;
 use crate::read::{Body, Named, QueryParams, Unread};
 
-pub(super) fn routes() -> Router {
-    Router::new()
-        .route("/v1/schedules", get(list))
-        .route("/v1/schedules/{name}", get(show).put(put).delete(remove))
-        .route("/v1/schedules/{name}/backfill", post(backfill).delete(cancel_backfill))
-        .route("/v1/schedules/{name}/pause", post(pause))
-        .route("/v1/schedules/{name}/resume", post(resume))
-        .route("/v1/schedules/{name}/trigger", post(trigger))
+routes! {
+    get "/v1/schedules" => list;
+    get "/v1/schedules/{name}" => show;
+    put "/v1/schedules/{name}" => put, document(ScheduleOrder);
+    delete "/v1/schedules/{name}" => remove;
+    post "/v1/schedules/{name}/pause" => pause, options(ScheduleOrder);
+    post "/v1/schedules/{name}/resume" => resume, options(ScheduleOrder);
+    post "/v1/schedules/{name}/trigger" => trigger, options(ScheduleOrder);
+    post "/v1/schedules/{name}/backfill" => backfill, options(Backfill);
+    delete "/v1/schedules/{name}/backfill" => cancel_backfill;
 }
 
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
     /// The `next` value of the previous page.
@@ -33,7 +35,7 @@ struct Query {
 
 /// A page of schedules.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Schedules {
     /// Schedules sorted by name, without payloads.
     schedules: Vec<ScheduleView>,
@@ -42,7 +44,7 @@ struct Schedules {
 }
 
 /// Lists schedules, sorted by name.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/schedules",
     params(Query),
@@ -50,7 +52,7 @@ struct Schedules {
 ))]
 async fn list(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResult<JsonResponse> {
     let first = query.cursor.is_none();
-    let page = caller.call(READ_WITHIN, rpc!(schedules(query.cursor))).await?;
+    let page = caller.call(READ_WITHIN, call::schedules(query.cursor)).await?;
     // Only the first page can be compared with the total to detect that it is also the last.
     let complete = first && page.schedules.len() as u64 >= page.total;
     let next = page.schedules.last().filter(|_| !complete).map(|last| last.name.clone());
@@ -58,20 +60,20 @@ async fn list(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResu
 }
 
 /// Returns a schedule and its most recent runs.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/schedules/{name}",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
     responses((status = 200, description = "The schedule", body = ScheduleView)),
 ))]
 async fn show(caller: Caller, Named(name): Named<ScheduleName>) -> ApiResult<JsonResponse> {
-    let schedule = caller.call(READ_WITHIN, rpc!(schedule(name))).await?;
+    let schedule = caller.call(READ_WITHIN, call::schedule(name)).await?;
     Ok(JsonResponse::new(&schedule))
 }
 
 /// Result of a change to a schedule.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Changed {
     /// True if the request changed the schedule.
     changed: bool,
@@ -80,7 +82,7 @@ struct Changed {
 }
 
 /// Creates or replaces a schedule.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     put,
     path = "/v1/schedules/{name}",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
@@ -97,7 +99,7 @@ async fn put(caller: Caller, Named(name): Named<ScheduleName>, body: Unread) -> 
 }
 
 /// Removes a schedule. Tasks that it has already created are not affected.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     delete,
     path = "/v1/schedules/{name}",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
@@ -108,7 +110,7 @@ async fn remove(caller: Caller, Named(name): Named<ScheduleName>) -> ApiResult<J
 }
 
 /// Pauses a schedule so that it creates no tasks.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/schedules/{name}/pause",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
@@ -124,7 +126,7 @@ async fn pause(
 }
 
 /// Resumes a schedule.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/schedules/{name}/resume",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
@@ -145,12 +147,12 @@ async fn change(caller: &Caller, order: ScheduleOrder) -> ApiResult<JsonResponse
 }
 
 async fn call_schedule(caller: &Caller, order: ScheduleOrder) -> ApiResult<ScheduleDone> {
-    caller.call(WRITE_WITHIN, rpc!(schedule_order(order))).await
+    caller.call(WRITE_WITHIN, call::schedule_order(order)).await
 }
 
 /// Options for triggering a schedule.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Trigger {
     /// Client-generated ID for the new task: 32 hexadecimal digits. Makes the request safe to retry.
@@ -159,7 +161,7 @@ struct Trigger {
 
 /// Result of triggering a schedule.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Triggered {
     /// ID of the new task.
     task: TaskId,
@@ -168,7 +170,7 @@ struct Triggered {
 }
 
 /// Runs a schedule's task immediately, in addition to its scheduled runs.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/schedules/{name}/trigger",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
@@ -187,7 +189,7 @@ async fn trigger(
 
 /// The range and the options of a backfill.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct BackfillOptions {
     /// Start of the range: a date, or a time with an optional offset. The default offset is that of the schedule's time zone.
@@ -204,7 +206,7 @@ struct BackfillOptions {
 }
 
 /// Runs a schedule for a past range of its ticks, up to 10,000, oldest first.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/schedules/{name}/backfill",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
@@ -219,16 +221,16 @@ async fn backfill(
     let BackfillOptions { from, to, parallel, dry_run, id } = options;
     let (id, parallel) = (id.unwrap_or_else(draw_schedule_id), parallel.unwrap_or(1));
     let request = BackfillRequest::Start(NewBackfill { id, from, to, parallel, dry_run });
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(backfill(name, request))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::backfill(name, request)).await?))
 }
 
 /// Cancels the backfill of a schedule, together with its unfinished runs.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     delete,
     path = "/v1/schedules/{name}/backfill",
     params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
     responses((status = 200, description = "The backfill", body = proto::backfill::BackfillPlan)),
 ))]
 async fn cancel_backfill(caller: Caller, Named(name): Named<ScheduleName>) -> ApiResult<JsonResponse> {
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(backfill(name, BackfillRequest::Cancel))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::backfill(name, BackfillRequest::Cancel)).await?))
 }

@@ -6,17 +6,22 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use client::rpc;
 use proto::TaskId;
-use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
+use proto::api::{ApiError, ApiErrorKind, Submission, Submitted, call};
 use serde::Serialize;
 use task_spec::graph;
 
 use super::WRITE_WITHIN;
 use super::parse::{self, Checked, Graph, Tasks};
+use super::route::routes;
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
 use crate::read::{Named, Unread};
+
+routes! {
+    put "/v1/tasks/{id}" => one, tasks(Submit);
+    post "/v1/tasks" => many, tasks(Submit);
+}
 
 /// Header with a key that makes a repeated submission safe.
 const KEY: &str = "idempotency-key";
@@ -26,7 +31,7 @@ const COMPARE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Result of submitting one task.
 #[derive(Debug, Default, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub(super) struct Accepted {
     /// Task ID. Null if the task was rejected.
     id: Option<TaskId>,
@@ -35,7 +40,7 @@ pub(super) struct Accepted {
     /// Whether the submitted task differs from the existing task with the same idempotency key. The existing task is unchanged in
     /// either case. Omitted if the tasks were not compared.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(nullable = false))]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
     differs: Option<bool>,
     /// Reason why the task was rejected. Only present in batch responses.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,17 +59,17 @@ impl Accepted {
 
 /// Results of a batch submission, in request order.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub(super) struct Batch {
     tasks: Vec<Accepted>,
     /// IDs of the accepted tasks that have a `ref`, keyed by that name. Omitted if there are none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    #[cfg_attr(test, schema(required = false))]
+    #[cfg_attr(feature = "schema", schema(required = false))]
     refs: BTreeMap<String, TaskId>,
 }
 
 /// Submits a task with a client-generated ID of 32 hexadecimal digits. The request is safe to retry.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     put,
     path = "/v1/tasks/{id}",
     params(
@@ -84,7 +89,7 @@ pub(super) struct Batch {
         (status = 200, description = "The task was already submitted", body = Accepted),
     ),
 ))]
-pub(super) async fn one(
+async fn one(
     caller: Caller,
     Named(id): Named<TaskId>,
     headers: HeaderMap,
@@ -99,7 +104,7 @@ pub(super) async fn one(
 ///
 /// Each task in a batch is accepted or rejected individually, and can refer to other tasks in `after` by their `ref`. With
 /// `Idempotency-Key`, the request is safe to retry.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/tasks",
     params(
@@ -122,7 +127,7 @@ pub(super) async fn one(
         ),
     ),
 ))]
-pub(super) async fn many(caller: Caller, headers: HeaderMap, body: Unread) -> ApiResult<Response> {
+async fn many(caller: Caller, headers: HeaderMap, body: Unread) -> ApiResult<Response> {
     let key = key(&headers);
     let Graph { items, rejected } = match body.json(move |json| parse::tasks(json, key?)).await? {
         Tasks::One(task) => return alone(&caller, *task).await,
@@ -169,11 +174,11 @@ pub(super) async fn alone(caller: &Caller, task: Checked) -> ApiResult<Response>
 async fn submit(caller: &Caller, tasks: Vec<Submission>) -> ApiResult<(Vec<Submitted>, Vec<Option<bool>>)> {
     let has_keys = tasks.iter().any(|task| task.spec.idempotency_key.is_some());
     let copy = if has_keys { tasks.clone() } else { Vec::new() };
-    let results = caller.call(WRITE_WITHIN, rpc!(submit(tasks))).await?;
+    let results = caller.call(WRITE_WITHIN, call::submit(tasks)).await?;
     let mut differs = vec![None; results.len()];
     let (indices, tasks) = client::compare::repeated(copy, &results);
     if !tasks.is_empty() {
-        let compared = caller.call(COMPARE_WITHIN, rpc!(compare_tasks(tasks)));
+        let compared = caller.call(COMPARE_WITHIN, call::compare_tasks(tasks));
         for (index, result) in indices.into_iter().zip(compared.await.unwrap_or_default()) {
             differs[index] = result;
         }

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use axum::Router;
-use axum::routing::{get, post};
-use client::rpc;
-use proto::api::{ListFilter, TaskPage, Via};
+use proto::api::{ListFilter, TaskPage, call};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::job::JobName;
 use proto::operate::Annotation;
@@ -15,7 +12,8 @@ use proto::{NodeId, TaskId, search, workflow};
 use serde::Deserialize;
 use view::Timeline;
 
-use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN, submit};
+use super::route::routes;
+use super::{JsonResponse, Nothing, READ_WITHIN, WRITE_WITHIN};
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
 use crate::read::{Body, Flag, Labels, Named, QueryParams, States};
@@ -25,25 +23,24 @@ const CALLERS_WITHIN: Duration = Duration::from_secs(3);
 /// The timeout for a bulk operation.
 pub(super) const BULK_WITHIN: Duration = Duration::from_secs(55);
 
-pub(super) fn routes() -> Router {
-    Router::new()
-        .route("/v1/tasks", get(list).post(submit::many))
-        .route("/v1/tasks/bulk", post(bulk))
-        .route("/v1/tasks/{id}", get(show).put(submit::one))
-        .route("/v1/tasks/{id}/acknowledge", post(acknowledge))
-        .route("/v1/tasks/{id}/cancel", post(cancel))
-        .route("/v1/tasks/{id}/retry", post(retry))
-        .route("/v1/tasks/{id}/why", get(why))
-        .route("/v1/tasks/{id}/timeline", get(timeline))
+routes! {
+    get "/v1/tasks" => list;
+    get "/v1/tasks/{id}" => show;
+    get "/v1/tasks/{id}/why" => why;
+    get "/v1/tasks/{id}/timeline" => timeline;
+    post "/v1/tasks/{id}/cancel" => cancel, options(Cancel);
+    post "/v1/tasks/{id}/acknowledge" => acknowledge, options(Acknowledge);
+    post "/v1/tasks/{id}/retry" => retry, options(Retry);
+    post "/v1/tasks/bulk" => bulk, options(Bulk);
 }
 
 /// Task filter. A task must match every condition that is set.
 #[derive(Debug, Default, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams, utoipa::ToSchema), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams, utoipa::ToSchema), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Conditions {
     /// Only tasks in one of these states, separated by commas.
-    #[cfg_attr(test, param(value_type = String), schema(value_type = String, example = "failed,dead"))]
+    #[cfg_attr(feature = "schema", param(value_type = String), schema(value_type = String, example = "failed,dead"))]
     #[serde(default)]
     state: States,
     /// Only tasks whose name contains this text.
@@ -51,22 +48,22 @@ struct Conditions {
     /// Only tasks of this kind.
     kind: Option<String>,
     /// Only tasks whose kind, name, job, keys or arguments contain this text, ignoring case.
-    #[cfg_attr(test, param(min_length = 1), schema(min_length = 1))]
+    #[cfg_attr(feature = "schema", param(min_length = 1), schema(min_length = 1))]
     search: Option<String>,
     /// Only the members of the group with this `id` from `GET /v1/failures`.
     #[cfg_attr(
-        test,
+        feature = "schema",
         param(pattern = "^[A-Za-z0-9._-]{1,64}:[0-9a-fA-F]{16}$"),
         schema(pattern = "^[A-Za-z0-9._-]{1,64}:[0-9a-fA-F]{16}$")
     )]
     failure_group: Option<String>,
     /// Only workflows.
-    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[cfg_attr(feature = "schema", param(value_type = Option<bool>), schema(value_type = bool))]
     #[serde(default)]
     workflows: Flag,
     /// Only workflows in this state: `running`, `waiting` or `suspended`.
     #[cfg_attr(
-        test,
+        feature = "schema",
         param(pattern = "^(running|waiting|suspended)$"),
         schema(pattern = "^(running|waiting|suspended)$")
     )]
@@ -74,13 +71,13 @@ struct Conditions {
     /// Only workflows with this version.
     workflow_version: Option<u32>,
     /// Only tasks that are not decisions of a workflow.
-    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[cfg_attr(feature = "schema", param(value_type = Option<bool>), schema(value_type = bool))]
     #[serde(default)]
     without_decisions: Flag,
     /// Only tasks with an attempt on this node.
     node: Option<NodeId>,
     /// Only tasks that require these labels: `KEY=VALUE`, separated by commas.
-    #[cfg_attr(test, param(value_type = String), schema(value_type = String, example = "zone=a"))]
+    #[cfg_attr(feature = "schema", param(value_type = String), schema(value_type = String, example = "zone=a"))]
     #[serde(default)]
     labels: Labels,
     /// Only tasks created by this schedule.
@@ -90,16 +87,16 @@ struct Conditions {
     /// Only the tasks that this run has created for its steps.
     run: Option<TaskId>,
     /// Only tasks that are not steps of a run.
-    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[cfg_attr(feature = "schema", param(value_type = Option<bool>), schema(value_type = bool))]
     #[serde(default)]
     without_steps: Flag,
     /// Only tasks that have not been acknowledged.
-    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[cfg_attr(feature = "schema", param(value_type = Option<bool>), schema(value_type = bool))]
     #[serde(default)]
     unacknowledged: Flag,
     /// Only finished tasks, including those in the archive, sorted by finish time. A bulk retry then includes archived worker
     /// tasks, and continues with `cursor` until the response has no `next`.
-    #[cfg_attr(test, param(value_type = Option<bool>), schema(value_type = bool))]
+    #[cfg_attr(feature = "schema", param(value_type = Option<bool>), schema(value_type = bool))]
     #[serde(default)]
     history: Flag,
     /// Only tasks accepted at or after this Unix time, in milliseconds.
@@ -164,7 +161,7 @@ impl From<Conditions> for ListFilter {
 ///
 /// A page can be empty even if more pages follow. The last page has no `next` cursor. A page with `incomplete` is from a search
 /// that has reached its limits for one request.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/tasks",
     params(Conditions),
@@ -174,10 +171,10 @@ async fn list(caller: Caller, QueryParams(conditions): QueryParams<Conditions>) 
     let (search, filter) = (conditions.for_search()?, ListFilter::from(conditions));
     let without_decisions = search.without_decisions;
     if *search != (search::Conditions { without_decisions, ..Default::default() }) {
-        return Ok(JsonResponse::new(&caller.call(READ_WITHIN, rpc!(search(filter, search))).await?));
+        return Ok(JsonResponse::new(&caller.call(READ_WITHIN, call::search(filter, search)).await?));
     }
     // The released call also works with a leader before 0.5.0.
-    let mut page: TaskPage = caller.call(READ_WITHIN, rpc!(list(filter))).await?;
+    let mut page: TaskPage = caller.call(READ_WITHIN, call::list(filter)).await?;
     if without_decisions {
         page.tasks.retain(|task| !workflow::is_decision(&task.spec));
         page.total = None;
@@ -186,7 +183,7 @@ async fn list(caller: Caller, QueryParams(conditions): QueryParams<Conditions>) 
 }
 
 /// Returns a task by its ID or a unique prefix of its ID.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/tasks/{id}",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
@@ -197,23 +194,23 @@ async fn show(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonRespons
 }
 
 pub(super) async fn task(caller: &Caller, id: String) -> ApiResult<TaskView> {
-    caller.call(READ_WITHIN, rpc!(show(id))).await
+    caller.call(READ_WITHIN, call::show(id)).await
 }
 
 /// Explains why a task is in its current state.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/tasks/{id}/why",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
     responses((status = 200, description = "The explanation", body = proto::api::Why)),
 ))]
 async fn why(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonResponse> {
-    let why = caller.call(READ_WITHIN, rpc!(why(id))).await?;
+    let why = caller.call(READ_WITHIN, call::why(id)).await?;
     Ok(JsonResponse::new(&why))
 }
 
 /// Returns the timeline of a task.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/tasks/{id}/timeline",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
@@ -225,9 +222,9 @@ async fn timeline(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonRes
     let mut timeline = Timeline::of(&task);
     if proto::job::is_run(&task.spec) {
         let id = task.id.to_string();
-        timeline.add_steps(&caller.call(READ_WITHIN, rpc!(run(id, proto::job::RunQuery::default()))).await?);
+        timeline.add_steps(&caller.call(READ_WITHIN, call::run(id, proto::job::RunQuery::default())).await?);
     }
-    let callers = caller.call(CALLERS_WITHIN, rpc!(audit(filter))).await;
+    let callers = caller.call(CALLERS_WITHIN, call::audit(filter)).await;
     if let Ok(callers) = callers {
         timeline.add_callers(&callers.entries);
     }
@@ -235,7 +232,7 @@ async fn timeline(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonRes
 }
 
 /// Cancels a task. Its state becomes `cancelled` once its processes have exited.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/tasks/{id}/cancel",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
@@ -247,13 +244,13 @@ async fn cancel(
     Named(id): Named<String>,
     Body(Nothing {}): Body<Nothing>,
 ) -> ApiResult<JsonResponse> {
-    let task = caller.call(WRITE_WITHIN, rpc!(cancel(id))).await?;
+    let task = caller.call(WRITE_WITHIN, call::cancel(id)).await?;
     Ok(JsonResponse::new(&task))
 }
 
 /// Options for acknowledging a failure.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Acknowledgment {
     /// Reason why the failure needs no further attention, visible to all users.
@@ -261,7 +258,7 @@ struct Acknowledgment {
 }
 
 /// Records that the failure of a task or run needs no further attention. The request is safe to retry.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/tasks/{id}/acknowledge",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
@@ -274,13 +271,13 @@ async fn acknowledge(
     Body(Acknowledgment { reason }): Body<Acknowledgment>,
 ) -> ApiResult<JsonResponse> {
     let annotation = Annotation { reason, ..Annotation::default() };
-    let task = caller.call(WRITE_WITHIN, rpc!(acknowledge(id, annotation))).await?;
+    let task = caller.call(WRITE_WITHIN, call::acknowledge(id, annotation)).await?;
     Ok(JsonResponse::new(&task))
 }
 
 /// Options for retrying a task.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Retry {
     /// Also requeue the tasks that were canceled because they depend on this one.
@@ -295,7 +292,7 @@ struct Retry {
 ///
 /// Fails with status 409 and the code `unmet_dependency` if a dependency has finished with a result that does not allow the task
 /// to run.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/tasks/{id}/retry",
     params(("id" = String, Path, description = "Task ID, or a prefix of at least 4 digits")),
@@ -309,25 +306,21 @@ async fn retry(
 ) -> ApiResult<JsonResponse> {
     let Retry { with_dependents, ignore_dependencies } = retry;
     if !with_dependents && !ignore_dependencies {
-        let task = caller.call(WRITE_WITHIN, rpc!(retry(id))).await?;
+        let task = caller.call(WRITE_WITHIN, call::retry(id)).await?;
         return Ok(JsonResponse::new(&task));
     }
-    let root = id.clone();
-    caller
-        .call(WRITE_WITHIN, |api, context| async move {
-            if ignore_dependencies {
-                api.retry_ignoring_dependencies(context, Via::Client, root, with_dependents).await
-            } else {
-                api.retry_with_dependents(context, Via::Client, root).await
-            }
-        })
-        .await?;
+    let retry = if ignore_dependencies {
+        call::retry_ignoring_dependencies(id.clone(), with_dependents)
+    } else {
+        call::retry_with_dependents(id.clone())
+    };
+    caller.call(WRITE_WITHIN, retry).await?;
     Ok(JsonResponse::new(&task(&caller, id).await.map_err(Problem::after_change)?))
 }
 
 /// An action to apply to all tasks that match a filter.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Bulk {
     /// `cancel` or `retry`.
@@ -345,7 +338,7 @@ struct Bulk {
 }
 
 /// Cancels or retries all tasks that match a filter, or counts them.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/tasks/bulk",
     request_body(
@@ -358,16 +351,13 @@ async fn bulk(caller: Caller, Body(bulk): Body<Bulk>) -> ApiResult<JsonResponse>
     let Bulk { action, filter, expect, as_of_ms, ignore_dependencies } = bulk;
     let search = filter.for_search()?;
     let order = BulkOrder { action, filter: filter.into(), expect, owner: None, as_of_ms };
-    let done = caller
-        .call(BULK_WITHIN, |api, context| async move {
-            if !search.is_empty() {
-                api.bulk_search(context, Via::Client, order, search, ignore_dependencies).await
-            } else if ignore_dependencies {
-                api.bulk_ignoring_dependencies(context, Via::Client, order).await
-            } else {
-                api.bulk(context, Via::Client, order).await
-            }
-        })
-        .await?;
+    let bulk = if !search.is_empty() {
+        call::bulk_search(order, search, ignore_dependencies)
+    } else if ignore_dependencies {
+        call::bulk_ignoring_dependencies(order)
+    } else {
+        call::bulk(order)
+    };
+    let done = caller.call(BULK_WITHIN, bulk).await?;
     Ok(JsonResponse::new(&done))
 }

@@ -1,22 +1,21 @@
 //! `/v1/trends`: success rates and durations of archived tasks.
 
-use axum::Router;
-use axum::routing::get;
-use client::rpc;
+use proto::api::call;
 use proto::archive::{Grouping, TrendQuery};
 use serde::Deserialize;
 
+use super::route::routes;
 use super::{JsonResponse, READ_WITHIN};
 use crate::caller::Caller;
 use crate::problem::ApiResult;
 use crate::read::QueryParams;
 
-pub(super) fn routes() -> Router {
-    Router::new().route("/v1/trends", get(trends))
+routes! {
+    get "/v1/trends" => trends;
 }
 
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct Query {
     /// Only this grouping. By default, all three are returned.
@@ -35,7 +34,7 @@ struct Query {
 /// Returns the success rate, duration, queue wait and resource usage of each job, schedule and kind, and of all kinds together.
 ///
 /// Fails with status 409 if the cluster has no archive.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/trends",
     params(Query),
@@ -44,7 +43,7 @@ struct Query {
 async fn trends(caller: Caller, QueryParams(query): QueryParams<Query>) -> ApiResult<JsonResponse> {
     let Query { by, name, since_ms, until_ms, step_ms } = query;
     let query = TrendQuery { by, name, since_ms, until_ms, step_ms };
-    let mut trends = caller.call(READ_WITHIN, rpc!(trends(query))).await?;
+    let mut trends = caller.call(READ_WITHIN, call::trends(query)).await?;
     proto::archive::note_earlier_release(&mut trends);
     Ok(JsonResponse::new(&trends))
 }

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, post};
-use axum::{Extension, Json, Router};
-use client::rpc;
+use axum::{Extension, Json};
 use proto::Incarnation;
-use proto::api::{ApiError, ApiErrorKind};
+use proto::api::{ApiError, ApiErrorKind, call};
 use proto::worker::{
     ResultAccess, SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse, TaskResult, WAIT_MS_MAX,
     WAIT_TASKS_MAX, WaitRequest, WaitResponse, WorkerList, WorkerStart,
@@ -15,6 +13,7 @@ use proto::worker::{
 use proto::workflow::Replay;
 use serde::Serialize;
 
+use super::route::routes;
 use super::{READ_WITHIN, decisions};
 use crate::activity::Poller;
 use crate::caller::Caller;
@@ -25,29 +24,26 @@ use crate::server::Site;
 /// Size of the text in a response above which it is serialized on a blocking thread, in bytes.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
-pub(super) fn routes() -> Router {
-    long_poll_routes().route("/v1/workers", get(list))
-}
-
-/// Returns the routes whose connections have their own limits.
-pub(crate) fn long_poll_routes() -> Router {
-    Router::new().route("/v1/workers/{session}/sync", post(sync)).route("/v1/tasks/wait", post(wait))
+routes! {
+    get "/v1/workers" => list;
+    post "/v1/workers/{session}/sync" => sync, sync(WorkerSync);
+    post "/v1/tasks/wait" => wait, options(Wait);
 }
 
 /// Lists the workers and the backlog of each kind.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/workers",
     responses((status = 200, description = "The workers and kinds", body = WorkerList)),
 ))]
 async fn list(caller: Caller) -> ApiResult<Json<WorkerList>> {
-    caller.call(READ_WITHIN, rpc!(workers())).await.map(Json)
+    caller.call(READ_WITHIN, call::workers()).await.map(Json)
 }
 
 /// Reports a worker's state, renews its lease and fetches work.
 ///
 /// See docs/reference/worker-protocol.md. Unknown fields are ignored.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/workers/{session}/sync",
     params(("session" = Incarnation, Path, description = "Session ID, generated randomly by the worker")),
@@ -72,7 +68,7 @@ async fn sync(
     let _reservation = (!request.ends.is_empty() || !request.reports.is_empty()).then_some(reservation);
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
     let session = Session { id, principal: None };
-    let response = caller.call(within, rpc!(worker_sync(session, request)));
+    let response = caller.call(within, call::worker_sync(session, request));
     let response: SyncResponse = response.await?;
     let start_bytes = |start: &WorkerStart| {
         start.payload.len() + result_bytes(&start.inputs) + start.workflow.as_deref().map_or(0, replay_bytes)
@@ -83,7 +79,7 @@ async fn sync(
 /// Waits until one of the tasks has finished or is unknown, and returns the results of all finished ones.
 ///
 /// Unknown fields are ignored.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/tasks/wait",
     request_body(
@@ -101,7 +97,7 @@ async fn wait(caller: Caller, Extension(site): Extension<Site>, body: Unread) ->
     // The parsed request is small, so it needs no reservation while it waits.
     let (request, _) = body.tolerant(check).await?;
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX));
-    let response = caller.call(within, rpc!(wait(request, ResultAccess::None)));
+    let response = caller.call(within, call::wait(request, ResultAccess::None));
     let response: WaitResponse = response.await?;
     respond(result_bytes(&response.tasks), response).await
 }
@@ -125,5 +121,5 @@ async fn respond(bytes: usize, response: impl Serialize + Send + 'static) -> Api
         return Ok(serialize());
     }
     let stopping = |_| ApiError::new(ApiErrorKind::Unknown, "the node is shutting down: use another node");
-    Ok(tokio::task::spawn_blocking(serialize).await.map_err(stopping)?)
+    Ok(lifecycle::spawn_blocking(serialize).await.map_err(stopping)?)
 }

@@ -1,11 +1,9 @@
 //! The messages and the published values of workflows.
 
-use axum::Router;
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
-use axum::routing::{get, post};
-use client::{draw_id, rpc};
-use proto::api::ApiError;
+use client::draw_id;
+use proto::api::{ApiError, call};
 use proto::job::{RunQuery, RunView};
 use proto::task::TaskState;
 use proto::workflow::Message;
@@ -15,15 +13,15 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use task_spec::raw;
 
+use super::route::routes;
 use super::{JsonResponse, READ_WITHIN, WRITE_WITHIN};
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
 use crate::read::{Unread, read_fields};
 
-pub(super) fn routes() -> Router {
-    Router::new()
-        .route("/v1/tasks/{id}/messages/{topic}", post(send))
-        .route("/v1/runs/{id}/published/{name}", get(published))
+routes! {
+    post "/v1/tasks/{id}/messages/{topic}" => send, options(SendMessage);
+    get "/v1/runs/{id}/published/{name}" => published;
 }
 
 /// The path of a request that names a task and one of its signals, topics or values.
@@ -45,7 +43,7 @@ pub(super) fn value_and_fields<T: DeserializeOwned>(json: &RawValue) -> ApiResul
 
 /// The content of a message.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewMessage {
     /// Value that the workflow receives: any JSON, up to 16 KiB.
@@ -59,7 +57,7 @@ struct NewMessage {
 /// Sends a message to a workflow.
 ///
 /// The workflow receives the messages of a topic in the order of their sequence numbers.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     post,
     path = "/v1/tasks/{id}/messages/{topic}",
     operation_id = "send_message",
@@ -77,12 +75,12 @@ async fn send(caller: Caller, path: IdAndName, body: Unread) -> ApiResult<JsonRe
         Ok(Message { topic, value, key: key.unwrap_or_else(|| draw_id().to_string()), by: None })
     });
     let message = message.await?;
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, rpc!(send_message(id, message))).await?))
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::send_message(id, message)).await?))
 }
 
 /// A published value, and the state of its workflow.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Published {
     /// The state of the workflow.
     state: TaskState,
@@ -92,7 +90,7 @@ struct Published {
 }
 
 /// Returns the latest value that a workflow has published under a name.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "schema", utoipa::path(
     get,
     path = "/v1/runs/{id}/published/{name}",
     params(
@@ -104,7 +102,7 @@ struct Published {
 async fn published(caller: Caller, path: IdAndName) -> ApiResult<JsonResponse> {
     let (id, name) = id_and_name(path)?;
     let query = RunQuery { omits_steps: true, ..RunQuery::default() };
-    let RunView { task, workflow, .. } = caller.call(READ_WITHIN, rpc!(run(id, query))).await?;
+    let RunView { task, workflow, .. } = caller.call(READ_WITHIN, call::run(id, query)).await?;
     if !task.spec.rules().workflow {
         return Err(Problem::invalid(format!(
             "task {} is not a workflow, so it publishes no values",

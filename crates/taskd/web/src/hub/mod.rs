@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use client::rpc;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use lifecycle::Mutex;
+use proto::api::call;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -88,7 +88,7 @@ impl Listener {
         loop {
             if self.looked_at.elapsed() >= RECHECK_INTERVAL {
                 self.looked_at = Instant::now();
-                let seen = self.caller.call(RECHECK_TIMEOUT, rpc!(incarnation()));
+                let seen = self.caller.call(RECHECK_TIMEOUT, call::incarnation());
                 if seen.await.is_err_and(|problem| problem.is_forbidden()) {
                     return None;
                 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::rpc;
+use proto::api::call;
 use proto::status::{ClusterStatus, Health};
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -41,7 +41,7 @@ async fn follow(hub: &Inner, caller: &Caller, happened: &Notify) {
         let (after, behind) = hub.feed.lock().wanted();
         let wait = if behind { Duration::ZERO } else { POLL_TIMEOUT };
         let timeout_ms = proto::millis(wait);
-        let response = caller.call(wait + WITHIN, rpc!(changes(after, timeout_ms)));
+        let response = caller.call(wait + WITHIN, call::changes(after, timeout_ms));
         match response.await {
             Ok(changes) => {
                 if !changes.changes.is_empty() || changes.reset {
@@ -64,7 +64,7 @@ async fn watch(hub: &Inner, caller: &Caller, happened: &Notify) {
     let mut published: Option<(Value, Instant)> = None;
     loop {
         let requested_at = Instant::now();
-        let response = caller.call(WITHIN, rpc!(status()));
+        let response = caller.call(WITHIN, call::status());
         let mut pause = STATUS_PACE;
         match response.await {
             Ok(status) => {

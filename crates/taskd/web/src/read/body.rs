@@ -8,13 +8,13 @@ use axum::extract::{FromRequest, FromRequestParts as _, Request};
 use axum::http::{HeaderMap, StatusCode, header};
 use http_body_util::BodyExt as _;
 use listener::{Budget, Reservation};
+use proto::api::{ApiError, ApiErrorKind, Method};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout_at};
 
-use super::read;
-use super::routes::Route;
-use crate::backend::{Intent, Right};
+use super::{BodyRule, read};
+use crate::backend::Intent;
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
 use crate::server::Site;
@@ -73,18 +73,21 @@ impl FromRequest<()> for Unread {
 
     async fn from_request(request: Request, (): &()) -> ApiResult<Self> {
         let (mut parts, body) = request.into_parts();
-        let uri = parts.uri.clone();
-        let Route { call, object, bytes_max } = Route::of(uri.path());
+        let Some(&BodyRule { method, names_object, bytes_max }) = parts.extensions.get() else {
+            let message = "internal error: the route has no rule for its body; this is a bug in taskd";
+            return Err(ApiError::new(ApiErrorKind::Internal, message).into());
+        };
         let mut caller = String::new();
-        if let Some((call, right)) = call {
+        if let Some(method) = method {
             let Caller(session) = Caller::from_request_parts(&mut parts, &()).await?;
-            let request = &format!("{} {}", parts.method, uri.path());
-            session.permits.check(&Intent { call, right, object, request })?;
+            let request = &format!("{} {}", parts.method, parts.uri.path());
+            let object = parts.uri.path().split('/').nth(3).filter(|_| names_object);
+            session.permits.check(&Intent { method, object, request })?;
             caller = session.who;
         }
         let reserved = parts.extensions.remove().unwrap_or_default();
         let site = Site::of(&parts)?;
-        let budget = if matches!(call, Some((_, Right::Work))) { &site.sync_budget } else { &site.budget };
+        let budget = if method == Some(Method::WorkerSync) { &site.sync_budget } else { &site.budget };
         Ok(Self {
             body,
             is_json: is_json(&parts.headers),

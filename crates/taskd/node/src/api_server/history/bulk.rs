@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordered::OrderByKey as _;
 use proto::TaskId;
-use proto::api::{ApiError, ApiErrorKind, ListFilter, Via};
+use proto::api::{ApiError, ApiErrorKind, Call, ListFilter, Via, call};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, append, omit, reason};
 use proto::failures::GroupScope;
 use proto::level::Feature;
@@ -19,7 +20,6 @@ use task_spec::search::{Matcher, Verdict};
 use super::search::examine;
 use super::{CORRUPT_FILES, History, has_corrupt_files, timed};
 use crate::api_server::ApiServer;
-use crate::api_server::forward::{CallKind, at_leader};
 
 /// The time that a retry without `history` spends on counting archived tasks.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,6 +37,17 @@ pub(in crate::api_server) enum BulkCall {
 }
 
 impl BulkCall {
+    fn with(&self, order: BulkOrder) -> Call<BulkDone> {
+        match self.clone() {
+            Self::Plain => call::bulk(order),
+            Self::IgnoringDependencies => call::bulk_ignoring_dependencies(order),
+            Self::Group(scope) => call::bulk_group(order, scope),
+            Self::Search { conditions, ignore_dependencies } => {
+                call::bulk_search(order, conditions, ignore_dependencies)
+            }
+        }
+    }
+
     fn is_retry(&self, order: &BulkOrder) -> bool {
         order.action == BulkAction::Retry && !self.acknowledges()
     }
@@ -83,56 +94,26 @@ impl ApiServer {
                 Feature::ArchivedRetries.require(&view.levels())?;
             }
         }
-        self.check_filter(&context, via, CallKind::Write, &order.filter).await?;
-        let mut done = self.bulk_at_leader(context, via, &order, &call).await?;
+        let mut done = self.call_leader(context, via, call.with(order.clone())).await?;
         if call.is_retry(&order) {
             let old_leader =
-                self.leader_supports(Feature::ArchivedRetries, "report purged or archived tasks");
+                self.leader_supports(Feature::ArchivedRetries.level(), "report purged or archived tasks");
             done.warnings.extend(old_leader.err().map(|error| error.message));
         } else if order.expect.is_none() && done.matched > 0 && !call.acknowledges() {
             let old_leader =
-                self.leader_supports(Feature::CancelPreviews, "report what else a cancellation ends");
+                self.leader_supports(Feature::CancelPreviews.level(), "report what else a cancellation ends");
             done.warnings.extend(old_leader.err().map(|error| error.message));
         }
         Ok(done)
     }
-
-    async fn bulk_at_leader(
-        &self,
-        context: Context,
-        via: Via,
-        order: &BulkOrder,
-        call: &BulkCall,
-    ) -> Result<BulkDone, ApiError> {
-        at_leader!(
-            self,
-            context,
-            via,
-            Write,
-            |handle| Box::pin(self.history(handle).bulk(order, call)),
-            |client, context| async {
-                let order = order.clone();
-                match call {
-                    BulkCall::Plain => client.bulk(context, Via::Peer, order).await,
-                    BulkCall::IgnoringDependencies => {
-                        client.bulk_ignoring_dependencies(context, Via::Peer, order).await
-                    }
-                    BulkCall::Group(scope) => {
-                        client.bulk_group(context, Via::Peer, order, scope.clone()).await
-                    }
-                    BulkCall::Search { conditions, ignore_dependencies } => {
-                        client
-                            .bulk_search(context, Via::Peer, order, conditions.clone(), *ignore_dependencies)
-                            .await
-                    }
-                }
-            }
-        )
-    }
 }
 
 impl History {
-    async fn bulk(self, order: &BulkOrder, call: &BulkCall) -> Result<BulkDone, ApiError> {
+    pub(in crate::api_server) async fn bulk(
+        self,
+        order: &BulkOrder,
+        call: &BulkCall,
+    ) -> Result<BulkDone, ApiError> {
         if order.filter.history && order.filter.after.is_some() {
             return self.retry_archived(order, call).await;
         }
@@ -184,7 +165,7 @@ impl History {
                 "{matched} archived tasks match, but at most {expect} were expected; they were not changed"
             )));
         }
-        tasks.sort_by_key(|task| (task.submitted_ms, task.finished_ms));
+        tasks.order_by_key(|task| (task.submitted_ms, task.finished_ms));
         let tasks = dispatcher::dependencies_first(tasks, |task| (task.id, &task.spec));
         let next = done.next.take();
         let options = dispatcher::RestoreOptions {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use ordered::OrderByKey as _;
 use proto::api::{ApiError, ApiErrorKind, ListFilter, TaskPage};
 use proto::job::{JobList, JobName, RunSummary};
 use proto::search::page_tasks;
@@ -88,7 +89,7 @@ impl History {
             let recent = &mut list.jobs[at].recent;
             let retained: BTreeSet<_> = recent.iter().map(|run| run.id).collect();
             recent.extend(runs.iter().filter(|run| !retained.contains(&run.id)).map(summary));
-            recent.sort_by_key(|run| Reverse(run.submitted_ms));
+            recent.order_by_key(|run| Reverse(run.submitted_ms));
             recent.truncate(RECENT_MAX as usize);
         }
         Ok(list)
@@ -103,7 +104,7 @@ fn merge(live: TaskPage, archived: TaskPage, limit: usize) -> Result<TaskPage, A
     let mut seen = BTreeSet::new();
     let mut tasks: Vec<_> = live.tasks.into_iter().chain(archived.tasks).collect();
     tasks.retain(|task| seen.insert(task.id) && Some(position(task)) >= end);
-    tasks.sort_by_key(|task| Reverse(position(task)));
+    tasks.order_by_key(|task| Reverse(position(task)));
     let mut bytes = 0;
     let has_room = |task: &&TaskView| {
         let before = bytes;

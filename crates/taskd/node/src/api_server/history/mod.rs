@@ -20,7 +20,7 @@ mod waits;
 
 use std::time::Duration;
 
-use proto::api::{ApiError, ApiErrorKind, Why};
+use proto::api::{ApiError, ApiErrorKind, TaskAction, Why};
 use proto::archive::{FinishedTask, TrendQuery, Trends};
 use proto::job::{RunQuery, RunView};
 use proto::level::Feature;
@@ -113,21 +113,14 @@ impl History {
         }
     }
 
-    /// Waits for the dispatcher's `change` to a task. If the task is archived, the error reports that it can no longer be
-    /// `changed`.
-    pub(super) async fn change<T>(
-        self,
+    /// Returns the error for an action that the dispatcher has rejected with `missing`. If the task is
+    /// archived, the error reports that instead.
+    pub(super) async fn explain_unchanged(
+        &self,
         id: &str,
-        changed: &str,
-        change: impl Future<Output = Result<T, ApiError>>,
-    ) -> Result<T, ApiError> {
-        match change.await {
-            Err(missing) => Err(Box::pin(self.explain_unchanged(id, changed, missing)).await),
-            done => done,
-        }
-    }
-
-    async fn explain_unchanged(&self, id: &str, changed: &str, missing: ApiError) -> ApiError {
+        action: TaskAction,
+        missing: ApiError,
+    ) -> ApiError {
         let Some(archive) = self.archive_for(&missing) else { return missing };
         let found = timed(details_timeout(archive), self.find(id.to_owned(), missing.clone())).await;
         let task = match found {
@@ -136,11 +129,12 @@ impl History {
             Err(_) => return missing,
         };
         let (id, state) = (task.id, task.state);
-        let hint = match changed {
-            "retried" if dispatcher::is_restorable(&task) && state != TaskState::Succeeded => {
+        let changed = action.participle();
+        let hint = match action {
+            TaskAction::Retry if dispatcher::is_restorable(&task) && state != TaskState::Succeeded => {
                 " by its ID; select it with a filter and --history"
             }
-            "retried" => "; to run it again, submit a new task",
+            TaskAction::Retry => "; to run it again, submit a new task",
             _ => "",
         };
         let message = format!("task {id} is archived (state: {state}) and can no longer be {changed}{hint}");

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ordered::CollectMap as _;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::FinishedTask;
 use proto::history::Steps;
@@ -67,7 +68,7 @@ impl History {
         let unknown = BTreeSet::from_iter(unknown);
         let known = tasks.into_iter().filter(|(id, _)| !unknown.contains(id)).collect();
         let live = self.live.watch(known, Duration::ZERO).await?;
-        let mut views: BTreeMap<_, _> = live.into_iter().map(|view| (view.id, view)).collect();
+        let mut views = live.into_iter().map(|view| (view.id, view)).collect_map();
         for archived in found.into_values().flatten() {
             let is_replaced = |view: &TaskView| view.is_purged() && view.state == archived.state;
             if unknown.contains(&archived.id) || views.get(&archived.id).is_some_and(is_replaced) {

@@ -1,7 +1,10 @@
 //! The checks that depend on the arguments of a call.
 
 use access::Role;
-use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Need, Submission, Via, need};
+use proto::api::{
+    self, ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Method, Need, Submission, TaskAction,
+    Via,
+};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::schedule::{Origin, ScheduleName, ScheduleOrder};
 use proto::search::Viewer;
@@ -34,7 +37,7 @@ where
             let known = self.gate.bearer(secret, clock.wall().0);
             known.map_err(|error| ApiError::forbidden(error.to_string()))?;
         }
-        let needed = need(request);
+        let needed = api::declaration(request).need;
         match request {
             ApiRequest::WorkerSync { request: SyncRequest { relay: Some(relay), .. }, .. } => {
                 grants::limit_relay(rights, self.who(), relay)?;
@@ -42,6 +45,9 @@ where
             _ => self.check_rights(rights, needed)?,
         }
         let role = rights.role;
+        if needed == Need::OwnTask && role < Role::Operator {
+            Box::pin(self.admit_owner(rights, context, request)).await?;
+        }
         match request {
             ApiRequest::Submit { tasks, .. } => {
                 let (owner, permit) = (owner(&self.connection.caller), self.permit(rights));
@@ -96,30 +102,6 @@ where
                 let stored = self.own_schedule(rights, context, name).await?;
                 authorize::backfill(&self.permit(rights), name, request, &stored)?;
             }
-            ApiRequest::Retry { id, .. }
-            | ApiRequest::RetryWithDependents { id, .. }
-            | ApiRequest::RetryIgnoringDependencies { id, .. }
-                if role < Role::Operator =>
-            {
-                let task = self.own_task(rights, context, id).await?;
-                authorize::retry(&self.permit(rights), &task.spec)?;
-                *id = task.id.to_string();
-            }
-            ApiRequest::Cancel { id, .. } | ApiRequest::CancelWaiting { id, .. } if role < Role::Operator => {
-                let task = self.own_task(rights, context, id).await?;
-                if task.spec.rules().step.as_ref().is_some_and(|step| step.undoes.is_some()) {
-                    return Err(ApiError::forbidden(
-                        "permission denied: only an operator can cancel a cleanup step".to_owned(),
-                    ));
-                }
-                *id = task.id.to_string();
-            }
-            ApiRequest::RunNow { id, .. } if role < Role::Operator => {
-                Box::pin(self.admit_run_now(rights, context, id)).await?;
-            }
-            ApiRequest::PreviewCancel { id, .. } if role < Role::Operator => {
-                *id = self.own_task(rights, context, id).await?.id.to_string();
-            }
             ApiRequest::Output { id, .. } if role < Role::Operator => {
                 let task = self.visible_task(rights, context, id).await?;
                 if !self.viewer(rights).views(&task.spec) {
@@ -127,10 +109,7 @@ where
                 }
                 *id = task.id.to_string();
             }
-            ApiRequest::Acknowledge { id, said: annotation, .. } => {
-                if role < Role::Operator {
-                    *id = self.own_task(rights, context, id).await?.id.to_string();
-                }
+            ApiRequest::Acknowledge { said: annotation, .. } => {
                 annotation.by = Some(self.who().to_owned());
             }
             ApiRequest::Signal { id, signal, .. } => {
@@ -196,11 +175,8 @@ where
                 self.admit_bulk(rights, order)?;
             }
             // A new RPC on owned objects must not be admitted without a check of the owner.
-            _ if role < Role::Operator
-                && matches!(needed, Need::OwnTask | Need::OwnTasks | Need::OwnSchedule) =>
-            {
-                let message = "internal error: the request has no ownership check; this is a bug in taskd";
-                return Err(ApiError::new(ApiErrorKind::Internal, message));
+            _ if role < Role::Operator && matches!(needed, Need::OwnTasks | Need::OwnSchedule) => {
+                return Err(no_ownership_check());
             }
             _ => {}
         }
@@ -222,20 +198,46 @@ where
         Ok(owner(&self.connection.caller).map(Into::into))
     }
 
-    /// Checks that the caller owns a task and could submit it, or the outermost run of which it is a step.
+    /// Checks that the caller owns the task that a request names, and may apply the declared action to it.
+    async fn admit_owner(
+        &self,
+        rights: &Rights,
+        context: Context,
+        request: &mut ApiRequest,
+    ) -> Result<(), ApiError> {
+        let method = Method::of(request);
+        let id = api::task_id(request).ok_or_else(no_ownership_check)?;
+        let task = self.own_task(rights, context, id).await?;
+        let is_cleanup = task.spec.rules().step.as_ref().is_some_and(|step| step.undoes.is_some());
+        match method.declaration().task {
+            Some(TaskAction::Cancel) if is_cleanup => {
+                let message = "permission denied: only an operator can cancel a cleanup step";
+                return Err(ApiError::forbidden(message));
+            }
+            Some(TaskAction::Retry | TaskAction::Resume) => {
+                authorize::retry(&self.permit(rights), &task.spec)?
+            }
+            Some(TaskAction::Cancel | TaskAction::Other(_)) | None => {}
+        }
+        *id = task.id.to_string();
+        if method == Method::RunNow {
+            self.admit_run_now(rights, context, task).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the caller could submit its task, or the outermost run of which that is a step.
     async fn admit_run_now(
         &self,
         rights: &Rights,
         context: Context,
-        id: &mut String,
+        mut task: TaskView,
     ) -> Result<(), ApiError> {
-        let mut task = self.own_task(rights, context, id).await?;
         let is_of_job = task.spec.rules().step.as_ref().is_some_and(|step| step.job.is_some());
         if is_of_job && task.attempt_count == 0 {
             let message = "permission denied: only an operator can skip the delay of a job's step";
             return Err(ApiError::forbidden(message));
         }
-        *id = task.id.to_string();
         while let Some(run) = task.spec.rules().step.as_ref().map(|step| step.run) {
             task = self.own_task(rights, context, &run.to_string()).await?;
         }
@@ -365,4 +367,9 @@ where
             self.who()
         ))
     }
+}
+
+fn no_ownership_check() -> ApiError {
+    let message = "internal error: the request has no ownership check; this is a bug in taskd";
+    ApiError::new(ApiErrorKind::Internal, message)
 }

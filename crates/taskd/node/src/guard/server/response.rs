@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use access::Role;
+use ordered::CollectMap as _;
 use proto::TaskId;
 use proto::api::{
-    ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Submitted, TaskPage, Via, Why, rejection,
+    ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Need, Submitted, TaskPage, Via, Why,
+    declaration, rejection,
 };
 use proto::worker::{WAIT_TASKS_MAX, WaitResponse};
 use tarpc::ServerError;
@@ -41,6 +43,11 @@ where
                 }
             }
         }
+        // The other requests were admitted only for objects that the caller may see.
+        let is_read = matches!(
+            declaration(&request).need,
+            Need::Read | Need::ReadOwn | Need::ReadOwnSchedule | Need::ReadJobs
+        );
         let mut response = match request {
             ApiRequest::List { filter, .. } if rights.role == Role::Denied => {
                 ApiResponse::List(self.next_visible_page(caller, context, filter).await)
@@ -56,7 +63,7 @@ where
         if rights.role == Role::Operator {
             return Ok(response);
         }
-        if rights.role == Role::Denied {
+        if rights.role == Role::Denied && is_read {
             redact::hide(&mut response, caller);
         }
         redact(&mut response, caller);
@@ -174,7 +181,7 @@ where
         };
         match found {
             Err(error) if error.kind == ApiErrorKind::NotFound => Ok(BTreeMap::new()),
-            found => Ok(found?.iter().map(|task| (task.id, caller.sees(task))).collect()),
+            found => Ok(found?.iter().map(|task| (task.id, caller.sees(task))).collect_map()),
         }
     }
 }

@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use client::rpc;
 use clock::{Backoff, Jitter};
+use proto::api::call;
 use proto::runner::OutputChunk;
 use proto::task::TaskView;
 use tokio::time::Instant;
@@ -288,7 +288,7 @@ impl Reader {
         let mut retries = 0;
         loop {
             let (id, attempt) = (self.id.clone(), self.attempt);
-            let chunk = self.caller.call(READ_WITHIN, rpc!(output(id, attempt, offset, bytes_max)));
+            let chunk = self.caller.call(READ_WITHIN, call::output(id, attempt, offset, bytes_max));
             match chunk.await {
                 Err(problem) if problem.is_full() && retries < OVERLOAD_RETRIES_MAX => retries += 1,
                 chunk => return chunk,
