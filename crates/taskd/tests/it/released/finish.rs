@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use proto::level::{FIFTH, THIRD};
+use proto::level::{SIXTH, THIRD};
 
 use super::release::Release;
 use crate::support::node::TASKD;
@@ -93,10 +93,10 @@ async fn upgrade_and_finish(release: &Release) {
 
     let finished = finish(&cluster, "n2", &["-o", "json"]).await.json();
     let away = "n9 is offline; start it with this release, because older releases can no longer join";
-    assert_eq!(finished, serde_json::json!({ "was": level, "level": FIFTH, "notes": [away] }));
+    assert_eq!(finished, serde_json::json!({ "was": level, "level": SIXTH, "notes": [away] }));
     let again = finish(&cluster, "n3", &[]).await;
     assert!(
-        again.code == 0 && again.stdout.contains(&format!("already at feature level {FIFTH}")),
+        again.code == 0 && again.stdout.contains(&format!("already at feature level {SIXTH}")),
         "{again:?}"
     );
     assert!(!notes(&cluster).await.contains(now), "nothing is left to do");
