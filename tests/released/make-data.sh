@@ -1,14 +1,14 @@
 #!/bin/sh
 # Records a release's sample data, binary, SDKs and configuration template.
 # Usage: make-data.sh TASKD FOLDER, at the root of the release's checkout, with the ports 14001 and 14002 free.
-# FOLDER contains the static fixtures, and `python3` can import pydantic.
+# FOLDER contains the static fixtures, and `python3` can import pydantic and Celery.
 set -eu
 program=$(realpath "$1")
 mkdir -p "$2"
 folder=$(realpath "$2")
 work=$(mktemp -d)
 export TASKD_ADDR=127.0.0.1:14001 TASKD_COORDINATION__EMBEDDED_LISTEN=127.0.0.1:14002 TASKD_VIP__BACKEND=dry-run
-export TASKD_NODE__SOCKET="$work/taskd.sock" TASKD_URL="unix:$work/taskd.sock" PYTHONPATH="$PWD/clients/python/src"
+export TASKD_NODE__SOCKET="$work/taskd.sock" TASKD_URL="unix:$work/taskd.sock" PYTHONPATH="$work/python/src"
 taskd() { "$program" "$@"; }
 submit() { taskd task submit "$@"; }
 eventually() { for _ in $(seq 1200); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; return 1; }
@@ -23,6 +23,9 @@ stop() { kill $node && wait $node && node=; }
 stop_worker() { kill $worker && wait $worker && worker=; }
 trap 'kill ${worker:-} ${node:-} 2>/dev/null || true; rm -rf "$work"' EXIT
 (cd clients/typescript && npm ci --silent && npm run --silent prepack)
+# The applications use a copy of the SDKs, so that stored tracebacks do not contain the checkout's path.
+tar -czf "$folder/sdks.tar.gz" -C clients --exclude __pycache__ python/src typescript/dist typescript/package.json
+tar -xzf "$folder/sdks.tar.gz" -C "$work"
 
 # Tasks that are only in the archive.
 start
@@ -67,10 +70,19 @@ step.first = { command = ["true"] }
 step.charge = { kind = "shop.charge", payload = { args = ["acme", 7] }, retries = 2, after = ["first"] }
 [job.release]
 workspace = true
-step.build = { command = ["sh", "-c", "echo built > artifact"] }
+# The tests open the data under another boot ID.
+step.build = { command = ["sh", "-c", "echo built > artifact"], survives_reboot = true }
 step.approve = { signal = "ship", after = ["build"] }
 step.ship = { command = ["cat", "artifact"], capture = "text", after = ["approve"] }
 step.tidy = { command = ["rm", "artifact"], undoes = "build" }
+[job.rollout]
+node_by_node = true
+parallel = 2
+step.dump = { command = ["true"], once = true }
+step.install = { command = ["true"], after = ["dump"] }
+step.verify = { signal = "verified", after = ["install"] }
+step.settle = { sleep = "1h", after = ["verify"] }
+step.uninstall = { command = ["echo", "rolled back"], undoes = "install", on = "failure" }
 [notify.ops]
 webhook = { secret = "ops-webhook" }
 events = ["failed"]
@@ -83,6 +95,10 @@ taskd config apply "$work/cluster.toml"
 run=$(taskd job run release --name waiting-run)
 eventually shows "task why $run" ship
 
+# A node-by-node run that waits between a setup and its rollback.
+run=$(taskd job run rollout --name waiting-rollout)
+eventually shows "task why $run" verified
+
 # A paused kind and a finished backfill.
 taskd kind pause shop.paused --reason maintenance
 taskd schedule backfill second --from '2026-11-01 06:00' --to '2026-11-01 06:00'
@@ -90,8 +106,8 @@ eventually shows 'schedule show second' '"succeeded": 1'
 
 # A workflow of each SDK that waits for its signal, a failure with its callback, and an outbox row that has not been relayed.
 mkdir -p "$work/app/node_modules"
-ln -s "$PWD/clients/typescript" "$work/app/node_modules/taskd-worker"
-cp "$folder/shop.py" "$folder/shop.mjs" "$work/app"
+ln -s "$work/typescript" "$work/app/node_modules/taskd-worker"
+cp "$folder"/*.py "$folder"/*.mjs "$work/app"
 cd "$work/app"
 python3 -c 'import shop; shop.outbox.create_table()'
 python3 -m taskd_worker run shop:app 2>>"$work/log" &
@@ -110,8 +126,29 @@ row=$(python3 -c '
 import sqlite3, shop
 with sqlite3.connect("shop.db") as connection:
     print(shop.outbox.add(connection, shop.echo.step("relayed")).id)')
-printf '{"python": "%s", "typescript": "%s", "outbox": "%s"}\n' "$python" "$typescript" "$row" >"$folder/waiting.json"
 cp shop.db "$folder/shop.db"
+
+# A restarted workflow of each SDK, with unread messages.
+python3 -m taskd_worker run carts:app --concurrency 2 2>>"$work/log" &
+worker=$!
+python_cart=$(python3 carts.py)
+stop_worker
+node node_modules/taskd-worker/dist/cli.js run carts.mjs 2>>"$work/log" &
+worker=$!
+typescript_cart=$(node carts.mjs)
+stop_worker
+
+# Celery's results, records and unfinished canvases. Its schedule is paused, so that time adds no tasks.
+python3 -m taskd_worker run --celery proj --concurrency 1 2>>"$work/log" &
+worker=$!
+celery=$(python3 proj.py)
+stop_worker
+beat=$(taskd schedule list | grep -o '^proj[^ ]*')
+taskd schedule pause "$beat"
+python3 -m json.tool --indent 2 >"$folder/waiting.json" <<END
+{"python": "$python", "typescript": "$typescript", "outbox": "$row", "celery": $celery, "beat": "$beat",
+ "carts": {"python": "$python_cart", "typescript": "$typescript_cart"}}
+END
 cd "$OLDPWD"
 
 # A finished run. Another run and a task wait for a worker of shop.py.
@@ -130,4 +167,3 @@ xz --format=lzma -9e <"$program" >"$folder/taskd.lzma"
 cp etc/taskd.toml "$folder/taskd.toml"
 cp etc/taskd-node.service "$folder/taskd.service"
 cp docs/openapi.json "$folder/openapi.json"
-tar -czf "$folder/sdks.tar.gz" -C clients --exclude __pycache__ python/src typescript/dist typescript/package.json

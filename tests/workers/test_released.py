@@ -10,15 +10,19 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import Node, single_node
-from harness.processes import poll, run
+from harness.processes import Process, poll, run
 from harness.sdks import CLIENTS, SDKS, Project, releases_with, unpack
 
-pytestmark = [
-    pytest.mark.usefixtures("npm_package"),
-    pytest.mark.parametrize("sdk", SDKS),
-]
+pytestmark = pytest.mark.usefixtures("npm_package")
 
 APPLICATIONS = {"python": "shop.py", "typescript": "shop.mjs"}
+CARTS = {"python": "carts.py", "typescript": "carts.mjs"}
+
+# Celery's results and records are finished tasks, which would have expired since the release.
+LONG_RETENTION = {
+    f"tasks.{key}": "100years"
+    for key in ("retention_age", "failed_retention_age", "state_retention_age", "idempotency_retention")
+}
 
 
 def public_names(sdk: str, clients: Path) -> set[str]:
@@ -34,18 +38,24 @@ def public_names(sdk: str, clients: Path) -> set[str]:
     return {*names.splitlines(), *re.findall(r"--[a-z-]+", usage)}
 
 
-def start_on_data(stack: contextlib.ExitStack, taskd: Path, release: Path, directory: Path) -> Node:
+def start_on_data(
+    stack: contextlib.ExitStack, taskd: Path, release: Path, directory: Path, **overrides: str
+) -> Node:
     data = unpack(release / "data.tar.gz", directory) / "data"
     settings = {"node.data_dir": str(data), "access.open": True, "coordination.session_timeout": "20s"}
-    return stack.enter_context(contextlib.closing(single_node(taskd, directory, settings)))
+    return stack.enter_context(contextlib.closing(single_node(taskd, directory, settings | overrides)))
 
 
 def install(stack: contextlib.ExitStack, release: Path, directory: Path, clients: Path) -> Project:
     """Returns a project with the release's applications and their SQLite outbox."""
     project = Project(stack, directory, clients)
-    for file in release.glob("shop.*"):
+    for file in [*release.glob("shop.*"), *release.glob("carts.*"), *release.glob("proj.py")]:
         shutil.copy(file, project.directory)
     return project
+
+
+def clients_of(version: str, release: Path, directory: Path) -> Path:
+    return CLIENTS if version == "current" else unpack(release / "sdks.tar.gz", directory / "sdks")
 
 
 def result(node: Node, task: str) -> object:
@@ -56,6 +66,7 @@ def result(node: Node, task: str) -> object:
 
 
 @pytest.mark.parametrize("release", releases_with("sdks.tar.gz"), ids=os.path.basename)
+@pytest.mark.parametrize("sdk", SDKS)
 def test_public_names_remain(tmp_path: Path, release: Path, sdk: str) -> None:
     released = public_names(sdk, unpack(release / "sdks.tar.gz", tmp_path))
     assert {"App.task", "Handle.id", "Context.attempt", "--concurrency"} <= released
@@ -64,6 +75,7 @@ def test_public_names_remain(tmp_path: Path, release: Path, sdk: str) -> None:
 
 @pytest.mark.parametrize("release", releases_with("sdks.tar.gz"), ids=os.path.basename)
 @pytest.mark.parametrize("worker", ["released", "current"])
+@pytest.mark.parametrize("sdk", SDKS)
 def test_application_works_with_either_sdk(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, release: Path, sdk: str, worker: str
 ) -> None:
@@ -82,6 +94,7 @@ def test_application_works_with_either_sdk(
 
 
 @pytest.mark.parametrize("release", releases_with("waiting.json"), ids=os.path.basename)
+@pytest.mark.parametrize("sdk", SDKS)
 def test_waiting_work_finishes_with_the_current_sdk(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, release: Path, sdk: str
 ) -> None:
@@ -97,3 +110,49 @@ def test_waiting_work_finishes_with_the_current_sdk(
     assert (project.directory / "actions").read_text() == "post 7\nreleased 7\n"
     if sdk == "python":
         assert result(node, waiting["outbox"]) == "relayed"
+
+
+@pytest.mark.parametrize("release", releases_with("carts.py"), ids=os.path.basename)
+@pytest.mark.parametrize("version", ["released", "current"])
+@pytest.mark.parametrize("sdk", SDKS)
+def test_restarted_workflow_receives_its_stored_messages(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, release: Path, sdk: str, version: str
+) -> None:
+    cart = json.loads((release / "waiting.json").read_text())["carts"][sdk]
+    node = start_on_data(stack, taskd, release, tmp_path)
+    project = install(stack, release, tmp_path, clients_of(version, release, tmp_path))
+    project.worker(sdk, "carts", node.url, "--processes", "1", module="carts")
+
+    assert project.script(CARTS[sdk], node.url, CART=cart) == "all as it was\n"
+    # The replay repeated no child workflow.
+    assert (project.directory / "reserved").read_text() == "jug\n"
+
+    node.cli("cluster", "finish-upgrade")
+    cart = project.script(CARTS[sdk], node.url).strip()
+    assert project.script(CARTS[sdk], node.url, CART=cart) == "all as it was\n"
+
+
+@pytest.mark.parametrize("release", releases_with("proj.py"), ids=os.path.basename)
+@pytest.mark.parametrize("version", ["released", "current"])
+def test_celery_reads_its_records_and_finishes_its_canvases(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, release: Path, version: str
+) -> None:
+    waiting = json.loads((release / "waiting.json").read_text())
+    node = start_on_data(stack, taskd, release, tmp_path, **LONG_RETENTION)
+    clients = clients_of(version, release, tmp_path)
+    project = install(stack, release, tmp_path, clients)
+    # This tick uses the stored schedule, which a worker could replace.
+    node.cli("schedule", "trigger", waiting["beat"])
+    flags = ["--celery", "proj", "--concurrency", "1", "--queue", "celery", "--queue", "later"]
+    worker = Process(
+        [sys.executable, "-m", "taskd_worker", "run", *flags],
+        project.directory / "worker.log",
+        env={"TASKD_URL": node.url, "PYTHONPATH": str(clients / "python/src")},
+    )
+    stack.callback(worker.close)
+
+    assert project.script("proj.py", node.url, IDS=json.dumps(waiting["celery"])) == "all as it was\n"
+    doubled = project.directory / "doubled"
+    worker.until("the tick has run", lambda: "50" in doubled.read_text().split())
+    # Neither a finished task nor the revoked one ran.
+    assert sorted(map(int, doubled.read_text().split())) == [6, 10, 14, 28, 50]

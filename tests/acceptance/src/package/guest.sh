@@ -86,9 +86,12 @@ $(runs; state "$first")" "^$current" '^HEALTHY' '^daemon: root$' '^running$'
   sleep 5
   said=$(install "$1")
   soon healthy
+  # Only releases before 0.5 need the package to delete the keeper's reserve.
+  reserve='^/var/lib/taskd/keeper/reserve$'
+  if dpkg --compare-versions "$1" lt 0.5; then reserve='reserve.: No such file'; fi
   result 'a downgrade under two tasks' "$said
 $(runs; state "$first"; state "$second"; ls /var/lib/taskd/keeper/reserve 2>&1)" \
-    "^taskd $1" '^HEALTHY' "^daemon: $2\$" '^running$' 'reserve.: No such file'
+    "^taskd $1" '^HEALTHY' "^daemon: $2\$" '^running$' "$reserve"
   for id in "$first" "$second"; do
     soon is "$id" succeeded
     result 'the task had one attempt, and its output is whole' \
@@ -108,5 +111,6 @@ round_trip 0.1.0 taskd
 round_trip 0.2.0 root
 round_trip 0.3.0 root
 round_trip 0.4.0 root
+round_trip 0.5.0 root
 echo 'warnings of the nodes:'
 journalctl -u taskd-node --no-pager | grep -E 'WARN|ERROR|systemd.*ail' | tail -n 30

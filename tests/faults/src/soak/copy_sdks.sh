@@ -6,7 +6,7 @@ mkdir -p current released/clients
 (cd "$1" && cp -r --parents tests/workers clients/python/src clients/typescript/dist clients/typescript/package.json \
     examples/workflows tests/released/4/sdks.tar.gz "$OLDPWD/current")
 ln -s "$1/clients/typescript/node_modules" current/clients/typescript/
-tar -xzf "$1/tests/released/4/sdks.tar.gz" --no-same-owner -C released/clients
+tar -xzf "$1/tests/released/5/sdks.tar.gz" --no-same-owner -C released/clients
 for release in current released; do
     cp -r current/tests/workers/apps $release
     mkdir $release/apps/node_modules

@@ -62,8 +62,8 @@ async fn one_cluster(release: &Release, programs: [PathBuf; 3]) {
             let retry = ["task", "retry", "--ignore-dependencies", "ffffffff", "--addr", &new.address];
             run_release(Path::new(TASKD), &retry).await.refused(1, &[&next.id, "upgrade it first"]);
         }
-        // A released leader or node would ignore the search, and list or cancel all tasks.
-        if next.program != Path::new(TASKD) {
+        // A leader or node before 0.5.0 would ignore the search, and list or cancel all tasks.
+        if next.program != Path::new(TASKD) && release.level() < proto::level::FIFTH {
             for node in &cluster.nodes {
                 for command in [&["list"][..], &["cancel", "--yes"], &["retry", "--yes"]] {
                     let args = [&["task"], command, &["--search", "4711", "--addr", &node.address]].concat();

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `stored` | a data directory and a snapshot open, with unchanged contents |
 //! | `archive` | archived tasks and their output are readable, also after a rollback |
-//! | `workspace` | a waiting run continues with its files |
+//! | `workspace` | a waiting run continues with its files, or rolls back |
 //! | `flags` | every command and flag exists and has the same meaning |
 //! | `configuration` | every key is accepted, from a file and from the environment |
 //! | `http` | every route, parameter, status and JSON field of the HTTP API exists, and no request requires more |

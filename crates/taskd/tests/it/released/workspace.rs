@@ -1,8 +1,8 @@
-//! A run that waited for an approval under a release continues with the files in its workspace.
+//! A run that waited for an approval under a release continues with its workspace and its cleanups.
 
 use std::path::Path;
 
-use proto::level::FOURTH;
+use proto::level::{FIFTH, FOURTH};
 
 use super::release::Release;
 use super::stored::Stored;
@@ -27,5 +27,22 @@ async fn a_waiting_run_continues_with_its_files() {
         let is_build = |task: &&serde_json::Value| task["spec"]["rules"]["step"]["step"] == "build";
         let attempts = builds["tasks"].as_array().unwrap().iter().filter(is_build);
         assert_eq!(attempts.map(|task| &task["attempt_count"]).collect::<Vec<_>>(), [1], "{builds:#}");
+    }
+}
+
+#[tokio::test]
+async fn a_waiting_run_rolls_back_after_a_rejection() {
+    for release in Release::all().into_iter().filter(|release| release.level() >= FIFTH) {
+        let mut stored = Stored::unpack(&release, Path::new(TASKD));
+        stored.start(&release, false).await;
+        let cluster = &stored.cluster;
+        let listed = cluster.cli(&["task", "list", "--name", "waiting-rollout", "-o", "json"]).await.json();
+        let run = listed["tasks"][0]["id"].as_str().unwrap();
+        let rejected = cluster.cli(&["task", "signal", run, "verified", "--reject"]).await;
+        assert_eq!(rejected.code, 0, "{rejected:?}");
+
+        cluster.reaches(run, &["failed"]).await;
+        let output = cluster.cli(&["job", "logs", run, "uninstall"]).await;
+        assert!(output.stdout.contains("rolled back"), "{output:?}");
     }
 }
