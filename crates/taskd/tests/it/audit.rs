@@ -8,7 +8,7 @@ use harness::until;
 use nix::unistd::{User, geteuid};
 use serde_json::Value;
 
-use crate::support::{Cluster, SOON, node, run_at};
+use crate::support::{Cluster, NodeConfig, SOON, node, run_at};
 
 /// The ID of the user `nobody`.
 const NOBODY: u32 = 65_534;
@@ -16,6 +16,12 @@ const NOBODY: u32 = 65_534;
 /// This test's user, as the audit log names it.
 fn me() -> String {
     format!("user:{}", User::from_uid(geteuid()).unwrap().unwrap().name)
+}
+
+/// Selects the longest session that the coordination service grants. The harness's default is meant for quick
+/// failovers: a pause of one second ends the lease, and a client's retry then has an audit entry of its own.
+fn stable_leader(config: &mut NodeConfig) {
+    config.set_quoted("coordination.session_timeout", "10s");
 }
 
 /// Returns the output of `taskd audit` at `address` once it has `count` entries. A node writes an entry after its response.
@@ -26,10 +32,7 @@ async fn audit(address: &str, args: &[&str], count: usize) -> Value {
             let ran = run_at(address, &[&["audit", "-o", "json"], args].concat()).await;
             assert_eq!(ran.code, 0, "{ran:?}");
             last = ran.json();
-            let entries = last["entries"].as_array_mut().unwrap();
-            // If the leader's lease lapses during a request, the client's retry has an entry of its own.
-            entries.retain(|entry| entry["answer"] != "unknown");
-            if entries.len() == count {
+            if last["entries"].as_array().unwrap().len() == count {
                 return;
             }
         }
@@ -48,7 +51,7 @@ fn told(page: &Value) -> Vec<[&str; 4]> {
 
 #[tokio::test]
 async fn every_node_tells_who_gave_an_order_through_any_of_them() {
-    let mut cluster = Cluster::start(2).await;
+    let mut cluster = Cluster::start_with(2, stable_leader).await;
     let [first, second] = [0, 1].map(|index| cluster.nodes[index].address.clone());
     let ran = run_at(&first, &["task", "submit", "--name", "scrub", "--", "sleep", "1000"]).await;
     let id = ran.stdout.trim().to_owned();
@@ -116,7 +119,7 @@ async fn who_was_refused_is_recorded_without_what_they_asked_for() {
 
 #[tokio::test]
 async fn a_node_that_cannot_write_its_audit_log_is_named_until_it_can() {
-    let cluster = Cluster::prepare(2, |_| ()).await;
+    let cluster = Cluster::prepare(2, stable_leader).await;
     let directory = cluster.node("n2").data_dir.join("audit");
     fs::create_dir_all(directory.parent().unwrap()).unwrap();
     fs::write(&directory, "").unwrap();
