@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use harness::process::{self, Output};
 use serde_json::Value;
+use tooling::workspace::Profile;
 
 use super::addresses::{self, Move, Window};
 use super::alerts::Prometheus;
 use super::application::Application;
 use super::notifications::Notifications;
+use super::priority::{self, Policy};
 use super::{Tools, mocks, status};
 use crate::installed::Site;
 use crate::installed::journal::Journal;
@@ -44,8 +46,8 @@ pub(super) struct Day<'a> {
     notifications: Notifications<'a>,
     /// The periods in which an operation may move addresses.
     windows: Vec<Window>,
-    /// The bound of a planned move.
-    gap_max: Duration,
+    /// The daemon's profile, which determines the bound of a planned move.
+    profile: Profile,
 }
 
 /// Gives a node the slots for all held commands, a boot ID of its own, and the mocks.
@@ -62,7 +64,7 @@ impl<'a> Day<'a> {
     pub(super) fn start(
         site: Site,
         tools: &Tools,
-        gap_max: Duration,
+        profile: Profile,
         webhook: &'a Receiver,
         journal: &'a Journal,
     ) -> Result<Self> {
@@ -80,7 +82,7 @@ impl<'a> Day<'a> {
             activity: "start".to_owned(),
             notifications: Notifications::new(webhook),
             windows: Vec::new(),
-            gap_max,
+            profile,
         };
         // A node that joins after the services exist would find them taken, whatever they prefer.
         day.wait(|day| status::check_members(day, &day.status()?))?;
@@ -212,10 +214,19 @@ impl<'a> Day<'a> {
 
     /// Calls `step`, during which the addresses of `node` may move once.
     pub(super) fn vacating(&mut self, node: usize, step: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+        self.schedule(Policy::RealTime);
         let from_ns = boot_ns();
         let result = step(self);
         self.windows.push(Window { node, from_ns, to_ns: boot_ns() });
+        self.schedule(Policy::Normal);
         result
+    }
+
+    /// Sets the cluster's scheduling policy, except in a debug build, which would starve other processes.
+    fn schedule(&self, policy: Policy) {
+        if self.profile == Profile::Release {
+            priority::set(&self.site.lab, policy, self.journal);
+        }
     }
 
     /// Checks the addresses, the notifications and the alerts since the last call, and returns the moves. `causes` are the events
@@ -224,8 +235,9 @@ impl<'a> Day<'a> {
         let record = self.site.eyes.record()?;
         self.site.eyes.begin();
         let lost = &|from_ns, to_ns| self.site.noise.within(from_ns, to_ns);
+        let gap_max = addresses::gap_max(self.profile);
         let (moves, mut harm) =
-            addresses::check(&record, &std::mem::take(&mut self.windows), self.gap_max, lateness, lost);
+            addresses::check(&record, &std::mem::take(&mut self.windows), gap_max, lateness, lost);
         harm.iter().for_each(|text| self.violation(text));
         self.wait(|day| {
             pipelines::is_delivered(&day.site.lab.client).then_some(()).context("notifications are pending")

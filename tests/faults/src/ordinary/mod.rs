@@ -13,6 +13,7 @@
 //! |---|---|
 //! | [`day`] | The cluster and everything around it, as the operations use it |
 //! | [`application`] | The workers, the clients and the database, and the verdict on their work |
+//! | [`priority`] | The CPU time that the bound of a planned move requires |
 //! | [`mocks`] | The system's programs, as the example pipelines find them |
 //! | [`addresses`], [`connections`] | The verdicts of the virtual IPs' clients |
 //! | [`status`], [`alerts`], [`notifications`] | The verdicts on what the cluster reports |
@@ -25,6 +26,7 @@ mod day;
 mod mocks;
 mod notifications;
 mod operations;
+mod priority;
 mod status;
 
 use std::collections::VecDeque;
@@ -125,7 +127,7 @@ fn play(
     let performed = thread::scope(|scope| {
         let _stop = StopOnDrop([stop]);
         scope.spawn(|| webhook.accept_all(stop));
-        let mut day = Day::start(site, tools, addresses::gap_max(profile), webhook, journal)?;
+        let mut day = Day::start(site, tools, profile, webhook, journal)?;
         journal.say(&format!("the cluster and the application are running; logs are in {}", dir.display()));
         let performed = perform(&mut day, rounds);
         journal.tolerate("repeat the inconclusive stops", day.site.repeat_stops(journal));

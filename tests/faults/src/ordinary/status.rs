@@ -14,10 +14,8 @@ use crate::vips::cluster::SERVICES;
 pub(super) fn check(day: &Day<'_>) -> Result<()> {
     let status = day.status()?;
     check_members(day, &status)?;
-    // The guides wait for this command after each restart. The old command line lacks the option.
-    if day.site.is_upgraded() {
-        day.run(&["cluster", "status", "--nodes"])?;
-    }
+    // The guides wait for this command after each restart.
+    day.run(&["cluster", "status", "--nodes"])?;
     for name in day.taken_out.iter().map(|node| day.name(*node)) {
         ensure!(status["leader"]["node"] != name, "{name} leads although it is in maintenance");
         let mut notes = status["notes"].as_array().into_iter().flatten().map(Value::to_string);

@@ -1,6 +1,5 @@
 //! Reads the addresses of a network namespace from `/proc/net`: quick enough for a look every few milliseconds.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read as _, Seek as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,33 +10,51 @@ use harness::Network;
 /// The two tables of one host, open; whoever reads them reads that host's.
 #[derive(Debug)]
 pub(crate) struct Tables {
-    v4: File,
-    v6: File,
+    v4: Table,
+    v6: Table,
+}
+
+/// An open table, and the addresses in its latest text.
+#[derive(Debug)]
+struct Table {
+    file: File,
+    parse: fn(&str) -> Vec<IpAddr>,
     text: String,
+    addresses: Vec<IpAddr>,
+}
+
+impl Table {
+    /// Opens a table of the calling thread's network namespace.
+    fn open(name: &str, parse: fn(&str) -> Vec<IpAddr>) -> Result<Self> {
+        let path = format!("/proc/thread-self/net/{name}");
+        let file = File::open(&path).with_context(|| format!("failed to open {path}"))?;
+        Ok(Self { file, parse, text: String::new(), addresses: Vec::new() })
+    }
+
+    /// Returns the current addresses. Only changed text is parsed: the observer has real-time priority, so
+    /// its CPU time delays the moves that it measures.
+    fn read(&mut self) -> Result<&[IpAddr]> {
+        let mut text = String::with_capacity(self.text.len());
+        self.file.rewind()?;
+        self.file.read_to_string(&mut text)?;
+        if text != self.text {
+            self.addresses = (self.parse)(&text);
+            self.text = text;
+        }
+        Ok(&self.addresses)
+    }
 }
 
 impl Tables {
     pub(crate) fn open(net: &Network, host: &str) -> Result<Self> {
         net.on(host, || {
-            // Of the thread, which has gone there; the process has not.
-            let open = |name: &str| {
-                let path = format!("/proc/thread-self/net/{name}");
-                File::open(&path).with_context(|| format!("failed to open {path}"))
-            };
-            Ok(Self { v4: open("fib_trie")?, v6: open("if_inet6")?, text: String::new() })
+            Ok(Self { v4: Table::open("fib_trie", local_v4)?, v6: Table::open("if_inet6", local_v6)? })
         })?
     }
 
     /// Returns the addresses that are there now.
-    pub(crate) fn read(&mut self) -> Result<BTreeSet<IpAddr>> {
-        let mut found = BTreeSet::new();
-        for (file, parse) in [(&mut self.v4, local_v4 as fn(&str) -> _), (&mut self.v6, local_v6)] {
-            self.text.clear();
-            file.rewind()?;
-            file.read_to_string(&mut self.text)?;
-            found.extend::<Vec<IpAddr>>(parse(&self.text));
-        }
-        Ok(found)
+    pub(crate) fn read(&mut self) -> Result<Vec<IpAddr>> {
+        Ok([self.v4.read()?, self.v6.read()?].concat())
     }
 }
 

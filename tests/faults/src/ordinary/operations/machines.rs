@@ -22,6 +22,7 @@ pub(super) fn upgrade(day: &mut Day<'_>) -> Result<()> {
     for node in 0..day.site.lab.nodes.len() {
         day.vacating(node, |day| day.site.upgrade(node, day.journal))?;
         day.expect_healthy(&format!("after the upgrade of {}", day.name(node)))?;
+        await_eligible(day, node)?;
     }
     day.site.finish_upgrade()
 }
@@ -31,8 +32,20 @@ pub(super) fn restart(day: &mut Day<'_>) -> Result<()> {
     for node in 0..day.site.lab.nodes.len() {
         day.vacating(node, |day| day.site.restart(node, Signal::SIGTERM, day.journal))?;
         day.expect_healthy(&format!("after the restart of {}", day.name(node)))?;
+        await_eligible(day, node)?;
     }
     Ok(())
+}
+
+/// Waits until a restarted node can take over addresses, as the upgrade guide requires. A leader can grant a
+/// failsafe promise while it stops, and then adds no address for 4 s although the cluster is healthy.
+fn await_eligible(day: &mut Day<'_>, node: usize) -> Result<()> {
+    let name = day.name(node);
+    day.wait(|day| {
+        let status = day.query(&["maintenance", "status", &name])?;
+        ensure!(status["waiting_for"].as_array().is_some_and(Vec::is_empty), "{name} is not ready: {status}");
+        Ok(())
+    })
 }
 
 /// Takes out the node that leads and holds a service, and brings it back.
