@@ -44,16 +44,12 @@ async fn calls_that_fail_together_switch_to_the_next_node_once() {
     let mut listener = FakeListener::bind().await;
     let address = listener.address();
     let client = Client::new(format!("{address},{address},{address}").parse().unwrap());
-    let barrier = &tokio::sync::Barrier::new(3);
-    let lost = move |_: ApiClient, _: Context| async move {
-        barrier.wait().await;
-        Err(tarpc::client::RpcError::DeadlineExceeded)
-    };
-    let calls = join_all([(); 3].map(|()| client.call::<(), _>(TimeLimits::short(), Repeat::No, lost)));
+    let calls = join_all([(); 3].map(|()| client.call(TimeLimits::short(), Repeat::No, call::incarnation())));
+    // The calls share one connection, which closes once all three requests have arrived.
     let accept = async {
-        let mut connections = Vec::new();
         loop {
-            connections.push(listener.accept().await);
+            let mut wire = listener.accept().await;
+            framed(&mut wire).take(3).count().await;
         }
     };
     tokio::select! {

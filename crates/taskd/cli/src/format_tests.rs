@@ -9,7 +9,7 @@ use clap::Parser as _;
 use client::{Command, Task};
 use futures::future::BoxFuture;
 use proto::TaskId;
-use proto::api::{ApiClient, ApiError, ApiErrorKind, ApiRequest, ApiResponse};
+use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse};
 use proto::schedule::{ScheduleOrder, ScheduleSpec};
 use proto::task::{Condition, Dependency, LostPolicy, PidNamespace, Rate, TaskSpec};
 use serde_json::value::RawValue;
@@ -297,7 +297,7 @@ impl web::Backend for Node {
 
     fn enter(&self, _: Option<String>, _: web::Proxied) -> BoxFuture<'_, Result<web::Session, BadToken>> {
         let node = self.clone();
-        let api = ApiClient::from(web::Calls::new(move |_, request| {
+        let api = web::Calls::new(move |_, request| {
             let error = ApiError::new(ApiErrorKind::NoLeader, "recorded");
             let (task, response) = match request {
                 ApiRequest::Submit { mut tasks, .. } => {
@@ -310,7 +310,7 @@ impl web::Backend for Node {
             };
             *node.0.lock().unwrap() = Some(task);
             Box::pin(async { Ok(response) })
-        }));
+        });
         let (who, node, permits) = ("user:ada".to_owned(), "n1".to_owned(), Arc::new(self.clone()));
         Box::pin(async { Ok(web::Session { who, role: Role::Operator, node, api, permits }) })
     }
