@@ -13,6 +13,7 @@ mod forks;
 mod grace;
 mod host;
 mod hung_disk;
+mod isolation;
 mod lifecycle;
 mod process;
 mod refusals;

@@ -240,6 +240,9 @@ async fn a_run_timeout_ends_processes_and_services() {
 
 #[tokio::test]
 async fn ten_mebibytes_of_output_are_bounded_on_disk_and_never_block() {
+    if crate::isolation::rerun_in_own_process() {
+        return;
+    }
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
     let mut options = options(dir.path(), &link, 1);
     options.output_bytes_max = 256 * 1024;

@@ -178,6 +178,9 @@ async fn no_record_names_a_shim_that_runs_another_attempt() {
 
 #[tokio::test]
 async fn an_outcome_that_no_leader_acknowledges_is_synced() {
+    if crate::isolation::rerun_in_own_process() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     if !nix::unistd::geteuid().is_root() || !harness::process::succeeds(Command::new("strace").arg("-V")) {
         return harness::skip("tracing this process needs root and strace: apt-get install strace");

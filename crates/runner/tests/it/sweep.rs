@@ -108,6 +108,9 @@ async fn no_task(before: usize, when: &str) {
 
 #[tokio::test]
 async fn a_boot_given_up_at_every_await_point_leaves_nothing() {
+    if crate::isolation::rerun_in_own_process() {
+        return;
+    }
     for left in [Left::Nothing, Left::Record] {
         for way in [Way::Cancel, Way::Drop] {
             give_up_boots(left, way).await;
@@ -118,12 +121,18 @@ async fn a_boot_given_up_at_every_await_point_leaves_nothing() {
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_boot_cancelled_while_it_ends_a_predecessor_leaves_that_to_the_next() {
+    if crate::isolation::rerun_in_own_process() {
+        return;
+    }
     give_up_boots(Left::Process, Way::Cancel).await;
 }
 
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_boot_dropped_while_it_ends_a_predecessor_leaves_that_to_the_next() {
+    if crate::isolation::rerun_in_own_process() {
+        return;
+    }
     give_up_boots(Left::Process, Way::Drop).await;
 }
 

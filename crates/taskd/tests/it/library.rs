@@ -95,6 +95,9 @@ async fn nothing_is_left(signals: u64, threads_before: &[String]) {
 
 #[tokio::test]
 async fn a_node_with_its_own_coordination_service_ends_with_it() {
+    if crate::isolation::rerun_in_own_process() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let (signals, threads_before) = (caught_signals(), threads());
     let mut config = Config::embedded("n1".parse().unwrap());
@@ -115,6 +118,9 @@ async fn a_node_with_its_own_coordination_service_ends_with_it() {
 
 #[tokio::test]
 async fn an_embedded_node_runs_the_programs_own_tasks() {
+    if crate::isolation::rerun_in_own_process() {
+        return;
+    }
     let coordinator = harness::coordinator().await;
     let dir = tempfile::tempdir().unwrap();
     // The test harness has its own threads and may wait for child processes, for which tokio catches SIGCHLD. Nodes must add

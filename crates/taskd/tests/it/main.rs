@@ -30,6 +30,8 @@ mod full_disk;
 mod history;
 mod http;
 mod incident;
+#[path = "../../../runner/tests/it/isolation.rs"]
+mod isolation;
 mod jobs;
 mod library;
 mod maintenance;
