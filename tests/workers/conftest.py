@@ -40,15 +40,17 @@ def pytest_configure() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
-def missing(what: str) -> NoReturn:
-    message = f"{what}; `cargo xtask test` provides it"
-    if os.environ.get("TASKD_REQUIRE_ALL") == "1" or os.environ.get("CI") == "true":
-        pytest.fail(message)
-    pytest.skip(message)
+def missing(reason: str) -> NoReturn:
+    if os.environ.get("TASKD_REQUIRE_ALL") == "1":
+        pytest.fail(reason)
+    pytest.skip(reason)
 
 
 def provided(variable: str) -> Path:
-    return Path(os.environ.get(variable) or missing(f"{variable} is not set")).absolute()
+    """Returns a path that `cargo xtask test` passes if it has found or installed the tool."""
+    tool = variable.removeprefix("TASKD_").lower()
+    reason = f"{'taskd' if tool == 'bin' else tool} is not installed ({variable} is not set)"
+    return Path(os.environ.get(variable) or missing(reason)).absolute()
 
 
 @pytest.fixture(scope="session")
@@ -69,7 +71,7 @@ def zookeeper() -> Path:
 @pytest.fixture(scope="session")
 def npm_package() -> Path:
     if not shutil.which("node") or not (NPM_PACKAGE / "dist/cli.js").exists():
-        missing("clients/typescript is not built")
+        missing("Node.js is not installed, or clients/typescript is not built")
     return NPM_PACKAGE
 
 

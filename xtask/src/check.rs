@@ -1,5 +1,6 @@
 //! `cargo xtask check`: static checks of the workspace.
 
+mod features;
 mod github;
 mod linted;
 mod prose;
@@ -14,7 +15,7 @@ use clap::{Args, ValueEnum};
 use harness::{process, stats};
 
 use crate::shell;
-use crate::workspace::{Profile, Workspace, builds_for_tests};
+use crate::workspace::Workspace;
 use crate::{depgraph, install, suites};
 
 #[derive(Args, Debug)]
@@ -42,6 +43,8 @@ enum Step {
     Lock,
     /// A plain `cargo build` has no fault injection
     Failpoints,
+    /// `cargo xtask run` and both tiers of tests select the same features, and so share their build
+    Features,
     /// Python passes ruff and mypy, JavaScript and TypeScript pass ESLint and tsc, and workflows pass actionlint
     Scripts,
     /// Licenses, banned crates, sources and advisories pass cargo-deny
@@ -119,6 +122,7 @@ fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Result<(), String
         Step::Lock => lock_file(workspace).map(passed),
         Step::Clippy => clippy(workspace).map(passed),
         Step::Failpoints => has_no_failpoints(workspace).map(passed),
+        Step::Features => features::run(workspace).map(passed),
         Step::Product => alone(workspace, "taskd").map(passed),
         Step::Docs => docs(workspace).map(passed),
         Step::Book => book(workspace).map(passed),
@@ -206,8 +210,8 @@ fn has_no_failpoints(workspace: &Workspace) -> Result<()> {
 /// rustdoc's warnings in the crates that the API reaches.
 fn public_api(workspace: &Workspace, bless: bool) -> Result<()> {
     // The environment must remain that of the build, or cargo would compile the workspace again.
-    let mut command = workspace.program("public-api", None)?;
-    if builds_for_tests(Profile::Dev) {
+    let mut command = workspace.program("public-api")?;
+    if linted::while_building() {
         command.arg("--all-targets");
     }
     shell::run("the public API", command.arg(if bless { "bless" } else { "check" }))

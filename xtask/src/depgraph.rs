@@ -96,7 +96,8 @@ fn violations(packages: &[Package]) -> Vec<String> {
     let proofs: BTreeSet<&str> =
         packages.iter().filter(|package| package.is_proof).map(|package| package.name.as_str()).collect();
     let mut found = Vec::new();
-    for package in packages {
+    // `test-features` has no code, and names crates only to enable their features.
+    for package in packages.iter().filter(|package| package.name != "test-features") {
         let (from, proof) = (package.name.as_str(), package.is_proof);
         for dependency in &package.dependencies {
             let to = dependency.name.as_str();
@@ -134,13 +135,19 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "reachability is without IO: the node runs the probes"
             } else if from == "promises" && own.contains(to) && !["clock", "proto"].contains(&to) {
                 "promises is without IO: the crate failsafe sends and stores them"
-            } else if from == "task-store" && own.contains(to) && !["coord", "proto", "text"].contains(&to) {
+            } else if from == "task-store"
+                && own.contains(to)
+                && !["coord", "msgpack", "ordered", "proto", "text"].contains(&to)
+            {
                 "the task database is without IO, and does not know its users"
             } else if to == "taskd" && from != "xtask" && !proof && !EXAMPLES.contains(&from) {
                 "taskd is the program: no crate builds on it"
             } else if to == "node" && !["cli", "taskd"].contains(&from) && !proof {
                 "node is the composition root: only the program and its commands build on it"
-            } else if from == "audit" && own.contains(to) && !dev && !["clock", "proto", "text"].contains(&to)
+            } else if from == "audit"
+                && own.contains(to)
+                && !dev
+                && !["clock", "lifecycle", "proto", "text"].contains(&to)
             {
                 "the audit log depends on requests and responses, not on the components that serve them"
             } else if from == "diagnosis" && own.contains(to) && !dev && !["proto", "text"].contains(&to) {
@@ -154,7 +161,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
             } else if from == "client"
                 && own.contains(to)
                 && !dev
-                && !["clock", "proto", "task-spec", "tls"].contains(&to)
+                && !["clock", "lifecycle", "msgpack", "proto", "task-spec", "tls"].contains(&to)
             {
                 "a program that only submits tasks builds nothing else of taskd"
             } else if to == "listener" && !["node", "taskd", "web"].contains(&from) && !proof {
@@ -209,7 +216,13 @@ mod tests {
             .collect();
         let proofs = ["harness", "conformance", "public-api", "faults", "model", "bench", "tooling"];
         let is_proof = proofs.contains(&name) || name.starts_with(WRITTEN_FOR);
-        Package { name: name.to_owned(), dependencies, folder: Default::default(), is_proof }
+        Package {
+            name: name.to_owned(),
+            dependencies,
+            targets: Vec::new(),
+            folder: Default::default(),
+            is_proof,
+        }
     }
 
     #[test]

@@ -17,7 +17,6 @@ mod docs;
 mod lexer;
 mod package;
 mod run;
-mod sdks;
 mod suites;
 mod test;
 
@@ -32,7 +31,7 @@ struct Cli {
 enum Command {
     /// Run static checks: formatting, dependency graph, licenses, lints and public API
     Check(check::Options),
-    /// Run the tests, installing any required tools
+    /// Run the short tier of tests, installing any required tools
     Test(test::Options),
     /// Run the long suites that have not passed on this source tree, several at a time (requires root)
     Suites(suites::Options),

@@ -16,8 +16,7 @@ use harness::client::{Client, Submission, lock};
 use harness::cluster::{Cluster, Host, STOP_WITHIN, Service, Settings};
 use harness::trace::{self, Trace};
 use harness::{Interrupt, Interrupted, process, stats};
-use tooling::shell;
-use tooling::workspace::{self, Profile, Workspace};
+use tooling::workspace::{Profile, Workspace};
 
 use super::package::RELEASES;
 
@@ -43,11 +42,8 @@ pub(crate) fn run(workspace: &Workspace, base_port: u16) -> Result<()> {
     let interrupt = Interrupt::install()?;
     tooling::install::zookeeper()?;
     let program = workspace.build_taskd(Profile::Dev)?;
-    if !workspace::is_built() {
-        let build = ["build", "--package", "coord", "--example", "strangers"];
-        shell::run("build strangers", &mut workspace.cargo(&build))?;
-    }
-    let strangers = Command::new(workspace.target.join("debug/examples/strangers"));
+    let binaries = workspace.build_for_tests(&["--package=coord", "--example=strangers"])?;
+    let strangers = Command::new(binaries.join("examples/strangers"));
     let dir = workspace.run_dir()?;
     let older = RELEASES[0].unpack(workspace, dir.path())?;
     let start = Instant::now();

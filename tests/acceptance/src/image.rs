@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::Args;
 use harness::process;
 use nix::sys::signal::Signal;
-use tooling::workspace::{Profile, Workspace};
+use tooling::workspace::{Workspace, prebuilt};
 use tooling::{install, shell};
 
 const SOURCE: &str = "tests/acceptance/image";
@@ -36,10 +36,10 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
 
 /// Builds the image archive in `dir` and returns its path.
 fn build(workspace: &Workspace, options: &Options, dir: &Path) -> Result<PathBuf> {
-    let mut xtask = workspace.program("xtask", None)?;
+    let mut xtask = workspace.program("xtask")?;
     let binary = match &options.taskd {
         Some(binary) => std::path::absolute(binary)?,
-        None => workspace.build_taskd(Profile::Dev)?,
+        None => prebuilt()?.map_or_else(|| workspace.build_plain_taskd(), Ok)?,
     };
     xtask.args(["package", "--only", "image", "--dev", "--program"]).arg(binary).arg("--output").arg(dir);
     shell::run("cargo xtask package", &mut xtask)?;

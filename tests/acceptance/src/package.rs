@@ -15,16 +15,17 @@ use tooling::workspace::{Profile, Workspace, prebuilt};
 use super::machines::{Debian, Machines};
 
 /// The releases from which nodes are upgraded. `guest.sh` names the same versions.
-pub(super) const RELEASES: [Release; 4] = [
+pub(super) const RELEASES: [Release; 5] = [
     Release { version: "0.1.0", fixtures: "tests/released/1" },
     Release { version: "0.2.0", fixtures: "tests/released/2" },
     Release { version: "0.3.0", fixtures: "tests/released/3" },
     Release { version: "0.4.0", fixtures: "tests/released/4" },
+    Release { version: "0.5.0", fixtures: "tests/released/5" },
 ];
 /// Begins a line with the end of a check.
 const RESULT: &str = "RESULT ";
 /// Number of checks in `guest.sh`. A script that ends early fails none of them.
-const CHECKS: usize = 38;
+const CHECKS: usize = 45;
 /// Longest that all checks may take; each release takes about two minutes on two busy cores.
 const CHECKED_WITHIN: Duration = Duration::from_secs(1_200);
 
@@ -107,7 +108,7 @@ pub(super) fn around(workspace: &Workspace, binary: &Path, dir: &Path) -> Result
 
 /// Returns `cargo xtask package` with its own output directory, so that concurrent suites keep each other's packages.
 fn xtask_package(workspace: &Workspace, dir: &Path) -> Result<Command> {
-    let mut command = workspace.program("xtask", None)?;
+    let mut command = workspace.program("xtask")?;
     command.args(["package", "--output"]).arg(dir);
     Ok(command)
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use tooling::workspace::{Profile, Workspace};
-use tooling::{checkout, install, shell};
+use tooling::{checkout, shell};
 
 use crate::machines::{Debian, Machines};
 use crate::{guide, package};
@@ -115,8 +115,7 @@ fn examples(readme: &str) -> Result<Vec<(&'static str, String)>> {
 /// Builds the Python SDK's wheel in `dir` and returns its path. The wheel `taskd-node` is omitted, because `taskd-worker dev` would
 /// prefer its binary to the installed one.
 fn wheel(workspace: &Workspace, dir: &Path) -> Result<PathBuf> {
-    let mut pip =
-        Command::new(install::virtual_env(workspace, "clients/python/requirements-dev.txt", "python-sdk")?);
+    let mut pip = Command::new(tooling::sdk::python(workspace)?);
     pip.args([
         "-m",
         "pip",

@@ -45,8 +45,9 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, rounds: u32, seed: 
     let mut plan = args.plan(Profile::Dev);
     // Another one for the keeper inside: a node stays with the cluster that it has met.
     plan.nodes = 2;
+    plan.program = Some(workspace::prebuilt()?.map_or_else(|| workspace.build_plain_taskd(), Ok)?);
     let mut cluster = plan.prepare(workspace, &interrupt)?;
-    if workspace::prebuilt()?.is_some() || !workspace::builds_for_tests(plan.profile) {
+    if workspace::prebuilt()?.is_some() || !workspace::is_built() {
         refuses_planted_faults(&mut cluster.nodes[0])?;
     }
     let refused = format!("127.0.0.1:{}", free_ports(Ipv4Addr::LOCALHOST, 1)?);

@@ -1,6 +1,5 @@
 //! Installs Debian packages for the benchmarks, and creates the directory of a run.
 
-use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -41,7 +40,7 @@ pub(crate) fn packages(
         return Ok(());
     }
     let remedy = format!("sudo apt-get install -y --no-install-recommends {}", missing.join(" "));
-    if !geteuid().is_root() || found("apt-get").is_none() {
+    if !geteuid().is_root() || process::find("apt-get").is_none() {
         bail!("something is missing; this installs it: {remedy}");
     }
     println!("installing Debian's {}", missing.join(", "));
@@ -62,12 +61,6 @@ pub(crate) fn packages(
 
 fn finish(name: &str, command: Command, run: &Path, interrupt: &Interrupt) -> Result<()> {
     Owned::start(name, command, &run.join("install.log"), Signal::SIGTERM)?.succeed(INSTALL_WITHIN, interrupt)
-}
-
-/// The first of this name on the path.
-pub(crate) fn found(program: &str) -> Option<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
 #[cfg(test)]

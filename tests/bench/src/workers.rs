@@ -20,7 +20,8 @@ const BINARY: &str = "TASKD_BIN";
 pub(crate) fn run(workspace: &Workspace, args: &[OsString]) -> Result<()> {
     let mut command = Command::new("python3");
     if !wants_help(args) {
-        let missing = || Vec::from_iter(install::found("redis-server").is_none().then_some("redis-server"));
+        let missing =
+            || Vec::from_iter(harness::process::find("redis-server").is_none().then_some("redis-server"));
         let logs = install::fresh_run(&workspace.target.join("peers/run"))?;
         install::packages(&logs, &missing, &Interrupt::install()?)?;
         command = Command::new(virtual_env(workspace, REQUIREMENTS, "worker-peers")?);

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use checkers::history::{self, Timing};
 use harness::{Interrupt, trace};
 use nix::sys::signal::Signal;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
 use crate::Options;
-use crate::history::{self, Timing};
 use crate::kind::{FaultSchedule, Plan};
 use crate::lab::Lab;
 use crate::lateness::{Lateness, Pass, WAIT_FACTOR};

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use faults::vips;
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use faults::vips;
 use tooling::workspace::Profile;
 
 /// Hundreds of faults in network namespaces, judged by histories; the model; planted bugs. Needs root
@@ -151,7 +151,7 @@ pub(crate) enum Part {
     Model,
     /// Planted bugs, each of which has to be found
     Planted,
-    /// An upgrade from 0.4.0, then all workloads together under random faults, while resource usage has to level off
+    /// An upgrade from 0.5.0, then all workloads together under random faults, while resource usage has to level off
     Soak,
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use checkers::history::{Life, Timing};
 use harness::cluster::{Host, Kind, Service, Settings};
 use harness::{Client, Interrupt, Network};
 
-use crate::history::{Life, Timing};
 use crate::node::{Node, Program};
 use crate::time::{between, boot_ns};
 use crate::watch::{Elections, Watch};

@@ -8,7 +8,7 @@
 //! Each host is a network namespace with processes of its own; a fault is a rule of nftables there, a signal, a missing
 //! route, a wall clock that is off, a full disk, a missing program, a copied data directory. While the faults go on, tasks are submitted all the time. Afterwards
 //!
-//! - the histories that the nodes wrote are judged ([`history`]): safety, which no load of the machine excuses;
+//! - the histories that the nodes wrote are judged ([`checkers::history`]): safety, which no load of the machine excuses;
 //! - the time until a leader served is measured from the *cause's end*, which is the fault itself while a majority of
 //!   ZooKeeper and a healthy node remain; else when ZooKeeper had a leader again; else, for a fault that leaves nobody
 //!   without it, the healing. A node that hears nothing, and is heard, keeps its session until its client gives the
@@ -23,7 +23,6 @@ mod act;
 pub mod archive;
 mod batch;
 pub mod failsafe;
-pub mod history;
 mod installed;
 mod kind;
 mod lab;
@@ -53,12 +52,12 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use checkers::history::Timing;
 use clap::ValueEnum;
 use harness::{Interrupt, lock, process};
 use nix::sched::{CloneFlags, unshare};
 
 use crate::batch::Batch;
-use crate::history::Timing;
 use crate::node::Program;
 use crate::noise::Noise;
 

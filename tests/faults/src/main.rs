@@ -8,8 +8,8 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use faults::{Interrupted, archive, failsafe, ordinary, planted, progress, soak, tasks, vips};
 use clap::Parser as _;
+use faults::{Interrupted, archive, failsafe, ordinary, planted, progress, soak, tasks, vips};
 use harness::cluster::Kind;
 use tooling::workspace::{Profile, Workspace};
 use tooling::{install, shell};

@@ -8,12 +8,12 @@ use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use checkers::history::{End, Life, Timing};
 use harness::cluster::{self, Host, NodeConfig};
 use harness::{Interrupt, forget_clock, process, usage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::history::{End, Life, Timing};
 use crate::lab::ZOOKEEPER_PORT;
 use crate::machine::Machine;
 use crate::time::boot_ns;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use checkers::history::{self, Gap, STOP_MAX, Term};
 use harness::POLL;
 
 use crate::act::{self, Cause, Injected};
-use crate::history::{self, Gap, STOP_MAX, Term};
 use crate::kind::{Kind, Plan};
 use crate::lab::{HEALTHY, Health, Lab};
 use crate::lateness::{Lateness, WAIT_FACTOR};

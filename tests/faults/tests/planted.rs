@@ -93,7 +93,7 @@ fn every_bug_is_found_by_a_test() {
 #[test]
 #[ignore = "long: checks the tests with a planted bug"]
 fn finds_planted_majority_promise() {
-    let suite = Path::new(env!("CARGO_BIN_EXE_chaos"));
+    let suite = Path::new(env!("CARGO_BIN_EXE_faults"));
     for bug in [Some("--each-bug"), None] {
         let mut command = Command::new(suite);
         command.args(["--parts", "failsafe", "--runs", "1", "--taskd"]).arg(suite.with_file_name("taskd"));

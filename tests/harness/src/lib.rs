@@ -86,33 +86,5 @@ mod servers;
 #[cfg(feature = "servers")]
 pub use servers::*;
 
-use std::path::PathBuf;
-
-/// Set to `1` where nothing may be skipped (in CI): what is missing then fails the test.
-pub const REQUIRE_ALL: &str = "TASKD_REQUIRE_ALL";
-
-/// Returns whether nothing may be skipped, by [`REQUIRE_ALL`].
-pub fn require_all() -> bool {
-    std::env::var(REQUIRE_ALL).is_ok_and(|value| value == "1")
-}
-
-/// Finds [`faketime`]; `None` with a printed reason where it is not installed.
-///
-/// # Panics
-/// It is missing and `TASKD_REQUIRE_ALL=1`.
-pub fn faketime_or_skip() -> Option<PathBuf> {
-    let found = faketime();
-    if found.is_none() {
-        skip("libfaketime is missing: apt-get install libfaketime");
-    }
-    found
-}
-
-/// Prints that the running test is skipped.
-///
-/// # Panics
-/// `TASKD_REQUIRE_ALL=1`: a skip is a failure.
-pub fn skip(reason: &str) {
-    assert!(!require_all(), "cannot be skipped here: {reason}");
-    eprintln!("skipped: {reason}");
-}
+mod skip;
+pub use skip::{REQUIRE_ALL, SKIP_PREFIX, faketime_or_skip, program_or_skip, require_all, skip};

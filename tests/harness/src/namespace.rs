@@ -44,13 +44,15 @@ impl Space {
     pub fn create(lines: &str) -> Option<Self> {
         use std::sync::atomic::{AtomicU32, Ordering};
         static NUMBER: AtomicU32 = AtomicU32::new(0);
+        crate::program_or_skip("ip")?;
         match Self::add(&NUMBER.fetch_add(1, Ordering::Relaxed).to_string()) {
             Ok(space) => {
                 space.ip(lines);
                 Some(space)
             }
             Err(error) => {
-                crate::skip(&format!("network namespaces need root: {error:#}"));
+                eprintln!("{error:#}");
+                crate::skip("a network namespace needs root");
                 None
             }
         }

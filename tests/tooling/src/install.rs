@@ -1,20 +1,27 @@
 //! Installs what the checks and tests need beyond a Rust toolchain.
 
 mod archive;
+mod debian;
 mod pinned;
+mod unavailable;
 mod unpacked;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use harness::process;
 
 pub use self::archive::{moto_and_duckdb, seaweedfs};
+pub use self::debian::{
+    PYTHON_REMEDY, browser, containers, curator, emulator, keepalived, network_lab, programs, python,
+    test_tools, zookeeper,
+};
 pub use self::pinned::{npm_packages, npm_project, virtual_env, wheels};
-pub use self::unpacked::Unpacked;
+pub use self::unavailable::{Unavailable, if_available};
+pub use self::unpacked::{Program, Unpacked};
 use crate::shell;
 use crate::workspace::Workspace;
 
@@ -58,8 +65,6 @@ pub const CYCLONEDX: Tool = Tool { name: "cargo-cyclonedx", version: "0.5.10", w
 
 /// Start of the wheels' names: Astral builds both tools from their tags and publishes them on PyPI.
 const WHEEL_PREFIX: &str = "astral-dev-toolchain-";
-/// A slow network.
-const FETCH_WITHIN: Duration = Duration::from_secs(180);
 
 impl Tool {
     /// The command that a person would type to get it.
@@ -144,10 +149,8 @@ impl Tool {
             "--no-deps",
         ]);
         pip.args(["--only-binary", ":all:", "--require-hashes", "--upgrade", "--target"]).arg(&root);
-        let output = process::output(pip.arg("--requirement").arg(&wanted), FETCH_WITHIN)?;
-        if !output.status.success() {
-            bail!("pip failed: {}", output.stderr.trim());
-        }
+        println!("installing {} {} into {}", self.name, self.version, root.display());
+        run_installer(pip.arg("--requirement").arg(&wanted))?;
         if !self.runs(&program) {
             bail!("{} does not run on this machine", program.display());
         }
@@ -166,188 +169,17 @@ impl Tool {
     }
 }
 
-/// Returns Prometheus' `promtool`: from the path, or from Debian's package `prometheus`.
-pub fn promtool(workspace: &Workspace) -> Result<PathBuf> {
-    if process::succeeds(Command::new("promtool").arg("--version")) {
-        return Ok("promtool".into());
-    }
-    Ok(Unpacked::ensure(workspace, "prometheus")?.path("usr/bin/promtool"))
-}
-
-/// The one command that installs ZooKeeper.
-pub const ZOOKEEPER_REMEDY: &str = "sudo apt-get install -y --no-install-recommends zookeeper";
-
-/// Debian's `zookeeper`: whether it is there in the end. Installs it where this process may.
-pub fn zookeeper() -> Result<()> {
-    if harness::missing().is_none() {
-        return Ok(());
-    }
-    if !may_install() {
-        bail!("ZooKeeper is not installed; to install it, run: {ZOOKEEPER_REMEDY}");
-    }
-    println!("installing Debian's zookeeper (and Java)");
-    apt_install(&["zookeeper"])?;
-    match harness::missing() {
-        Some(reason) => bail!("the package zookeeper was installed, but {reason}"),
-        None => Ok(()),
-    }
-}
-
-/// The one command that installs Curator and what compiles programs that use it.
-pub const CURATOR_REMEDY: &str =
-    "sudo apt-get install -y --no-install-recommends libcurator-recipes-java default-jdk-headless";
-
-/// Debian's Curator with a JDK. Installs them where this process may.
-pub fn curator() -> Result<()> {
-    let recipes = Path::new("/usr/share/java/curator-recipes.jar");
-    if recipes.exists() && process::succeeds(Command::new("javac").arg("-version")) {
-        return Ok(());
-    }
-    if !may_install() {
-        bail!("Curator or a JDK is not installed; to install them, run: {CURATOR_REMEDY}");
-    }
-    println!("installing Debian's libcurator-recipes-java and default-jdk-headless");
-    apt_install(&["libcurator-recipes-java", "default-jdk-headless"])
-}
-
-/// Installs the Debian packages that `cargo xtask test` uses, where this process may.
-pub fn test_tools() -> Result<()> {
-    let runs = |program: &str, arg: &str| process::succeeds(Command::new(program).arg(arg));
-    let packages = [
-        ("openssl", runs("openssl", "version")),
-        ("curl", runs("curl", "--version")),
-        ("iproute2", runs("ip", "-V")),
-        ("strace", runs("strace", "-V")),
-        ("libfaketime", harness::faketime().is_some()),
-    ];
-    let missing: Vec<&str> = packages.iter().filter(|(_, found)| !found).map(|(name, _)| *name).collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    if !may_install() {
-        bail!("some tests need: sudo apt-get install -y --no-install-recommends {}", missing.join(" "));
-    }
-    println!("installing Debian's {}", missing.join(", "));
-    apt_install(&missing)
-}
-
-/// The one command that installs what a private Python needs.
-pub const PYTHON_REMEDY: &str = "sudo apt-get install -y python3-venv python3-dev gcc libc6-dev";
-
-/// Debian's Python with `venv`, and what compiles a package without a wheel. Installs it where this process may.
-pub fn python() -> Result<()> {
-    if !may_install() {
-        bail!("python3 with venv is not installed; to install it, run: {PYTHON_REMEDY}");
-    }
-    println!("installing Debian's python3 with venv");
-    apt_install(&["python3-venv", "python3-dev", "gcc", "libc6-dev"])
-}
-
-/// The one command that installs what the faults in network namespaces need.
-pub const NETWORK_LAB_REMEDY: &str =
-    "sudo apt-get install -y --no-install-recommends iproute2 nftables libfaketime zookeeper";
-
-/// The one command that installs what virtual IPs are measured beside.
-pub const KEEPALIVED_REMEDY: &str = "sudo apt-get install -y --no-install-recommends keepalived";
-
-/// Network namespaces, rules for packets, clocks that are off, and ZooKeeper. Installs them where this process may.
-pub fn network_lab() -> Result<()> {
-    let there = |program: &str, arg: &str| process::succeeds(Command::new(program).arg(arg));
-    let libraries = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
-    let clocks = libraries.into_iter().any(|entry| entry.path().join("faketime").is_dir());
-    if harness::missing().is_none() && there("ip", "-V") && there("nft", "-v") && clocks {
-        return Ok(());
-    }
-    if !may_install() {
-        bail!("required tools are missing; to install them, run: {NETWORK_LAB_REMEDY}");
-    }
-    println!("installing Debian's iproute2, nftables, libfaketime and zookeeper (and Java)");
-    apt_install(&["iproute2", "nftables", "libfaketime", "zookeeper"])
-}
-
-/// Debian's keepalived, which virtual IPs are measured beside. Installs it where this process may.
-pub fn keepalived() -> Result<()> {
-    if process::succeeds(Command::new("keepalived").arg("--version")) {
-        return Ok(());
-    }
-    if !may_install() {
-        bail!("keepalived is not installed; to install it, run: {KEEPALIVED_REMEDY}");
-    }
-    println!("installing Debian's keepalived");
-    apt_install(&["keepalived"])
-}
-
-/// A browser, and Node.js with npm. Installs Debian's where this process may.
-pub fn browser() -> Result<()> {
-    programs(&[("chromium", "chromium"), ("node", "nodejs"), ("npm", "npm")])
-}
-
-/// Installs the Debian package of each `(program, package)` whose program is missing, if this process is allowed to.
-pub fn programs(programs: &[(&str, &str)]) -> Result<()> {
-    let missing: Vec<&str> = programs
-        .iter()
-        .filter(|(program, _)| !process::succeeds(Command::new(program).arg("--version")))
-        .map(|(_, package)| *package)
-        .collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    if !may_install() {
-        bail!(
-            "required tools are missing; to install them, run: sudo apt-get install -y --no-install-recommends {}",
-            missing.join(" ")
-        );
-    }
-    println!("installing Debian's {}", missing.join(" and "));
-    apt_install(&missing)
-}
-
-/// Installs the npm packages of `tests/web-ui` if they are missing, and returns that directory.
+/// Installs the npm packages of `tests/web-ui`, and returns that directory.
 pub fn page_tests(workspace: &Workspace) -> Result<PathBuf> {
     let tests = workspace.root.join("tests/web-ui");
-    if !tests.join("node_modules").exists() {
-        let mut npm = Command::new("npm");
-        shell::run(
-            "npm ci",
-            npm.current_dir(&tests).args(["ci", "--no-audit", "--no-fund", "--loglevel=error"]),
-        )?;
-    }
+    npm_packages(&tests)?;
     Ok(tests)
 }
 
-/// The one command that installs what an emulated Debian needs.
-pub const EMULATOR_REMEDY: &str =
-    "sudo apt-get install -y --no-install-recommends qemu-system-x86 mmdebstrap cpio binutils";
-
-/// An emulator of a whole machine, and what makes a Debian for it. Installs them where this process may.
-pub fn emulator() -> Result<()> {
-    let programs = ["qemu-system-x86_64", "mmdebstrap", "cpio", "strip"];
-    if programs.iter().all(|program| process::succeeds(Command::new(program).arg("--version"))) {
-        return Ok(());
-    }
-    if !may_install() {
-        bail!("required tools are missing; to install them, run: {EMULATOR_REMEDY}");
-    }
-    println!("installing Debian's qemu-system-x86, mmdebstrap, cpio and binutils");
-    apt_install(&["qemu-system-x86", "mmdebstrap", "cpio", "binutils"])
-}
-
-/// The one command that installs what booted containers need.
-pub const CONTAINERS_REMEDY: &str =
-    "sudo apt-get install -y --no-install-recommends systemd-container mmdebstrap dpkg-dev iproute2";
-
-/// Containers with a systemd of their own, and what makes a Debian for them. Installs them where this process may.
-pub fn containers() -> Result<()> {
-    let programs = ["systemd-nspawn", "mmdebstrap", "dpkg-scanpackages"];
-    let there = |program: &&str| process::succeeds(Command::new(program).arg("--version"));
-    if programs.iter().all(there) && process::succeeds(Command::new("ip").arg("-V")) {
-        return Ok(());
-    }
-    if !may_install() {
-        bail!("required tools are missing; to install them, run: {CONTAINERS_REMEDY}");
-    }
-    println!("installing Debian's systemd-container, mmdebstrap, dpkg-dev and iproute2");
-    apt_install(&["systemd-container", "mmdebstrap", "dpkg-dev", "iproute2"])
+/// Runs an installer, and includes its output in the error. There is no time limit, because a slow download
+/// must succeed, and the package managers abandon a stalled one themselves.
+fn run_installer(command: &mut Command) -> Result<()> {
+    process::run(command, "").map(drop)
 }
 
 /// Creates a directory and waits for its exclusive lock, so that concurrent suites fill it only once. Dropping the file unlocks it.
@@ -360,24 +192,4 @@ pub fn lock_directory(dir: &Path) -> Result<File> {
 fn lock(path: &Path) -> Result<File> {
     let locked = File::open(path).and_then(|file| file.lock().map(|()| file));
     locked.with_context(|| format!("failed to lock {}", path.display()))
-}
-
-/// Waits until no other suite or thread runs apt, which would fail instead of waiting.
-fn lock_apt() -> Result<File> {
-    lock(Path::new("/etc/apt"))
-}
-
-fn may_install() -> bool {
-    nix::unistd::geteuid().is_root() && Path::new("/usr/bin/apt-get").exists()
-}
-
-fn apt_install(packages: &[&str]) -> Result<()> {
-    let apt = |args: &[&str]| {
-        let mut command = Command::new("apt-get");
-        command.args(["-qq", "-o", "Dpkg::Use-Pty=0"]).args(args).env("DEBIAN_FRONTEND", "noninteractive");
-        shell::run("apt-get", &mut command)
-    };
-    let _lock = lock_apt()?;
-    apt(&["update"])?;
-    apt(&[&["install", "-y", "--no-install-recommends"], packages].concat())
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`workspace`] | the workspace's packages and directories; builds binaries unless `TASKD_BUILT` or `TASKD_BIN` is set |
 //! | [`install`] | cargo subcommands, and packages of Debian, npm, PyPI and conda-forge |
+//! | [`sdk`] | builds the TypeScript SDK, and installs the tools of the Python SDK |
 //! | [`checkout`] | identifies the source tree, and installs its commit with `cargo install --git` |
 //! | [`shell`] | runs commands with their output visible |
 //! | [`local`] | builds taskd and starts a cluster on loopback, as specified on the command line |
@@ -11,5 +12,6 @@
 pub mod checkout;
 pub mod install;
 pub mod local;
+pub mod sdk;
 pub mod shell;
 pub mod workspace;

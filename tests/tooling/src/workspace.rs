@@ -52,6 +52,8 @@ pub struct Package {
     pub name: String,
     /// Dependencies, as the manifest names them.
     pub dependencies: Vec<Dependency>,
+    /// The library, binaries, tests and examples.
+    pub targets: Vec<Target>,
     /// Folder of the manifest.
     #[serde(rename = "manifest_path", deserialize_with = "folder")]
     pub folder: PathBuf,
@@ -65,6 +67,13 @@ fn folder<'de, D: serde::Deserializer<'de>>(from: D) -> Result<PathBuf, D::Error
     let mut path = PathBuf::deserialize(from)?;
     path.pop();
     Ok(path)
+}
+
+/// A target of a package.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Target {
+    /// Whether the manifest enables doctests for the target.
+    pub doctest: bool,
 }
 
 /// An entry of a dependency table.
@@ -86,6 +95,9 @@ struct Metadata {
     target_directory: PathBuf,
 }
 
+/// Gives a selection of packages the features of the test build, including failpoints, so that all
+/// selections share their artifacts.
+pub const TEST_FEATURES: &str = "--package=test-features";
 /// Set to run a suite on existing binaries, without calling cargo.
 pub const BUILT: &str = "TASKD_BUILT";
 /// Names the taskd binary that a suite tests instead of building one.
@@ -103,12 +115,6 @@ pub fn prebuilt() -> Result<Option<PathBuf>> {
 /// Returns whether everything is built that the tests use.
 pub fn is_built() -> bool {
     std::env::var_os(BUILT).is_some()
-}
-
-/// Returns whether [`Workspace::build`] builds what the tests use, with the faults that they switch on. A package that is built
-/// alone has other features, and all its dependencies would be compiled once more.
-pub fn builds_for_tests(profile: Profile) -> bool {
-    profile == Profile::Dev && (is_built() || shell::require_all())
 }
 
 impl Workspace {
@@ -151,22 +157,30 @@ impl Workspace {
 
     /// Builds the daemon with fault injection, unless [`BINARY`] names one, and returns its path.
     pub fn build_taskd_with_failpoints(&self, profile: Profile) -> Result<PathBuf> {
-        prebuilt()?
-            .map_or_else(|| self.build_with("taskd", profile, &["--features", "failpoints/enabled"]), Ok)
+        if profile == Profile::Dev {
+            return self.build_taskd(profile);
+        }
+        prebuilt()?.map_or_else(|| self.build_with("taskd", profile, &["--features=failpoints/enabled"]), Ok)
     }
 
-    /// Builds a package's program of the same name and says where it is.
+    /// Builds the daemon like a plain `cargo build`, without failpoints, and returns its path. With [`BUILT`],
+    /// returns the existing debug binary instead.
+    pub fn build_plain_taskd(&self) -> Result<PathBuf> {
+        self.build_with("taskd", Profile::Dev, &[])
+    }
+
+    /// Builds a package's binary of the same name, and returns its path. A debug build has [`TEST_FEATURES`].
     pub fn build(&self, name: &str, profile: Profile) -> Result<PathBuf> {
-        self.build_with(name, profile, &[])
+        self.build_with(name, profile, (profile == Profile::Dev).then_some(TEST_FEATURES).as_slice())
     }
 
     fn build_with(&self, name: &str, profile: Profile, flags: &[&str]) -> Result<PathBuf> {
-        if builds_for_tests(profile) {
-            return Ok(self.build_for_tests()?.join(name));
-        }
         let is_release = profile == Profile::Release;
-        let mut command = self.cargo(&["build", "--package", name, "--bin", name]);
-        shell::run(&format!("build {name}"), command.args(flags).args(is_release.then_some("--release")))?;
+        if is_release || !is_built() {
+            let mut command = self.cargo(&["build", "--package", name, "--bin", name]);
+            command.args(flags).args(is_release.then_some("--release"));
+            shell::run(&format!("build {name}"), &mut command)?;
+        }
         Ok(self.target.join(if is_release { "release" } else { "debug" }).join(name))
     }
 
@@ -182,26 +196,25 @@ impl Workspace {
         Err(error).with_context(|| format!("failed to start {suite}"))
     }
 
-    /// Builds every target of the workspace with the tests' features, and returns the directory of the binaries.
-    pub fn build_for_tests(&self) -> Result<PathBuf> {
+    /// Builds the packages and targets that `selection` names with [`TEST_FEATURES`], and returns the directory
+    /// of the binaries.
+    pub fn build_for_tests(&self, selection: &[impl AsRef<OsStr>]) -> Result<PathBuf> {
         if !is_built() {
-            shell::run("build", &mut self.cargo(&["build", "--workspace", "--all-targets"]))?;
+            shell::run("build", self.cargo(&["build", TEST_FEATURES]).args(selection))?;
         }
         Ok(self.target.join("debug"))
     }
 
-    /// A command that runs a package's program, or an example of it, and takes arguments.
-    pub fn program(&self, package: &str, example: Option<&str>) -> Result<Command> {
-        if builds_for_tests(Profile::Dev) {
-            let folder = self.build_for_tests()?;
-            let path =
-                example.map_or_else(|| folder.join(package), |name| folder.join("examples").join(name));
-            let mut command = shell::command(path);
-            command.current_dir(&self.root);
-            return Ok(command);
-        }
-        let mut command = self.cargo(&["run", "--quiet", "--package", package]);
-        command.args(example.map(|name| ["--example", name]).iter().flatten()).arg("--");
+    /// Builds a package's binary, and returns a command that runs it in the workspace's root.
+    pub fn program(&self, package: &str) -> Result<Command> {
+        let mut command = shell::command(self.build(package, Profile::Dev)?);
+        command.current_dir(&self.root);
         Ok(command)
+    }
+
+    /// Flushes the target directory. While the kernel writes a fresh build to disk, a node's fsync can take
+    /// longer than its session timeout.
+    pub fn sync(&self) -> Result<()> {
+        shell::run("sync", Command::new("sync").arg("--file-system").arg(&self.target))
     }
 }

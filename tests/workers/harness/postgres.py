@@ -1,4 +1,4 @@
-"""A PostgreSQL server from Debian's package."""
+"""A PostgreSQL server from an installation or from Debian's unpacked package."""
 
 import contextlib
 import os
@@ -16,7 +16,7 @@ class Postgres:
     """A server that can be stopped and started again on the same port. `env` directs clients to it."""
 
     def __init__(self, stack: contextlib.ExitStack, package: Path, log: Path, fsync: bool = False) -> None:
-        """`package` is the directory into which the package was unpacked."""
+        """`package` is the directory that contains `initdb`, or into which the package was unpacked."""
         self.env = {
             "PGHOST": "127.0.0.1",
             "PGPORT": str(free_port()),
@@ -27,8 +27,10 @@ class Postgres:
         self._fsync = fsync
         # PostgreSQL does not run as root, and other users may be unable to read the checkout or `tmp_path`.
         self._home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskd-postgres-")))
-        shutil.copytree(package / "usr", self._home / "usr", symlinks=True)
-        (self._binaries,) = self._home.glob("usr/lib/postgresql/*/bin")
+        self._binaries = package
+        if not (package / "initdb").exists():
+            shutil.copytree(package / "usr", self._home / "usr", symlinks=True)
+            (self._binaries,) = self._home.glob("usr/lib/postgresql/*/bin")
         self._launcher = ["env", f"LD_LIBRARY_PATH={self._home}/usr/lib/{platform.machine()}-linux-gnu"]
         if os.geteuid() == 0:
             user = pwd.getpwnam("nobody")
@@ -102,7 +104,7 @@ def _is_attached(segment: str) -> bool:
     return any(row[names.index("shmid")] == segment and row[names.index("nattch")] != "0" for row in rows)
 
 
-def start_pgbouncer(stack: contextlib.ExitStack, package: Path, server: Postgres, directory: Path) -> int:
+def start_pgbouncer(stack: contextlib.ExitStack, program: Path, server: Postgres, directory: Path) -> int:
     """Starts PgBouncer in transaction mode with two server connections, and returns its port."""
     port, config = free_port(), directory / "pgbouncer.ini"
     config.write_text(
@@ -111,8 +113,7 @@ def start_pgbouncer(stack: contextlib.ExitStack, package: Path, server: Postgres
         "pool_mode = transaction\ndefault_pool_size = 2\nserver_round_robin = 1\n"
         + ("user = nobody\n" if os.geteuid() == 0 else "")
     )
-    env = {"LD_LIBRARY_PATH": f"{package}/usr/lib/{platform.machine()}-linux-gnu"}
-    bouncer = Process([package / "usr/sbin/pgbouncer", config], directory / "pgbouncer.log", env=env)
+    bouncer = Process([program, config], directory / "pgbouncer.log")
     stack.callback(bouncer.close)
     bouncer.until("PgBouncer listens", lambda: is_listening(port))
     return port

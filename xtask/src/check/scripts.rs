@@ -5,10 +5,11 @@ use std::process::Command;
 use std::thread;
 
 use anyhow::Result;
+use tooling::sdk;
 
 use super::github;
 use crate::workspace::Workspace;
-use crate::{install, sdks, shell};
+use crate::{install, shell};
 
 /// The directories that ruff checks. Add every new directory that contains Python.
 const PYTHON: &[&str] = &[
@@ -67,7 +68,7 @@ fn ruff(workspace: &Workspace) -> Result<()> {
 }
 
 fn mypy(workspace: &Workspace) -> Result<()> {
-    let python = sdks::python(workspace)?;
+    let python = sdk::python(workspace)?;
     for project in TYPED_PYTHON {
         let mut command = Command::new(&python);
         command.current_dir(workspace.root.join(project)).args(["-m", "mypy", "--no-error-summary"]);
@@ -80,7 +81,7 @@ fn mypy(workspace: &Workspace) -> Result<()> {
 }
 
 fn tsc(workspace: &Workspace) -> Result<()> {
-    sdks::build_typescript(workspace).map(drop)
+    sdk::build_typescript(workspace).map(drop)
 }
 
 /// Runs ESLint and the type check of the web UI, which share one installation.

@@ -74,7 +74,13 @@ mod tests {
         let name = |path: &str| path.rsplit('/').next().unwrap().to_owned();
         let dependency = |path: &&str| Dependency { name: name(path), kind: None, features: Vec::new() };
         let dependencies = uses.iter().map(dependency).collect();
-        Package { name: name(path), dependencies, folder: Path::new("/repo").join(path), is_proof: false }
+        Package {
+            name: name(path),
+            dependencies,
+            targets: Vec::new(),
+            folder: Path::new("/repo").join(path),
+            is_proof: false,
+        }
     }
 
     #[test]

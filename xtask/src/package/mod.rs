@@ -7,6 +7,7 @@ mod archives;
 mod contents;
 mod notices;
 mod sbom;
+mod sdks;
 mod vendored;
 
 use std::fs;
@@ -19,7 +20,7 @@ use clap::{Args, ValueEnum};
 use self::contents::Contents;
 use self::sbom::Origins;
 use crate::workspace::{Profile, Workspace};
-use crate::{install, sdks, shell};
+use crate::{install, shell};
 
 /// Name of the package and of its unit. Debian's own `taskd` is the server of Taskwarrior.
 pub(crate) const NAME: &str = "taskd-node";
@@ -141,7 +142,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
 /// Builds this tree's binary and returns its path.
 fn build(workspace: &Workspace, profile: Profile) -> Result<PathBuf> {
     Ok(match profile {
-        Profile::Dev => workspace.build("taskd", profile)?,
+        Profile::Dev => workspace.build_plain_taskd()?,
         Profile::Release => {
             // The program then has the list of its dependencies in itself, where scanners look for it.
             let mut command = Command::new(install::AUDITABLE.ensure(workspace)?);

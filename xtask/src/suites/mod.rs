@@ -132,7 +132,8 @@ fn build(workspace: &Workspace, options: &Options, suites: &[&Suite], dir: &Path
     if suites.is_empty() {
         return Ok(());
     }
-    let debug = workspace.build_for_tests()?;
+    let debug = workspace.build_for_tests(&["--workspace", "--all-targets"])?;
+    tooling::sdk::build_typescript(workspace)?;
     let needs = |binary: Binary| suites.iter().any(|suite| suite.binary == binary);
     // A copy cannot be replaced by a build while the suites run.
     let keep = |binary: Binary, file: &Path| -> Result<()> {
@@ -157,8 +158,7 @@ fn build(workspace: &Workspace, options: &Options, suites: &[&Suite], dir: &Path
     if suites.iter().any(|suite| suite.name == "model") {
         workspace.build("model", Profile::Release)?;
     }
-    // While the kernel writes a fresh build to disk, a node's fsync can take longer than its session timeout.
-    shell::run("sync", Command::new("sync").arg("--file-system").arg(&workspace.target))
+    workspace.sync()
 }
 
 /// Returns the path of the copy that is passed to the suites of a binary.

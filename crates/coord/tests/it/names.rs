@@ -32,6 +32,7 @@ fn run(program: &str, args: &[&str]) {
 
 /// Moves this thread and its descendants into new network and mount namespaces with the given resolver configuration.
 fn own_machine(dir: &Path, name_servers: &[&str], hosts: &str) -> bool {
+    let Some(_) = harness::program_or_skip("ip") else { return false };
     let own = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
     if !nix::unistd::Uid::effective().is_root() || unshare(own).is_err() {
         harness::skip("network and mount namespaces need root");

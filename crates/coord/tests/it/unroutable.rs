@@ -16,6 +16,7 @@ const SOON: Duration = Duration::from_secs(10);
 
 /// Moves this thread and its descendants into a new network namespace with only a loopback interface.
 fn own_network() -> bool {
+    let Some(_) = harness::program_or_skip("ip") else { return false };
     if !nix::unistd::Uid::effective().is_root() || unshare(CloneFlags::CLONE_NEWNET).is_err() {
         harness::skip("a network namespace needs root");
         return false;

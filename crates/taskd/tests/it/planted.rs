@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::support::{Cluster, NodeConfig, SESSION_TIMEOUT, SOON, run_at};
-use faults::history::{End, Life, Report, Rule, Term, Timing, check};
+use checkers::history::{End, Life, Report, Rule, Term, Timing, check};
 use clock::{BootClock, Clock};
 use harness::until;
 use nix::sys::signal::Signal;

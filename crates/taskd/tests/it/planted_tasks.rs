@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use crate::support::{Cluster, Node, NodeConfig, SOON, run_at};
-use faults::tasks::{Evidence, Job, Lost, Report, Rule, SCRIPT, ScheduleView, View, check};
+use checkers::tasks::{Evidence, Job, Lost, Report, Rule, SCRIPT, ScheduleView, View, check};
 use harness::{Disk, until};
 use serde_json::Value;
 

@@ -13,7 +13,6 @@ use nix::sys::signal::Signal;
 use super::SLOTS;
 use super::node::Node;
 use super::work::{self, Work};
-use crate::install::found;
 
 pub(crate) const XARGS: &str = "`xargs -P`";
 pub(crate) const SPOOLER: &str = "task-spooler";
@@ -51,7 +50,7 @@ impl Peer {
             Self::Parallel => ("parallel", "parallel"),
             Self::Spooler => ("tsp", "task-spooler"),
         };
-        found(program).is_none().then_some(package)
+        process::find(program).is_none().then_some(package)
     }
 }
 

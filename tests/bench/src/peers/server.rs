@@ -13,7 +13,6 @@ use harness::{Interrupt, process};
 use nix::sys::signal::Signal;
 use nix::unistd::{User, geteuid};
 
-use crate::install::found;
 use crate::owned::Owned;
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -94,7 +93,7 @@ pub(super) fn postgres_programs() -> Option<PathBuf> {
         })
         .filter(|(_, bin)| bin.join("initdb").is_file())
         .max();
-    newest.map(|(_, bin)| bin).or_else(|| Some(found("initdb")?.parent()?.to_owned()))
+    newest.map(|(_, bin)| bin).or_else(|| Some(process::find("initdb")?.parent()?.to_owned()))
 }
 
 /// Finds the user that PostgreSQL runs as when this process is root's.

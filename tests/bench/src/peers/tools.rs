@@ -8,16 +8,15 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use harness::{Interrupt, process};
 use serde_json::Value;
-use tooling::install::{npm_packages, npm_project};
+use tooling::install::npm_project;
 use tooling::shell;
 use tooling::workspace::{self, Workspace};
 
 use super::contender::{Contender, Store, WORKER};
 use super::server::postgres_programs;
-use crate::install::{self, found};
+use crate::install;
 
 const SCRIPTS: &str = "tests/bench/scripts";
-const SDK: &str = "clients/typescript";
 
 #[derive(Debug)]
 pub(super) struct Tools {
@@ -41,7 +40,7 @@ impl Tools {
         let uses_redis = contenders.iter().any(|it| matches!(it.store(), Store::Redis { .. }));
         let uses_postgres = contenders.iter().any(|it| it.store() == Store::Postgres);
         let missing = || {
-            let redis = (uses_redis && found("redis-server").is_none()).then_some("redis-server");
+            let redis = (uses_redis && process::find("redis-server").is_none()).then_some("redis-server");
             let postgres = (uses_postgres && postgres_programs().is_none()).then_some("postgresql");
             redis.into_iter().chain(postgres).collect()
         };
@@ -67,17 +66,14 @@ impl Tools {
 
 /// Installs the scripts with their packages and a link to the SDK, and returns their directory.
 fn scripts(workspace: &Workspace) -> Result<PathBuf> {
-    let (scripts, sdk) = (npm_project(workspace, SCRIPTS, "bench-peers")?, workspace.root.join(SDK));
+    let scripts = npm_project(workspace, SCRIPTS, "bench-peers")?;
+    let sdk = tooling::sdk::build_typescript(workspace)?;
     let link = scripts.join("node_modules/taskd-worker");
     if !link.is_symlink() {
         symlink(&sdk, &link).with_context(|| format!("failed to create {}", link.display()))?;
     }
     if !workspace::is_built() {
-        npm_packages(&sdk)?;
-        // The first run compiles the SDK, and the second one checks the types of the scripts.
-        for project in [&sdk, &scripts] {
-            shell::run("tsc", Command::new(sdk.join("node_modules/.bin/tsc")).current_dir(project))?;
-        }
+        shell::run("tsc", Command::new(sdk.join("node_modules/.bin/tsc")).current_dir(&scripts))?;
     }
     Ok(scripts)
 }

@@ -1,7 +1,7 @@
 //! Failsafe mode: one long [`outage`] of ZooKeeper, and many short [`runs`] that combine an outage with other faults
 //! and with changes of the set of machines.
 //!
-//! Both use the network and the observer of [`crate::vips`], and the checker of [`crate::tasks`].
+//! Both use the network and the observer of [`crate::vips`], and the checker of [`checkers::tasks`].
 
 mod change;
 mod machines;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
+use checkers::tasks::Rule;
 use harness::Interrupt;
 use harness::cluster::{Kind, NodeConfig};
 use nix::sys::signal::Signal;
@@ -14,7 +15,6 @@ use super::operator;
 use super::plan::{NEW_NODE, Outage, Plan, Step, UNDISTURBED_MS};
 use super::site::{Attempt, Site, TOLERANT};
 use crate::node::{PORT, Program};
-use crate::tasks::Rule;
 use crate::time::{between, boot_ns};
 use crate::vips::cluster::Services;
 use crate::vips::ground::{ASKED, Ground, VIPS};

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
+use checkers::tasks::{self, Evidence, Job, Lost, Report, View, facts};
 use harness::cluster::{Host, Kind, NodeConfig, Settings};
 use harness::{Interrupt, process};
 use nix::sys::stat::Mode;
@@ -18,7 +19,6 @@ use super::plan::NEW_NODE;
 use crate::lab::{PEOPLE, prepare_nodes, prepare_service};
 use crate::node::Program;
 use crate::progress::SCRIPT;
-use crate::tasks::{self, Evidence, Job, Lost, Report, View, facts};
 use crate::time::{between, boot_ns};
 use crate::vips::cluster::{Cluster, Services};
 use crate::vips::ground::{Ground, VIPS};

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use checkers::history::STOP_MAX;
 use harness::cluster::{Host, Kind, NodeConfig, Settings};
 use harness::{Client, Interrupt, process};
 use nix::sys::signal::Signal;
 
 use self::credentials::Credentials;
 use self::journal::Journal;
-use crate::history::STOP_MAX;
 use crate::lab::{Lab, PEOPLE, prepare_service};
 use crate::lateness::{Lateness, Pass};
 use crate::node::{Node, Program};
@@ -30,7 +30,7 @@ use crate::vips::ground::{Ground, VIPS};
 use crate::vips::observer::Observer;
 
 /// The previous release, packed with LZMA.
-pub(crate) const OLD_RELEASE: &str = "tests/released/4/taskd.lzma";
+pub(crate) const OLD_RELEASE: &str = "tests/released/5/taskd.lzma";
 /// The number of nodes at the start.
 const NODES: usize = 3;
 /// The operator's binary, relative to the run's directory.
@@ -135,7 +135,7 @@ impl Site {
     }
 
     /// Returns true if the nodes and the command line have the new release.
-    pub(crate) fn is_upgraded(&self) -> bool {
+    fn is_upgraded(&self) -> bool {
         self.installed.taskd == self.new_release
     }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use checkers::history::{End, Life};
 use harness::cluster::{Choice, Cluster, Host, RunDir, Service};
 use harness::{Interrupt, process};
 use nix::sys::signal::{Signal, kill};
@@ -15,7 +16,6 @@ use super::case::{Case, Peer};
 use super::disk::Stall;
 use super::network::{self, Impairment, NODE_PORT};
 use super::site::Site;
-use crate::history::{End, Life};
 
 /// Access rules of the case with a denied certificate.
 const ACCESS: &str = "operator = [\"user:root\", \"cert:client\"]\n";

@@ -4,6 +4,8 @@ use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, anyhow};
+use checkers::history::Timing;
+use checkers::tasks::facts;
 use proto::status::Health;
 use proto::task::TaskView;
 
@@ -13,10 +15,8 @@ use super::oracle;
 use super::record::Record;
 use super::rules::{Rule, Rules, Violation};
 use super::user::{User, Work};
-use crate::history::Timing;
 use crate::lateness::Pass;
 use crate::noise::Noise;
-use crate::tasks::facts;
 use crate::time::{between, boot_ns};
 
 /// The default timing of a node.

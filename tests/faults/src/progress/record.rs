@@ -3,13 +3,13 @@
 use std::fmt;
 
 use anyhow::Result;
+use checkers::history::{self, Life, Timing};
+use checkers::tasks::{self, Evidence, Job, facts};
 use proto::status::Health;
 use proto::task::{TaskState, TaskView};
 
 use super::case::Peer;
 use super::user::{User, Work};
-use crate::history::{self, Life, Timing};
-use crate::tasks::{self, Evidence, Job, facts};
 
 /// A task: its submission, and its attempts according to their own processes.
 #[derive(Clone, Debug)]

@@ -28,7 +28,7 @@ const LARGE_BYTES: usize = 6_000;
 /// Timeout of a submission, which outlasts any fault.
 const SUBMIT_WITHIN: Duration = Duration::from_secs(300);
 
-/// A variant of [`crate::tasks::SCRIPT`] that forks nothing while it runs. Arguments: the history, the job, and optionally a file
+/// A variant of [`checkers::tasks::SCRIPT`] that forks nothing while it runs. Arguments: the history, the job, and optionally a file
 /// for whose creation it waits.
 pub(crate) const SCRIPT: &str = r#"history=$1 job=$2 release=$3
 say() { read -r up _ </proc/uptime; echo "$1 $TASKD_TASK_ID $TASKD_ATTEMPT $job $up $TASKD_NODE $2" >>"$history" || exit 9; }

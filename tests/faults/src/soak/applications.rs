@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use harness::{Daemon, Interrupt, process};
 use nix::sys::signal::Signal;
 use serde::Deserialize;
-use tooling::install::{self, Unpacked};
+use tooling::install::Unpacked;
 use tooling::workspace::Workspace;
 
 use super::checks::Counts;
@@ -63,7 +63,7 @@ pub(super) struct Tools {
 
 impl Tools {
     pub(super) fn install(workspace: &Workspace) -> Result<Self> {
-        let python = install::virtual_env(workspace, "clients/python/requirements-dev.txt", "python-sdk")?;
+        let python = tooling::sdk::python(workspace)?;
         Ok(Self { python, postgres: Unpacked::postgres(workspace)? })
     }
 }

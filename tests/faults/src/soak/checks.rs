@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Result;
+use checkers::tasks::{self, Evidence, Rule, ScheduleView, View, facts};
 use harness::lock;
 
 use super::applications;
@@ -12,7 +13,6 @@ use super::history::{Record, children};
 use super::loads::{Loads, PRINTER};
 use crate::installed::journal::Journal;
 use crate::tasks::pipelines::check as jobs;
-use crate::tasks::{self, Evidence, Rule, ScheduleView, View, facts};
 use crate::vips::ground::VIPS;
 use crate::vips::observer::Observer;
 

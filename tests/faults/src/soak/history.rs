@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use checkers::tasks::{Attempt, Origin, Spec, View};
 use harness::Client;
 use serde::Deserialize;
 
 use crate::installed::journal::Journal;
 use crate::tasks::pipelines::query;
-use crate::tasks::{Attempt, Origin, Spec, View};
 
 /// The file in the run's directory that receives every row of the archive.
 pub(super) const COPY: &str = "archived.jsonl";

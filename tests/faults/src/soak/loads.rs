@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Result;
+use checkers::tasks::ScheduleView;
 use harness::client::Submission;
 use harness::{Client, Interrupt, lock};
 use rand::SeedableRng as _;
@@ -21,7 +22,7 @@ use crate::installed::journal::Journal;
 use crate::installed::{PEOPLE_ADDRESS, Site};
 use crate::tasks::pipelines::receiver::{self, Receiver};
 use crate::tasks::workload::{TASKS_PER_TURN, Workload};
-use crate::tasks::{self, ScheduleView, pipelines};
+use crate::tasks::{self, pipelines};
 
 /// The schedules of commands: the name, the period in seconds, and the duration in fifths of a second. The long commands outlast the
 /// fence, so they overlap with their next attempt unless they are terminated.

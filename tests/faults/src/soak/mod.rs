@@ -1,7 +1,7 @@
 //! `cargo xtask faults --parts soak`: all workloads together on a production build, under random faults.
 //!
 //! ```text
-//!   0.4.0 ─► rolling upgrade ─► random faults ·································► drain ─► final checks
+//!   0.5.0 ─► rolling upgrade ─► random faults ·································► drain ─► final checks
 //!   commands, schedules, virtual IPs, jobs, notifications, old and new workers ─┤
 //!   the outbox, with old and new relays ────────────────────────────────────────┤
 //!                               cancellations, other applications ──────────────┤
@@ -87,7 +87,7 @@ pub struct Options {
 /// The cluster cannot be started or upgraded, or the suite is [interrupted](crate::Interrupted). The logs are then retained.
 pub fn run(workspace: &Workspace, options: &Options) -> Result<TaskResults> {
     install::programs(&[("xz", "xz-utils"), ("gzip", "gzip"), ("python3", "python3")])?;
-    sdks::build(workspace)?;
+    tooling::sdk::build_typescript(workspace)?;
     let tools = Tools::install(workspace)?;
     let scratch = tasks::Options::of(&options.taskd, options.keep_logs.as_deref());
     tasks::in_scratch_dir(&scratch, &|_, program, dir, interrupt| {
@@ -108,7 +108,7 @@ fn play(
     let sdks = Sdks::copy(root, &site)?;
     let (mut workers, submissions) = workers::prepare(&sdks)?;
     let journal = &Journal::create(dir)?;
-    journal.say(&format!("three nodes run 0.4.0; logs and samples are in {}", dir.display()));
+    journal.say(&format!("three nodes run 0.5.0; logs and samples are in {}", dir.display()));
     let loads = &Loads::start(&site, submissions, options.seed)?;
     let monitor = &Monitor::new(&site, loads, journal, options.length)?;
     monitor.follow(&site);
@@ -290,7 +290,7 @@ fn conclude(
         growing.into_iter().for_each(|text| journal.violation(text));
     }
     let table = format!(
-        "{}\nsoak of {} min from 0.4.0, seed {}: {}; {deleted} archive files expired; slowest stop {:.2} s; {verdict}; {} violations",
+        "{}\nsoak of {} min from 0.5.0, seed {}: {}; {deleted} archive files expired; slowest stop {:.2} s; {verdict}; {} violations",
         levels.table(),
         options.length.as_secs() / 60,
         options.seed,

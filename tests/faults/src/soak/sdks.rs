@@ -6,8 +6,6 @@ use std::process::Command;
 use anyhow::Result;
 use harness::cluster::Host;
 use harness::{Daemon, process};
-use tooling::workspace::{self, Workspace};
-use tooling::{install, shell};
 
 use crate::installed::Site;
 use crate::vips::ground::CLIENT;
@@ -15,16 +13,6 @@ use crate::vips::ground::CLIENT;
 /// The directories that `copy_sdks.sh` creates.
 pub(super) const CURRENT: &str = "current";
 pub(super) const RELEASED: &str = "released";
-
-/// Builds the TypeScript SDK, unless everything is built already.
-pub(super) fn build(workspace: &Workspace) -> Result<()> {
-    let dir = workspace.root.join("clients/typescript");
-    if workspace::is_built() && dir.join("dist/cli.js").exists() {
-        return Ok(());
-    }
-    install::npm_packages(&dir)?;
-    shell::run("tsc", Command::new("npm").current_dir(&dir).args(["run", "--silent", "build"]))
-}
 
 /// Copies of the SDKs and of the programs in `tests/workers`.
 #[derive(Debug)]

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use checkers::tasks::Job;
 use harness::{Daemon, Interrupt, lock};
 use nix::sys::signal::Signal;
 use rand::RngExt as _;
@@ -18,7 +19,6 @@ use serde_json::{Value, json};
 use super::checks::{Counts, complete_lines};
 use super::sdks::{CURRENT, RELEASED, Sdks};
 use crate::installed::journal::Journal;
-use crate::tasks::Job;
 
 #[derive(Debug)]
 struct Sdk {
@@ -51,14 +51,14 @@ const SDKS: [Sdk; 4] = [
         release: RELEASED,
         module: "released",
         is_python: true,
-        counts: ["0.4.0 Python tasks", "0.4.0 Python submissions"],
+        counts: ["0.5.0 Python tasks", "0.5.0 Python submissions"],
     },
     Sdk {
         name: "old-typescript",
         release: RELEASED,
         module: "released",
         is_python: false,
-        counts: ["0.4.0 TypeScript tasks", "0.4.0 TypeScript submissions"],
+        counts: ["0.5.0 TypeScript tasks", "0.5.0 TypeScript submissions"],
     },
 ];
 /// The deadline of a worker's shutdown, whose own timeouts add up to 3 s.

@@ -8,17 +8,14 @@
 //!                          jobs ──► check ◄── what taskd says in the end
 //! ```
 //!
-//! The checker ([`check`]) is a function of what was asked for ([`Job`]), of what the processes themselves wrote down, and of
+//! The checker ([`check`]) is a function of what was asked for ([`checkers::tasks::Job`]), of what the processes themselves wrote down, and of
 //! what taskd says. It runs on the lab of this crate, so that ZooKeeper is an ensemble of three, of which one can be killed
 //! while the others go on, and all of them, while no node is; a keeper could only be killed as a whole.
 //!
 //! What it excuses: attempts of a task with `requeue-now` and without a key may overlap, since that policy promises no more;
 //! and without PID namespaces, a task whose shim *and* daemon are killed is killed by nobody. Here everybody has them.
 
-mod check;
-pub(crate) mod facts;
 mod fault;
-mod job;
 pub mod pipelines;
 mod purged;
 pub(crate) mod workload;
@@ -31,12 +28,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use checkers::history::{self, Timing};
+use checkers::tasks::{Evidence, ScheduleView, View, check};
 use harness::{Client, Interrupt, POLL, lock, process};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::Deserialize;
 
-use crate::history::{self, Timing};
 use crate::lab::Lab;
 use crate::lateness::{Lateness, Pass, WAIT_FACTOR};
 use crate::node::Program;
@@ -47,12 +45,7 @@ use crate::{machine, pace};
 use fault::FaultSchedule;
 use workload::{Shared, Workload};
 
-pub use check::{
-    Attempt, Counts, Evidence, Origin, Report, Rule, ScheduleView, Spec, Tick, View, Violation, check,
-};
-pub use facts::SCRIPT;
 pub use fault::Fault;
-pub use job::{Condition, Job, Lost};
 
 const TIMING: Timing = Timing {
     timeout: Duration::from_secs(2),

@@ -7,11 +7,11 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use checkers::tasks::{View, facts};
 use harness::{Client, Interrupt, process};
 
-use super::check::View;
 use super::workload::Shared;
-use super::{STUCK, facts, list};
+use super::{STUCK, list};
 
 /// Exit code of the command line for an unknown task.
 pub(super) const NOT_FOUND: i32 = 4;

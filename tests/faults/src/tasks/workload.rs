@@ -11,16 +11,13 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use checkers::tasks::{Job, SCRIPT, View, job};
 use harness::{Client, Interrupt, POLL, lock, process};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::Deserialize;
 use serde_json::Value;
-
-use super::check::View;
-use super::facts::SCRIPT;
-use super::job::{self, Job};
 
 /// Groups of jobs that are under way at a time.
 const SUBMITTERS: u64 = 12;

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use checkers::history::Timing;
 use harness::cluster::Service;
 use harness::{Client, Interrupt, Network, process};
 use nix::sys::signal::Signal;
@@ -15,7 +16,6 @@ use super::observer::Observer;
 use super::page::Page;
 use super::play::STEADY;
 use super::scenario::GRACE;
-use crate::history::Timing;
 use crate::lab::Started;
 use crate::node::{Node, Program, Stopped};
 use crate::time::boot_ns;

@@ -33,7 +33,6 @@ mod report;
 pub mod resets;
 pub(crate) mod scenario;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -42,13 +41,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use checkers::history::Timing;
 use clap::ValueEnum;
 use harness::{Interrupt, Interrupted, lock, process};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::history::Timing;
 use crate::lateness::Pass;
 use crate::noise::Noise;
 use crate::pace;
@@ -358,7 +357,7 @@ impl Bench<'_> {
 fn left_behind(ground: &Ground) -> Result<Vec<String>> {
     let mut left = Vec::new();
     for (name, _) in &ground.nodes {
-        let there: BTreeSet<_> = addresses::Tables::open(&ground.net, name)?.read()?;
+        let there = addresses::Tables::open(&ground.net, name)?.read()?;
         left.extend(
             VIPS.iter().filter(|vip| there.contains(vip)).map(|vip| format!("{vip} is left on {name}")),
         );

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use checkers::history::Timing;
 use clap::ValueEnum;
-
-use crate::history::Timing;
 
 /// Time for which a taker asks the network before it takes an address: two questions, 40 ms each.
 pub(crate) const PROBE: Duration = Duration::from_millis(80);

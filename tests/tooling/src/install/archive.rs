@@ -6,7 +6,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use harness::process;
 
-use super::pinned::{install, install_if_changed, wheels};
+use super::pinned::{install_if_changed, wheels};
+use super::run_installer;
 use crate::workspace::Workspace;
 
 const PACKAGES: &str = "tests/tooling/pins/archive";
@@ -21,7 +22,7 @@ pub fn moto_and_duckdb(workspace: &Workspace) -> Result<PathBuf> {
         let mut uv = Command::new(wheels(workspace, "tests/tooling/pins/uv", "uv")?.join("bin/uv"));
         uv.args(["pip", "install", "--quiet", "--no-cache", "--no-deps", "--only-binary", ":all:"]);
         uv.args(["--no-python-downloads", "--python", "python3", "--target"]).arg(&dir);
-        install(uv.arg("--requirements").arg(&requirements))
+        run_installer(uv.arg("--requirements").arg(&requirements))
     });
     // uv does not read pip's configuration, which may name the only reachable index.
     with_uv.map(|()| dir).or_else(|_| wheels(workspace, PACKAGES, "archive"))
@@ -42,6 +43,6 @@ pub fn seaweedfs(workspace: &Workspace) -> Result<PathBuf> {
     let mut create = Command::new("micromamba");
     create.args(["create", "--quiet", "--yes", "--override-channels", "--channel", "conda-forge"]);
     create.arg("--prefix").arg(&prefix).arg(format!("seaweedfs={SEAWEEDFS_VERSION}"));
-    install(&mut create).context("failed to install SeaweedFS from conda-forge")?;
+    run_installer(&mut create).context("failed to install SeaweedFS from conda-forge")?;
     Ok(weed)
 }

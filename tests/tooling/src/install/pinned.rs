@@ -7,8 +7,12 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use harness::process;
 
-use super::FETCH_WITHIN;
+use super::{Unavailable, debian, run_installer};
 use crate::workspace::Workspace;
+
+/// The oldest releases that the SDKs support.
+const NODE_MIN: [u32; 2] = [20, 0];
+const PYTHON_MIN: [u32; 2] = [3, 10];
 
 /// Copies the files of the npm project `source` to `target/tools/NAME`, installs its locked packages there, and returns the copy.
 pub fn npm_project(workspace: &Workspace, source: &str, name: &str) -> Result<PathBuf> {
@@ -22,25 +26,29 @@ pub fn npm_project(workspace: &Workspace, source: &str, name: &str) -> Result<Pa
 /// Installs the locked packages of the npm project in `dir` into its `node_modules`.
 pub fn npm_packages(dir: &Path) -> Result<()> {
     super::programs(&[("node", "nodejs"), ("npm", "npm")])?;
+    require_version("node", NODE_MIN)?;
     let mut npm = Command::new("npm");
     npm.current_dir(dir).args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]);
-    install_if_changed(&dir.join("package-lock.json"), &dir.join("node_modules"), || install(&mut npm))
+    install_if_changed(&dir.join("package-lock.json"), &dir.join("node_modules"), || run_installer(&mut npm))
 }
 
 /// Creates the virtual environment `target/tools/NAME` with the packages in the file `requirements`, and returns its interpreter.
 pub fn virtual_env(workspace: &Workspace, requirements: &str, name: &str) -> Result<PathBuf> {
     let (requirements, dir) = (workspace.root.join(requirements), workspace.target.join("tools").join(name));
     let python = dir.join("bin/python");
-    let create = |program: &str| install(Command::new(program).args(["-m", "venv", "--clear"]).arg(&dir));
+    let base = if has_module("ensurepip") {
+        "python3"
+    } else {
+        debian::python()?;
+        "/usr/bin/python3"
+    };
+    require_version(base, PYTHON_MIN)?;
     install_if_changed(&requirements, &dir, || {
-        if create("python3").is_err() {
-            super::python()?;
-            create("/usr/bin/python3")?;
-        }
+        run_installer(Command::new(base).args(["-m", "venv", "--clear"]).arg(&dir))?;
         let mut pip = Command::new(&python);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input"]);
         // Few of the modules are ever imported.
-        install(pip.args(["--no-compile", "--requirement"]).arg(&requirements))
+        run_installer(pip.args(["--no-compile", "--requirement"]).arg(&requirements))
     })?;
     Ok(python)
 }
@@ -50,10 +58,12 @@ pub fn virtual_env(workspace: &Workspace, requirements: &str, name: &str) -> Res
 pub fn wheels(workspace: &Workspace, source: &str, name: &str) -> Result<PathBuf> {
     let requirements = workspace.root.join(source).join("requirements.txt");
     let dir = workspace.target.join("tools").join(name);
+    debian::install_unless(has_module("pip"), &["python3-pip"])?;
+    require_version("python3", PYTHON_MIN)?;
     let mut pip = Command::new("python3");
     pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input", "--no-deps"]);
     pip.args(["--only-binary", ":all:", "--upgrade", "--target"]).arg(&dir);
-    install_if_changed(&requirements, &dir, || install(pip.arg("--requirement").arg(&requirements)))?;
+    install_if_changed(&requirements, &dir, || run_installer(pip.arg("--requirement").arg(&requirements)))?;
     Ok(dir)
 }
 
@@ -69,14 +79,28 @@ pub(super) fn install_if_changed(
     if fs::read(&stamp).is_ok_and(|installed| installed == wanted) {
         return Ok(());
     }
+    println!("installing {} into {}", pins.display(), dir.display());
     installer().with_context(|| format!("failed to install {}", pins.display()))?;
     fs::write(&stamp, wanted).with_context(|| format!("failed to write {}", stamp.display()))
 }
 
-pub(super) fn install(command: &mut Command) -> Result<()> {
-    let output = process::output(command, FETCH_WITHIN)?;
-    ensure!(output.status.success(), "{}{}", output.stdout, output.stderr.trim());
+/// Fails with [`Unavailable`] if `program --version` reports a release before `minimum`.
+fn require_version(program: &str, minimum: [u32; 2]) -> Result<()> {
+    let output = process::run(Command::new(program).arg("--version"), "")?;
+    let [major, minor] = minimum;
+    ensure!(
+        is_at_least(&output, minimum),
+        Unavailable(format!("{program} {major}.{minor} or later is required, but found {}", output.trim()))
+    );
     Ok(())
+}
+
+fn is_at_least(version: &str, minimum: [u32; 2]) -> bool {
+    version.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse::<u32>().ok()).ge(minimum)
+}
+
+fn has_module(name: &str) -> bool {
+    process::succeeds(Command::new("python3").args(["-c", &format!("import {name}")]))
 }
 
 fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
@@ -88,4 +112,17 @@ fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_numerically() {
+        assert!(is_at_least("Python 3.10.0\n", PYTHON_MIN));
+        assert!(!is_at_least("Python 3.9.18\n", PYTHON_MIN));
+        assert!(is_at_least("v22.1.0\n", NODE_MIN));
+        assert!(!is_at_least("v18.20.4\n", NODE_MIN));
+    }
 }

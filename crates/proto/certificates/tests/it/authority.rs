@@ -90,6 +90,7 @@ fn nothing_outlives_the_ca() {
 
 #[test]
 fn openssl_accepts_and_names_everything() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let first = Authority::new(now()).unwrap();
     let between = first.renewed(now()).unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -137,6 +138,7 @@ fn foreign(key: &str, subject: &str) -> Authority {
 
 #[test]
 fn a_ca_from_another_tool_signs_whatever_the_encoding_of_its_key() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     for key in [
         "openssl ecparam -name prime256v1 -genkey",
         "openssl ecparam -name secp384r1 -genkey | openssl ec -no_public | openssl pkcs8 -topk8 -nocrypt",
@@ -149,6 +151,7 @@ fn a_ca_from_another_tool_signs_whatever_the_encoding_of_its_key() {
 
 #[test]
 fn a_ca_whose_name_cannot_be_reproduced_issues_nothing() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let ca = foreign("openssl ecparam -name prime256v1 -genkey", "/DC=org/DC=example/CN=CA");
     let issued = ca.issue(&Participant::Node("n1".parse().unwrap()), 365, now());
     assert_eq!(issued.unwrap_err(), MakeError::IssuerName);

@@ -7,6 +7,7 @@ const LINES: &str = include_str!("../../../../../docs/examples/own-pki.sh");
 
 #[test]
 fn a_pki_made_by_openssl_as_the_page_says_connects() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let dir = tempfile::tempdir().unwrap();
     sh(dir.path(), LINES);
     let node = sh(dir.path(), "cat n1.key n1.crt ca.pem");

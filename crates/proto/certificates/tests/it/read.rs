@@ -34,6 +34,7 @@ fn error_of(dir: &TempDir, name: &str) -> ReadError {
 
 #[test]
 fn a_certificate_of_any_common_kind_says_what_it_is() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let kinds = [
         P256,
         "-algorithm EC -pkeyopt ec_paramgen_curve:P-384",
@@ -77,6 +78,7 @@ fn a_certificate_of_any_common_kind_says_what_it_is() {
 
 #[test]
 fn a_key_that_tls_cannot_use_is_rejected() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let dir = tempfile::tempdir().unwrap();
     for kind in ["EC -pkeyopt ec_paramgen_curve:secp256k1", "RSA -pkeyopt rsa_keygen_bits:1024", "ED448"] {
         let key = sh(dir.path(), &format!("openssl genpkey -algorithm {kind}"));
@@ -86,6 +88,7 @@ fn a_key_that_tls_cannot_use_is_rejected() {
 
 #[test]
 fn an_unsupported_key_encoding_is_rejected_with_a_working_conversion() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let dir = pki(P256);
     let certificate = read(&file(&dir, "n1.pem")).unwrap().remove(0);
     for option in ["-param_enc explicit", "-conv_form compressed"] {
@@ -99,6 +102,7 @@ fn an_unsupported_key_encoding_is_rejected_with_a_working_conversion() {
 
 #[test]
 fn a_key_without_its_public_half_matches_only_its_own_certificate() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let dir = pki(P256);
     let key = sh(dir.path(), "openssl ec -no_public -in n1.key | openssl pkcs8 -topk8 -nocrypt");
     let key = read_key(key.as_bytes()).unwrap();
@@ -108,6 +112,7 @@ fn a_key_without_its_public_half_matches_only_its_own_certificate() {
 
 #[test]
 fn a_bundle_is_sorted_whatever_its_order() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let dir = pki(P256);
     for order in ["ca.pem n1.pem n1.key", "n1.key n1.pem ca.pem", "n1.pem ca.pem n1.key"] {
         sh(dir.path(), &format!("cat {order} >all.pem"));
@@ -124,6 +129,7 @@ fn a_bundle_is_sorted_whatever_its_order() {
 
 #[test]
 fn other_files_are_refused_with_their_kind_and_the_way_to_convert_them() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let dir = pki(P256);
     sh(
         dir.path(),
@@ -187,6 +193,7 @@ fn facts(path: &Path) -> Vec<Facts> {
 
 #[test]
 fn what_editors_shells_and_mail_do_to_a_file_changes_nothing() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let dir = pki(P256);
     sh(dir.path(), "cat n1.key n1.pem ca.pem >all.pem");
     let text = String::from_utf8(file(&dir, "all.pem")).unwrap();

@@ -27,6 +27,7 @@ fn created(script: &str) -> (tempfile::TempDir, PathBuf) {
 
 #[tokio::test]
 async fn a_bundle_that_loads_completes_a_handshake() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     for script in [
         "CURVE=P-384; new ca; node ca -sha384",
         // Vault repeats the issuing CA.
@@ -44,6 +45,7 @@ async fn a_bundle_that_loads_completes_a_handshake() {
 
 #[test]
 fn a_bundle_that_peers_would_reject_does_not_load() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     for (script, expected) in [
         ("CURVE=P-384; new ca; node ca -sha512", "unsupported signature algorithm"),
         ("CURVE=P-521 new ca; node ca", "unsupported signature algorithm"),
@@ -75,6 +77,7 @@ fn a_bundle_that_peers_would_reject_does_not_load() {
 
 #[test]
 fn expiry_is_that_of_the_path_that_lasts_longest() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let reissued = "openssl req -x509 -key mid.key -subj /CN=mid $(by ca) -days 50 -out reissued.pem";
     for (script, days) in [
         ("new ca; new mid $(by ca); node mid -days 9".to_owned(), 9),
@@ -111,6 +114,7 @@ fn expiry_does_not_hide_another_fault() {
 
 #[test]
 fn a_renewed_intermediate_changes_the_https_certificate() {
+    let Some(_) = harness::program_or_skip("openssl") else { return };
     let (dir, path) = created(
         "new ca; new mid $(by ca) -days 2; node mid
          openssl req -x509 -key mid.key -subj /CN=mid $(by ca) -days 50 | cat n1.key n1.pem - ca.pem >renewed",

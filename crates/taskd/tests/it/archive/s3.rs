@@ -13,13 +13,13 @@ use crate::support::{Cluster, run_at};
 /// The deadline of waits that can include a timeout of the archive's requests and a backoff.
 const WITHIN: Duration = Duration::from_secs(90);
 
-/// Returns the directory into which `cargo xtask test` installs moto and DuckDB, or skips the test.
+/// Returns the directory into which `cargo xtask test --all` installs moto and DuckDB, or skips the test.
 pub(super) fn python_packages() -> Option<PathBuf> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("tools").join("archive");
     if dir.join(".installed").exists() {
         return Some(dir);
     }
-    harness::skip("moto and DuckDB are missing: `cargo xtask test` installs them");
+    harness::skip("moto and DuckDB are missing: `cargo xtask test --all` installs them");
     None
 }
 
@@ -44,6 +44,7 @@ fn id(task: &Value) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn history_survives_an_outage_and_the_loss_of_the_leader_with_its_disk() {
     let Some(packages) = python_packages() else { return };
+    let Some(_) = harness::program_or_skip("curl") else { return };
     let dir = tempfile::tempdir().unwrap();
     let mut store = s3::Server::moto(&packages, dir.path(), &Host::Child).unwrap();
     store.start(&Interrupt::default()).unwrap();

@@ -52,7 +52,7 @@ fn the_alert_rules_pass_their_tests() {
 fn promtool(args: &[&str], input: &str) {
     let command = || Command::new(std::env::var_os("TASKD_PROMTOOL").unwrap_or("promtool".into()));
     if !process::succeeds(command().arg("--version")) {
-        return harness::skip("promtool is missing: `cargo xtask test` installs it");
+        return harness::skip("promtool is not installed");
     }
     process::run(command().args(args).current_dir(ROOT), input).unwrap();
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use faults::tasks::{Evidence, Job, Report, SCRIPT, ScheduleView, View, check};
+use checkers::tasks::{Evidence, Job, Report, SCRIPT, ScheduleView, View, check};
 use harness::until;
 use serde_json::{Value, json};
 

@@ -51,6 +51,7 @@ fn starve(number: usize, duration: Duration) {
             return harness::skip(&format!("a CPU limit needs root and the cgroup controller: {error}"));
         }
     };
+    let Some(_) = harness::program_or_skip("ip").and(harness::program_or_skip("nft")) else { return };
     let mut cluster = start(number);
     let tables = Tables::of(&cluster);
     let interrupt = cluster.interrupt.clone();

@@ -19,6 +19,7 @@ const SOON: Duration = Duration::from_secs(30);
 /// Enters a new namespace with an interface `vip0` that has two foreign addresses. Returns `None`, and prints the reason, if the
 /// user lacks the permission.
 fn namespace() -> Option<()> {
+    harness::program_or_skip("ip")?;
     if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
         harness::skip(&format!("a network namespace needs root: {error}"));
         return None;

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::tasks::Condition::{self, Always, Failure, Success};
-use crate::tasks::ScheduleView;
+use checkers::tasks::ScheduleView;
+
+use checkers::tasks::Condition::{self, Always, Failure, Success};
 
 /// The steps of `cluster.toml` in topological order, with their dependencies.
 const STEPS: [(&str, &[(&str, Condition)]); 6] = [

@@ -15,6 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use checkers::history;
 use harness::{Client, Interrupt, lock, process};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -25,7 +26,6 @@ use self::maintenance::{Maintenance, Shutdown};
 use self::receiver::Receiver;
 use super::fault::FaultSchedule;
 use super::{GIVE_UP, Options, PEACE_MS_MAX, STUCK, ScheduleView, TIMING, TaskResults, purged};
-use crate::history;
 use crate::lab::{Lab, PEOPLE_ADDRESS};
 use crate::lateness::Lateness;
 use crate::node::Program;

@@ -65,7 +65,7 @@ pub struct Job {
 
 impl Job {
     /// Renders the job as a line of a batch.
-    pub(crate) fn line(&self, script: &str, history: &str, run: &str) -> Value {
+    pub fn line(&self, script: &str, history: &str, run: &str) -> Value {
         let ms = |ms: u64| format!("{ms}ms");
         let mut line = json!({
             "name": self.name,
@@ -113,7 +113,7 @@ impl Job {
 }
 
 /// Jobs that are submitted in one file: a graph, a heap, or such with keys.
-pub(super) fn group(seed: u64, number: u64) -> Vec<Job> {
+pub fn group(seed: u64, number: u64) -> Vec<Job> {
     let mut random = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(number));
     let kind = random.random_range(0..4);
     let count = match kind {

@@ -31,18 +31,22 @@ pub(super) const FAILS_WITH: i32 = 7;
 
 /// An attempt, by the lines of its own process. Places are lines of the history, from 1.
 #[derive(Clone, Debug)]
-pub(crate) struct Run {
-    pub(super) task: String,
+pub struct Run {
+    /// The task ID.
+    pub task: String,
     pub(super) attempt: u32,
-    pub(crate) job: String,
-    pub(crate) node: String,
+    /// The name of the job.
+    pub job: String,
+    /// The node that ran the attempt.
+    pub node: String,
     /// Time of the first line, in seconds since boot.
     pub(super) at: String,
-    pub(crate) started: usize,
+    /// The number of the attempt's first line.
+    pub started: usize,
     /// The last that was heard of it.
-    pub(crate) heard: usize,
+    pub heard: usize,
     /// Exit code that the process wrote before it ended.
-    pub(crate) code: Option<i32>,
+    pub code: Option<i32>,
 }
 
 impl Run {
@@ -65,11 +69,11 @@ pub(super) struct End {
 
 /// The history, read.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
+pub struct Facts {
     /// Attempts by their beginning.
-    pub(crate) runs: Vec<Run>,
+    pub runs: Vec<Run>,
     /// Ids that were acknowledged for each job.
-    pub(super) acknowledged: BTreeMap<String, BTreeSet<String>>,
+    pub acknowledged: BTreeMap<String, BTreeSet<String>>,
     /// Tasks whose cancelling was acknowledged.
     pub(super) cancelled: BTreeSet<String>,
     /// The first acknowledged end of each task.
@@ -81,7 +85,7 @@ pub(crate) struct Facts {
 }
 
 /// Reads a history. The end of the last line may be missing.
-pub(crate) fn parse(text: &str) -> Facts {
+pub fn parse(text: &str) -> Facts {
     let mut facts = Facts::default();
     let mut known: BTreeMap<(String, u32), usize> = BTreeMap::new();
     let whole = text.rfind('\n').map_or(0, |end| end + 1);

@@ -1,0 +1,135 @@
+//! Runs the tests of the SDKs in `clients/`, and the suites for both of them in `tests/workers`.
+
+mod list;
+mod tools;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, ensure};
+use harness::{lock, process, stats};
+use tooling::sdk;
+
+use self::list::{Project, SUITES, Suite};
+use self::tools::Variables;
+use super::junit::Report;
+use super::summary::{Outcome, Summary};
+use super::tier::Tier;
+use crate::install::{Unavailable, if_available};
+use crate::shell;
+use crate::workspace::Workspace;
+
+/// The suites mostly wait, but more of them at a time would overload two cores and miss their deadlines.
+const CONCURRENT_SUITES_MAX: usize = 4;
+
+/// The time limit for a suite. The longest takes about seven minutes on two slow cores.
+const SUITE_WITHIN: Duration = Duration::from_secs(900);
+
+/// Stops a suite whose shared node or worker has failed, and prints the stacks of a test that hangs.
+const PYTEST_OPTIONS: &str = "--maxfail 3 -o faulthandler_timeout=400";
+
+/// The suites of a tier, with their tools.
+#[derive(Debug)]
+pub(super) struct Runner<'a> {
+    workspace: &'a Workspace,
+    tier: Tier,
+    python: Result<PathBuf, Unavailable>,
+    typescript: Result<PathBuf, Unavailable>,
+    servers: Variables,
+}
+
+impl<'a> Runner<'a> {
+    /// Installs the available tools, and builds the TypeScript SDK.
+    pub(super) fn install(workspace: &'a Workspace, tier: Tier) -> Result<Self> {
+        let python = if_available(sdk::python(workspace))?;
+        let typescript = if_available(sdk::build_typescript(workspace))?;
+        let servers = if tier == Tier::Short { Variables::new() } else { tools::servers(workspace)? };
+        Ok(Self { workspace, tier, python, typescript, servers })
+    }
+
+    /// Runs the suites from one queue, and prints the output of those that fail.
+    pub(super) fn run_suites(&self, taskd: &Path, summary: &mut Summary) -> Result<()> {
+        println!("running the SDK suites");
+        let queue =
+            Mutex::new(SUITES.iter().filter(|suite| self.tier == Tier::All || suite.tier == self.tier));
+        let summary = Mutex::new(summary);
+        let next = || lock(&queue).next();
+        let work = || {
+            while let Some(suite) = next() {
+                let outcomes = self.run_suite(suite, taskd)?;
+                lock(&summary).add(suite.project.name(), outcomes);
+            }
+            Ok(())
+        };
+        thread::scope(|scope| {
+            [work; CONCURRENT_SUITES_MAX].map(|work| scope.spawn(work)).into_iter().try_for_each(shell::join)
+        })
+    }
+
+    /// Runs pytest in `tests/workers` with the user's arguments and visible output.
+    pub(super) fn run_pytest(
+        &self,
+        taskd: &Path,
+        long: bool,
+        args: &[String],
+        summary: &mut Summary,
+    ) -> Result<()> {
+        let report = Report::new(self.workspace)?;
+        let mut command =
+            self.command(Project::Workers, taskd, &report).map_err(|error| anyhow!("{error}"))?;
+        if long {
+            command
+                .args(["-m", "long", "--capture", "no"])
+                .envs(tools::for_long_tests(self.workspace, args)?);
+        }
+        summary.add(Project::Workers.name(), report.read(shell::run("pytest", command.args(args))));
+        Ok(())
+    }
+
+    fn run_suite(&self, suite: &Suite, taskd: &Path) -> Result<Vec<Outcome>> {
+        let name = suite.name;
+        let report = Report::new(self.workspace)?;
+        let mut command = match self.command(suite.project, taskd, &report) {
+            Ok(command) => command,
+            Err(missing) => {
+                return Ok(vec![Outcome::Skipped { reason: format!("the whole suite {name:?}: {missing}") }]);
+            }
+        };
+        command.args(suite.arguments(&self.workspace.root)?).env("PYTEST_ADDOPTS", PYTEST_OPTIONS);
+        let start = Instant::now();
+        let result = process::output(&mut command, SUITE_WITHIN).and_then(|output| {
+            ensure!(output.status.success(), "{command:?}\n{}{}", output.stdout, output.stderr);
+            Ok(())
+        });
+        match &result {
+            Ok(()) => println!("finished: {name} ({})", stats::human(start.elapsed())),
+            Err(error) => eprintln!("FAILED: {name}: {error:#}"),
+        }
+        Ok(report.read(result.map_err(|_| anyhow!("the suite {name:?}"))))
+    }
+
+    /// Returns the command of a project's test runner.
+    fn command(&self, project: Project, taskd: &Path, report: &Report) -> Result<Command, &Unavailable> {
+        let mut command;
+        if project == Project::TypeScript {
+            self.typescript.as_ref()?;
+            command = Command::new("node");
+            command.args(["--test", "--test-reporter=spec", "--test-reporter-destination=stdout"]);
+            command.arg("--test-reporter=junit");
+            command.arg(format!("--test-reporter-destination={}", report.path().display()));
+        } else {
+            command = Command::new(self.python.as_ref()?);
+            command.args(["-m", "pytest", "--quiet", "-c", "pyproject.toml"]);
+            command.arg(format!("--junitxml={}", report.path().display()));
+        }
+        process::without_settings(&mut command).current_dir(self.workspace.root.join(project.dir()));
+        // The packages are installed without bytecode, which each process would otherwise compile again.
+        command.env_remove("PYTHONDONTWRITEBYTECODE");
+        command.envs(harness::require_all().then_some((harness::REQUIRE_ALL, "1")));
+        command.env("TASKD_BIN", taskd).envs(&self.servers);
+        Ok(command)
+    }
+}

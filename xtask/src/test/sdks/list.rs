@@ -1,0 +1,135 @@
+//! Divides the SDKs' test files into suites.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::Result;
+use tooling::sdk;
+
+use self::Project::{Python, TypeScript, Workers};
+use crate::test::tier::Tier::{self, Rest, Short};
+
+/// Stands for the test files of a project that no suite names, so that a new file is never omitted.
+const OTHERS: &str = "OTHERS";
+
+/// The suites in the order in which they start. The slowest are first, so that none runs alone at the end.
+#[rustfmt::skip]
+pub(super) const SUITES: &[Suite] = &[
+    suite(Rest, Python, "Python SDK and examples", ". ../../examples OTHERS"),
+    suite(Rest, Workers, "SDK conformance", "test_conformance.py"),
+    suite(Rest, TypeScript, "TypeScript SDK", OTHERS),
+    suite(Rest, Workers, "outbox", "test_outbox.py"),
+    suite(Rest, Workers, "Celery applications", "test_celery.py"),
+    suite(Rest, Workers, "workers under faults, and released SDKs", OTHERS),
+    suite(Rest, Workers, "relays and database libraries of the outbox",
+        "test_outbox_relay.py test_outbox_python.py test_outbox_libraries.py"),
+    suite(Rest, Python, "Python wheels and quick start", "-m slow tests/test_quick_start.py"),
+    suite(Rest, Workers, "outbox under faults, and compared with direct submission",
+        "test_outbox_faults.py test_outbox_differential.py"),
+    suite(Rest, Workers, "workflows", "test_workflows.py"),
+    suite(Rest, Workers, "workflows under faults, and with snapshots, the archive and hooks",
+        "test_workflow_faults.py test_workflow_operations.py"),
+    suite(Rest, Workers, "messages, children, repairs and examples of workflows",
+        "test_workflow_messages.py test_workflow_children.py test_workflow_repairs.py \
+         test_workflow_examples.py test_workflow_properties.py test_workflow_traffic.py"),
+    suite(Rest, TypeScript, "npm package and quick start", "build/quick-start.js"),
+    suite(Short, Python, "core of the Python SDK",
+        "tests/test_definitions.py tests/test_json.py tests/test_replay.py tests/test_tasks.py \
+         tests/test_values.py"),
+    suite(Short, TypeScript, "core of the TypeScript SDK",
+        "build/cluster.test.js build/decisions.test.js build/encoding.test.js build/workflows.test.js"),
+];
+
+/// A directory with its own test runner and settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Project {
+    Python,
+    TypeScript,
+    Workers,
+}
+
+impl Project {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Python => "Python SDK",
+            TypeScript => "TypeScript SDK",
+            Workers => "Worker suites",
+        }
+    }
+
+    pub(super) fn dir(self) -> &'static str {
+        match self {
+            Python => sdk::PYTHON,
+            TypeScript => sdk::TYPESCRIPT,
+            Workers => "tests/workers",
+        }
+    }
+
+    /// Returns the arguments that replace [`OTHERS`].
+    fn others(self, root: &Path) -> Result<Vec<String>> {
+        let suites = SUITES.iter().filter(|suite| suite.project == self);
+        let named: Vec<_> = suites.flat_map(|suite| suite.args.split(' ')).collect();
+        if self != TypeScript {
+            let files = named.iter().filter(|arg| arg.ends_with(".py"));
+            return Ok(files.map(|file| format!("--ignore={file}")).collect());
+        }
+        // `build` may still contain the output of a deleted source file.
+        let mut files = Vec::new();
+        for entry in fs::read_dir(root.join(self.dir()).join("test"))? {
+            if let Some(stem) = entry?.file_name().to_string_lossy().strip_suffix(".test.ts") {
+                files.push(format!("build/{stem}.test.js"));
+            }
+        }
+        files.retain(|file| !named.contains(&file.as_str()));
+        files.sort();
+        Ok(files)
+    }
+}
+
+/// One invocation of a test runner.
+#[derive(Debug)]
+pub(super) struct Suite {
+    pub(super) tier: Tier,
+    pub(super) project: Project,
+    pub(super) name: &'static str,
+    args: &'static str,
+}
+
+const fn suite(tier: Tier, project: Project, name: &'static str, args: &'static str) -> Suite {
+    Suite { tier, project, name, args }
+}
+
+impl Suite {
+    /// Returns the runner's arguments that select the tests. `root` is the workspace's directory.
+    pub(super) fn arguments(&self, root: &Path) -> Result<Vec<String>> {
+        let mut arguments = Vec::new();
+        for arg in self.args.split(' ') {
+            match arg {
+                OTHERS => arguments.extend(self.project.others(root)?),
+                _ => arguments.push(arg.to_owned()),
+            }
+        }
+        Ok(arguments)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_suite_of_each_project_runs_the_files_that_no_other_names() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let has = |project: Project, arg: &str| {
+            let suites: Vec<_> =
+                SUITES.iter().filter(|it| it.project == project && it.args.contains(OTHERS)).collect();
+            assert_eq!(suites.len(), 1, "{project:?}");
+            suites[0].arguments(&root).unwrap().iter().any(|it| it == arg)
+        };
+        assert!(has(Python, "--ignore=tests/test_json.py"));
+        assert!(has(Workers, "--ignore=test_celery.py"));
+        assert!(!has(Workers, "--ignore=test_faults.py"));
+        assert!(has(TypeScript, "build/processes.test.js"));
+        assert!(!has(TypeScript, "build/encoding.test.js"));
+    }
+}
