@@ -126,6 +126,10 @@ impl Serve for Fake {
                 Response::ConfigApply(self.config_apply(text, expected))
             }
             Request::Audit { .. } => Response::Audit(Ok(AuditPage::default())),
+            Request::ConfigChange { .. } => {
+                let message = "a configuration of virtual IPs needs no such call";
+                Response::ConfigChange(Err(ApiError::new(ApiErrorKind::Internal, message)))
+            }
             other => rejection(&other, ApiError::new(ApiErrorKind::Internal, "the fake node lacks this RPC")),
         })
     }
