@@ -42,3 +42,14 @@ def test_violations(tmp_path: Path, history: str, results: dict[str, object], ex
     records.path.write_text(history)
     found = violations(SUBMISSIONS, RESULTS | results, records.executions())
     assert {violation.partition(":")[0] for violation in found} == expected
+
+
+def test_interrupted_write_does_not_affect_other_records(tmp_path):
+    interrupted = "\tend a 1 w1 7 20"
+    for length in range(1, len(interrupted) + 1):
+        records = Records(tmp_path / str(length))
+        for text in ["\tstart a 1 w1 7 10\n", interrupted[:length], "\tstart a 2 w2 8 30\n"]:
+            with records.path.open("a") as file:
+                file.write(text)
+            executions = records.executions()
+        assert [(it.attempt, it.last_ns) for it in executions] == [(1, 10), (2, 30)]

@@ -7,4 +7,5 @@
 //! | [`tasks`] | Attempts, locks, dependencies and ticks, from the lines that the tasks record |
 
 pub mod history;
+pub mod journal;
 pub mod tasks;

@@ -18,7 +18,7 @@ export PATH=/usr/local/bin:/usr/bin:/bin
 trace=$1 stalls=$2 file=$3
 say() {
     read -r up _ </proc/uptime
-    echo "$1 $TASKD_TASK_ID $TASKD_ATTEMPT $up $(date +%s%N) $2" >>"$trace" || exit 9
+    printf '\t%s\n' "$1 $TASKD_TASK_ID $TASKD_ATTEMPT $up $(date +%s%N) $2" >>"$trace" || exit 9
 }
 say S -
 digest=-
@@ -109,6 +109,8 @@ fn parse(text: &str) -> Result<Vec<Run>> {
     let mut runs: BTreeMap<(&str, u32), Run> = BTreeMap::new();
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     for (index, line) in whole.lines().enumerate() {
+        // Each record starts with a tab. Text before the last one is from a write that SIGKILL interrupted.
+        let line = line.rsplit('\t').next().unwrap_or(line);
         let fields: Vec<&str> = line.split(' ').collect();
         let &[kind, task, attempt, up, wall, word] = &fields[..] else {
             bail!("{line:?} is not a line of a trace")

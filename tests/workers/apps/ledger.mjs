@@ -23,7 +23,7 @@ function note(value) {
     String(value).slice(0, 40),
     Number(process.hrtime.bigint()) / 1e9,
   ];
-  appendFileSync(SUITE_RECORDS, `${JSON.stringify(record)}\n`);
+  appendFileSync(SUITE_RECORDS, `\t${JSON.stringify(record)}\n`);
   return value;
 }
 

@@ -24,8 +24,9 @@ outbox = Outbox(app, URL, window=int(os.environ["SUITE_WINDOW"]), **schema)
 
 @app.task
 def note(value: Any) -> Any:
+    record = [context().id, context().attempt, str(value)[:40], time.monotonic()]
     with open(os.environ["SUITE_RECORDS"], "a") as file:
-        file.write(json.dumps([context().id, context().attempt, str(value)[:40], time.monotonic()]) + "\n")
+        file.write(f"\t{json.dumps(record)}\n")
     return value
 
 

@@ -19,4 +19,4 @@ def record(node: str, version: str, event: str) -> None:
     of = context().step
     assert of is not None
     with open(os.environ["SUITE_RECORDS"], "a", encoding="utf-8") as history:
-        history.write(f"{of.run} {of.job} {of.name} {node} {version} {event}\n")
+        history.write(f"\t{of.run} {of.job} {of.name} {node} {version} {event}\n")

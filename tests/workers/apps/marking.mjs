@@ -13,7 +13,7 @@ const marks = openSync(join(directory, "marks"), "a");
 /** Records its call, and returns a text that identifies the call. */
 export async function mark(tag, name, seen = null, ms = 0) {
   const call = `${context().id}.${context().attempt}`;
-  writeSync(marks, `${JSON.stringify([tag, name, call, seen])}\n`);
+  writeSync(marks, `\t${JSON.stringify([tag, name, call, seen])}\n`);
   await setTimeout(ms);
   return call;
 }

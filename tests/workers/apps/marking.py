@@ -13,7 +13,7 @@ marks = os.open(RECORDS.with_name("marks"), os.O_WRONLY | os.O_APPEND | os.O_CRE
 def mark(tag: str, name: str, seen: object = None, ms: int = 0) -> str:
     """Records its call, and returns a text that identifies the call."""
     call = f"{context().id}.{context().attempt}"
-    os.write(marks, json.dumps([tag, name, call, seen]).encode() + b"\n")
+    os.write(marks, f"\t{json.dumps([tag, name, call, seen])}\n".encode())
     time.sleep(ms / 1000)
     return call
 

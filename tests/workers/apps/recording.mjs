@@ -16,7 +16,8 @@ const records = openSync(SUITE_RECORDS, "a");
 
 export function record(event) {
   const { id, attempt } = context();
-  writeSync(records, `${event} ${id} ${attempt} ${SUITE_WORKER} ${process.pid} ${process.hrtime.bigint()}\n`);
+  const fields = [event, id, attempt, SUITE_WORKER, process.pid, process.hrtime.bigint()];
+  writeSync(records, `\t${fields.join(" ")}\n`);
 }
 
 /**

@@ -18,7 +18,7 @@ records = os.open(RECORDS, os.O_WRONLY | os.O_APPEND)
 
 def record(event: str) -> None:
     attempt = context()
-    line = f"{event} {attempt.id} {attempt.attempt} {WORKER} {os.getpid()} {time.monotonic_ns()}\n"
+    line = f"\t{event} {attempt.id} {attempt.attempt} {WORKER} {os.getpid()} {time.monotonic_ns()}\n"
     os.write(records, line.encode())
 
 

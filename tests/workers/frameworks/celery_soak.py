@@ -36,7 +36,7 @@ def flaky(self: Task, number: int) -> list[int]:
 @app.task(name="finish")
 def finish(value: object, number: int, seconds: float = 0) -> object:
     with open("calls", "a") as file:
-        file.write(f"{number}\n")
+        file.write(f"\t{number}\n")
     time.sleep(seconds)
     return value
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from .cluster import Cluster
+from .journal import complete_records
 from .processes import DEADLINE_S, poll
 from .sdks import Client, ClientError, ClientProcess, Project, Worker
 
@@ -207,7 +208,9 @@ class Examples:
         """Returns a subject's requests by the rest of their keys. A repetition must be identical."""
         path = self._project.directory / "calls.jsonl"
         found: dict[tuple[int, ...], Any] = {}
-        for line in path.read_text().split("\n")[:-1] if path.exists() else ():
+        text = path.read_text() if path.exists() else ""
+        # The examples write no tab, but each of their records starts with the same key.
+        for line in complete_records(text.replace('{"service"', '\t{"service"')):
             if f'"{service}"' in line and (call := json.loads(line))["key"][0] == subject:
                 first = found.setdefault(tuple(call["key"][1:]), call["request"])
                 assert first == call["request"], f"{line} repeats a step whose request was {first}"

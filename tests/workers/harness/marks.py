@@ -5,6 +5,8 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from .journal import read_journal
+
 
 class Mark(NamedTuple):
     """One call of a step's handler."""
@@ -18,8 +20,8 @@ class Mark(NamedTuple):
 
 def read_marks(directory: Path) -> dict[str, list[Mark]]:
     """Returns the marks by the tag of their workflow."""
-    path, found = directory / "marks", defaultdict(list)
-    for line in path.read_text().split("\n")[:-1] if path.exists() else ():
+    found = defaultdict(list)
+    for line in read_journal(directory / "marks"):
         tag, *fields = json.loads(line)
         found[tag].append(Mark(*fields))
     return found

@@ -14,6 +14,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from .journal import read_journal
 from .postgres import Postgres
 from .processes import DEADLINE_S, ROOT, Process, poll, run
 from .sdks import CLIENTS, NPM_PACKAGE, ClientProcess, Project
@@ -123,7 +124,7 @@ class Ledger:
 
     def notes(self) -> list[list[Any]]:
         """Returns the task, the attempt, the argument and the start time of each call of `note`."""
-        return [json.loads(line) for line in self._records.read_text().split("\n")[:-1]]
+        return [json.loads(line) for line in read_journal(self._records)]
 
 
 def released_binary(stack: contextlib.ExitStack, directory: Path, release: int) -> Path:

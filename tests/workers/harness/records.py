@@ -10,6 +10,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from .journal import complete_records
+
 
 @dataclass
 class Execution:
@@ -48,11 +50,10 @@ class Records:
         """Returns the executions of one task or of all tasks, in the order of their starts."""
         with self._lock, self.path.open("rb") as file:
             file.seek(self._offset)
-            for line in file:
-                if not line.endswith(b"\n"):
-                    break
-                self._offset += len(line)
-                self._add(*line.decode().split())
+            data = file.read()
+            self._offset += data.rfind(b"\n") + 1
+            for record in complete_records(data.decode()):
+                self._add(*record.split())
             return [execution for execution in self._executions if task in (None, execution.task)]
 
     def _add(self, event: str, task: str, attempt: str, worker: str, pid: str, at: str) -> None:

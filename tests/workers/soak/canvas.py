@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from harness.journal import read_journal
 from harness.processes import ROOT, Process
 from harness.sdks import CLIENTS
 
@@ -99,4 +100,4 @@ class Canvas:
             self._collect()
         # The calls are read last, so that they include those of all outcomes.
         ids, outcomes = dict(self._ids), dict(self._outcomes)
-        return check(ids, outcomes, [int(line) for line in self._calls.read_text().split("\n")[:-1]])
+        return check(ids, outcomes, [int(line) for line in read_journal(self._calls)])

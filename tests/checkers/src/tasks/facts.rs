@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::journal;
+
 /// Script that tasks run: it writes a line when it starts, while it lives, and when it ends. Arguments: the history, its job, its
 /// length in fifths of a second, the number of attempts that fail, and `stubborn` if it ignores SIGTERM.
 ///
@@ -13,7 +15,7 @@ pub const SCRIPT: &str = r#"#!/bin/sh
 export PATH=/usr/local/bin:/usr/bin:/bin
 history=$1 job=$2 stalls=$3 fails=$4
 [ "$5" = stubborn ] && trap '' TERM
-say() { read -r up _ </proc/uptime; echo "$1 $TASKD_TASK_ID $TASKD_ATTEMPT $job $up $TASKD_NODE $2" >>"$history" || exit 9; }
+say() { read -r up _ </proc/uptime; printf '\t%s\n' "$1 $TASKD_TASK_ID $TASKD_ATTEMPT $job $up $TASKD_NODE $2" >>"$history" || exit 9; }
 say S
 while [ "$stalls" -gt 0 ]; do
     sleep 0.2
@@ -88,8 +90,7 @@ pub struct Facts {
 pub fn parse(text: &str) -> Facts {
     let mut facts = Facts::default();
     let mut known: BTreeMap<(String, u32), usize> = BTreeMap::new();
-    let whole = text.rfind('\n').map_or(0, |end| end + 1);
-    for (index, line) in text[..whole].lines().enumerate() {
+    for (index, line) in journal::records(text).enumerate() {
         if take(&mut facts, &mut known, index + 1, line).is_none() {
             facts.malformed.push(format!("line {}: {line:?}", index + 1));
         }

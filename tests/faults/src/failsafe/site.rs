@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
+use checkers::journal;
 use checkers::tasks::{self, Evidence, Job, Lost, Report, View, facts};
 use harness::cluster::{Host, Kind, NodeConfig, Settings};
 use harness::{Interrupt, process};
@@ -164,7 +165,7 @@ impl Site {
         let mut history = File::options().append(true).open(self.file("log"))?;
         for task in response["tasks"].as_array().into_iter().flatten() {
             let (name, id) = task["ref"].as_str().zip(task["id"].as_str()).context("a task was rejected")?;
-            history.write_all(format!("A {name} {id}\n").as_bytes())?;
+            history.write_all(format!("\tA {name} {id}\n").as_bytes())?;
         }
         Ok(())
     }
@@ -240,7 +241,7 @@ impl Site {
     /// Returns the attempts that have started so far.
     pub(super) fn attempts(&self) -> Result<Vec<Attempt>> {
         let text = fs::read_to_string(self.file("log"))?;
-        let lines: Vec<_> = text.lines().collect();
+        let lines: Vec<_> = journal::records(&text).collect();
         let time = |line: usize| {
             let uptime = lines[line - 1].split(' ').nth(4).and_then(|field| field.parse::<f64>().ok());
             (uptime.unwrap_or_default() * 1e9) as u64

@@ -4,6 +4,7 @@ use std::fmt;
 
 use anyhow::Result;
 use checkers::history::{self, Life, Timing};
+use checkers::journal;
 use checkers::tasks::{self, Evidence, Job, facts};
 use proto::status::Health;
 use proto::task::{TaskState, TaskView};
@@ -71,7 +72,7 @@ impl Record {
     ) -> Result<Self> {
         let time = |ns: u64| (ns as f64 - begun_ns as f64) / 1e9;
         let text = user.history()?;
-        let (facts, lines) = (facts::parse(&text), text.lines().collect::<Vec<_>>());
+        let (facts, lines) = (facts::parse(&text), journal::records(&text).collect::<Vec<_>>());
         let time_of = |line: usize| {
             let uptime = lines[line - 1].split(' ').nth(4).and_then(|field| field.parse::<f64>().ok());
             uptime.unwrap_or_default() + time(0)

@@ -31,7 +31,7 @@ const SUBMIT_WITHIN: Duration = Duration::from_secs(300);
 /// A variant of [`checkers::tasks::SCRIPT`] that forks nothing while it runs. Arguments: the history, the job, and optionally a file
 /// for whose creation it waits.
 pub(crate) const SCRIPT: &str = r#"history=$1 job=$2 release=$3
-say() { read -r up _ </proc/uptime; echo "$1 $TASKD_TASK_ID $TASKD_ATTEMPT $job $up $TASKD_NODE $2" >>"$history" || exit 9; }
+say() { read -r up _ </proc/uptime; printf '\t%s\n' "$1 $TASKD_TASK_ID $TASKD_ATTEMPT $job $up $TASKD_NODE $2" >>"$history" || exit 9; }
 say S
 if [ -n "$release" ]; then
     exec 9<>"$history.fifo"
@@ -145,7 +145,7 @@ impl User {
             let client = Client::over(network, addresses);
             let id = client.submit(task).await.map(|task| task.id()).map_err(|error| error.to_string());
             let noted = id.and_then(|id| {
-                history.write_all(format!("A {name} {id}\n").as_bytes()).map_err(|error| error.to_string())
+                history.write_all(format!("\tA {name} {id}\n").as_bytes()).map_err(|error| error.to_string())
             });
             lock(&submissions)[index].result = Some(noted.map(|()| boot_ns()));
             client.close().await;

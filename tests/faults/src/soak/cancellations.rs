@@ -119,7 +119,7 @@ impl Cancellations {
     /// Appends a line to the history, in one write.
     fn record(&self, line: &str) -> Result<()> {
         let mut history = File::options().append(true).open(&self.history)?;
-        Ok(history.write_all(format!("{line}\n").as_bytes())?)
+        Ok(history.write_all(format!("\t{line}\n").as_bytes())?)
     }
 
     /// Returns the counts and the violations. `notices` are the messages that a notification target has accepted.

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Result;
+use checkers::journal;
 use checkers::tasks::{self, Evidence, Rule, ScheduleView, View, facts};
 use harness::lock;
 
@@ -183,11 +184,9 @@ impl Checks<'_> {
     }
 }
 
-/// Reads a file that other processes append to, without an incomplete last line.
+/// Reads a file that other processes append to, without incomplete records.
 pub(super) fn complete_lines(path: &Path) -> Result<String> {
-    let mut text = fs::read_to_string(path)?;
-    text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
-    Ok(text)
+    Ok(journal::plain_text(&fs::read_to_string(path)?))
 }
 
 /// Returns the distinct IDs in some messages. The job checker searches them once for each run.

@@ -221,10 +221,10 @@ impl Submissions {
             records.counts.push((submissions, lines.len() - before));
         }
         let (text, mut handled) = (complete_lines(&self.dir.join("workers.records"))?, BTreeMap::new());
-        for line in text.split_inclusive('\n') {
+        for line in text.lines() {
             let [event, id, attempt, sdk, _, at_ns] = line.split_whitespace().collect::<Vec<_>>()[..] else {
                 // The checker reports it as malformed.
-                lines.push(line.to_owned());
+                lines.push(format!("{line}\n"));
                 continue;
             };
             let kind = match event {

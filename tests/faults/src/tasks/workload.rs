@@ -41,7 +41,7 @@ impl Ledger {
     /// Appends one line in one write.
     fn note(&self, line: &str) {
         // What is missing then shows up as such.
-        let _ = lock(&self.file).write_all(format!("{line}\n").as_bytes());
+        let _ = lock(&self.file).write_all(format!("\t{line}\n").as_bytes());
     }
 }
 

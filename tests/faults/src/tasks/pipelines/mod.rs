@@ -15,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use checkers::history;
+use checkers::{history, journal};
 use harness::{Client, Interrupt, lock, process};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -85,7 +85,7 @@ fn play(
 
     let (webhook, mail) = (lock(&webhook.inbox), lock(&mail.inbox));
     let evidence = Evidence {
-        history: fs::read_to_string(dir.join("history"))?,
+        history: journal::plain_text(&fs::read_to_string(dir.join("history"))?),
         states,
         resumed: lock(&resumed).clone(),
         schedules,
@@ -220,7 +220,7 @@ fn drain(lab: &Lab, count: u64) -> Result<BTreeMap<String, String>> {
 }
 
 fn started_runs(dir: &Path) -> Result<BTreeSet<String>> {
-    let history = fs::read_to_string(dir.join("history"))?;
+    let history = journal::plain_text(&fs::read_to_string(dir.join("history"))?);
     Ok(history.lines().filter_map(|line| Some(line.split_once(' ')?.0.to_owned())).collect())
 }
 

@@ -6,7 +6,7 @@ tick=$TASKD_TICK_EPOCH index=${TASKD_ITEM_INDEX:-0} round=0 code=0
 [ -e "resumed/$TASKD_RUN_ID" ] && round=1
 
 record() {
-    echo "$TASKD_RUN_ID $TASKD_SCHEDULE $tick $round $TASKD_STEP $index $TASKD_TASK_ID $1" >>history || exit 9
+    printf '\t%s\n' "$TASKD_RUN_ID $TASKD_SCHEDULE $tick $round $TASKD_STEP $index $TASKD_TASK_ID $1" >>history || exit 9
 }
 fail_every() { [ $round = 0 ] && [ $((tick % $1)) = 0 ] && code=7; }
 # The disk may be full for a few seconds.

@@ -15,6 +15,7 @@ use std::thread::Scope;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use checkers::journal;
 use harness::cluster::Host;
 use harness::{Client, Daemon, Interrupt};
 use tooling::workspace::Workspace;
@@ -140,11 +141,11 @@ impl Maintenance {
     /// Appends a line to the history, in one write.
     fn record(&self, line: &str) -> Result<()> {
         let mut history = File::options().append(true).open(self.dir.join("history"))?;
-        Ok(history.write_all(format!("{line}\n").as_bytes())?)
+        Ok(history.write_all(format!("\t{line}\n").as_bytes())?)
     }
 
     fn history(&self) -> Result<String> {
-        Ok(fs::read_to_string(self.dir.join("history"))?)
+        Ok(journal::plain_text(&fs::read_to_string(self.dir.join("history"))?))
     }
 
     /// Returns the latest workspace of a run, if it still exists.

@@ -185,7 +185,7 @@ impl<'a> Operator<'a> {
         );
         let args: Vec<_> = line.split(' ').collect();
         let (record, history) = (format!("{id} {} ! full {node}", self.job), self.site.dir.join("history"));
-        let script = format!("echo '{record}' >>'{}'; exec sleep 600", history.display());
+        let script = format!("echo '\t{record}' >>'{}'; exec sleep 600", history.display());
         let task = self.until(&format!("the submission of a task for all slots of {node}"), || {
             Ok(self.ask_with(&args, &["--", "sh", "-c", &script]))
         })?;

@@ -2,7 +2,7 @@
 # Runs one step of a maintenance job, and appends its start and its outcome to the history. One task in 40 fails.
 export PATH=/usr/local/bin:/usr/bin:/bin
 
-record() { echo "$TASKD_RUN_ID $TASKD_JOB $TASKD_STEP $TASKD_NODE $VERSION $1" >>"$DIR/history" || exit 9; }
+record() { printf '\t%s\n' "$TASKD_RUN_ID $TASKD_JOB $TASKD_STEP $TASKD_NODE $VERSION $1" >>"$DIR/history" || exit 9; }
 fail() { record "$1"; exit 7; }
 # A repeated attempt must not truncate the file.
 save() { { echo "$TASKD_RUN_ID" >"$1.$TASKD_ATTEMPT" && mv "$1.$TASKD_ATTEMPT" "$1"; } || fail failed; }
