@@ -352,6 +352,9 @@ pub(crate) const MODES: [Mode; 3] = [Mode::Namespace, Mode::ControlGroup, Mode::
 
 impl Mode {
     pub(crate) fn set(self, options: &mut Options) {
+        if self == Self::Namespace && !nix::unistd::geteuid().is_root() {
+            harness::skip("PID namespaces require root");
+        }
         options.pid_namespace = match self {
             Self::Namespace => PidNamespace::Auto,
             Self::ControlGroup | Self::Ancestry => PidNamespace::Never,

@@ -79,7 +79,7 @@ async fn a_server_that_dies_with_orders_in_hand_loses_no_attempt_and_doubles_non
 async fn a_program_that_cannot_fork_shims_is_started_for_each() {
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
     let mut options = options(dir.path(), &link, 1);
-    options.shim = shim_by(dir.path(), "[ $# = 1 ] || exit 1\nexec $SHIM \"$@\"");
+    options.shim = shim_by(dir.path(), "[ $# = 1 ] || exit 1\nexec \"$SHIM\" \"$@\"");
     let node = Node::boot(options, &link).await;
     let gate = dir.path().join("gate");
     node.start(attempt(1), sh(&format!("until [ -e {} ]; do sleep 0.02; done; exit 3", gate.display())))

@@ -60,7 +60,7 @@ async fn how_a_task_ends_is_seen_though_the_daemon_was_started_with_its_children
         let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
         let mut options = options(dir.path(), &link, 1);
         mode.set(&mut options);
-        options.shim = shim_by(dir.path(), "exec env --ignore-signal=CHLD $SHIM \"$@\"");
+        options.shim = shim_by(dir.path(), "exec env --ignore-signal=CHLD \"$SHIM\" \"$@\"");
         let node = Node::boot(options, &link).await;
         node.start(attempt(1), sh("exec >/dev/null 2>&1; exit 3")).await;
         assert_eq!(link.end_of(attempt(1)).await, AttemptEnd::Exited { code: 3 }, "{mode:?}");
@@ -126,8 +126,7 @@ async fn an_end_that_cannot_be_read_at_once_is_not_replaced() {
     let mut options = options(dir.path(), &link, 1);
     Mode::Ancestry.set(&mut options);
     // For half a second the record is a symbolic link, which cannot be read.
-    let script =
-        "$SHIM \"$@\"; cd \"$1\"; mv exit.json kept; ln -s / exit.json; (sleep 0.5; mv -fT kept exit.json) &";
+    let script = "\"$SHIM\" \"$@\"; cd \"$1\"; mv exit.json kept; ln -s / exit.json; (sleep 0.5; mv -fT kept exit.json) &";
     options.shim = shim_by(dir.path(), script);
     options.fork_shims = false;
     let node = Node::boot(options, &link).await;

@@ -73,7 +73,8 @@ async fn process_ids_differ_in_a_user_namespace_and_where_the_next_id_cannot_be_
     }
     // The second resembles a container: `/proc/sys` is read-only, and no other `/proc` can be mounted.
     for (prepare, skipped) in [("true", false), ("mount -o bind,ro /proc/sys /proc/sys", true)] {
-        let script = format!("exec unshare -m sh -c '{prepare} && exec unshare -Urm \"$@\"' - $SHIM \"$@\"");
+        let script =
+            format!("exec unshare -m sh -c '{prepare} && exec unshare -Urm \"$@\"' - \"$SHIM\" \"$@\"");
         let (dir, node) = boot(Mode::Namespace, |dir, options| options.shim = shim_by(dir, &script)).await;
         let pids =
             [start_with_pids(&node, dir.path(), 1).await[0], start_with_pids(&node, dir.path(), 2).await[0]];

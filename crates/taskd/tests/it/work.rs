@@ -18,6 +18,9 @@ async fn a_short_command_takes_one_program_and_reuses_a_shim() {
         harness::skip("strace is missing: apt-get install strace");
         return;
     }
+    if !rustix::process::geteuid().is_root() {
+        return harness::skip("tracing a running process requires root");
+    }
     let mut cluster = Cluster::embedded(|_| ());
     cluster.nodes[0].environment.insert("TASKD_NODE__SLOTS".to_owned(), "2".to_owned());
     cluster.nodes[0].spawn();

@@ -11,6 +11,9 @@
 //!
 //! `taskd::node` re-exports [`Tunnel`], so its public methods are permanent API. The free functions are for the node.
 
+#[cfg(test)]
+mod tests;
+
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -307,8 +307,8 @@ mod tests {
 
     #[tokio::test]
     async fn scripts_run_as_the_configured_user() {
-        if Account::find("nobody").is_err() {
-            return harness::skip("it takes root to run a script as somebody else");
+        if Account::find("root").is_err() {
+            return harness::skip("running a script as another user requires root");
         }
         let script = ["sh", "-c", "echo it is $(id -un); exit 1"].map(str::to_owned);
         let probe = Probe::Script(script.to_vec());

@@ -125,6 +125,10 @@ async fn without_an_address_a_client_finds_the_node_of_its_machine() {
     assert_eq!(own_node(&path).await, PORT, "nobody answers");
     fs::remove_file(&path).unwrap();
     let listener = UnixListener::bind(&path).unwrap();
+    if nix::unistd::geteuid().as_raw() == super::OVERFLOW_USER {
+        assert_eq!(own_node(&path).await, PORT, "unmapped users share this ID");
+        return harness::skip("the user `nobody` cannot own a trusted socket");
+    }
     assert_eq!(own_node(&path).await, format!("unix:{}", path.display()));
     if nix::unistd::geteuid().is_root() {
         std::os::unix::fs::chown(dir.path(), Some(1), None).unwrap();
