@@ -63,6 +63,9 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let summary =
         if options.workers { run_workers(workspace, options)? } else { run_selection(workspace, options)? };
     println!("\n{summary}");
+    if options.args.iter().any(|arg| matches!(arg.as_str(), "--no-capture" | "--nocapture")) {
+        println!("Without captured output, skipped Rust tests count as passed. See their output above.");
+    }
     summary.check(harness::require_all())
 }
 

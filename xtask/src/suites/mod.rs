@@ -133,7 +133,7 @@ fn build(workspace: &Workspace, options: &Options, suites: &[&Suite], dir: &Path
         return Ok(());
     }
     let debug = workspace.build_for_tests(&["--workspace", "--all-targets"])?;
-    tooling::sdk::build_typescript(workspace)?;
+    let _ = tooling::install::if_available(tooling::sdk::build_typescript(workspace))?;
     let needs = |binary: Binary| suites.iter().any(|suite| suite.binary == binary);
     // A copy cannot be replaced by a build while the suites run.
     let keep = |binary: Binary, file: &Path| -> Result<()> {
@@ -208,8 +208,7 @@ fn run_queue(workspace: &Workspace, mut queue: Queue<'static>, dir: &Path, input
 fn command(workspace: &Workspace, suite: &Suite, dir: &Path) -> Command {
     let (variable, words) = suite.words();
     let (program, args) = match words[0] {
-        "faults" => ("faults", &words[1..]),
-        driver @ ("acceptance" | "bench" | "conformance") => (driver, &words[1..]),
+        driver @ ("acceptance" | "bench" | "conformance" | "faults") => (driver, &words[1..]),
         _ => ("xtask", &words[..]),
     };
     let mut command = process::tied_to_us(workspace.target.join("debug").join(program), Signal::SIGINT, None);

@@ -56,7 +56,9 @@ impl Unpacked {
         };
         println!("unpacking Debian's {package} into {}", root.display());
         run_installer(Command::new("sh").args(["-c", UNPACK, "sh", package]).current_dir(&root))
-            .with_context(|| format!("failed to unpack the Debian package {package}"))?;
+            .with_context(|| {
+                format!("failed to unpack the Debian package {package}; try `sudo apt-get update`")
+            })?;
         Ok(Self { root })
     }
 
