@@ -62,8 +62,8 @@ fn welcome(cluster: &Cluster) -> Result<String> {
     let bin = cluster.program.parent().unwrap_or(Path::new("."));
     let _ = write!(
         text,
-        "\nTry these commands in another terminal:\n  export PATH={}:$PATH TASKD_ADDR={}\n  taskd cluster status\n  taskd task submit --wait -- sha256sum /etc/os-release\n  taskd task list\n\nPress Ctrl-C to stop the cluster.\n\n",
-        bin.display(),
+        "\nTry these commands in another terminal:\n  export PATH='{}':\"$PATH\" TASKD_ADDR={}\n  taskd cluster status\n  taskd task submit --wait -- sha256sum /etc/os-release\n  taskd task list\n\nPress Ctrl-C to stop the cluster.\n\n",
+        bin.display().to_string().replace('\'', r"'\''"),
         cluster.client().addresses.join(",")
     );
     Ok(text)
