@@ -27,7 +27,7 @@ pub fn without_package_variables(command: &mut Command) -> &mut Command {
             command.env_remove(name);
         }
     }
-    command
+    command.env_remove("OUT_DIR")
 }
 
 /// Returns whether a missing tool or service is a failure rather than a reason to skip: in CI, or when asked for.
@@ -47,4 +47,15 @@ pub fn run(what: &str, command: &mut Command) -> Result<()> {
 /// Waits for a thread that runs commands, and returns its result.
 pub fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
     thread.join().map_err(|_| anyhow!("a thread panicked"))?
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn variables_that_rebuild_ring_are_not_inherited() {
+        let command = super::command("cargo");
+        for name in ["OUT_DIR", "CARGO_PKG_NAME", "CARGO_MANIFEST_DIR"] {
+            assert!(command.get_envs().any(|(key, value)| key == name && value.is_none()), "{name}");
+        }
+    }
 }
