@@ -88,7 +88,9 @@ async fn a_leader_whose_clock_jumps_is_replaced_and_its_schedules_can_be_resumed
     clocks.set(&leader, 0);
     let status = clocks
         .says("only the schedule is left to mend", other, |status| {
-            status["schedules_ahead"]["count"] == 1 && off_ms(status, &leader).is_none()
+            status["leader"]["serving"] == true
+                && status["schedules_ahead"]["count"] == 1
+                && off_ms(status, &leader).is_none()
         })
         .await;
     assert!(summary(&status).contains("schedule beat is suspended until"), "{status:#}");

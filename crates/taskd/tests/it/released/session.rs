@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use super::answers::{self, Answer, Fields, Types};
+use super::answers::{self, Answer, Fields, Kind, Seen, Types};
 use super::release::Release;
 use super::stored;
 use crate::failsafe::reports;
@@ -87,8 +87,22 @@ fn fields(command: &str, stdout: &str) -> Fields {
     fields
 }
 
+/// Returns the recorded results, with a variation in timing that no recording happened to include.
+fn expected(release: &Release) -> Vec<Answer> {
+    let mut recorded = answers::parse(&release.read("answers.txt"));
+    for answer in &mut recorded {
+        // This command reads the task in a second request, by which time the task may have finished.
+        if answer.command.starts_with("taskd task retry --ignore-dependencies")
+            && let Some(kinds) = answer.fields.get_mut("not_before_ms")
+        {
+            kinds.extend([(Kind::Integer, Seen::Sometimes), (Kind::Null, Seen::Sometimes)]);
+        }
+    }
+    recorded
+}
+
 async fn gets_the_same(release: &Release, program: &Path, daemon: &Path) {
-    let was = answers::parse(&release.read("answers.txt"));
+    let was = expected(release);
     let now = play(release, program, daemon).await;
     let commands =
         |answers: &[Answer]| answers.iter().map(|answer| answer.command.clone()).collect::<Vec<_>>();
