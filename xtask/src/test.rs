@@ -88,6 +88,7 @@ fn run_selection(workspace: &Workspace, options: &Options) -> Result<Summary> {
     }
     if selection == Selection::Tier(Tier::Short) {
         println!("\nThis was the short tier. `cargo xtask test --all` also runs the slower tests.");
+        println!("nextest calls those skipped, and counts real skips as passes. The actual totals follow.");
     }
     Ok(summary)
 }

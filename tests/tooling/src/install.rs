@@ -79,11 +79,21 @@ impl Tool {
         [PathBuf::from(self.name), fetched, built].into_iter().find(|program| self.runs(program))
     }
 
-    /// Returns whether a program can be started. Some want to be called as cargo calls them.
+    /// Returns whether a binary starts and is recent enough. Some require the arguments that cargo passes.
     fn runs(self, program: &Path) -> bool {
         let subcommand = self.name.trim_start_matches("cargo-");
-        process::succeeds(Command::new(program).arg("--version"))
-            || process::succeeds(Command::new(program).args([subcommand, "--version"]))
+        process::run(Command::new(program).arg("--version"), "")
+            .or_else(|_| process::run(Command::new(program).args([subcommand, "--version"]), ""))
+            .is_ok_and(|output| !self.is_newer_than(&output))
+    }
+
+    /// Returns whether the output of `--version` names an older version than the pinned one.
+    fn is_newer_than(self, output: &str) -> bool {
+        let parse = |word: &str| -> Option<Vec<u32>> {
+            word.trim_start_matches('v').split('.').map(|number| number.parse().ok()).collect()
+        };
+        let found = output.split_whitespace().find_map(parse);
+        found.zip(parse(self.version)).is_some_and(|(found, pinned)| found < pinned)
     }
 
     /// Installs it under the target folder: in seconds where pip finds its wheel, else built from source.
@@ -192,4 +202,23 @@ pub fn lock_directory(dir: &Path) -> Result<File> {
 fn lock(path: &Path) -> Result<File> {
     let locked = File::open(path).and_then(|file| file.lock().map(|()| file));
     locked.with_context(|| format!("failed to lock {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_installed_tools_are_not_used() {
+        let tool = Tool { version: "0.9.143", ..NEXTEST };
+        for (output, is_older) in [
+            ("cargo-nextest 0.9.99 (60fa45f63 2025-06-16)", true),
+            ("mdbook v0.4.52", true),
+            ("cargo-nextest 0.9.143", false),
+            ("cargo-nextest 0.10.0", false),
+            ("unknown", false),
+        ] {
+            assert_eq!(tool.is_newer_than(output), is_older, "{output}");
+        }
+    }
 }
