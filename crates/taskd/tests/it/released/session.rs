@@ -87,18 +87,24 @@ fn fields(command: &str, stdout: &str) -> Fields {
     fields
 }
 
-/// Returns the recorded results, with a variation in timing that no recording happened to include.
+/// Returns the recorded results, with the variations in timing that no recording happened to include.
 fn expected(release: &Release) -> Vec<Answer> {
     let mut recorded = answers::parse(&release.read("answers.txt"));
-    for answer in &mut recorded {
-        // This command reads the task in a second request, by which time the task may have finished.
-        if answer.command.starts_with("taskd task retry --ignore-dependencies")
-            && let Some(kinds) = answer.fields.get_mut("not_before_ms")
-        {
+    for Answer { command, fields, .. } in &mut recorded {
+        for (_, kinds) in fields.iter_mut().filter(|(path, _)| is_optional_integer(command, path)) {
             kinds.extend([(Kind::Integer, Seen::Sometimes), (Kind::Null, Seen::Sometimes)]);
         }
     }
     recorded
+}
+
+fn is_optional_integer(command: &str, path: &str) -> bool {
+    // A minute may contain no task that a statistic covers.
+    if let Some((_, field)) = path.split_once(".points[].") {
+        return field != "at_ms" && (field.ends_with("_ms") || field == "peak_memory_bytes");
+    }
+    // This command reads the task in a second request, by which time the task may have finished.
+    command.starts_with("taskd task retry --ignore-dependencies") && path == "not_before_ms"
 }
 
 async fn gets_the_same(release: &Release, program: &Path, daemon: &Path) {
