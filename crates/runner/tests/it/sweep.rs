@@ -10,7 +10,7 @@ use std::time::Duration;
 use harness::sweep::{Moment, act_at, drop_at};
 use proto::task::TaskSpec;
 use runner::{BootFailure, Runner};
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
 use crate::common::{Link, Node, Sleeper, attempt, eventually, options, sh};
@@ -106,14 +106,27 @@ async fn no_task(before: usize, when: &str) {
     .await;
 }
 
-#[tokio::test]
-async fn a_boot_given_up_at_every_await_point_leaves_nothing() {
+/// Occupies a blocking thread during each poll. If the runtime has only one, no disk access can finish
+/// before it is awaited, so the number of await points does not depend on scheduling.
+async fn with_pending_disk_access<F: Future>(future: F) -> F::Output {
+    let mut future = Box::pin(future);
+    std::future::poll_fn(|context| {
+        let (_polling, polled) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || polled.recv());
+        future.as_mut().poll(context)
+    })
+    .await
+}
+
+#[test]
+fn a_boot_given_up_at_every_await_point_leaves_nothing() {
     if crate::isolation::rerun_in_own_process() {
         return;
     }
+    let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
     for left in [Left::Nothing, Left::Record] {
         for way in [Way::Cancel, Way::Drop] {
-            give_up_boots(left, way).await;
+            runtime.block_on(give_up_boots(left, way));
         }
     }
 }
@@ -150,6 +163,7 @@ async fn give_up_boots(left: Left, way: Way) {
             let tasks = Handle::current().metrics().num_alive_tasks();
             let cancel = CancellationToken::new();
             let boot = Runner::new(options(dir.path(), &link, 1)).boot(cancel.clone());
+            let boot = with_pending_disk_access(boot);
             let (booted, reached) = match way {
                 Way::Cancel => {
                     let ended = act_at(point, moment, boot, || cancel.cancel()).await;
