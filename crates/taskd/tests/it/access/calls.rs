@@ -250,6 +250,9 @@ async fn every_call_by_every_role_through_every_way_in() {
 
 #[tokio::test]
 async fn no_user_locks_the_others_out_of_the_socket() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let address = free_addresses(1).remove(0);
     let dir = tempfile::tempdir().unwrap();
     let taskd = Program::copied_to(dir.path());

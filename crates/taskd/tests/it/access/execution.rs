@@ -384,6 +384,9 @@ async fn check_other_calls(caller: &Raw, address: &str, role: &str, grant: &str)
 
 #[tokio::test]
 async fn current_rights_decide_every_request_that_causes_execution() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let listed = [FOR_OPERATORS, START_NOTHING, "worker_sync"].into_iter().flat_map(str::split_whitespace);
     let listed: BTreeSet<_> = listed.chain(REQUESTS.map(|(call, _)| call)).collect();
     for line in include_str!("../../../../proto/src/api.rs").lines() {
@@ -398,6 +401,9 @@ async fn current_rights_decide_every_request_that_causes_execution() {
 #[tokio::test]
 #[ignore = "long: repeats the table with the binary of release 0.3.0"]
 async fn current_rights_decide_under_a_leader_of_release_3() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let release = Release::all().into_iter().find(|release| release.name() == "3").unwrap();
     let known: Vec<_> = REQUESTS
         .into_iter()
@@ -409,6 +415,9 @@ async fn current_rights_decide_under_a_leader_of_release_3() {
 
 #[tokio::test]
 async fn doctor_lists_the_schedules_that_their_owner_could_no_longer_create() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let (address, access) = (free_addresses(1).remove(0), dir.path().join("access.toml"));
     let taskd = Program::copied_to(dir.path());

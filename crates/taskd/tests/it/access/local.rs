@@ -11,6 +11,9 @@ use super::*;
 
 #[test]
 fn the_local_cluster_is_private() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let taskd = Program::copied_to(dir.path());
     let workspace =

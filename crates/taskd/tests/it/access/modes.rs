@@ -13,6 +13,9 @@ use crate::http::ask_with;
 
 #[tokio::test]
 async fn rules_are_read_again_and_nodes_that_differ_are_named() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let mut cluster = Cluster::prepare(2, |_| ()).await;
     for node in &mut cluster.nodes {
         node.spawn();
@@ -56,6 +59,9 @@ async fn rules_are_read_again_and_nodes_that_differ_are_named() {
 
 #[tokio::test]
 async fn a_new_node_for_commands_is_private_and_an_old_one_stays_open() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let addresses = free_addresses(2);
     let dir = tempfile::tempdir().unwrap();
     let taskd = Program::copied_to(dir.path());
@@ -129,6 +135,9 @@ async fn a_request_through_a_proxy_needs_a_token() {
 /// The relay is a copy of `cat` under a proxy's name, and the requests come from threads of its user.
 #[tokio::test]
 async fn a_proxy_without_headers_is_rejected_or_reported() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     const MAN: u32 = 6;
     let http = free_addresses(1).remove(0);
     let (dir, _, taskd, node) = started(|config| config.set_quoted("http.listen", &http)).await;
@@ -173,6 +182,9 @@ async fn a_proxy_without_headers_is_rejected_or_reported() {
 
 #[tokio::test]
 async fn an_open_node_does_not_attribute_a_forwarded_request_to_the_proxy() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let http = free_addresses(1).remove(0);
     let _cluster = Cluster::start_with(1, |config| config.set_quoted("http.listen", &http)).await;
     for (header, who) in [("Accept: */*", "user:root"), ("Via: 1.1 a", "unknown")] {

@@ -10,6 +10,9 @@ use super::*;
 
 #[tokio::test]
 async fn people_are_told_what_to_do() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let (dir, address, taskd, mut node) = started(|_| ()).await;
 
     let ran = taskd.run(NOBODY, &address, &["task", "submit", "--", "id"]);
@@ -47,6 +50,9 @@ async fn people_are_told_what_to_do() {
 #[tokio::test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
 async fn the_released_command_line_is_refused_in_the_same_words() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let (dir, address, _, mut node) = started(|_| ()).await;
     for release in Release::all() {
         let taskd = Program::copied(&release.program(), dir.path());
@@ -63,6 +69,9 @@ async fn the_released_command_line_is_refused_in_the_same_words() {
 
 #[tokio::test]
 async fn a_task_shows_its_content_to_its_owner_and_to_operators() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let (dir, address, taskd, mut node) = started(|_| ()).await;
 
     let secrets =
@@ -131,6 +140,9 @@ async fn a_task_shows_its_content_to_its_owner_and_to_operators() {
 
 #[tokio::test]
 async fn a_submitter_rules_over_its_own() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let (_dir, address, taskd, mut node) = started(|config| config.set("exec.users", "[\"sys\"]")).await;
     let submit = |user| {
         let ran = taskd.run(user, &address, &["task", "submit", "--", "sleep", "100"]);

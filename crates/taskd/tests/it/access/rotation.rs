@@ -12,6 +12,9 @@ use crate::support::{run, run_at};
 
 #[tokio::test]
 async fn both_secrets_act_as_one_caller_and_their_use_and_expiry_are_reported() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let new_secret = async || run(&["token", "new", "shop", "-o", "json"]).await.json();
     let (old, new) = (new_secret().await, new_secret().await);
     let http = free_addresses(1).remove(0);

@@ -197,6 +197,9 @@ async fn only_an_operator_can_stop_a_cleanup_or_choose_the_steps_to_repeat() {
 
 #[tokio::test]
 async fn ending_the_backoff_of_a_step_requires_the_current_right_to_run_its_job() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let access = dir.path().join("access.toml");
     let ada = token(&["ada", "--run", "backup"]).await;

@@ -382,6 +382,9 @@ async fn a_data_directory_opens_whole() {
             }
         }
         for task in was.tasks().iter().filter(|task| task["spec"]["idempotency_key"].is_string()) {
+            if task["spec"]["owner"] == "user:root" && !crate::support::root_or_skip() {
+                continue;
+            }
             let key = task["spec"]["idempotency_key"].as_str().unwrap();
             let id = stored.cluster.submit(&["--idempotency-key", key, "--", "true"]).await;
             if *id != task["id"] {

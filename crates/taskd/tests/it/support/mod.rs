@@ -321,3 +321,12 @@ pub(crate) async fn none_left(text: &str, within: Duration) {
 pub(crate) fn lines(path: &Path) -> Vec<String> {
     std::fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned).collect()
 }
+
+/// Returns whether this process can act as other users, and otherwise marks the test as skipped.
+pub(crate) fn root_or_skip() -> bool {
+    let is_root = nix::unistd::geteuid().is_root();
+    if !is_root {
+        harness::skip("acting as another user requires root");
+    }
+    is_root
+}
