@@ -1,8 +1,8 @@
 //! `cargo xtask bench`: benchmarks of taskd, and of other programs on the same workloads.
 //!
 //! - [`cluster`] measures a local cluster.
-//! - [`commands`] compares taskd with command runners, [`peers`] with task queues for Node.js, and [`workers`] with those for
-//!   Python and with a workflow engine.
+//! - [`commands`] compares taskd with command runners, [`peers`] with task queues for Node.js and Rust, and
+//!   [`workers`] with those for Python and with a workflow engine.
 //! - [`vip_machines`] compares taskd with keepalived on three machines that also run ZooKeeper.
 //! - [`nodes`] measures large clusters in network namespaces.
 //! - [`install`] installs Debian packages, and [`owned`] and [`companion`] manage child processes.
@@ -113,7 +113,7 @@ enum What {
     Nodes(nodes::Options),
     /// The time and the CPU time per task with payloads of 100 to 64,000 bytes
     Payloads(payloads::Options),
-    /// The TypeScript worker and in-daemon tasks compared with BullMQ and graphile-worker, which it installs
+    /// TypeScript and Rust workers compared with BullMQ, Graphile Worker and apalis, which it installs
     Peers(peers::Options),
     /// Python workers compared with Celery, Dramatiq and taskiq, which it installs
     Workers(Forwarded),
@@ -189,6 +189,7 @@ mod tests {
         for line in [
             "bench keeper --json",
             "bench peers --tasks 200 --quick --only noop,bullmq-fsync --taskd taskd",
+            "bench peers --language rust --samples 1500 --taskd taskd",
             "bench payloads --tasks 100 --rounds 1 --keeper --taskd taskd",
             "bench workers --rounds 1 --only taskd Celery",
             "bench workflows --rounds 1 --only DBOS",

@@ -36,6 +36,10 @@ impl Owned {
         process::pid(&self.child).as_raw()
     }
 
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
+        process::signal(&self.child, signal)
+    }
+
     /// Fails, with the last lines of its log, when it has ended although nobody told it to.
     pub(crate) fn check(&mut self) -> Result<()> {
         match self.child.try_wait().context("failed to wait for a child")? {

@@ -8,6 +8,7 @@ pub(crate) enum Bound {
     Above(f64),
     AtLeast(f64),
     AtMost(f64),
+    Below(f64),
 }
 
 /// The ratio of two figures in each round, and its goal.
@@ -30,6 +31,7 @@ impl Goal {
             Bound::Above(bound) => verdict(&format!("Above {bound}"), median > bound),
             Bound::AtLeast(bound) => verdict(&format!("At least {bound}"), median >= bound),
             Bound::AtMost(bound) => verdict(&format!("At most {bound}"), median <= bound),
+            Bound::Below(bound) => verdict(&format!("Below {bound}"), median < bound),
         };
         vec![self.what.clone(), spread(&self.ratios, 2), goal]
     }
@@ -70,6 +72,7 @@ mod tests {
             (Bound::AtLeast(0.55), "At least 0.55, **missed**"),
             (Bound::AtMost(0.5), "At most 0.5, met"),
             (Bound::AtMost(0.45), "At most 0.45, **missed**"),
+            (Bound::Below(0.5), "Below 0.5, **missed**"),
         ] {
             // The machine was busy in the second round. The ratio of the medians is 0.4.
             let goal = Goal::new("rate", &[500.0, 60.0, 400.0], &[1_000.0, 100.0, 1_000.0], bound);

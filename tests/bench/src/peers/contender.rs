@@ -1,6 +1,7 @@
 //! The systems that are compared, their groups, and their scripts.
 
 use clap::ValueEnum;
+use nix::sys::signal::Signal;
 
 /// The command line of taskd's worker, relative to the scripts.
 pub(super) const WORKER: &str = "node_modules/taskd-worker/dist/cli.js";
@@ -30,6 +31,23 @@ pub(super) enum Contender {
     Noop,
     /// taskd's TypeScript worker, on a cluster with three ZooKeeper servers
     WorkerEnsemble,
+    /// taskd's Rust worker, on one node with an embedded keeper and no archive
+    RustEmbedded,
+    /// apalis, on Redis with `appendfsync always`
+    ApalisRedis,
+    /// apalis, on PostgreSQL
+    ApalisPostgres,
+    /// The Rust crate `graphile_worker`, on PostgreSQL
+    GraphileRust,
+    /// taskd's Rust worker, on a cluster with one ZooKeeper server
+    RustZookeeper,
+}
+
+/// The language of a submitter and its worker. Contenders are compared only within one language.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Language {
+    Javascript,
+    Rust,
 }
 
 /// Contenders that take turns. The processes of other groups do not run at that time.
@@ -39,6 +57,8 @@ pub(super) enum Group {
     Defaults,
     Cluster,
     Ensemble,
+    RustOneNode,
+    RustCluster,
 }
 
 /// The server that stores a contender's tasks.
@@ -73,6 +93,11 @@ impl Contender {
             Self::WorkerKeeper => "TypeScript worker on a keeper",
             Self::Noop => "In-daemon `noop` on ZooKeeper (no worker)",
             Self::WorkerEnsemble => "TypeScript worker on an ensemble",
+            Self::RustEmbedded => "Rust worker on one node",
+            Self::ApalisRedis => "apalis on Redis",
+            Self::ApalisPostgres => "apalis on PostgreSQL",
+            Self::GraphileRust => "graphile_worker (Rust)",
+            Self::RustZookeeper => "Rust worker on ZooKeeper",
         }
     }
 
@@ -82,6 +107,17 @@ impl Contender {
             Self::WorkerDefaults | Self::BullmqDefaults | Self::GraphileDefaults => Group::Defaults,
             Self::WorkerZookeeper | Self::WorkerKeeper | Self::Noop => Group::Cluster,
             Self::WorkerEnsemble => Group::Ensemble,
+            Self::RustEmbedded | Self::ApalisRedis | Self::ApalisPostgres | Self::GraphileRust => {
+                Group::RustOneNode
+            }
+            Self::RustZookeeper => Group::RustCluster,
+        }
+    }
+
+    pub(super) fn language(self) -> Language {
+        match self.group() {
+            Group::OneNode | Group::Defaults | Group::Cluster | Group::Ensemble => Language::Javascript,
+            Group::RustOneNode | Group::RustCluster => Language::Rust,
         }
     }
 
@@ -89,42 +125,63 @@ impl Contender {
         self.group() == Group::Defaults
     }
 
+    /// Returns whether the idle worker polls so often that it would slow down the other contenders.
+    pub(super) fn is_busy_when_idle(self) -> bool {
+        matches!(self, Self::ApalisRedis | Self::ApalisPostgres | Self::GraphileRust)
+    }
+
+    /// Returns the signal that ends the contender's clients. A suspended process does not handle `SIGTERM`.
+    pub(super) fn stop_signal(self) -> Signal {
+        if self.is_busy_when_idle() { Signal::SIGKILL } else { Signal::SIGTERM }
+    }
+
     pub(super) fn store(self) -> Store {
         match self {
-            Self::WorkerEmbedded => Store::Taskd(Layout::Embedded),
+            Self::WorkerEmbedded | Self::RustEmbedded => Store::Taskd(Layout::Embedded),
             Self::WorkerDefaults => Store::Taskd(Layout::Defaults),
-            Self::WorkerZookeeper | Self::Noop => Store::Taskd(Layout::ZooKeeper),
+            Self::WorkerZookeeper | Self::Noop | Self::RustZookeeper => Store::Taskd(Layout::ZooKeeper),
             Self::WorkerKeeper => Store::Taskd(Layout::Keeper),
             Self::WorkerEnsemble => Store::Taskd(Layout::Ensemble),
             Self::BullmqMemory | Self::BullmqDefaults => Store::Redis { is_durable: false },
-            Self::BullmqFsync => Store::Redis { is_durable: true },
-            Self::Graphile | Self::GraphileDefaults => Store::Postgres,
+            Self::BullmqFsync | Self::ApalisRedis => Store::Redis { is_durable: true },
+            Self::Graphile | Self::GraphileDefaults | Self::ApalisPostgres | Self::GraphileRust => {
+                Store::Postgres
+            }
         }
     }
 
-    /// Returns the arguments of `node` for the submitter.
+    /// Returns the arguments of `node` or `rust-peers` for the submitter.
     pub(super) fn submitter(self) -> &'static [&'static str] {
-        match self.store() {
-            _ if self == Self::Noop => &["taskd.mjs", "noop"],
-            Store::Taskd(_) => &["taskd.mjs", "worker"],
-            Store::Redis { .. } => &["bullmq.mjs", "submit"],
-            Store::Postgres => &["graphile.mjs", "submit"],
+        match (self, self.store()) {
+            (Self::RustEmbedded | Self::RustZookeeper, _) => &["taskd", "submit"],
+            (Self::ApalisRedis, _) => &["apalis-redis", "submit"],
+            (Self::ApalisPostgres, _) => &["apalis-postgres", "submit"],
+            (Self::GraphileRust, _) => &["graphile", "submit"],
+            (Self::Noop, _) => &["taskd.mjs", "noop"],
+            (_, Store::Taskd(_)) => &["taskd.mjs", "worker"],
+            (_, Store::Redis { .. }) => &["bullmq.mjs", "submit"],
+            (_, Store::Postgres) => &["graphile.mjs", "submit"],
         }
     }
 
-    /// Returns the arguments of `node` for the worker.
+    /// Returns the arguments of `node` or `rust-peers` for the worker.
     pub(super) fn worker(self) -> Option<&'static [&'static str]> {
-        match self.store() {
-            _ if self == Self::Noop => None,
-            Store::Taskd(_) => Some(&[WORKER, "run", "taskd-app.mjs"]),
-            Store::Redis { .. } => Some(&["bullmq.mjs", "worker"]),
-            Store::Postgres => Some(&["graphile.mjs", "worker"]),
+        match (self, self.store()) {
+            (Self::RustEmbedded | Self::RustZookeeper, _) => Some(&["taskd", "worker"]),
+            (Self::ApalisRedis, _) => Some(&["apalis-redis", "worker"]),
+            (Self::ApalisPostgres, _) => Some(&["apalis-postgres", "worker"]),
+            (Self::GraphileRust, _) => Some(&["graphile", "worker"]),
+            (Self::Noop, _) => None,
+            (_, Store::Taskd(_)) => Some(&[WORKER, "run", "taskd-app.mjs"]),
+            (_, Store::Redis { .. }) => Some(&["bullmq.mjs", "worker"]),
+            (_, Store::Postgres) => Some(&["graphile.mjs", "worker"]),
         }
     }
 }
 
 impl Group {
-    pub(super) const ALL: [Self; 4] = [Self::OneNode, Self::Defaults, Self::Cluster, Self::Ensemble];
+    pub(super) const ALL: [Self; 6] =
+        [Self::OneNode, Self::Defaults, Self::Cluster, Self::Ensemble, Self::RustOneNode, Self::RustCluster];
 
     pub(super) fn title(self, nodes: u16) -> String {
         match self {
@@ -132,17 +189,29 @@ impl Group {
             Self::Defaults => "Default settings".to_owned(),
             Self::Cluster => format!("{nodes} nodes with an archive and one coordination server"),
             Self::Ensemble => format!("{nodes} nodes with an archive and three ZooKeeper servers"),
+            Self::RustOneNode => "Rust, one node with an embedded keeper and no archive".to_owned(),
+            Self::RustCluster => format!("Rust, {nodes} nodes with an archive and one ZooKeeper server"),
         }
     }
 
-    /// Returns the contenders that `only` selects, or all if it is empty. A group without a peer of its own also has
-    /// graphile-worker, as the reference for throughput.
+    /// Returns the references for throughput, if the group has no peer of its own.
+    fn references(self) -> &'static [Contender] {
+        match self {
+            Self::OneNode | Self::Defaults | Self::RustOneNode => &[],
+            Self::Cluster | Self::Ensemble => &[Contender::Graphile],
+            Self::RustCluster => {
+                &[Contender::ApalisRedis, Contender::ApalisPostgres, Contender::GraphileRust]
+            }
+        }
+    }
+
+    /// Returns the members and references that `only` selects, or all if it is empty.
     pub(super) fn contenders(self, only: &[Contender]) -> Vec<Contender> {
         let is_selected = |contender: &Contender| only.is_empty() || only.contains(contender);
         let members = Contender::value_variants().iter().copied().filter(|it| it.group() == self);
         let mut contenders = Vec::from_iter(members.filter(is_selected));
-        if matches!(self, Self::Cluster | Self::Ensemble) && !contenders.is_empty() {
-            contenders.extend(Some(Contender::Graphile).filter(is_selected));
+        if !contenders.is_empty() {
+            contenders.extend(self.references().iter().copied().filter(is_selected));
         }
         contenders
     }
@@ -173,9 +242,9 @@ mod tests {
     #[test]
     fn the_reference_joins_only_the_groups_that_run() {
         let select = |only: &[Contender]| Group::ALL.map(|group| group.contenders(only));
-        assert_eq!(select(&[]).map(|contenders| contenders.len()), [4, 3, 4, 2]);
-        assert_eq!(select(&[Noop]), [vec![], vec![], vec![Noop], vec![]]);
-        let expected = [vec![Graphile], vec![], vec![], vec![WorkerEnsemble, Graphile]];
+        assert_eq!(select(&[]).map(|contenders| contenders.len()), [4, 3, 4, 2, 4, 4]);
+        assert_eq!(select(&[Noop]), [vec![], vec![], vec![Noop], vec![], vec![], vec![]]);
+        let expected = [vec![Graphile], vec![], vec![], vec![WorkerEnsemble, Graphile], vec![], vec![]];
         assert_eq!(select(&[WorkerEnsemble, Graphile]), expected);
     }
 }

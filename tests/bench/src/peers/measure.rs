@@ -100,15 +100,25 @@ impl Backend {
 struct Entrant {
     submitter: Companion,
     worker: Option<Owned>,
-    /// The index of the server, which contenders with the same store share.
+    /// The index of the server, which taskd's contenders with the same layout share.
     backend: usize,
     row: Row,
 }
 
 impl Entrant {
+    /// Suspends or resumes a worker that may run only during its own requests.
+    fn signal_busy_worker(&self, signal: Signal) -> Result<()> {
+        match &self.worker {
+            Some(worker) if self.row.contender.is_busy_when_idle() => worker.signal(signal),
+            _ => Ok(()),
+        }
+    }
+
     fn ask<T: DeserializeOwned>(&mut self, request: &str, interrupt: &Interrupt) -> Result<T> {
+        self.signal_busy_worker(Signal::SIGCONT)?;
         let response = self.submitter.ask(request, WITHIN, interrupt);
         self.worker.iter_mut().try_for_each(Owned::check)?;
+        self.signal_busy_worker(Signal::SIGSTOP)?;
         let response =
             response.with_context(|| format!("failed to measure {}", self.row.contender.name()))?;
         serde_json::from_str(&response)
@@ -197,6 +207,8 @@ impl<'a> Bench<'a> {
         fs::create_dir(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
         for &contender in contenders {
             let shared = bench.entrants.iter().find(|other| other.row.contender.store() == contender.store());
+            // On a shared PostgreSQL server, each notification would also wake the other peer's listener.
+            let shared = shared.filter(|_| matches!(contender.store(), Store::Taskd(_)));
             let backend = shared.map_or(bench.backends.len(), |other| other.backend);
             if backend == bench.backends.len() {
                 bench.backends.push(start_backend(workspace, plan, &dir, contender.store(), interrupt)?);
@@ -210,25 +222,31 @@ impl<'a> Bench<'a> {
         let contender = row.contender;
         let file = dir.join(format!("{contender:?}"));
         let (url, log) = match &self.backends[backend] {
-            Backend::Taskd(nodes) => {
-                (nodes.url(), nodes.probe_log().filter(|_| contender == Contender::Noop))
-            }
+            Backend::Taskd(nodes) => (
+                nodes.address(contender.language()),
+                nodes.probe_log().filter(|_| contender == Contender::Noop),
+            ),
             Backend::Peer(server) => (server.url.clone(), None),
         };
-        let node = |args: &[&str]| {
-            let mut command = process::tied_to_us("node", Signal::SIGTERM, None);
-            process::without_settings(&mut command).current_dir(&tools.scripts).args(args);
+        let client = |args: &[&str]| {
+            let mut command = tools.command(contender)?;
+            process::without_settings(&mut command).args(args);
             if !contender.has_defaults() {
                 command.args(["--concurrency", &self.load.concurrency.to_string()]);
             }
             command.env("PEERS_URL", &url).env("PEERS_STARTS", log.unwrap_or(&file));
             // graphile-worker logs each job by default.
             command.env("NO_LOG_SUCCESS", "1").env("NODE_ENV", "production");
-            command
+            anyhow::Ok(command)
         };
-        let submitter = Companion::start(&mut node(contender.submitter()), WITHIN, self.interrupt)?;
+        let submitter = Companion::start(&mut client(contender.submitter())?, WITHIN, self.interrupt)?;
         let worker = contender.worker().map(|args| {
-            Owned::start(contender.name(), node(args), &file.with_extension("log"), Signal::SIGTERM)
+            Owned::start(
+                contender.name(),
+                client(args)?,
+                &file.with_extension("log"),
+                contender.stop_signal(),
+            )
         });
         Ok(Entrant { submitter, worker: worker.transpose()?, backend, row })
     }

@@ -1,4 +1,4 @@
-//! `cargo xtask bench peers`: taskd, BullMQ and graphile-worker under the same load.
+//! `cargo xtask bench peers`: taskd and other task queues for Node.js and Rust under the same load.
 //!
 //! ```text
 //! this process ── requests ──► submitter ──► server ◄──► worker         one of each per contender, while its group is measured
@@ -8,7 +8,8 @@
 //! - [`server`] starts Redis and PostgreSQL, and [`nodes`] starts taskd.
 //! - [`measure`] lets the contenders of a group take turns, and [`report`] compares them.
 //!
-//! The load is in `scripts/load.mjs`. This process only coordinates, so its build profile does not affect the figures.
+//! The load is in `scripts/load.mjs` and `rust/src/load.rs`. This process only coordinates, so its build
+//! profile does not affect the figures.
 //!
 //! **Invariant**: a task counts as finished only when its system has stored the outcome.
 
@@ -19,15 +20,20 @@ mod report;
 mod server;
 mod tools;
 
+// A crate outside the workspace. This declaration only makes `cargo fmt` format and check it.
+#[cfg(false)]
+#[path = "../../rust/src/main.rs"]
+mod rust_peers;
+
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum as _};
 use harness::Interrupt;
 use tooling::local::{ClusterArgs, Plan};
 use tooling::workspace::{Profile, Workspace};
 
-use self::contender::{Contender, Group};
+use self::contender::{Contender, Group, Language};
 use self::measure::{Bench, Load};
 use self::tools::Tools;
 
@@ -57,12 +63,21 @@ pub(crate) struct Options {
     /// Measure only these contenders
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CONTENDER,…")]
     only: Vec<Contender>,
+    /// Measure only the contenders in this language
+    #[arg(long, value_enum, conflicts_with = "only")]
+    language: Option<Language>,
     /// Measure this binary instead of building one
     #[arg(long, env = "TASKD_BIN", value_name = "FILE")]
     taskd: Option<PathBuf>,
 }
 
 impl Options {
+    /// Returns the selected contenders. An empty list selects all.
+    fn selection(&self) -> Vec<Contender> {
+        let Some(language) = self.language else { return self.only.clone() };
+        Contender::value_variants().iter().copied().filter(|it| it.language() == language).collect()
+    }
+
     fn load(&self) -> Load {
         let or = |given: Option<u32>, full, quick| given.unwrap_or(if self.quick { quick } else { full });
         Load {
@@ -82,7 +97,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         "this benchmark starts its own ZooKeeper and keeper: omit --zookeeper, and select them with --only"
     );
     let interrupt = Interrupt::install()?;
-    let groups = Group::ALL.map(|group| (group, group.contenders(&options.only)));
+    let groups = Group::ALL.map(|group| (group, group.contenders(&options.selection())));
     let all = Vec::from_iter(groups.iter().flat_map(|(_, contenders)| contenders).copied());
     let tools = Tools::install(workspace, &all, &interrupt)?;
     let plan = Plan {
@@ -99,7 +114,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     println!(
         "\n{machine}\n{}\n\n{}",
         load.describe(),
-        report::render(&rows, plan.nodes, &tools.concurrency_default)
+        report::render(&rows, plan.nodes, tools.concurrency_default.as_deref())
     );
     // After a failure, the logs stay until the next run.
     tools.remove_run()

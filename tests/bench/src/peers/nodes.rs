@@ -11,7 +11,7 @@ use tooling::install;
 use tooling::local::Plan;
 use tooling::workspace::Workspace;
 
-use super::contender::Layout;
+use super::contender::{Language, Layout};
 use crate::cluster::requests::{has_archived, status};
 use crate::cpu;
 
@@ -86,9 +86,13 @@ impl Nodes {
         self.cluster.start(WITHIN)
     }
 
-    /// Returns the leader's URL.
-    pub(super) fn url(&self) -> String {
-        format!("http://{}", self.cluster.nodes[0].http())
+    /// Returns the leader's address in the form that the language's SDK accepts.
+    pub(super) fn address(&self, language: Language) -> String {
+        let leader = &self.cluster.nodes[0];
+        match language {
+            Language::Javascript => format!("http://{}", leader.http()),
+            Language::Rust => leader.address.clone(),
+        }
     }
 
     pub(super) fn probe_log(&self) -> Option<&Path> {

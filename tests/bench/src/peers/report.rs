@@ -60,6 +60,12 @@ impl Figure {
         }
     }
 
+    /// Returns the best of the rows that have this figure.
+    fn best<'a>(self, rows: impl Iterator<Item = &'a Row>) -> Option<&'a Row> {
+        let score = |row: &Row| self.score(self.of(row));
+        rows.filter(|row| !self.of(row).is_empty()).max_by(|a, b| score(a).total_cmp(&score(b)))
+    }
+
     /// Converts values or ratios to a score, of which more is better.
     fn score(self, values: &[f64]) -> f64 {
         let median = stats::median(values).unwrap_or(f64::NAN);
@@ -70,11 +76,11 @@ impl Figure {
     }
 }
 
-pub(super) fn render(rows: &[Row], nodes: u16, concurrency_default: &str) -> String {
+pub(super) fn render(rows: &[Row], nodes: u16, concurrency_default: Option<&str>) -> String {
     let mut sections = Vec::new();
     for rows in rows.chunk_by(|a, b| a.group == b.group) {
         sections.push(format!("{}:\n\n{}", rows[0].group.title(nodes), figures(rows)));
-        sections.extend((rows[0].group == Group::Defaults).then(|| defaults(concurrency_default)));
+        sections.extend(concurrency_default.filter(|_| rows[0].group == Group::Defaults).map(defaults));
     }
     sections.extend([comparisons(rows), table::goals(&goals(rows))]);
     sections.join("\n")
@@ -121,8 +127,8 @@ fn comparisons(rows: &[Row]) -> String {
     let head = ["taskd", "Tasks/s ÷ the best peer", "p99 ÷ the best peer with fsync", "p99 ÷ the best peer"];
     let cells = rows.iter().filter(|row| !row.is_peer()).map(|ours| {
         let peers = || {
-            let has_defaults = ours.contender.has_defaults();
-            rows.iter().filter(move |row| row.is_peer() && row.contender.has_defaults() == has_defaults)
+            let class = |row: &Row| (row.contender.language(), row.contender.has_defaults());
+            rows.iter().filter(move |row| row.is_peer() && class(row) == class(ours))
         };
         vec![
             ours.contender.name().to_owned(),
@@ -136,9 +142,7 @@ fn comparisons(rows: &[Row]) -> String {
 
 /// Formats the ratio to the best of these peers, or `-` if none has the figure.
 fn compare<'a>(figure: Figure, ours: &Row, peers: impl Iterator<Item = &'a Row>) -> String {
-    let score = |row: &Row| figure.score(figure.of(row));
-    let best = peers.filter(|row| !figure.of(row).is_empty()).max_by(|a, b| score(a).total_cmp(&score(b)));
-    let Some(best) = best else { return "-".to_owned() };
+    let Some(best) = figure.best(peers) else { return "-".to_owned() };
     let ratios = table::ratios(figure.of(ours), figure.of(best));
     let outcome = if figure.score(&ratios) > 1.0 { "ahead of" } else { "**behind**" };
     format!("{}, {outcome} {}", table::spread(&ratios, 2), best.contender.name())
@@ -146,11 +150,15 @@ fn compare<'a>(figure: Figure, ours: &Row, peers: impl Iterator<Item = &'a Row>)
 
 /// Returns the goals for which both contenders took turns.
 fn goals(rows: &[Row]) -> Vec<Goal> {
-    let goals = [
+    let mut goals = vec![
         (Figure::Rate, Contender::WorkerEmbedded, Contender::Graphile, Bound::AtLeast(1.5)),
         (Figure::Rate, Contender::WorkerZookeeper, Contender::Graphile, Bound::AtLeast(1.0)),
         (Figure::P99, Contender::WorkerEmbedded, Contender::BullmqFsync, Bound::AtMost(1.0)),
     ];
+    for (figure, bound) in [(Figure::Rate, Bound::AtLeast(3.0)), (Figure::P99, Bound::Below(1.0))] {
+        let peers = rows.iter().filter(|row| row.is_peer() && row.group == Group::RustOneNode);
+        goals.extend(figure.best(peers).map(|best| (figure, Contender::RustEmbedded, best.contender, bound)));
+    }
     let measured = goals.into_iter().filter_map(|(figure, ours, theirs, bound)| {
         let find =
             |contender| rows.iter().find(|row| row.contender == contender && row.group == ours.group());
@@ -202,6 +210,9 @@ mod tests {
             row(Contender::BullmqDefaults, 4_000.0, 1.0),
             row(Contender::WorkerZookeeper, 7_200.0, 16.0),
             Row { per_s: vec![8_000.0], ..Row::new(Group::Cluster, Contender::Graphile) },
+            row(Contender::RustEmbedded, 30_000.0, 5.0),
+            row(Contender::ApalisRedis, 12_000.0, 4.0),
+            row(Contender::GraphileRust, 15_000.0, 10.0),
         ]
     }
 
@@ -216,6 +227,8 @@ mod tests {
             "one node ÷ graphile-worker | 1.60 | At least 1.5, met |",
             "ZooKeeper ÷ graphile-worker | 0.90 | At least 1, **missed** |",
             "one node ÷ BullMQ with fsync | 0.75 | At most 1, met |",
+            "one node ÷ graphile_worker (Rust) | 2.00 | At least 3, **missed** |",
+            "one node ÷ apalis on Redis | 1.25 | Below 1, **missed** |",
         ];
         assert_rows_end_with(&table::goals(&goals(&rows())), &endings);
         assert!(goals(&rows()[..2]).is_empty());
@@ -227,6 +240,8 @@ mod tests {
             "| 1.60, ahead of graphile-worker | 0.75, ahead of BullMQ with fsync | 3.00, **behind** BullMQ in memory |",
             "| 0.50, **behind** BullMQ with defaults | - | 5.00, **behind** BullMQ with defaults |",
             "| 0.90, **behind** graphile-worker | 2.00, **behind** BullMQ with fsync | 8.00, **behind** BullMQ in memory |",
+            "| 2.00, ahead of graphile_worker (Rust) | 1.25, **behind** apalis on Redis \
+             | 1.25, **behind** apalis on Redis |",
         ];
         assert_rows_end_with(&comparisons(&rows()), &endings);
     }

@@ -48,7 +48,8 @@ impl Server {
     /// PostgreSQL with its defaults (`fsync` and `synchronous_commit` are on).
     pub(super) fn postgres(dir: &Path, interrupt: &Interrupt) -> Result<Self> {
         let programs = postgres_programs().context("PostgreSQL is not installed")?;
-        let data = dir.join("postgres");
+        let port = free_port()?.to_string();
+        let data = dir.join(format!("postgres-{port}"));
         fs::create_dir(&data).with_context(|| format!("failed to create {}", data.display()))?;
         let user = unprivileged()?;
         if let Some(user) = &user {
@@ -56,7 +57,7 @@ impl Server {
                 .with_context(|| format!("failed to give {} to {}", data.display(), user.name))?;
         }
         let as_user = user.as_ref().map(|user| user.name.as_str());
-        let log = dir.join("postgres.log");
+        let log = data.with_extension("log");
         let mut init = process::tied_to_us(programs.join("initdb"), Signal::SIGKILL, as_user);
         init.args(["-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "-D"]).arg(&data);
         init.current_dir("/");
@@ -69,7 +70,6 @@ impl Server {
                 )
             },
         )?;
-        let port = free_port()?.to_string();
         let mut command = process::tied_to_us(programs.join("postgres"), Signal::SIGINT, as_user);
         command.arg("-D").arg(&data).args(["-p", &port, "-h", "127.0.0.1", "-k", ""]).current_dir("/");
         // SIGINT ends it without waiting for its clients.

@@ -1,4 +1,4 @@
-//! Installs the peers, and prepares the scripts and the TypeScript SDK.
+//! Installs the peers, and prepares the scripts, the TypeScript SDK and the Rust contenders.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -12,22 +12,25 @@ use tooling::install::npm_project;
 use tooling::shell;
 use tooling::workspace::{self, Workspace};
 
-use super::contender::{Contender, Store, WORKER};
+use super::contender::{Contender, Language, Store, WORKER};
 use super::server::postgres_programs;
 use crate::install;
 
 const SCRIPTS: &str = "tests/bench/scripts";
+const RUST_MANIFEST: &str = "tests/bench/rust/Cargo.toml";
 
 #[derive(Debug)]
 pub(super) struct Tools {
     /// The directory with the scripts and their `node_modules`.
-    pub(super) scripts: PathBuf,
+    scripts: Option<PathBuf>,
+    /// The binary with the Rust contenders.
+    rust_peers: Option<PathBuf>,
     /// The directory for the data and the logs of this run.
     pub(super) run: PathBuf,
     /// The names and versions of the programs.
     pub(super) versions: Vec<String>,
-    /// The default concurrency of taskd's worker.
-    pub(super) concurrency_default: String,
+    /// The default concurrency of taskd's TypeScript worker.
+    pub(super) concurrency_default: Option<String>,
 }
 
 impl Tools {
@@ -45,23 +48,67 @@ impl Tools {
             redis.into_iter().chain(postgres).collect()
         };
         install::packages(&run, &missing, interrupt)?;
-        let scripts = scripts(workspace)?;
-        let mut versions = vec![format!("Node.js {}", version("node".as_ref())?)];
+        let uses = |language| contenders.iter().any(|it| it.language() == language);
+        let scripts = uses(Language::Javascript).then(|| scripts(workspace)).transpose()?;
+        let rust_peers = uses(Language::Rust).then(|| build_rust_peers(workspace)).transpose()?;
+        let mut versions = Vec::new();
+        if let Some(scripts) = &scripts {
+            versions.push(format!("Node.js {}", version("node".as_ref())?));
+            versions.push(package_version(scripts, "bullmq")?);
+            versions.push(package_version(scripts, "graphile-worker")?);
+        }
+        if rust_peers.is_some() {
+            versions.extend(pinned_crates());
+        }
         if uses_redis {
-            versions.extend([package_version(&scripts, "bullmq")?, version("redis-server".as_ref())?]);
+            versions.push(version("redis-server".as_ref())?);
         }
         if let Some(programs) = postgres_programs().filter(|_| uses_postgres) {
-            versions.extend([
-                package_version(&scripts, "graphile-worker")?,
-                version(&programs.join("postgres"))?,
-            ]);
+            versions.push(version(&programs.join("postgres"))?);
         }
-        Ok(Self { concurrency_default: concurrency_default(&scripts)?, scripts, run, versions })
+        let concurrency_default = scripts.as_deref().map(concurrency_default).transpose()?;
+        Ok(Self { scripts, rust_peers, run, versions, concurrency_default })
+    }
+
+    /// Returns the command for a submitter or a worker, without its arguments.
+    pub(super) fn command(&self, contender: Contender) -> Result<Command> {
+        match contender.language() {
+            Language::Javascript => {
+                let mut command = process::tied_to_us("node", contender.stop_signal(), None);
+                command.current_dir(self.scripts.as_ref().context("the scripts are not installed")?);
+                Ok(command)
+            }
+            Language::Rust => {
+                let binary = self.rust_peers.as_ref().context("the Rust contenders are not built")?;
+                Ok(process::tied_to_us(binary, contender.stop_signal(), None))
+            }
+        }
     }
 
     pub(super) fn remove_run(self) -> Result<()> {
         removal::remove(&self.run).with_context(|| format!("failed to remove {}", self.run.display()))
     }
+}
+
+/// Builds the Rust contenders, and returns their binary. Cargo may update their lock file, which also lists
+/// the dependencies of taskd's SDK.
+fn build_rust_peers(workspace: &Workspace) -> Result<PathBuf> {
+    let target = workspace.target.join("peers/rust");
+    if !workspace::is_built() {
+        let mut command = workspace.cargo(&["build", "--release", "--manifest-path", RUST_MANIFEST]);
+        shell::run("build rust-peers", command.arg("--target-dir").arg(&target))?;
+        workspace.sync()?;
+    }
+    Ok(target.join("release/rust-peers"))
+}
+
+/// Returns the names and versions of the Rust peers, which are the dependencies with an exact version.
+fn pinned_crates() -> impl Iterator<Item = String> {
+    include_str!("../../rust/Cargo.toml").lines().filter_map(|line| {
+        let (name, requirement) = line.split_once(" = ")?;
+        let version = requirement.split('"').nth(1)?.strip_prefix('=')?;
+        Some(format!("{name} {version}"))
+    })
 }
 
 /// Installs the scripts with their packages and a link to the SDK, and returns their directory.
@@ -100,6 +147,13 @@ fn package_version(scripts: &Path, name: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_rust_peers_are_pinned() {
+        let crates = Vec::from_iter(pinned_crates());
+        let names = Vec::from_iter(crates.iter().filter_map(|it| it.split(' ').next()));
+        assert_eq!(names, ["apalis", "apalis-postgres", "apalis-redis", "graphile_worker"]);
+    }
 
     #[test]
     fn the_peers_are_pinned_and_no_registry_is_named() {
