@@ -185,7 +185,8 @@ pub struct Outcome {
     /// The resources that the command used. Older releases ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<Box<Usage>>,
-    /// The result of a successful attempt as JSON, if [`StartContext::wants_result`] was set and the command returned one.
+    /// The result of a successful attempt as JSON: the output of a service, or the value that a command has
+    /// returned if [`StartContext::wants_result`] was set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<str>>,
     /// The end of the attempt's output, if [`StartContext::wants_tail`] was set and there was any.

@@ -63,6 +63,19 @@ pub struct Session {
     pub principal: Option<Box<str>>,
 }
 
+/// The prefix of the principal of a worker that runs inside a node. No caller has such a name.
+const HOSTED_PREFIX: &str = "embedded:";
+
+/// Returns the session of the worker that runs inside a node. The worker's name is the node's ID.
+pub fn hosted_session(node: &NodeId, incarnation: Incarnation) -> Session {
+    Session { id: incarnation, principal: Some(format!("{HOSTED_PREFIX}{node}").into()) }
+}
+
+/// Returns the node of a [`hosted_session`], or `None` for any other principal.
+pub fn host_of(principal: &str) -> Option<NodeId> {
+    principal.strip_prefix(HOSTED_PREFIX)?.parse().ok()
+}
+
 /// A worker's state. One request reports finished attempts, renews the lease and fetches work.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

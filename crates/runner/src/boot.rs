@@ -67,6 +67,7 @@ pub(crate) struct BootState {
     /// Resource limits that the node can enforce for all processes of a task together.
     pub(crate) limits: Limits,
     pub(crate) machine_boot: Option<Boot>,
+    pub(crate) executor: Option<executor::Executor>,
 }
 
 /// Takes over the runner's directory, and terminates or adopts the attempts that an earlier daemon left running.
@@ -194,6 +195,8 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
         groups,
         limits,
         machine_boot,
+        executor: crate::application::start_executor(options)
+            .map_err(disk("start the threads of the services"))?,
     })
 }
 

@@ -6,6 +6,7 @@
 //!      └────────────────────┴──the deadline is near──▶ Lapsed ──the deadline has passed──▶ Overrun
 //! ```
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clock::Instant;
@@ -41,17 +42,31 @@ pub(crate) struct Deadline {
     margin: Duration,
     stage: Stage,
     published: watch::Sender<Option<Permit>>,
+    final_deadline: Arc<OnceLock<Instant>>,
 }
 
 impl Deadline {
     /// Creates a deadline from a `permit` that already includes `tolerance`. The attempt lapses `margin` before its deadline.
     pub(crate) fn new(permit: Permit, tolerance: Duration, margin: Duration) -> Self {
         let (promised, published) = (Instant::default(), watch::Sender::new(Some(permit)));
-        Self { permit, tolerance, promised, margin, stage: Stage::Extendable, published }
+        Self {
+            permit,
+            tolerance,
+            promised,
+            margin,
+            stage: Stage::Extendable,
+            published,
+            final_deadline: Arc::default(),
+        }
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Permit>> {
         self.published.subscribe()
+    }
+
+    /// Returns a cell that has the deadline once the attempt has lapsed.
+    pub(crate) fn final_deadline(&self) -> Arc<OnceLock<Instant>> {
+        Arc::clone(&self.final_deadline)
     }
 
     pub(crate) const fn until(&self) -> Instant {
@@ -92,6 +107,7 @@ impl Deadline {
         let is_due = matches!(self.stage, Stage::Extendable | Stage::Fenced) && self.is_due(now);
         if is_due {
             self.stage = Stage::Lapsed;
+            self.final_deadline.get_or_init(|| self.permit.until);
             self.published.send_replace(None);
         }
         is_due

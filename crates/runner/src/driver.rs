@@ -160,6 +160,8 @@ struct LiveAttempt {
 pub(crate) struct Driver {
     options: Options,
     shims: Arc<Shims>,
+    /// Runs the work of the application's services, if there are any.
+    executor: Option<executor::Executor>,
     ended_incarnations: Vec<Incarnation>,
     machine_boot: Option<Boot>,
     fence: Fence,
@@ -275,6 +277,7 @@ impl Driver {
             failsafe: Failsafe::new(&options, now),
             options,
             shims,
+            executor: booted.executor,
             ended_incarnations: booted.ended,
             machine_boot: booted.machine_boot,
             deadlines_due_at: None,
@@ -475,12 +478,13 @@ impl Driver {
         self.record_end(ended.outcome, ended.on_disk);
     }
 
-    /// Handles the panic of a task service: the attempt fails.
+    /// Handles the panic of the task that supervises an attempt: the attempt fails.
     fn crashed(&mut self, error: JoinError) {
         let Some(attempt) = self.ids.remove(&error.id()) else { return };
         // Attempt tasks are canceled only when this loop exits.
         if let Ok(panic) = error.try_into_panic() {
-            self.ended(in_process::crashed(attempt, &*panic, &self.options.clock));
+            let end = in_process::panicked(attempt, executor::panic_message(&*panic));
+            self.ended(Ended::in_memory(attempt, end, None, &self.options.clock));
         }
     }
 

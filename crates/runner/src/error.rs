@@ -16,8 +16,8 @@ pub enum BootFailure {
     #[error(transparent)]
     Options(#[from] InvalidOptions),
     /// Another daemon uses the directory.
-    #[error("the runner directory {} is in use by another daemon: stop that daemon, or use a different data \
-         directory", dir.display())]
+    #[error("the runner directory {} is in use by another daemon, or by a service that a stopped node could not \
+         terminate: stop that process, or use a different data directory", dir.display())]
     InUse {
         /// The runner's directory.
         dir: PathBuf,

@@ -1,28 +1,22 @@
 //! Execution of an attempt whose work is a future inside the daemon.
 //!
 //! The attempt has finished when its future is dropped *and* all its [`Holds`] are released: a blocking thread continues after
-//! the future that waited for it was dropped. If the work has not stopped by the fence deadline, the
-//! [`ExitPolicy`](crate::ExitPolicy) is called.
+//! the future that waited for it was dropped.
 //!
-//! Attempts that arrive in one batch [`begin`](Together::begin) in one task: most work inside the daemon completes at its first
-//! poll, and then needs neither its own task nor an iteration of the runner's loop. An attempt that blocks the thread delays the
-//! others only until [`Together::rest`] moves them to their own tasks.
+//! Attempts that arrive in one batch [`begin`] in one task: built-in work often completes at its first poll,
+//! and then needs neither its own task nor an iteration of the runner's loop. No poll blocks or panics,
+//! because the work of an [`application`](crate::application) runs on other threads.
 
-use std::any::Any;
-use std::collections::VecDeque;
 use std::fmt;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use clock::SharedClock;
-use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use lifecycle::Mutex;
 use proto::AttemptId;
 use proto::runner::Outcome;
 use proto::task::AttemptEnd;
+use proto::worker::RESULT_BYTES_MAX;
 use tokio::sync::watch;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
@@ -49,8 +43,8 @@ pub(crate) struct InProcessAttempt {
     pub(crate) output_bytes_max: u64,
 }
 
-/// Time after which the unpolled attempts of a batch get their own tasks, because an earlier attempt is slow.
-const TOGETHER_MAX: Duration = Duration::from_millis(2);
+/// Work that returns its output, or the end of an unsuccessful attempt.
+pub(crate) type InProcessWork = BoxFuture<'static, Result<Vec<u8>, AttemptEnd>>;
 
 /// The state of a batch of attempts after their first poll.
 pub(crate) struct Begun {
@@ -67,55 +61,26 @@ impl fmt::Debug for Begun {
     }
 }
 
-/// An attempt with its [`run`].
-type Attempt = (AttemptId, BoxFuture<'static, Ended>);
-
-/// The attempts of a batch that have not been polled yet.
-#[derive(Clone)]
-pub(crate) struct Together(Arc<Mutex<VecDeque<Attempt>>>);
-
-impl Together {
-    pub(crate) fn new(attempts: Vec<Attempt>) -> Self {
-        Self(Arc::new(Mutex::new(attempts.into())))
-    }
-
-    /// Polls each attempt's [`run`] once, in order. Does not wait, and does not panic if the work does.
-    pub(crate) async fn begin(self, clock: SharedClock) -> Begun {
-        let mut begun = Begun { ended: Vec::with_capacity(self.0.lock().len()), open: Vec::new() };
-        loop {
-            let next = self.0.lock().pop_front();
-            let Some((attempt, mut run)) = next else { return begun };
-            match futures::poll!(AssertUnwindSafe(&mut run).catch_unwind()) {
-                Poll::Ready(Ok(ended)) => begun.ended.push(ended),
-                Poll::Ready(Err(panic)) => begun.ended.push(crashed(attempt, &*panic, &clock)),
-                Poll::Pending => begun.open.push((attempt, run)),
-            }
+/// Polls each attempt's [`run`] once, in order. Does not wait.
+pub(crate) async fn begin(attempts: Vec<(AttemptId, BoxFuture<'static, Ended>)>) -> Begun {
+    let mut begun = Begun { ended: Vec::with_capacity(attempts.len()), open: Vec::new() };
+    for (attempt, mut run) in attempts {
+        match futures::poll!(&mut run) {
+            Poll::Ready(ended) => begun.ended.push(ended),
+            Poll::Pending => begun.open.push((attempt, run)),
         }
     }
-
-    /// Waits, then returns the attempts that have not been polled. There are some only if another attempt blocks its thread.
-    pub(crate) async fn rest(self) -> Begun {
-        time::sleep(TOGETHER_MAX).await;
-        let open = std::mem::take(&mut *self.0.lock()).into();
-        Begun { ended: Vec::new(), open }
-    }
+    begun
 }
 
-/// Returns the result of an attempt whose work has panicked. It includes the panic's message, for the author of the service.
-pub(crate) fn crashed(attempt: AttemptId, panic: &(dyn Any + Send), clock: &SharedClock) -> Ended {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
-    tracing::error!(%attempt, panic = text, "task service panicked");
-    let message = shortened(format!("the task service panicked: {text}"));
-    Ended::in_memory(attempt, AttemptEnd::Failed { message }, None, clock)
+/// Returns the end of an attempt whose work has panicked with `message`.
+pub(crate) fn panicked(attempt: AttemptId, message: &str) -> AttemptEnd {
+    tracing::error!(%attempt, panic = message, "task service panicked");
+    AttemptEnd::Failed { message: shortened(format!("the task service panicked: {message}")) }
 }
 
 /// Runs the work to completion. Work that is dropped early stops at its next await point.
-pub(crate) async fn run(
-    inside: InProcessAttempt,
-    mut work: BoxFuture<'static, Result<Vec<u8>, WorkError>>,
-    mut control: Control,
-) -> Ended {
+pub(crate) async fn run(inside: InProcessAttempt, mut work: InProcessWork, mut control: Control) -> Ended {
     let clock = Arc::clone(&control.clock);
     if let Err(end) = control.check_start() {
         return Ended::never_started(inside.attempt, end, &clock);
@@ -130,7 +95,7 @@ pub(crate) async fn run(
                 inside.wait_until_gone(work).await;
                 return inside.succeeded(started_ms, clock.wall().0, output).await;
             }
-            Err(error) => (failed(error), None),
+            Err(end) => (end, None),
         },
         Some(()) = OptionFuture::from(inside.run_timeout.map(time::sleep)) => (AttemptEnd::TimedOut, Some(inside.grace)),
         after_ms = inside.progress_timed_out(&permit) => (AttemptEnd::NoProgress { after_ms }, Some(inside.grace)),
@@ -160,7 +125,7 @@ pub(crate) async fn run(
 
 impl InProcessAttempt {
     /// Drops the work, and waits until its threads have finished too.
-    async fn wait_until_gone(&self, work: BoxFuture<'static, Result<Vec<u8>, WorkError>>) {
+    async fn wait_until_gone(&self, work: InProcessWork) {
         drop(work);
         self.cancelled.cancel();
         self.holds.released().await;
@@ -188,6 +153,7 @@ impl InProcessAttempt {
     async fn succeeded(self, started_ms: u64, ended_ms: u64, output: Vec<u8>) -> Ended {
         let outcome = Outcome {
             output_bytes: output.len() as u64,
+            result: result_of(&output),
             ..plain_outcome(self.attempt, AttemptEnd::Exited { code: 0 }, Some(started_ms), ended_ms)
         };
         if output.is_empty() {
@@ -205,7 +171,16 @@ impl InProcessAttempt {
     }
 }
 
-fn failed(WorkError { message, permanent }: WorkError) -> AttemptEnd {
+/// Returns the output as the task's result, if it is JSON and fits.
+fn result_of(output: &[u8]) -> Option<Box<str>> {
+    if output.is_empty() || output.len() > RESULT_BYTES_MAX {
+        return None;
+    }
+    serde_json::from_slice::<&serde_json::value::RawValue>(output).ok().map(|json| json.get().into())
+}
+
+/// Returns the end of an attempt whose work has returned an error.
+pub(crate) fn failed(WorkError { message, permanent }: WorkError) -> AttemptEnd {
     let message = shortened(message);
     if permanent { AttemptEnd::Refused { message } } else { AttemptEnd::Failed { message } }
 }
@@ -332,43 +307,35 @@ mod tests {
         let (inside, control) = scene.inside();
         inside.reports.checkpoint(Checkpoint::new("7").unwrap());
         let error = WorkError { message: "no such volume".to_owned(), permanent: true };
-        let ended = run(inside, Box::pin(std::future::ready(Err(error))), control).await;
+        let ended = run(inside, Box::pin(std::future::ready(Err(failed(error)))), control).await;
         assert_eq!(ended.outcome.end, AttemptEnd::Refused { message: "no such volume".to_owned() });
         assert_eq!(ended.outcome.checkpoint, Some(Checkpoint::new("7").unwrap()));
     }
 
     #[tokio::test]
-    async fn what_ends_at_once_needs_no_task_of_its_own_and_waits_for_nobody_who_blocks() {
+    async fn only_unfinished_attempts_need_their_own_task() {
         let scene = Scene::new();
-        let (clock, store) = (Arc::clone(&scene.clock) as SharedClock, scene.inside().0.store);
-        let run = |work: BoxFuture<'static, Result<Vec<u8>, WorkError>>| {
+        let store = scene.inside().0.store;
+        let run = |work: InProcessWork| {
             let (inside, control) = scene.inside_with(store.clone());
             (inside.attempt, Box::pin(run(inside, work, control)) as BoxFuture<'static, Ended>)
         };
         let quick = || run(Box::pin(std::future::ready(Ok(Vec::new()))));
-        let crashes = run(Box::pin(async { panic!("a bug") }));
-        let waits = run(Box::pin(std::future::pending()));
-        let begun = Together::new(vec![quick(), crashes, waits, quick()]).begin(Arc::clone(&clock)).await;
-        let ends: Vec<_> = begun.ended.into_iter().map(|ended| ended.outcome.end).collect();
-        let crashed = AttemptEnd::Failed { message: "the task service panicked: a bug".to_owned() };
-        let success = AttemptEnd::Exited { code: 0 };
-        assert_eq!(ends, [success.clone(), crashed, success]);
-        assert_eq!(begun.open.len(), 1, "the one that waits");
+        let begun = begin(vec![quick(), run(Box::pin(std::future::pending())), quick()]).await;
+        assert_eq!((begun.ended.len(), begun.open.len()), (2, 1));
+    }
 
-        let (unblock, blocked) = std::sync::mpsc::channel::<()>();
-        let blocks = run(Box::pin(async move {
-            let _ = blocked.recv();
-            Ok(Vec::new())
-        }));
-        let together = Together::new(vec![quick(), blocks, quick(), quick()]);
-        let (beginning, runtime) = (together.clone(), tokio::runtime::Handle::current());
-        let begins = std::thread::spawn(move || runtime.block_on(beginning.begin(clock)));
-        while together.0.lock().len() > 2 {
-            time::sleep(Duration::from_millis(1)).await;
+    #[test]
+    fn only_json_that_fits_is_a_result() {
+        let quoted = |bytes| format!("{:?}", "x".repeat(bytes - 2));
+        for (output, is_result) in [
+            (quoted(RESULT_BYTES_MAX), true),
+            (quoted(RESULT_BYTES_MAX + 1), false),
+            ("plain text".to_owned(), false),
+            (String::new(), false),
+        ] {
+            assert_eq!(result_of(output.as_bytes()), is_result.then(|| output.into()));
         }
-        assert_eq!(together.rest().await.open.len(), 2, "those behind it begin elsewhere");
-        unblock.send(()).unwrap();
-        assert_eq!(begins.join().unwrap().ended.len(), 2);
     }
 
     #[tokio::test(start_paused = true)]

@@ -45,6 +45,7 @@
 //! `workspaces` (directories of runs), `trash` and `space` (removal of files, and a full disk).
 
 mod adopt;
+mod application;
 mod attempt;
 mod blocking;
 mod boot;

@@ -5,6 +5,7 @@ mod exec;
 mod execution;
 mod inside;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -70,12 +71,10 @@ pub struct Task {
 pub enum Work {
     /// A command. A separate process, the shim, supervises the command's processes, so that they can outlive the daemon.
     Process(Process),
-    /// A future on the daemon's own runtime. The work must watch [`Task::cancelled`]. Its result is stored as the attempt's
-    /// output on this node's disk.
+    /// A future inside the daemon. The work must watch [`Task::cancelled`]. Its output is stored on this
+    /// node's disk, and also as the task's result if it is JSON of up to 256 KiB.
     ///
-    /// The future must not block: a single poll of one second costs the node its leadership, and one of four seconds is treated
-    /// as a hang, for which the node calls its `HangPolicy`. Long computations and file access belong in
-    /// `tokio::task::spawn_blocking`, with a [`Hold`] inside, since dropping the future does not stop such a thread.
+    /// A thread that the work starts needs a [`Hold`], since dropping the future does not stop it.
     InProcess(BoxFuture<'static, Result<Vec<u8>, WorkError>>),
 }
 
@@ -115,7 +114,14 @@ pub struct InvalidPayload(pub String);
 
 /// Task services of a node, by kind.
 #[derive(Clone, Debug, Default)]
-pub struct Services(BTreeMap<String, Arc<dyn TaskService>>);
+pub struct Services(BTreeMap<String, Registered>);
+
+#[derive(Clone, Debug)]
+struct Registered {
+    service: Arc<dyn TaskService>,
+    /// True if the work is known neither to block nor to panic.
+    is_built_in: bool,
+}
 
 impl Services {
     /// Returns an empty set of services.
@@ -132,7 +138,9 @@ impl Services {
     /// Adds the service for tasks of this kind. Replaces an earlier service for the same kind.
     #[must_use]
     pub fn with(mut self, kind: impl Into<String>, service: impl TaskService + 'static) -> Self {
-        self.0.insert(kind.into(), Arc::new(service));
+        let any: &dyn Any = &service;
+        let is_built_in = any.is::<Noop>() || any.is::<Sleep>() || any.is::<Exec>();
+        self.0.insert(kind.into(), Registered { service: Arc::new(service), is_built_in });
         self
     }
 
@@ -143,11 +151,15 @@ impl Services {
 
     /// Returns the users that commands may run as.
     pub(crate) fn users(&self) -> Option<Vec<String>> {
-        self.0.get("exec").and_then(|exec| exec.users())
+        self.0.get("exec").and_then(|exec| exec.service.users())
+    }
+
+    pub(crate) fn is_built_in(&self, kind: &str) -> bool {
+        self.0.get(kind).is_some_and(|registered| registered.is_built_in)
     }
 
     pub(crate) fn get(&self, kind: &str) -> Result<&Arc<dyn TaskService>, InvalidPayload> {
-        self.0.get(kind).ok_or_else(|| {
+        self.0.get(kind).map(|registered| &registered.service).ok_or_else(|| {
             let hint = if kind == "exec" { "; exec is disabled in its configuration" } else { "" };
             InvalidPayload(format!("this node has no service for kind {kind:?}{hint}"))
         })

@@ -5,7 +5,8 @@
 //! | To | Use |
 //! |---|---|
 //! | run a node | [`Node::builder`] with a [`Config`], then the [`NodeHandle`] |
-//! | execute tasks in Rust | [`service::Service`], registered with [`Builder::service`] |
+//! | execute tasks in Rust | a [`worker::Kind`] with [`Builder::handler`], or a [`service::Service`] |
+//! | run a function only on the leader | [`Builder::while_leader`] |
 //! | submit tasks and administer a cluster | [`client::Client`] and [`client::Task`] |
 //! | run commands or virtual IPs on an embedded node | [`shim`] and [`guard`] |
 //!
@@ -27,9 +28,15 @@ pub mod telemetry;
 mod frozen;
 
 pub use ::node::{
-    Builder, Config, DataDirError, HangPolicy, LogOnly, Node, NodeHandle, Reloaded, Reloader, StartError,
-    StopCause, StopReport, StopRequester, Summaries, Wedge,
+    Builder, Config, DataDirError, HangPolicy, Leadership, LogOnly, Node, NodeHandle, Reloaded, Reloader,
+    StartError, StopCause, StopReport, StopRequester, Summaries, Wedge,
 };
+
+/// Typed task kinds, their client and their handlers. These are the items of the crate `taskd-worker`, which
+/// a program without a node should use instead.
+pub mod worker {
+    pub use ::taskd_worker::*;
+}
 
 /// The helper process that supervises a command. Required on nodes that run `exec` tasks; see [`Builder::shim`].
 pub mod shim {

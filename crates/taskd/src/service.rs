@@ -37,10 +37,10 @@
 //! - **A cancelled attempt is not finished until its code has stopped.** [`Context::cancelled`] resolves when an attempt must
 //!   stop: its task is cancelled, it times out, or its node shuts down or loses its grant. At most two seconds later, the
 //!   future is dropped at its next await point. The cluster considers the attempt finished, and releases its locks, once the
-//!   future *and* every thread started by [`Context::blocking`] have stopped. If an attempt outlives its node's fence
-//!   deadline, the node calls its [`HangPolicy`](crate::HangPolicy), which must terminate the process. The policy of the
-//!   `taskd` binary does so; [`LogOnly`](crate::LogOnly) only logs. The watchdog handles a future that never reaches an await
-//!   point in the same way.
+//!   future *and* every thread started by [`Context::blocking`] have stopped. This also applies after a panic.
+//! - **Code that cannot be stopped is reported in time.** Shortly before the fence of such an attempt expires,
+//!   the [`HangPolicy`](crate::HangPolicy) is called, even if the node has stopped. The default policy only
+//!   logs, so use [`Builder::exit_on_hang`](crate::Builder::exit_on_hang).
 //! - **At most one attempt runs at a time**, unless a whole machine is paused and resumed. A task that works on shared storage
 //!   should therefore pass its [`Token`] to the storage's guard; see `examples/storage-maintenance`.
 //! - **Execution is at least once.** A node can be lost after the work is done but before the result is reported. The next

@@ -10,7 +10,7 @@ const LAYERS: [&[&str]; 6] = [
     &["proto"],
     &["coord"],
     &["failsafe"],
-    &["archive", "dispatcher", "notify", "quorum", "runner", "vip"],
+    &["archive", "dispatcher", "notify", "quorum", "runner", "vip", "worker"],
     &["taskd"],
 ];
 

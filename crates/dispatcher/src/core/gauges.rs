@@ -95,7 +95,7 @@ impl Core {
         let counts = self.db().counts();
         let count = |state| counts.iter().find(|(known, _)| *known == state).map_or(0, |(_, count)| *count);
         let nodes = self.engine.fleet().iter().map(|(node, runner)| {
-            let attempts = self.engine.attempts().on_node(node).count() as u64;
+            let attempts = self.engine.attempts_in(node) as u64;
             let drained = self.db().settings().drain(node).is_some();
             let state = self.node_state(now, node, Some(runner));
             let unhealthy = state == NodeState::Stopping && runner.fault().is_some();

@@ -72,7 +72,7 @@ impl Core {
 
     fn node_view(&self, now: Now, node: &NodeId, runner: Option<&Runner>) -> NodeView {
         let drain = self.db().settings().drain(node);
-        let attempts = self.engine.attempts().on_node(node).count() as u64;
+        let attempts = self.engine.attempts_in(node) as u64;
         let last_seen = runner.and_then(|runner| runner.acknowledged).map(|at| now.at.since(at));
         let fresh = last_seen.is_some_and(|last_seen| last_seen <= self.engine.fleet().fresh);
         let state = self.node_state(now, node, runner);

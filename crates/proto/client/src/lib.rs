@@ -2,6 +2,7 @@
 //!
 //! `crates/taskd/src/client.rs` documents retries and cancel safety, and lists the items that are public API.
 
+pub mod certificate;
 pub mod compare;
 pub mod incidents;
 pub mod maintenance;
@@ -31,7 +32,8 @@ use std::time::Duration;
 
 use clock::{Backoff, Jitter};
 use proto::api::{
-    self, ApiClient, ApiError, ApiErrorKind, ApiRequest, ApiResponse, Call, ListFilter, TaskPage, Why, call,
+    self, ApiClient, ApiError, ApiErrorKind, ApiRequest, ApiResponse, Call, ListFilter, Method, TaskPage,
+    Why, call,
 };
 use proto::level::{self, Feature, is_older};
 use proto::runner::OutputChunk;
@@ -50,7 +52,7 @@ pub use submit::draw_id;
 pub use task::{PayloadError, Task};
 
 use crate::net::own_node::own_node;
-use crate::net::{ConnectError, Identity, Peers, SharedNetwork, Tcp, WithSockets, parse_client_address};
+use crate::net::{ConnectError, Identity, Peers, SharedNetwork, WithSockets, parse_client_address};
 
 /// The timeout for connecting to one address, after which the client tries the next.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
@@ -155,20 +157,34 @@ impl CallError {
     }
 }
 
-/// A client for a cluster. It connects to one of the given nodes and fails over to the others. Share it by reference.
-#[derive(Debug)]
+/// A client for a cluster. It connects to one of the given nodes and fails over to the others. Clones share
+/// their connections.
+#[derive(Clone, Debug)]
 pub struct Client {
     peers: Peers,
-    addresses: Vec<String>,
+    addresses: Arc<[String]>,
     /// Counter that selects the address in use. It advances when an address fails.
-    current: AtomicUsize,
+    current: Arc<AtomicUsize>,
 }
 
 impl Client {
     /// Creates a client for the nodes at `addresses`. The client connects on the first call. Must be called within a Tokio
     /// runtime.
+    ///
+    /// Connections to other machines use the certificate in `TASKD_CERT` or `~/.config/taskd/client.pem`, if
+    /// there is one, and fall back to plaintext if the TLS handshake fails. To rule that out, use
+    /// [`with_certificate`](Self::with_certificate).
     pub fn new(addresses: Addresses) -> Self {
-        Self::over(Tcp::shared(), addresses)
+        Self::over(certificate::optional(&addresses), addresses)
+    }
+
+    /// Creates a client that requires TLS for all TCP connections. `bundle` is a PEM file with the private
+    /// key, the certificate and the CA. It is read again for each connection.
+    ///
+    /// # Errors
+    /// The bundle cannot be loaded.
+    pub fn with_certificate(addresses: Addresses, bundle: impl AsRef<Path>) -> std::io::Result<Self> {
+        certificate::client_with_bundle(addresses, bundle.as_ref()).map_err(std::io::Error::other)
     }
 
     /// Creates a client that connects over `network` instead of the operating system's TCP stack. Unix sockets always use the
@@ -177,8 +193,8 @@ impl Client {
     pub fn over(network: SharedNetwork, addresses: Addresses) -> Self {
         Self {
             peers: Peers::new(Arc::new(WithSockets(network)), Identity::client(), CONNECT_DEADLINE),
-            addresses: addresses.0,
-            current: AtomicUsize::new(0),
+            addresses: addresses.0.into(),
+            current: Arc::default(),
         }
     }
 
@@ -188,7 +204,7 @@ impl Client {
     /// Returns an error if no node can be reached within 10 seconds.
     pub async fn connect(addresses: Addresses) -> Result<Self, CallError> {
         let client = Self::new(addresses);
-        match client.reach(Instant::now() + CALL_DEADLINE).await {
+        match client.reach(Method::Status, Instant::now() + CALL_DEADLINE).await {
             Ok(_) => Ok(client),
             Err(error) => {
                 client.close().await;
@@ -197,7 +213,7 @@ impl Client {
         }
     }
 
-    /// Closes all connections and waits for them to shut down.
+    /// Closes all connections, also for clones, and waits for them to shut down.
     pub async fn close(&self) {
         self.peers.close().await;
     }
@@ -352,13 +368,14 @@ impl Client {
         mut request: ApiRequest,
         recreate: &(dyn Fn() -> ApiRequest + Sync),
     ) -> Result<ApiResponse, CallError> {
+        let method = Method::of(&request);
         let since = required_release(&request);
         let begun = Instant::now();
         let (mut lost_at, mut too_old) = (None, 0);
         let mut backoff = backoff();
         loop {
             let reach_by = if lost_at.is_some() { timeout.deadline } else { timeout.reach_by };
-            let Reached { turn, address, api, release } = match self.reach(reach_by).await {
+            let Reached { turn, address, api, release } = match self.reach(method, reach_by).await {
                 Ok(reached) => reached,
                 Err(error) => {
                     return Err(match lost_at {
@@ -432,7 +449,7 @@ impl Client {
     /// until `deadline`.
     ///
     /// Fails immediately if every address has a permanent error, such as a different server on the port.
-    async fn reach(&self, deadline: Instant) -> Result<Reached, CallError> {
+    async fn reach(&self, method: Method, deadline: Instant) -> Result<Reached, CallError> {
         let mut backoff = backoff();
         let mut known = None;
         loop {
@@ -443,7 +460,7 @@ impl Client {
                 // In the first round each address gets its full timeout, so that one that hangs does not use up the time of
                 // the others.
                 let until = if known.is_none() { Instant::now() + CONNECT_DEADLINE } else { deadline };
-                match tokio::time::timeout_at(until, self.peers.api_and_release(address)).await {
+                match tokio::time::timeout_at(until, self.peers.api_for(method, address)).await {
                     Ok(Ok((api, release))) => {
                         return Ok(Reached { turn, address: address.clone(), api, release });
                     }

@@ -1,9 +1,46 @@
 //! External workers.
 
-use proto::api::call;
-use proto::worker::WorkerList;
+use std::time::Duration;
+
+use proto::TaskId;
+use proto::api::{Method, call};
+use proto::worker::{
+    ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
+};
+use tokio::time::Instant;
 
 use super::{CallError, Client, Repeat, TimeLimits};
+
+/// Sends one request of a worker. `timeout` begins once a node is connected. After an error, the next
+/// request uses another node.
+///
+/// # Errors
+/// See [`CallError`].
+pub async fn sync(
+    client: &Client,
+    session: Session,
+    request: SyncRequest,
+    timeout: Duration,
+) -> Result<SyncResponse, CallError> {
+    let turn = client.reach(Method::WorkerSync, Instant::now()).await?.turn;
+    let now = Instant::now();
+    let limits = TimeLimits { deadline: now + timeout, reach_by: now, attempt: timeout, target: None };
+    let response = client.call(limits, Repeat::No, call::worker_sync(session, request)).await;
+    if response.is_err() {
+        client.next_address(turn);
+    }
+    response
+}
+
+/// Waits up to `timeout` for one of the tasks to finish, and returns the results of the finished ones.
+///
+/// # Errors
+/// See [`CallError`].
+pub async fn wait(client: &Client, ids: Vec<TaskId>, timeout: Duration) -> Result<WaitResponse, CallError> {
+    let request = WaitRequest { ids, wait_ms: proto::millis(timeout), retained_ids_only: false };
+    // The node replaces the access with that of the caller.
+    client.call(TimeLimits::poll(timeout), Repeat::Yes, call::wait(request, ResultAccess::All)).await
+}
 
 /// Lists the workers and the backlog of each kind.
 ///

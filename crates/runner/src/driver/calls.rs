@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Instant;
+use executor::Scope;
 use futures::future::BoxFuture;
 use proto::runner::{
     GIVEN_UP, Inventory, Outcome, OutputChunk, Presence, RunnerError, Start, StartBatch, StartReply,
@@ -17,11 +18,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::outcomes::REPORT_MAX;
 use super::{Driver, Job, LiveAttempt};
+use crate::application::{self, AttemptLease};
 use crate::attempt::{self, Control, Ended};
 use crate::blocking::blocking;
 use crate::context::filter_variables;
 use crate::handle::{Reply, Request};
-use crate::in_process::{self, Begun, InProcessAttempt, Together};
+use crate::in_process::{self, Begun, InProcessAttempt};
 use crate::ledger::{self, REPORT_BYTES_MAX};
 use crate::outbox::Upload;
 use crate::process;
@@ -82,13 +84,7 @@ impl Driver {
         let starts = batch.starts.into_iter();
         let replies = starts.map(|start| self.start_one(batch.token, granted, start, &mut inside)).collect();
         if !inside.is_empty() {
-            let (clock, alone) = (Arc::clone(&self.options.clock), inside.len() == 1);
-            let together = Together::new(inside);
-            if !alone {
-                let rest = together.clone();
-                self.spawn_job(WORK, async move { Job::Begun(rest.rest().await) });
-            }
-            self.spawn_job(WORK, async move { Job::Begun(together.begin(clock).await) });
+            self.spawn_job(WORK, async move { Job::Begun(in_process::begin(inside).await) });
         }
         Ok(replies)
     }
@@ -135,6 +131,7 @@ impl Driver {
             store: self.shims.store.clone(),
             output_bytes_max: self.options.output_bytes_max,
         };
+        let right = Right::new(deadline.subscribe(), Arc::clone(&clock), ledger);
         let task = Task {
             attempt,
             token,
@@ -142,7 +139,7 @@ impl Driver {
             payload: spec.payload,
             cancelled: inside.cancelled.clone(),
             run_timeout: inside.run_timeout,
-            right: Right::new(deadline.subscribe(), Arc::clone(&clock), ledger),
+            right: right.clone(),
             checkpoint: checkpoint.clone(),
             reports: reports.clone(),
             holds: inside.holds.clone(),
@@ -170,7 +167,20 @@ impl Driver {
             context.as_ref().and_then(|it| it.workspace.as_ref()).map(|it| self.shims.workspaces.dir(it));
         let in_process = matches!(execution, Execution::InProcess(_));
         match execution {
-            Execution::InProcess(work) => {
+            Execution::InProcess(mut work) => {
+                if let Some(executor) = &self.executor
+                    && !self.options.services.is_built_in(&spec.kind)
+                {
+                    let scope = Scope { cancelled: inside.cancelled.clone(), parts: inside.holds.0.clone() };
+                    let lease = AttemptLease {
+                        attempt,
+                        kind: spec.kind.clone(),
+                        right,
+                        final_deadline: deadline.final_deadline(),
+                        _store: inside.store.clone(),
+                    };
+                    work = application::on_executor(executor.clone(), scope, lease, work);
+                }
                 together.push((attempt, Box::pin(in_process::run(inside, work, control))))
             }
             Execution::Command { process, options: task_options } => {

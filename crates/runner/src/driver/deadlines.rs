@@ -71,7 +71,8 @@ impl Driver {
         } else {
             "the node was restarted and received no response from a leader before the fence deadline"
         };
-        let (mut lapsed, mut in_process, mut processes) = (0_usize, 0, 0);
+        let mut lapsed = 0_usize;
+        let mut overrun = 0_usize;
         for live in self.live.values_mut() {
             if live.deadline.lapse(now) {
                 lapsed += 1;
@@ -82,14 +83,21 @@ impl Driver {
                 });
             }
             if live.deadline.overrun(now) {
-                *(if live.in_process { &mut in_process } else { &mut processes }) += 1;
+                overrun += 1;
             }
         }
         if lapsed > 0 {
             tracing::warn!(attempts = lapsed, "terminating attempts that have reached their fence deadline");
         }
         self.deadlines_changed();
-        self.overrun(in_process, processes);
+        if overrun > 0 {
+            // After a suspend, they have usually stopped already. This daemon kills any processes that
+            // remain, and the executor calls the exit policy for work inside the daemon.
+            tracing::error!(
+                attempts = overrun,
+                "the fence deadline passed before these attempts were confirmed stopped"
+            );
+        }
     }
 
     /// Applies the deadline of the grant to all attempts that are not fenced, after a leader has renewed it.
@@ -108,24 +116,5 @@ impl Driver {
         self.deadlines_due_at = deadlines.clone().filter_map(Deadline::due_at).min();
         let earliest = deadlines.filter(|deadline| deadline.is_extendable()).map(Deadline::until).min();
         self.may_run_until.send_replace(earliest.or(self.fence.deadline()));
-    }
-
-    /// Handles attempts that may still run after their deadline, although other nodes may run their tasks from now on.
-    fn overrun(&self, in_process: usize, processes: usize) {
-        if processes > 0 {
-            // If the machine was suspended, the shims have usually terminated them but not reported that yet. This daemon kills
-            // any processes that remain.
-            tracing::error!(
-                attempts = processes,
-                "the fence deadline passed before these attempts were confirmed stopped"
-            );
-        }
-        if in_process > 0 {
-            let reason = format!("{in_process} attempts could not be terminated before the fence deadline");
-            tracing::error!("{reason}");
-            if let Some(policy) = &self.options.exit_policy {
-                policy.call(&reason);
-            }
-        }
     }
 }

@@ -1,17 +1,18 @@
 //! The runner's own description of an attempt's work.
 
-use futures::future::BoxFuture;
+use futures::TryFutureExt;
 
 use super::exec::TaskOptions;
-use super::{InvalidPayload, Process, Services, Task, Work, WorkError};
+use super::{InvalidPayload, Process, Services, Task, Work};
+use crate::in_process::{InProcessWork, failed};
 
 /// The way in which the runner executes an attempt. Unlike [`Work`], which embedders match exhaustively, this type can gain
 /// variants and fields.
 pub(crate) enum Execution {
     /// A command under a shim.
     Command { process: Box<Process>, options: TaskOptions },
-    /// A future on the daemon's runtime.
-    InProcess(BoxFuture<'static, Result<Vec<u8>, WorkError>>),
+    /// A future inside the daemon.
+    InProcess(InProcessWork),
 }
 
 impl Services {
@@ -20,7 +21,7 @@ impl Services {
         let options = TaskOptions::of(kind, &task.payload);
         Ok(match self.get(kind)?.prepare(task)? {
             Work::Process(process) => Execution::Command { process: Box::new(process), options },
-            Work::InProcess(future) => Execution::InProcess(future),
+            Work::InProcess(future) => Execution::InProcess(Box::pin(future.map_err(failed))),
         })
     }
 }

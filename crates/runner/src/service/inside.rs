@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clock::SharedClock;
+use clock::{Instant, SharedClock};
 use promises::SharedLedger;
 use proto::progress::{Checkpoint, Progress};
 use tokio::sync::watch;
@@ -101,13 +101,20 @@ impl Right {
     /// Returns how long the attempt may still run without another heartbeat response; zero after that. From then on, another node
     /// may run the task's next attempt.
     pub fn left(&self) -> Duration {
-        let Some(Source { permit, clock, ledger }) = &self.0 else { return Duration::ZERO };
-        let Some(Permit { until, is_alone }) = *permit.borrow() else { return Duration::ZERO };
+        let Some(Source { clock, .. }) = &self.0 else { return Duration::ZERO };
         let now = clock.now();
+        self.until(now, Duration::ZERO).map_or(Duration::ZERO, |until| until.since(now))
+    }
+
+    /// Returns the deadline, unless the attempt has lapsed. A node that is alone renews a deadline that is
+    /// at most `margin` away.
+    pub(crate) fn until(&self, now: Instant, margin: Duration) -> Option<Instant> {
+        let Source { permit, ledger, .. } = self.0.as_ref()?;
+        let Permit { until, is_alone } = (*permit.borrow())?;
         // After a suspend, the work can resume before the runner's loop has renewed the deadline.
-        let is_renewable = is_alone && now >= until && permit.has_changed().is_ok();
+        let is_renewable = is_alone && now + margin >= until && permit.has_changed().is_ok();
         let renewed = ledger.as_ref().filter(|_| is_renewable).and_then(|it| it.lock().renew_alone(now));
-        renewed.unwrap_or(until).since(now)
+        Some(renewed.unwrap_or(until))
     }
 }
 
@@ -120,7 +127,7 @@ impl fmt::Debug for Right {
 /// Delays the completion of an attempt while parts of it may still run, such as blocking threads, which do not stop when the
 /// attempt's future is dropped.
 #[derive(Clone, Debug, Default)]
-pub struct Holds(TaskTracker);
+pub struct Holds(pub(crate) TaskTracker);
 
 /// Guard that delays the completion of an attempt, held for example by one of its threads. The attempt has finished when the last
 /// guard is dropped.

@@ -19,12 +19,11 @@ pub(super) use self::show::show;
 use super::args::CaArgs;
 use super::failure::Failure;
 use super::output::{self, Output, now_ms};
-use super::own_certificate;
 use crate::exit::Exit;
 
 /// Returns the default path of the user's client bundle.
 fn own_bundle() -> PathBuf {
-    std::env::home_dir().unwrap_or_else(|| "/".into()).join(own_certificate::OWN)
+    std::env::home_dir().unwrap_or_else(|| "/".into()).join(client::certificate::OWN)
 }
 
 /// The documented path of the local node's bundle.

@@ -43,7 +43,7 @@ fn examine(args: &DoctorArgs) -> Result<Report, Failure> {
             Some(addresses) => addresses,
             None => Addresses::of_this_machine().await,
         };
-        let client = super::own_certificate::client(addresses)?;
+        let client = client::certificate::client(addresses)?;
         let report = doctor::everything(&settings, &client).await;
         client.close().await;
         Ok(report)

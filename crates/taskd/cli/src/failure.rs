@@ -75,6 +75,12 @@ impl Failure {
     }
 }
 
+impl From<client::certificate::LoadError> for Failure {
+    fn from(error: client::certificate::LoadError) -> Self {
+        Self::new(Exit::Usage, error.to_string())
+    }
+}
+
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         match error {

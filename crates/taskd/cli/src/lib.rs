@@ -39,7 +39,6 @@ mod node_file;
 mod notify;
 mod outage;
 mod output;
-mod own_certificate;
 mod own_unit;
 mod prefix;
 #[cfg(test)]
@@ -236,7 +235,7 @@ fn on_client(
             Some(addresses) => addresses.clone(),
             None => Addresses::of_this_machine().await,
         };
-        let client = own_certificate::client(addresses)?;
+        let client = client::certificate::client(addresses)?;
         let done = match action(&client, common.output.into()).await {
             Err(failure) => Err(Box::pin(archive::explain_missing(&client, failure)).await),
             done => done,

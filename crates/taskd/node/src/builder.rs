@@ -1,5 +1,6 @@
 //! Builds a node from its configuration and starts it.
 
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,10 @@ use instruments::Counter;
 use proto::Incarnation;
 use proto::placement::NODE_LABEL;
 use rand::RngExt;
+use worker::{Context, Kind};
 
+use crate::application::Registered;
+use crate::application::leader::{Function, Leadership};
 use crate::archiving;
 use crate::config::{Config, Problem};
 use crate::data_dir::{DataDir, DataDirError};
@@ -46,11 +50,22 @@ impl HangPolicy for LogOnly {
     }
 }
 
+/// The policy of [`Builder::exit_on_hang`].
+#[derive(Clone, Copy, Debug)]
+struct ExitProcess;
+
+impl HangPolicy for ExitProcess {
+    fn abandon(&self, wedge: &Wedge) {
+        executor::terminate(&wedge.to_string());
+    }
+}
+
 /// Configures and starts a node. Created by [`Node::builder`].
 #[derive(Debug)]
 pub struct Builder {
     config: Config,
     services: runner::Services,
+    application: Registered,
     shim: Option<runner::ShimProgram>,
     vip_guard: Option<vip::GuardProgram>,
     clock: SharedClock,
@@ -78,6 +93,7 @@ impl Node {
         Builder {
             config,
             services,
+            application: Registered::default(),
             shim: None,
             vip_guard: None,
             clock: BootClock::shared(),
@@ -91,6 +107,54 @@ impl Node {
 }
 
 impl Builder {
+    /// Runs the handler of the kind `K` inside this node, as [`Worker::handler`](worker::Worker::handler) does
+    /// in a separate process. The handlers have `node.slots` slots of their own, and share the node's labels
+    /// and its drain.
+    #[must_use]
+    pub fn handler<K, F, E>(mut self, handler: impl Fn(Context, K) -> F + Send + Sync + 'static) -> Self
+    where
+        K: Kind,
+        F: Future<Output = Result<K::Output, E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + 'static,
+    {
+        self.application.handlers.add(handler);
+        self
+    }
+
+    /// Like [`handler`](Self::handler), but passes a clone of `state` as the first argument.
+    #[must_use]
+    pub fn handler_with<S, K, F, E>(
+        self,
+        state: S,
+        handler: impl Fn(S, Context, K) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        S: Clone + Send + Sync + 'static,
+        K: Kind,
+        F: Future<Output = Result<K::Output, E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + 'static,
+    {
+        self.handler(move |context, request| handler(state.clone(), context, request))
+    }
+
+    /// Adds a function that runs only while this node leads. Register it on every node that can lead.
+    ///
+    /// The function starts about two seconds after an election. When the node loses its leadership or stops,
+    /// the function is [cancelled](Leadership::cancelled). If it blocks a thread instead of stopping, the
+    /// [`HangPolicy`] is called before the function starts on the next leader.
+    ///
+    /// After an error or a panic, the function is restarted with a delay of 1 to 30 seconds. After it has
+    /// returned `Ok` without being cancelled, it runs again only after the next election.
+    #[must_use]
+    pub fn while_leader<F, E>(mut self, function: impl Fn(Leadership) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + 'static,
+    {
+        self.application.leader_services.push(Function::new(function));
+        self
+    }
+
     /// Registers a task kind, replacing any existing kind with the same name. Submit tasks of this kind with
     /// [`client::Task::new`](client::Task::new).
     #[must_use]
@@ -133,6 +197,13 @@ impl Builder {
     pub fn on_hang(mut self, on_hang: Arc<dyn HangPolicy>) -> Self {
         self.on_hang = on_hang;
         self
+    }
+
+    /// Sets a [`HangPolicy`] that prints the cause to standard error and exits immediately with code 70. A
+    /// thread cannot be killed, so only an exit keeps blocked code from overlapping with its successor.
+    #[must_use]
+    pub fn exit_on_hang(self) -> Self {
+        self.on_hang(Arc::new(ExitProcess))
     }
 
     /// Sets the process's log queue, so that the node's metrics include the number of dropped log lines.
@@ -198,7 +269,7 @@ impl Builder {
 
     async fn start_here(self) -> Result<NodeHandle, StartError> {
         let Self { mut config, services, shim, vip_guard, clock, network, on_hang, .. } = self;
-        let Self { promise_network, log_lines_dropped, failpoints, .. } = self;
+        let Self { application, promise_network, log_lines_dropped, failpoints, .. } = self;
         config.check().map_err(StartError::Config)?;
         if let Some(other) =
             config.node.labels.get(NODE_LABEL).filter(|other| *other != config.node.id.as_str())
@@ -243,9 +314,12 @@ impl Builder {
         let net_identity = Identity::node(config.node.id.clone());
         encryption.deny(&rules);
         let listeners = Listeners::open(&network, &mut config, &net_identity, encryption.door()).await?;
-        let overrun = Arc::clone(&on_hang);
-        let exit_policy =
-            runner::ExitPolicy::new(move |what| overrun.abandon(&Wedge::Overrun { what: what.to_owned() }));
+        let policy = Arc::clone(&on_hang);
+        let on_overrun = move |what: &str| policy.abandon(&Wedge::Overrun { what: what.to_owned() });
+        let exit_policy = runner::ExitPolicy::new(on_overrun.clone());
+        let application = application
+            .prepare(&config, &clock, Box::new(on_overrun))
+            .map_err(|source| StartError::System { action: "start the application's handlers", source })?;
         let stalls = StallDetectors::new(&failpoints);
         let watchdog = Watchdog::start(Arc::clone(&clock), Limits::default(), stalls.clone(), on_hang)
             .map_err(|source| StartError::System { action: "start the watchdog thread", source })?;
@@ -306,6 +380,7 @@ impl Builder {
             services,
             shim,
             exit_policy,
+            application,
             vips: machine,
             stalls,
             watchdog,

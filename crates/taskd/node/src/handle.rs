@@ -23,6 +23,8 @@ const WATCHDOG_MARGIN: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct NodeHandle {
     pub(crate) tasks: JoinSet<StopReport>,
+    /// The result of the task, once it has been joined.
+    pub(crate) report: Option<StopReport>,
     pub(crate) stop: StopRequester,
     pub(crate) node_state: StateWatch,
     pub(crate) address: String,
@@ -115,10 +117,20 @@ impl NodeHandle {
 
     /// Waits until the node has stopped, either on request or because a component failed.
     pub async fn join(mut self) -> StopReport {
-        match self.tasks.join_next().await {
-            Some(Ok(report)) => report,
-            Some(Err(error)) => StopReport::crashed(error.to_string()),
-            None => StopReport::crashed("the node's main task is missing".to_owned()),
+        self.stopped().await
+    }
+
+    /// Like [`join`](Self::join), but borrows the handle, so that another branch of a `select!` can still
+    /// [`stop`](Self::stop) the node.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn stopped(&mut self) -> StopReport {
+        if let Some(joined) = self.tasks.join_next().await {
+            self.report = Some(joined.unwrap_or_else(|error| StopReport::crashed(error.to_string())));
         }
+        self.report
+            .clone()
+            .unwrap_or_else(|| StopReport::crashed("the node's main task is missing".to_owned()))
     }
 }

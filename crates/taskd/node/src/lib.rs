@@ -26,6 +26,7 @@
 //! | [`service`] | task services written in Rust |
 //! | [`telemetry`] | the daemon's log |
 //! | `supervisor` | one owner loop that starts, watches and stops every component |
+//! | `application` | the handlers and leader services of an embedding application |
 //! | `wiring` | the composition root: builds every component |
 //! | `node_state` | the state that the supervisor publishes, and that all other parts read |
 //! | `dispatchers`, `standby` | builds the dispatcher of each term; reads the task log before a handover |
@@ -47,6 +48,7 @@ pub mod service;
 pub mod telemetry;
 
 mod api_server;
+mod application;
 mod archiving;
 mod builder;
 mod coordination;
@@ -83,6 +85,7 @@ mod tls_state;
 mod vips;
 mod wiring;
 
+pub use application::leader::Leadership;
 pub use builder::{Builder, LogOnly, Node};
 pub use config::Config;
 pub use data_dir::DataDirError;

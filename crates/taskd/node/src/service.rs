@@ -8,7 +8,7 @@ mod error;
 use std::fmt;
 use std::sync::Arc;
 
-use runner::{InvalidPayload, Work, WorkError};
+use runner::{InvalidPayload, Work};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -19,12 +19,14 @@ pub use error::TaskError;
 pub trait Service: Send + Sync + 'static {
     /// The task's payload, deserialized from JSON. An empty payload is treated as `null`, which `()` and `Option` accept.
     type Payload: DeserializeOwned + Send + 'static;
-    /// The task's output, serialized as JSON. Use `()` if there is none.
+    /// The task's output, serialized as JSON. Use `()` if there is none. An output of up to 256 KiB is also
+    /// stored as the task's result.
     type Output: Serialize + Send + 'static;
 
     /// Executes one attempt.
     ///
-    /// The future must not block its thread. Use [`Context::blocking`] for long computations and file access.
+    /// A future that blocks its thread delays nothing else, but cannot be stopped until it yields. Check
+    /// [`Context::is_cancelled`] in long computations.
     ///
     /// # Errors
     /// An error fails the attempt. The task is retried if it has retries left, unless the error is
@@ -42,13 +44,13 @@ pub trait Service: Send + Sync + 'static {
 
 /// Adapts a [`Service`], whose payload has a type, to the runner, which passes payloads as bytes.
 pub(crate) struct Typed<S> {
-    kind: String,
+    kind: Arc<str>,
     service: Arc<S>,
 }
 
 impl<S> Typed<S> {
     pub(crate) fn new(kind: String, service: S) -> Self {
-        Self { kind, service: Arc::new(service) }
+        Self { kind: kind.into(), service: Arc::new(service) }
     }
 }
 
@@ -60,19 +62,12 @@ impl<S> fmt::Debug for Typed<S> {
 
 impl<S: Service> runner::TaskService for Typed<S> {
     fn prepare(&self, mut task: runner::Task) -> Result<Work, InvalidPayload> {
-        let payload = match parse::<S::Payload>(&std::mem::take(&mut task.payload)) {
-            Ok(payload) => payload,
-            // Fail permanently instead of returning `InvalidPayload`, which would try another node: no node can parse this payload.
-            Err(what) => {
-                let message = format!("invalid payload for kind {:?}: {what}", self.kind);
-                return Ok(Work::InProcess(Box::pin(std::future::ready(Err(WorkError {
-                    message,
-                    permanent: true,
-                })))));
-            }
-        };
+        let kind = Arc::clone(&self.kind);
         let service = Arc::clone(&self.service);
+        // Deserialization is application code, so it must not run on the runner's loop.
         Ok(Work::InProcess(Box::pin(async move {
+            let payload = parse::<S::Payload>(&std::mem::take(&mut task.payload))
+                .map_err(|what| TaskError::permanent(format!("invalid payload for kind {kind:?}: {what}")))?;
             let output = service.run(Context::begin(task), payload).await?;
             let output = serde_json::to_vec(&output).map_err(|error| {
                 TaskError::permanent(format!("cannot serialize the task output as JSON: {error}"))

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tunnel::Tunnel;
 
 use crate::api_server::{self, ApiServer};
+use crate::application;
 use crate::archiving;
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -75,6 +76,7 @@ pub(crate) struct Resources {
     pub(crate) services: runner::Services,
     pub(crate) shim: runner::ShimProgram,
     pub(crate) exit_policy: runner::ExitPolicy,
+    pub(crate) application: Option<application::Prepared>,
     /// Access to this machine's addresses. `None` if the node does not manage virtual IPs.
     pub(crate) vips: Option<AddressAccess>,
     pub(crate) stalls: StallDetectors,
@@ -118,7 +120,8 @@ impl Resources {
             clock: Arc::clone(clock),
             marks: Arc::clone(&marks),
         };
-        let components = Components {
+        let mut components = Components {
+            application: None,
             failsafe: failsafe_ready,
             keeper: self.keeper_options().map(|options| KeeperStart {
                 options,
@@ -162,6 +165,8 @@ impl Resources {
             self.metrics(&node_state, &prober, reconciler.targets(), archive_handle.clone(), &failsafe);
         let handles = (standby.clone(), settles, notifier, &prober, &failsafe);
         let servers = self.servers(&node_state, &peers, handles, metrics.clone(), marks, archive_handle);
+        components.application =
+            self.application.map(|it| it.start(servers.api.clone().worker_link(), &node_state, clock));
 
         // The supervisor, and the task that runs it.
         let on_stop = watch::Sender::new(config.tasks.on_stop);
@@ -211,7 +216,18 @@ impl Resources {
         };
         let mut tasks = JoinSet::new();
         tasks.spawn(self.stalls.supervisor.watch("its loop", lifecycle::boxed(task.run(stop.clone()))));
-        NodeHandle { tasks, stop, node_state, address, web_url, stop_within, reloader, metrics, reporter }
+        NodeHandle {
+            tasks,
+            report: None,
+            stop,
+            node_state,
+            address,
+            web_url,
+            stop_within,
+            reloader,
+            metrics,
+            reporter,
+        }
     }
 
     /// Returns the addresses at which this process reaches the coordination service.

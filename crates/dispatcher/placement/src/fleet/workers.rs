@@ -44,6 +44,14 @@ impl Fleet {
         }
     }
 
+    /// Sets whether the node inside which a worker runs is drained.
+    pub fn set_host_drained(&mut self, worker: &NodeId, is_drained: bool, now: Instant) {
+        let drained = is_drained || self.drained.contains(worker);
+        if self.get(worker).is_some_and(|runner| runner.drained != drained) {
+            self.change(worker, now, |runner| runner.drained = drained);
+        }
+    }
+
     /// Removes a worker whose session has expired.
     pub fn remove_worker(&mut self, worker: &NodeId) {
         if !self.nodes.contains(worker) {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use attempts::{Budget, Sent};
 use placement::{Now, Query, QueryError, QueryResponse, Runner};
 use proto::leader::{Heartbeat, HeartbeatReply, OutcomeReport};
+use proto::level::Feature;
 use proto::runner::{Outcome, Presence};
 use proto::task::TaskState;
 use proto::{AttemptId, Incarnation, NodeId};
@@ -160,7 +161,7 @@ impl Engine {
         let task = self.db.get(attempt.task);
         let was_open = task.is_some_and(|task| !task.state().is_final());
         // The first success wins.
-        let takes_result = task.is_some_and(|task| task.step_of().is_some() && !task.has_succeeded());
+        let takes_result = self.has_feature(Feature::Jobs) && task.is_some_and(|task| !task.has_succeeded());
         if let Some(result) = outcome.result.filter(|_| takes_result && outcome.end.is_success()) {
             self.store_result(attempt.task, Some(result.into()));
         }

@@ -103,7 +103,7 @@ impl Engine {
         let changed = self.db.settings().drain(node).is_none();
         let drain = Drain { said: annotation, deadline_ms };
         self.db.change_settings(|settings| settings.set_drain(node, Some(drain)));
-        self.fleet.set_drained(node, true, now.at);
+        self.set_drained(now, node, true);
         // Attempts that are still in the outbox go back to the queue.
         self.fleet.check_outbox(node);
         self.await_deadline(now, node);
@@ -116,9 +116,16 @@ impl Engine {
         }
         self.db.change_settings(|settings| settings.set_drain(node, None));
         self.await_deadline(now, node);
-        self.fleet.set_drained(node, false, now.at);
+        self.set_drained(now, node, false);
         self.dispatch_due = true;
         true
+    }
+
+    fn set_drained(&mut self, now: Now, node: &NodeId, is_drained: bool) {
+        self.fleet.set_drained(node, is_drained, now.at);
+        if let Some(worker) = self.worker_of(node) {
+            self.share_drain(now, node, &worker);
+        }
     }
 
     /// Sets the timer for the deadline at which attempts on a drained node are terminated, or clears it if there is no deadline.
@@ -173,7 +180,7 @@ impl Engine {
     pub fn node_state(&self, now: Now, node: &NodeId, runner: Option<&Runner>) -> NodeState {
         let Some(runner) = runner.filter(|runner| runner.member.is_some()) else { return NodeState::Gone };
         if self.db.settings().drain(node).is_some() {
-            let busy = self.attempts.on_node(node).next().is_some();
+            let busy = self.attempts_in(node) > 0;
             return if busy { NodeState::Draining } else { NodeState::Drained };
         }
         if runner.acknowledged.is_none_or(|at| now.at.since(at) > self.fleet.fresh) {

@@ -14,6 +14,7 @@
 //! **Invariant:** the absence of an attempt from a request proves nothing unless the worker is leaving, because the request may
 //! be an old one that was delayed.
 
+mod hosted;
 pub(crate) mod outcomes;
 mod responses;
 mod window;
@@ -195,6 +196,9 @@ impl Engine {
         self.renew_lease(now, id);
         let capacity = Capacity { slots, kinds, labels, ..Capacity::default() };
         self.fleet.offer_worker(&id.name, now.at, capacity);
+        if let Some(host) = sync.principal.as_deref().and_then(proto::worker::host_of) {
+            self.share_drain(now, &host, &id.name);
+        }
         let reports = reports.into_iter().map(attempt_report).collect();
         self.reports(now, &id.name, id.incarnation, &holding, reports);
 

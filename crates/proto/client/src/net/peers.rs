@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use proto::api::ApiClient;
+use proto::api::{ApiClient, Method};
 use proto::hello::Service;
 use proto::leader::LeaderRpcClient;
 use proto::runner::RunnerRpcClient;
@@ -75,6 +75,21 @@ impl Peers {
     /// See [`ConnectError`].
     pub async fn api_and_release(&self, address: &str) -> Result<(ApiClient, Arc<str>), ConnectError> {
         self.client(&self.0.api, address).await
+    }
+
+    /// Like [`api_and_release`](Self::api_and_release), but uses separate connections for long polls.
+    pub(crate) async fn api_for(
+        &self,
+        method: Method,
+        address: &str,
+    ) -> Result<Pooled<ApiClient>, ConnectError> {
+        let pool = match method {
+            Method::WorkerSync => &self.0.syncs,
+            Method::Wait => &self.0.waits,
+            _ => return self.api_and_release(address).await,
+        };
+        let (LongPollClient(client), release) = self.client(pool, address).await?;
+        Ok((client, release))
     }
 
     /// Returns a client for the runner of the node at `address`.

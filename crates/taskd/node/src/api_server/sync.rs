@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind, Via, call};
 use proto::failsafe::Subject;
-use proto::worker::{SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse};
+use proto::worker::{SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse, hosted_session};
 use proto::{AttemptId, NodeId};
 use tarpc::context::Context;
 use tokio::time::{Instant, timeout_at};
@@ -22,6 +22,23 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 impl ApiServer {
+    /// Returns the link of the worker inside this node, which needs no authorization.
+    pub(crate) fn worker_link(self) -> worker::Link {
+        Box::new(move |request, timeout| {
+            let server = self.clone();
+            let session = hosted_session(&self.options.node, self.options.incarnation);
+            let deadline = Instant::now() + timeout;
+            let mut context = tarpc::context::current();
+            context.deadline = deadline.into_std();
+            Box::pin(async move {
+                let response =
+                    timeout_at(deadline, server.sync(context, Via::Client, session, request)).await;
+                Ok(response
+                    .map_err(|_| ApiError::new(ApiErrorKind::Unknown, "the leader did not respond"))??)
+            })
+        })
+    }
+
     /// Returns the leader's response to a sync. If none arrives in time and the worker has attempts, returns only a lease that
     /// all nodes have promised.
     pub(super) async fn sync(

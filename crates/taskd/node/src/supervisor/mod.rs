@@ -6,7 +6,7 @@
 //!  start ─► old addresses removed, runner boots, keeper starts ─► quorum connects, joins, runs ─► role Elected ─► dispatcher recovers
 //!                                                                               ▲               │
 //!                                                                effects ended ─┴─ role lost ◄──┘
-//!  stop  ─► (leader: the successor preloads) ─► dispatcher stops ─► runner drains ─► virtual IPs are released ─► quorum leaves ─► keeper stops ─► listener closes
+//!  stop  ─► application stops ─► (leader: the successor preloads) ─► dispatcher stops ─► runner drains ─► virtual IPs are released ─► quorum leaves ─► keeper stops ─► listener closes
 //! ```
 //!
 //! **Invariants**
@@ -67,6 +67,7 @@ use self::transitions::QuorumFailure;
 use self::vip_moves::VipMoves;
 use self::vips::VipSession;
 use self::watchdog::{Limits, WatchdogHandle, Wedge};
+use crate::application::Application;
 use crate::config::{Config, OnStop};
 use crate::dispatchers::Dispatchers;
 use crate::node_state::{Ending, StateSender, Wedged};
@@ -87,6 +88,10 @@ const TICK: Duration = Duration::from_millis(100);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// The delay before retrying a join that cannot succeed until an operator has solved a problem.
 const BARRED_PAUSE: Duration = Duration::from_secs(2);
+
+/// The share of the stop deadline, in percent, for the application's handlers and leader services. The other
+/// shares divide the time that they leave.
+const APPLICATION_SHARE: u32 = 50;
 
 /// The share of the stop deadline, in percent, for requests before any component stops: to the leader, to let tasks keep running,
 /// and to the next leader, to preload the task log.
@@ -120,6 +125,7 @@ enum Returned {
     DispatcherBooted(Epoch, Result<Box<Dispatching>, dispatcher::RecoverFailure>),
     DispatcherStopped,
     FailsafeStopped,
+    ApplicationStopped { clean: bool },
     CoordinationQueried(Option<CoordinationService>),
     BackgroundDone,
 }
@@ -142,12 +148,13 @@ enum Part {
     Background,
 }
 
-/// A requested stop that has not begun yet, because the next leader first reads the task log.
+/// A requested stop that has not begun yet, because it waits for the application to stop, or for the next
+/// leader to read the task log.
 #[derive(Debug)]
-struct Handover {
+struct DeferredStop {
     since: Instant,
     leave: bool,
-    /// Canceled when the next leader has read the task log or has reported a failure.
+    /// Canceled when that has succeeded or failed.
     done: CancellationToken,
 }
 
@@ -217,6 +224,8 @@ pub(crate) struct Options {
 /// Components that are built and that the supervisor has yet to start.
 #[derive(Debug)]
 pub(crate) struct Components {
+    /// The application's handlers and leader services, which are already running.
+    pub(crate) application: Option<Application>,
     pub(crate) failsafe: failsafe::Failsafe<failsafe::Ready>,
     /// The embedded coordination service. `None` if the node uses ZooKeeper.
     pub(crate) keeper: Option<KeeperStart>,
@@ -275,7 +284,13 @@ pub(crate) struct Supervisor {
     successor: Option<NodeId>,
     /// Time at which the node stops even if tasks still run. Set while a stop waits for running tasks.
     draining: Option<Instant>,
-    handing: Option<Handover>,
+    /// The application's handlers and leader services, until their stop begins.
+    application: Option<Application>,
+    /// Set while a requested stop waits for them.
+    awaiting_application: Option<DeferredStop>,
+    /// True if their stop has left code running.
+    is_application_abandoned: bool,
+    handing: Option<DeferredStop>,
     stopping: Option<Stopping>,
 }
 
@@ -317,6 +332,9 @@ impl Supervisor {
             coordination_query: None,
             successor: None,
             draining: None,
+            application: None,
+            awaiting_application: None,
+            is_application_abandoned: false,
             handing: None,
             stopping: None,
         }
@@ -331,6 +349,7 @@ impl Supervisor {
         self.options.stalls.supervisor.phase("Running", self.clock.now());
         self.unstarted_failsafe = Some(components.failsafe);
         self.archive = components.archive;
+        self.application = components.application;
         self.start_keeper(components.keeper);
         self.clean_vips(components.vips);
         self.boot_runner(components.runner);
@@ -369,6 +388,7 @@ impl Supervisor {
             self.check_components();
             self.stop_leaving_tasks(*on_stop.borrow());
             self.advance_drain(*on_stop.borrow());
+            self.advance_application_stop();
             self.advance_handover();
             self.advance_stop();
             while self.options.failpoints.injects(Bug::InlineStop)
@@ -413,7 +433,10 @@ impl Supervisor {
 
     /// True if no stop was requested and no failure has started a stop.
     fn no_stop_begun(&self) -> bool {
-        self.stopping.is_none() && self.draining.is_none() && self.handing.is_none()
+        self.stopping.is_none()
+            && self.draining.is_none()
+            && self.awaiting_application.is_none()
+            && self.handing.is_none()
     }
 
     /// True if the dispatcher or the runner is being stopped.

@@ -6,9 +6,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::slot::Slot;
 use super::{
-    DISPATCHER_BY, EXTENDED_BY, GRACEFUL_SHARE, Handover, KEEPER_BY, Part, QUORUM_BY, RUNNER_BY, Returned,
-    StopCause, StopReport, Stopping, Supervisor, VIPS_BY,
+    APPLICATION_SHARE, DISPATCHER_BY, DeferredStop, EXTENDED_BY, GRACEFUL_SHARE, KEEPER_BY, Part, QUORUM_BY,
+    RUNNER_BY, Returned, StopCause, StopReport, Stopping, Supervisor, VIPS_BY,
 };
+use crate::application::Application;
 use crate::config::OnStop;
 use crate::links;
 
@@ -23,6 +24,7 @@ impl Supervisor {
                     "draining: this node accepts no new tasks and will stop when its running tasks finish"
                 );
                 runner.handle().close();
+                self.application.iter().for_each(Application::drain);
                 self.draining = Some(self.clock.now() + within);
             }
             (OnStop::Kill | OnStop::Drain, _) => self.hand_over(false),
@@ -33,6 +35,14 @@ impl Supervisor {
     /// Stops the node. A leader first lets its successor preload the task log, so that the cluster is only briefly without a
     /// leader. `leave` means that running tasks continue without this daemon.
     fn hand_over(&mut self, leave: bool) {
+        if let Some(done) = self.stop_application() {
+            self.watchdog.stopping(self.stop_within);
+            if let Slot::Running(runner) = &self.runner {
+                runner.handle().close();
+            }
+            self.awaiting_application = Some(DeferredStop { since: self.clock.now(), leave, done });
+            return;
+        }
         let leads = matches!(self.dispatcher, Slot::Running(_)) && self.options.settings.warm_standby;
         let view = self.published.borrow().view.clone().filter(|_| leads);
         let Some((node, address)) = view.and_then(|view| links::next_leader(&view, None)) else {
@@ -53,7 +63,33 @@ impl Supervisor {
             drop(read);
             Returned::BackgroundDone
         });
-        self.handing = Some(Handover { since: self.clock.now(), leave, done });
+        self.handing = Some(DeferredStop { since: self.clock.now(), leave, done });
+    }
+
+    /// Begins to stop the application's functions, if they are running. The token is canceled afterwards.
+    fn stop_application(&mut self) -> Option<CancellationToken> {
+        let stopped = self.application.take()?.stop(self.share(APPLICATION_SHARE));
+        let done = CancellationToken::new();
+        let guard = done.clone().drop_guard();
+        self.begin(Part::Background, "the application's shutdown", async move {
+            let _guard = guard;
+            Returned::ApplicationStopped { clean: stopped.await }
+        });
+        Some(done)
+    }
+
+    /// Continues the stop, with the remaining time, once the application's functions have stopped.
+    pub(super) fn advance_application_stop(&mut self) {
+        let has_failed = self.stopping.is_some();
+        let Some(stop) = self.awaiting_application.take_if(|stop| has_failed || stop.done.is_cancelled())
+        else {
+            return;
+        };
+        // A suspend must not leave the components without time.
+        self.stop_within -= self.clock.now().since(stop.since).min(self.share(RUNNER_BY));
+        if !has_failed {
+            self.hand_over(stop.leave);
+        }
     }
 
     /// Continues the stop when the next leader has read the task log, or has taken too long.
@@ -72,7 +108,7 @@ impl Supervisor {
     /// millisecond when the machine shuts down, in either order.
     pub(super) fn stop_leaving_tasks(&mut self, on_stop: OnStop) {
         if on_stop == OnStop::Kill {
-            self.handing.iter_mut().for_each(|handing| handing.leave = false);
+            self.handing.iter_mut().chain(&mut self.awaiting_application).for_each(|stop| stop.leave = false);
             self.stopping.iter_mut().for_each(|stopping| stopping.leave = false);
         }
     }
@@ -91,7 +127,7 @@ impl Supervisor {
     /// Continues a draining stop once no task is running or the drain deadline has passed.
     pub(super) fn advance_drain(&mut self, on_stop: OnStop) {
         let Some(until) = self.draining else { return };
-        if self.stopping.is_some() || self.handing.is_some() {
+        if self.stopping.is_some() || self.awaiting_application.is_some() || self.handing.is_some() {
             return;
         }
         let runs = match &self.runner {
@@ -102,6 +138,7 @@ impl Supervisor {
             }
             _ => 0,
         };
+        let runs = runs + self.application.as_ref().map_or(0, Application::running);
         if runs == 0 || on_stop != OnStop::Drain || self.clock.now() >= until {
             if runs > 0 {
                 tracing::warn!(tasks = runs, "stopping with tasks still running");
@@ -137,6 +174,7 @@ impl Supervisor {
         if let Slot::Running(quorum) = &self.quorum {
             quorum.handle().set_ready(quorum::Readiness::NotReady { why: "the node is stopping".to_owned() });
         }
+        self.stop_application();
         let handing = self.handing.take();
         let since = handing.as_ref().map_or_else(|| self.clock.now(), |handing| handing.since);
         self.stopping = Some(Stopping { since, cause, abandoned: Vec::new(), leave });
@@ -281,9 +319,12 @@ impl Supervisor {
         if !done {
             return None;
         }
-        let stopping = self.stopping.take()?;
+        let mut stopping = self.stopping.take()?;
+        // The application has leases of its own, so the session did not have to stay open for it.
+        stopping.abandoned.extend(self.is_application_abandoned.then_some("application"));
         self.options.failpoints.record(self.clock.now(), || "stopped".to_owned());
-        let took = self.clock.now().since(stopping.since);
+        let application_took = self.options.settings.stop_within - self.stop_within;
+        let took = application_took + self.clock.now().since(stopping.since);
         Some(StopReport { cause: stopping.cause, took, abandoned: stopping.abandoned })
     }
 }

@@ -36,7 +36,8 @@ pub struct StopReport {
     /// How long the node took to stop.
     pub took: Duration,
     /// Components that crashed, or were aborted because they missed their deadline. They may still be partly running, so the
-    /// node's ZooKeeper session was left to expire instead of being closed.
+    /// node's ZooKeeper session was left to expire instead of being closed. The entry `application`
+    /// means that a handler or a leader service is still blocking a thread.
     pub abandoned: Vec<&'static str>,
 }
 

@@ -470,6 +470,7 @@ impl Supervisor {
                 }
             }
             Returned::DispatcherStopped => self.dispatcher_gone(),
+            Returned::ApplicationStopped { clean } => self.is_application_abandoned = !clean,
             Returned::FailsafeStopped => self.failsafe = Slot::Done,
             Returned::CoordinationQueried(Some(service)) => self.publish_service(service),
             Returned::CoordinationQueried(None) => {

@@ -33,9 +33,9 @@ pub enum Wedge {
         /// Time since the shutdown began.
         took: Duration,
     },
-    /// In-process tasks are still running after the node's fence expired.
+    /// A handler or a leader service has not stopped, and is about to run on another node.
     Overrun {
-        /// A description of the tasks.
+        /// A description of the code.
         what: String,
     },
 }
@@ -57,7 +57,7 @@ impl fmt::Display for Wedge {
                 write!(f, "shutdown is hung in \"{at}\" after {:.1} s", took.as_secs_f64())
             }
             Self::Overrun { what } => {
-                write!(f, "in-process tasks are still running after their fence expired: {what}")
+                write!(f, "application code is still running at the end of its lease: {what}")
             }
         }
     }
@@ -67,7 +67,8 @@ impl fmt::Display for Wedge {
 /// must not terminate the process on its own.
 pub trait HangPolicy: Debug + Send + Sync {
     /// Must immediately terminate the process, or at least everything that the node runs, because other nodes will take over its
-    /// tasks and addresses. Called from a thread outside the async runtime.
+    /// tasks and addresses. Called from a thread outside the async runtime. For code that a stop has
+    /// left running, it is called even after the stop has returned.
     fn abandon(&self, wedge: &Wedge);
 
     /// Called about once a second while the node is not hung, for example to notify a service manager's watchdog. Must not
@@ -103,7 +104,7 @@ mod tests {
             ),
             (
                 Wedge::Overrun { what: "2 attempts".to_owned() },
-                "in-process tasks are still running after their fence expired: 2 attempts",
+                "application code is still running at the end of its lease: 2 attempts",
             ),
         ];
         for (wedge, expected) in rows {

@@ -1,0 +1,150 @@
+//! One running attempt: its lease, its timeouts and its reports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clock::Instant;
+use executor::{Aborter, DROP_MARGIN};
+use proto::worker::{WorkerOutcome, WorkerReport, WorkerStart};
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Shared;
+
+/// The longest time that a handler has to stop before its lease expires.
+const LEASE_GRACE_MAX: Duration = Duration::from_secs(2);
+
+/// The shortest interval between two reports of an attempt.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time after the grace period from which a handler that has not stopped is a problem.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+
+/// The session's latest lease.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Lease {
+    /// The name under which the leader knows the session.
+    pub(super) worker: Arc<str>,
+    pub(super) duration: Duration,
+    pub(super) expiry: Instant,
+    /// The expiry of the latest lease that a leader has granted.
+    pub(super) granted: Option<Instant>,
+}
+
+impl Lease {
+    pub(super) fn expiry_with(&self, tolerance: Option<Duration>) -> Instant {
+        self.granted.zip(tolerance).map_or(self.expiry, |(granted, more)| self.expiry.max(granted + more))
+    }
+
+    /// Returns the time before the expiry at which handlers are cancelled.
+    pub(super) fn margin(&self) -> Duration {
+        LEASE_GRACE_MAX.min(self.duration / 8) + DROP_MARGIN
+    }
+}
+
+/// The time limits of an attempt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    run_until: Option<Instant>,
+    progress_timeout: Option<Duration>,
+    stop_grace: Duration,
+    pub(super) tolerance: Option<Duration>,
+}
+
+impl Limits {
+    pub(super) fn of(start: &WorkerStart, stop_grace: Duration, now: Instant) -> Self {
+        Self {
+            run_until: start.run_timeout_ms.map(|ms| now + Duration::from_millis(ms)),
+            progress_timeout: start.progress_timeout_ms.map(Duration::from_millis),
+            stop_grace: start.stop_grace_ms.map_or(stop_grace, Duration::from_millis),
+            tolerance: start.disconnect_tolerance_ms.map(Duration::from_millis),
+        }
+    }
+}
+
+/// A request to stop an attempt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stop {
+    pub(super) outcome: WorkerOutcome,
+    drop_at: Instant,
+}
+
+/// A number of reports, and the time at which it was reached or sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Mark {
+    pub(super) count: u64,
+    pub(super) at: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) shared: Arc<Shared>,
+    pub(super) cancelled: CancellationToken,
+    pub(super) aborter: Aborter,
+    /// The name under which the session has received the attempt.
+    pub(super) worker: Arc<str>,
+    pub(super) limits: Limits,
+    pub(super) started_ms: u64,
+    pub(super) stop: Option<Stop>,
+    pub(super) progressed: Mark,
+    /// The reports that the leader has received.
+    pub(super) delivered: Mark,
+    /// The reports in the latest request.
+    pub(super) sent: Option<Mark>,
+}
+
+impl Running {
+    /// Applies a new lease, unless the attempt may already be running elsewhere. A session has another name,
+    /// and therefore another lease, at a node that authenticates it as a different caller.
+    pub(super) fn renew(&self, lease: &Lease, now: Instant) {
+        let mut expiry = self.shared.expiry.lock();
+        if now < *expiry && self.worker == lease.worker {
+            *expiry = lease.expiry_with(self.limits.tolerance);
+        }
+    }
+
+    /// Cancels the handler. A later call retains the outcome, and can only shorten the grace period.
+    pub(super) fn stop(&mut self, outcome: WorkerOutcome, now: Instant, grace_max: Duration) {
+        let drop_at = now + self.limits.stop_grace.min(grace_max);
+        let stop = self.stop.get_or_insert(Stop { outcome, drop_at });
+        stop.drop_at = stop.drop_at.min(drop_at);
+        self.cancelled.cancel();
+    }
+
+    pub(super) fn enforce_limits(&mut self, lease: &Lease, now: Instant) {
+        let count = self.shared.reports.lock().count;
+        if count != self.progressed.count {
+            self.progressed = Mark { count, at: now };
+        }
+        let expiry = *self.shared.expiry.lock();
+        if now + lease.margin() >= expiry {
+            self.stop(WorkerOutcome::Lost, now, Duration::MAX);
+        } else if self.limits.run_until.is_some_and(|until| now >= until) {
+            self.stop(WorkerOutcome::TimedOut, now, Duration::MAX);
+        } else if self.limits.progress_timeout.is_some_and(|timeout| now >= self.progressed.at + timeout) {
+            self.stop(WorkerOutcome::NoProgress, now, Duration::MAX);
+        }
+        if self.stop.is_some_and(|stop| now >= stop.drop_at) {
+            self.aborter.abort();
+        }
+    }
+
+    pub(super) fn is_stuck(&self, now: Instant) -> bool {
+        self.stop.is_some_and(|stop| now >= stop.drop_at + STUCK_AFTER)
+    }
+
+    pub(super) fn has_report(&self, now: Instant) -> bool {
+        now >= self.delivered.at + REPORT_INTERVAL && self.shared.reports.lock().count > self.delivered.count
+    }
+
+    /// Returns the latest reports, and marks them as sent.
+    pub(super) fn report(&mut self, now: Instant) -> WorkerReport {
+        let reports = self.shared.reports.lock();
+        self.sent = Some(Mark { count: reports.count, at: now });
+        WorkerReport {
+            attempt: self.shared.attempt,
+            percent: reports.progress.percent,
+            message: reports.progress.message.clone(),
+            checkpoint: reports.checkpoint.clone(),
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The typed client, and the handles of its tasks.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::path::Path;
+use std::sync::Arc;
+
+use client::{Addresses, Task};
+use proto::TaskId;
+use proto::task::{TaskSpec, TaskState, TaskView};
+use proto::worker::Unavailable;
+
+use crate::context::TRACEPARENT;
+use crate::error::{Error, ErrorKind, FailedTask};
+use crate::kind::Kind;
+use crate::payload;
+use crate::waits::Waits;
+
+/// Submits tasks through any node of a cluster. It connects on first use, and fails over to the other nodes.
+/// Clones share their connections.
+#[derive(Clone, Debug)]
+pub struct Client(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    rpc: client::Client,
+    waits: Waits,
+}
+
+impl Client {
+    /// Like [`new`](Self::new), for the nodes in `TASKD_ADDR`, or else the node on this machine.
+    ///
+    /// # Errors
+    /// `TASKD_ADDR` is invalid, or the certificate cannot be loaded.
+    pub async fn from_env() -> Result<Self, Error> {
+        let addresses = match std::env::var_os("TASKD_ADDR").filter(|text| !text.is_empty()) {
+            Some(text) => text
+                .to_string_lossy()
+                .parse()
+                .map_err(|error| Error::invalid(format!("invalid TASKD_ADDR: {error}")))?,
+            None => Addresses::of_this_machine().await,
+        };
+        client::certificate::client(addresses).map(Self::over).map_err(Error::invalid)
+    }
+
+    /// Creates a client for a comma-separated list of nodes, each `HOST:PORT` or `unix:PATH`.
+    ///
+    /// If there is a certificate in `TASKD_CERT` or `~/.config/taskd/client.pem`, connections to other
+    /// machines require TLS, as they do for the `taskd` command.
+    ///
+    /// # Errors
+    /// An address is invalid, or the certificate cannot be loaded.
+    pub fn new(addresses: &str) -> Result<Self, Error> {
+        let addresses = addresses.parse().map_err(Error::invalid)?;
+        client::certificate::client(addresses).map(Self::over).map_err(Error::invalid)
+    }
+
+    /// Creates a client that requires TLS for all TCP connections, including those to this machine. `bundle`
+    /// is a PEM file with the private key, the certificate and the CA. It is read again for each connection.
+    ///
+    /// # Errors
+    /// An address is invalid, or the bundle cannot be loaded.
+    pub fn with_certificate(addresses: &str, bundle: impl AsRef<Path>) -> Result<Self, Error> {
+        let addresses = addresses.parse().map_err(Error::invalid)?;
+        client::Client::with_certificate(addresses, bundle).map(Self::over).map_err(Error::invalid)
+    }
+
+    /// Submits a task, and returns once it is stored durably. Without a leader, the request is repeated with
+    /// the same task ID for 30 seconds, or for [`Task::submit_within`].
+    ///
+    /// # Errors
+    /// The task was not queued, unless the kind of the error is [`ErrorKind::Unconfirmed`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the task may have been queued.
+    pub async fn enqueue<K: Kind>(&self, request: &K) -> Result<Handle<K>, Error> {
+        self.enqueue_with(request, |task| task).await
+    }
+
+    /// Like [`enqueue`](Self::enqueue), but applies `options` after those of the kind.
+    ///
+    /// # Errors
+    /// See [`enqueue`](Self::enqueue).
+    pub async fn enqueue_with<K: Kind>(
+        &self,
+        request: &K,
+        options: impl FnOnce(Task) -> Task,
+    ) -> Result<Handle<K>, Error> {
+        let task = options(task_of(request)?);
+        Ok(self.task(self.rpc().submit(task).await.map_err(Error::of_submission)?.id()))
+    }
+
+    /// Submits tasks in batches, which is much faster than one at a time. Each task is accepted or rejected
+    /// independently, and the results have the order of `requests`.
+    ///
+    /// # Errors
+    /// No node has responded, or a request has no JSON form.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some of the tasks may have been queued.
+    pub async fn enqueue_all<K: Kind>(&self, requests: &[K]) -> Result<Vec<Result<Handle<K>, Error>>, Error> {
+        let tasks: Vec<Task> = requests.iter().map(task_of).collect::<Result<_, _>>()?;
+        let results = self.rpc().submit_batch(tasks).await.map_err(Error::of_submission)?;
+        Ok(results
+            .into_iter()
+            .map(|result| Ok(self.task(result.map_err(Error::of_submission)?.id())))
+            .collect())
+    }
+
+    /// Returns the handle of an existing task, without checking its existence or its kind.
+    pub fn task<K: Kind>(&self, id: TaskId) -> Handle<K> {
+        Handle { client: self.clone(), id, kind: PhantomData }
+    }
+
+    pub(crate) fn rpc(&self) -> &client::Client {
+        &self.0.rpc
+    }
+
+    fn over(rpc: client::Client) -> Self {
+        Self(Arc::new(Inner { rpc, waits: Waits::new() }))
+    }
+}
+
+fn task_of<K: Kind>(request: &K) -> Result<Task, Error> {
+    let payload = payload::encode(request, TRACEPARENT.try_with(Clone::clone).ok().flatten())
+        .map_err(|error| Error::invalid(format!("cannot serialize the arguments of {}: {error}", K::NAME)))?;
+    Ok(request.options(Task::from(TaskSpec::new(K::NAME, payload.into_bytes())).worker(true)))
+}
+
+/// A submitted task of the kind `K`. Dropping the handle does not affect the task.
+pub struct Handle<K> {
+    client: Client,
+    id: TaskId,
+    kind: PhantomData<fn() -> K>,
+}
+
+impl<K: Kind> Handle<K> {
+    /// Returns the ID of the task.
+    pub fn id(&self) -> TaskId {
+        self.id
+    }
+
+    /// Waits until the task has finished, including its retries, and returns its result. The wait continues
+    /// across leader changes, and while no worker runs the kind. Limit it with `tokio::time::timeout`.
+    ///
+    /// # Errors
+    /// The task has [failed](Error::failed_task), its result is unavailable or is not a `K::Output`, or no
+    /// leader has responded for two minutes.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn result(&self) -> Result<K::Output, Error> {
+        let id = self.id;
+        let task = self.client.0.waits.finished(self.client.rpc(), id).await?;
+        match task.unavailable {
+            _ if task.state != TaskState::Succeeded => Err(Error::of_task(FailedTask::new(task))),
+            Some(Unavailable::Forbidden) => Err(Error::new(
+                ErrorKind::Forbidden,
+                format!("the result of task {id} belongs to another owner"),
+            )),
+            Some(Unavailable::Expired) => Err(Error::new(
+                ErrorKind::NotFound,
+                format!("task {id} succeeded, but its result is not stored"),
+            )),
+            None => serde_json::from_str(task.result.as_deref().unwrap_or("null")).map_err(|error| {
+                Error::invalid(format!("task {id} succeeded, but its result has another type: {error}"))
+            }),
+        }
+    }
+
+    /// Returns the current state of the task, with its progress and attempts.
+    ///
+    /// # Errors
+    /// The task does not exist, or no leader has responded.
+    pub async fn status(&self) -> Result<TaskView, Error> {
+        self.client.rpc().task(self.id).status().await.map_err(Error::of_call)
+    }
+
+    /// Requests the cancellation of the task. It becomes `Cancelled` once its handler has stopped.
+    ///
+    /// # Errors
+    /// The task has already finished ([`ErrorKind::Conflict`]), or no leader has responded.
+    pub async fn cancel(&self) -> Result<(), Error> {
+        self.client.rpc().task(self.id).cancel().await.map(drop).map_err(Error::of_call)
+    }
+}
+
+impl<K> Clone for Handle<K> {
+    fn clone(&self) -> Self {
+        Self { client: self.client.clone(), id: self.id, kind: PhantomData }
+    }
+}
+
+impl<K> fmt::Debug for Handle<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Handle").field(&self.id).finish()
+    }
+}

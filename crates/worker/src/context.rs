@@ -1,0 +1,236 @@
+//! The context that a handler receives.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clock::{Instant, ManualClock, SharedClock};
+use executor::Scope;
+use lifecycle::Mutex;
+use proto::progress::{CHECKPOINT_BYTES_MAX, CheckpointTooLarge, Progress};
+use proto::{AttemptId, TaskId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use tokio_util::sync::CancellationToken;
+
+use crate::error::FailedTask;
+use crate::failure::Failure;
+
+tokio::task_local! {
+    /// The trace context of the current attempt, which its submissions inherit.
+    pub(crate) static TRACEPARENT: Option<String>;
+}
+
+/// One attempt of a task, as its handler sees it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Context {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) details: Arc<Details>,
+    pub(crate) scope: Scope,
+}
+
+/// The state that a handler shares with the worker's loop.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) attempt: AttemptId,
+    pub(crate) kind: String,
+    pub(crate) clock: SharedClock,
+    pub(crate) expiry: Mutex<Instant>,
+    pub(crate) reports: Mutex<Reports>,
+}
+
+/// The latest reports of an attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Reports {
+    pub(crate) progress: Progress,
+    pub(crate) checkpoint: Option<String>,
+    /// The number of reports so far, including repeated ones.
+    pub(crate) count: u64,
+}
+
+/// The values that only the handler reads.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Details {
+    pub(crate) token: String,
+    pub(crate) retries_left: u32,
+    pub(crate) checkpoint: Option<String>,
+    pub(crate) traceparent: Option<String>,
+    pub(crate) headers: BTreeMap<String, Box<RawValue>>,
+    pub(crate) failed_task: Option<FailedTask>,
+}
+
+impl executor::Lease for Shared {
+    fn expiry(&self, _: Instant) -> Instant {
+        *self.expiry.lock()
+    }
+}
+
+impl fmt::Display for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "attempt {} ({})", self.attempt, self.kind)
+    }
+}
+
+impl Context {
+    /// Returns the ID of the task. It is the same in all attempts, so it can serve as an idempotency key.
+    pub fn task(&self) -> TaskId {
+        self.shared.attempt.task
+    }
+
+    /// Returns the number of the attempt. Numbers start at 1, and can have gaps.
+    pub fn attempt(&self) -> u32 {
+        self.shared.attempt.number
+    }
+
+    /// Returns the number of retries that remain if this attempt fails.
+    pub fn retries_left(&self) -> u32 {
+        self.details.retries_left
+    }
+
+    /// Returns the fencing token, in the form `CLUSTER:EPOCH:TASK.ATTEMPT`.
+    pub fn token(&self) -> &str {
+        &self.details.token
+    }
+
+    /// Returns the W3C trace context of the submitter. The tasks that the handler submits inherit it.
+    pub fn traceparent(&self) -> Option<&str> {
+        self.details.traceparent.as_deref()
+    }
+
+    /// Returns a header that a Python or TypeScript client has set.
+    ///
+    /// # Errors
+    /// The value is not a `T`.
+    pub fn header<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Failure> {
+        let value = self.details.headers.get(name).map(|json| serde_json::from_str(json.get()));
+        value.transpose().map_err(|error| Failure::retryable(format!("invalid header {name:?}: {error}")))
+    }
+
+    /// Returns the failed task, if this task is its [callback](client::Task::on_failure_kind). A callback
+    /// receives the arguments of that task.
+    pub fn failed_task(&self) -> Option<&FailedTask> {
+        self.details.failed_task.as_ref()
+    }
+
+    /// Waits until the attempt must stop, because of a cancellation, a timeout, a shutdown or an expiring
+    /// lease. The handler's result is then ignored, and its future is dropped after a grace period.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn cancelled(&self) {
+        self.scope.cancelled.cancelled().await;
+    }
+
+    /// Returns true if the attempt must stop, or if the handler has returned.
+    pub fn is_cancelled(&self) -> bool {
+        // After a suspend, a thread can resume before the worker has cancelled it.
+        if self.lease_left().is_zero() {
+            self.scope.cancelled.cancel();
+        }
+        self.scope.cancelled.is_cancelled()
+    }
+
+    /// Like [`is_cancelled`](Self::is_cancelled), for use with `?`. Call it in loops that do not await.
+    ///
+    /// # Errors
+    /// The attempt must stop.
+    pub fn check(&self) -> Result<(), Failure> {
+        if self.is_cancelled() { Err(Failure::retryable("the attempt was interrupted")) } else { Ok(()) }
+    }
+
+    /// Returns a token that is cancelled when the attempt must stop. Cancelling it does not affect the task.
+    pub fn cancellation(&self) -> CancellationToken {
+        self.scope.cancelled.child_token()
+    }
+
+    /// Returns the time after which the task may run elsewhere, unless the cluster renews the lease.
+    pub fn lease_left(&self) -> Duration {
+        self.shared.expiry.lock().since(self.shared.clock.now())
+    }
+
+    /// Reports a percentage and a line of up to 256 bytes. The latest report is sent about once a second.
+    pub fn progress(&self, percent: impl Into<Option<u8>>, message: impl AsRef<str>) {
+        let progress = Progress::new(percent.into(), Some(message.as_ref()));
+        let mut reports = self.shared.reports.lock();
+        reports.progress = progress;
+        reports.count += 1;
+    }
+
+    /// Saves the state from which a later attempt resumes. The latest checkpoint is sent about once a second
+    /// and when the attempt ends, so an attempt can receive an older one after a crash.
+    ///
+    /// # Errors
+    /// The value has no JSON form, or that exceeds 4 KiB.
+    pub fn checkpoint<T: Serialize + ?Sized>(&self, checkpoint: &T) -> Result<(), Failure> {
+        let json = serde_json::to_string(checkpoint)
+            .map_err(|error| Failure::retryable(format!("cannot serialize the checkpoint: {error}")))?;
+        if json.len() > CHECKPOINT_BYTES_MAX {
+            return Err(Failure::retryable(CheckpointTooLarge { bytes: json.len() }));
+        }
+        let mut reports = self.shared.reports.lock();
+        reports.checkpoint = Some(json);
+        reports.count += 1;
+        Ok(())
+    }
+
+    /// Returns the latest checkpoint of this attempt or an earlier one.
+    ///
+    /// # Errors
+    /// The checkpoint is not a `T`, for example because another version of the handler has saved it.
+    pub fn last_checkpoint<T: DeserializeOwned>(&self) -> Result<Option<T>, Failure> {
+        let saved = self.shared.reports.lock().checkpoint.clone();
+        let json = saved.as_ref().or(self.details.checkpoint.as_ref()).filter(|json| !json.is_empty());
+        let checkpoint = json.map(|json| serde_json::from_str(json)).transpose();
+        checkpoint.map_err(|error| Failure::retryable(format!("cannot read the checkpoint: {error}")))
+    }
+
+    /// Runs `work` on a thread, and returns its result or resumes its panic. Unlike with Tokio's
+    /// `spawn_blocking`, the attempt and its locks last until `work` has returned.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop `work`, which should therefore call [`check`](Self::check).
+    pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        self.scope.blocking(work).await
+    }
+
+    /// Returns the context of a new task's first attempt, for calling a handler without a cluster.
+    pub fn for_test() -> Self {
+        let attempt = AttemptId { task: client::draw_id(), number: 1 };
+        let shared = Shared {
+            attempt,
+            kind: "test".to_owned(),
+            clock: Arc::new(ManualClock::default()),
+            expiry: Mutex::new(Instant::default() + Duration::from_secs(30)),
+            reports: Mutex::default(),
+        };
+        let details = Details { token: format!("{:032x}:1:{attempt}", 0), ..Details::default() };
+        Self { shared: Arc::new(shared), details: Arc::new(details), scope: Scope::default() }
+    }
+
+    /// Sets the checkpoint of an earlier attempt, for a test.
+    ///
+    /// # Panics
+    /// Panics if the value has no JSON form.
+    #[must_use]
+    pub fn with_checkpoint<T: Serialize + ?Sized>(mut self, checkpoint: &T) -> Self {
+        let json = serde_json::to_string(checkpoint).expect("a checkpoint must have a JSON form");
+        Arc::make_mut(&mut self.details).checkpoint = Some(json);
+        self
+    }
+
+    /// Sets the number of remaining retries, for a test. The default is 0.
+    #[must_use]
+    pub fn with_retries_left(mut self, retries: u32) -> Self {
+        Arc::make_mut(&mut self.details).retries_left = retries;
+        self
+    }
+
+    /// Sets the token with which a test stops the attempt.
+    #[must_use]
+    pub fn with_cancellation(mut self, token: CancellationToken) -> Self {
+        self.scope.cancelled = token;
+        self
+    }
+}

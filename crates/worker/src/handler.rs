@@ -1,0 +1,132 @@
+//! The application's handlers. Everything here that concerns an attempt runs on the executor.
+
+use std::fmt;
+use std::sync::Arc;
+
+use executor::Scope;
+use futures::future::BoxFuture;
+use proto::worker::{RESULT_BYTES_MAX, WorkerStart};
+use serde::Serialize;
+use tracing::Instrument;
+
+use crate::context::{Context, Details, Shared, TRACEPARENT};
+use crate::error::FailedTask;
+use crate::failure::{BoxError, Raised, Retry};
+use crate::kind::Kind;
+use crate::payload::Payload;
+
+/// The way in which a handler has ended.
+#[derive(Debug)]
+pub(crate) enum Returned {
+    /// The result as JSON, unless it is `null`.
+    Result(Option<String>),
+    Error(Raised),
+    /// The handler was not called, because it cannot parse the arguments.
+    Mismatch(String),
+    /// The handler returned after it was cancelled, so its work may be incomplete.
+    Interrupted,
+}
+
+type Handler = Arc<dyn Fn(Context, Payload) -> BoxFuture<'static, Returned> + Send + Sync>;
+
+/// The handlers of a worker, sorted by kind.
+#[derive(Default)]
+pub struct Handlers(Vec<(&'static str, Handler)>);
+
+impl Handlers {
+    /// Adds the handler of `K`.
+    pub fn add<K, F, E>(&mut self, handler: impl Fn(Context, K) -> F + Send + Sync + 'static)
+    where
+        K: Kind,
+        F: Future<Output = Result<K::Output, E>> + Send + 'static,
+        E: Into<BoxError> + 'static,
+    {
+        let erased: Handler = Arc::new(move |context, payload| {
+            let running = payload.decode().map(|request| Box::pin(handler(context, request)));
+            Box::pin(async move {
+                match running {
+                    Ok(running) => match running.await {
+                        Ok(output) => succeeded(&output),
+                        Err(error) => Returned::Error(Raised::of(error)),
+                    },
+                    Err(error) => Returned::Mismatch(format!("invalid arguments for {}: {error}", K::NAME)),
+                }
+            })
+        });
+        let position = self.0.partition_point(|(kind, _)| *kind < K::NAME);
+        self.0.insert(position, (K::NAME, erased));
+    }
+
+    /// Returns true if there is no handler.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the kinds in alphabetical order, including duplicates.
+    pub(crate) fn kinds(&self) -> Vec<String> {
+        self.0.iter().map(|(kind, _)| (*kind).to_owned()).collect()
+    }
+
+    /// Returns the future of an attempt, or `None` if its kind has no handler.
+    pub(crate) fn prepare(
+        &self,
+        start: WorkerStart,
+        shared: Arc<Shared>,
+        scope: Scope,
+    ) -> Option<BoxFuture<'static, Returned>> {
+        let position = self.0.binary_search_by_key(&start.kind.as_str(), |(kind, _)| kind).ok()?;
+        Some(Box::pin(run(Arc::clone(&self.0[position].1), start, shared, scope)))
+    }
+}
+
+impl fmt::Debug for Handlers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.kinds().fmt(f)
+    }
+}
+
+async fn run(handler: Handler, start: WorkerStart, shared: Arc<Shared>, scope: Scope) -> Returned {
+    let mut payload = match Payload::parse(&start.payload, &start.inputs) {
+        Ok(payload) => payload,
+        Err(error) => return permanent(&format!("invalid payload: {error}")),
+    };
+    drop((start.payload, start.inputs));
+    let traceparent = payload.traceparent.take();
+    let span = tracing::info_span!(
+        target: "taskd_worker",
+        "task",
+        kind = %start.kind,
+        id = %start.attempt.task,
+        attempt = start.attempt.number,
+        traceparent,
+    );
+    let details = Details {
+        token: start.token,
+        retries_left: start.retries_left,
+        checkpoint: start.checkpoint,
+        traceparent: traceparent.clone(),
+        headers: payload.headers.take().unwrap_or_default(),
+        failed_task: start.failure.map(|task| FailedTask::new(*task)),
+    };
+    let cancelled = scope.cancelled.clone();
+    let context = Context { shared, details: Arc::new(details), scope };
+    let returned =
+        TRACEPARENT.scope(traceparent, async { handler(context, payload).await }).instrument(span).await;
+    if cancelled.is_cancelled() { Returned::Interrupted } else { returned }
+}
+
+fn succeeded(output: &impl Serialize) -> Returned {
+    match serde_json::to_string(output) {
+        Ok(json) if json.len() > RESULT_BYTES_MAX => permanent(&format!(
+            "the result is too large ({} bytes, maximum {RESULT_BYTES_MAX}): put the data on shared storage \
+             and return its location",
+            json.len()
+        )),
+        Ok(json) => Returned::Result((json != "null").then_some(json)),
+        Err(error) => permanent(&format!("cannot serialize the result: {error}")),
+    }
+}
+
+fn permanent(message: &str) -> Returned {
+    Returned::Error(Raised::new(Retry::Never, message))
+}

@@ -1,0 +1,30 @@
+//! The definition of a task kind.
+
+use client::Task;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The arguments of a task, which determine its kind and the type of its result.
+///
+/// | Type | Arguments in Python | Arguments in TypeScript |
+/// |---|---|---|
+/// | `struct A { x: X, y: Y }` | `x=…, y=…` | `{ x, y }` |
+/// | `struct A(X, Y)` | `x, y` | `x, y` |
+/// | `struct A(X)`, or an enum | `x` | `x` |
+/// | `struct A;` | None | None |
+///
+/// A handler also accepts positional arguments for the fields of a struct, in the order of their
+/// declaration. If the only argument is an object, it is the struct itself.
+pub trait Kind: Serialize + DeserializeOwned + Send + 'static {
+    /// The name of the kind, such as `store.copy`: up to 64 letters, digits, `.`, `_` and `-`.
+    const NAME: &str;
+
+    /// The result, which is stored as JSON of up to 256 KiB. Use `()` if there is none.
+    type Output: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Sets the options of each task that a Rust client submits. By default, a failed task is not retried.
+    /// Clients in other languages, schedules and jobs do not call this method, and need the same options.
+    fn options(&self, task: Task) -> Task {
+        task
+    }
+}

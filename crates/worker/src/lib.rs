@@ -1,0 +1,41 @@
+//! The Rust SDK: typed task kinds, their client, and the worker that runs their handlers. The crate
+//! `taskd-worker` lists the items that are public API, and ADR 32 has the rationale.
+//!
+//! ```text
+//!  Worker<P>      phases: Booting → Running → Draining → Stopped
+//!    Session      owns the loop; a node that has handlers runs one too
+//!      driver     the loop: sends one `worker_sync` request at a time, over a `Link`
+//!      attempts   the running attempts with their leases and timeouts, and the unacknowledged ends
+//!        handler  parses the `payload` and calls the application's function, on the `executor`
+//!  Client         submits tasks; its handles share long polls (`waits`)
+//! ```
+//!
+//! **Invariant:** the end of an attempt is reported only when none of its code is running.
+//!
+//! **Invariant:** the loop runs no application code.
+
+mod attempts;
+mod client;
+mod context;
+mod declines;
+mod driver;
+mod error;
+mod failure;
+mod handler;
+mod kind;
+mod payload;
+mod phase;
+mod session;
+#[cfg(test)]
+mod tests;
+mod waits;
+
+pub use crate::client::{Client, Handle};
+pub use crate::context::Context;
+pub use crate::driver::{Link, Options, Report};
+pub use crate::error::{Error, ErrorKind, FailedTask};
+pub use crate::failure::Failure;
+pub use crate::handler::Handlers;
+pub use crate::kind::Kind;
+pub use crate::phase::{Booting, Draining, Running, Stopped, Worker};
+pub use crate::session::{Session, Shutdown};

@@ -1,0 +1,51 @@
+//! A typed client and a worker for taskd.
+//!
+//! ```no_run
+//! use serde::{Deserialize, Serialize};
+//! use taskd_worker::{Client, Context, Kind, Worker};
+//!
+//! #[derive(Serialize, Deserialize)]
+//! struct Add {
+//!     a: i64,
+//!     b: i64,
+//! }
+//!
+//! impl Kind for Add {
+//!     const NAME: &str = "math.add";
+//!     type Output = i64;
+//! }
+//!
+//! async fn add(_: Context, request: Add) -> anyhow::Result<i64> {
+//!     Ok(request.a + request.b)
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> anyhow::Result<()> {
+//!     let client = Client::from_env().await?;
+//!     let worker = Worker::new(client.clone()).handler(add).start().await?;
+//!     assert_eq!(client.enqueue(&Add { a: 2, b: 3 }).await?.result().await?, 5);
+//!     worker.drain().stop().await.into_result()?;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! | To | Use |
+//! |---|---|
+//! | define a task | [`Kind`], with the options of [`Task`] |
+//! | submit tasks and wait for results | [`Client`] and [`Handle`] |
+//! | write a handler | [`Context`] and [`Failure`] |
+//! | run handlers | [`Worker`], or `Builder::handler` of the crate `taskd` |
+//! | test a handler | [`Context::for_test`] |
+//!
+//! Code that compiles with one release compiles with every later release.
+
+// Every export is listed by name. The crate `taskd` re-exports them, so its compatibility check covers them.
+
+pub use client::Task;
+pub use proto::TaskId;
+pub use proto::task::{Condition, LostPolicy, Rate, TaskState, TaskView};
+pub use tokio_util::sync::CancellationToken;
+pub use worker::{
+    Booting, Client, Context, Draining, Error, ErrorKind, FailedTask, Failure, Handle, Kind, Running,
+    Stopped, Worker,
+};
