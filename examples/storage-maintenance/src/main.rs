@@ -1,177 +1,107 @@
-//! A storage maintenance daemon: it scrubs volumes and rotates their snapshots.
+//! A storage daemon that embeds a node. Any node copies volumes, and the leader collects garbage.
 //!
 //! ```text
-//! cargo run -p storage-maintenance                                   runs a short demonstration and exits
-//! cargo run -p storage-maintenance -- --serve /srv/v1 /srv/v2        runs as a daemon until SIGTERM or Ctrl-C
+//! cargo run -p storage-maintenance                                    # a self-contained demo
+//! cargo run -p storage-maintenance -- serve node.toml /mnt/storage    # on each machine
+//! cargo run -p storage-maintenance -- copy base clone                 # through the nodes in TASKD_ADDR
 //! ```
 //!
-//! | module | what it shows |
+//! | Module | Shows |
 //! |---|---|
-//! | [`guard`] | fencing tokens: the last line of defense for shared storage |
-//! | [`scrub`] | progress, checkpoints and cancelable blocking work |
-//! | [`rotate`] | a scheduled task that survives a crash at any point |
-//! | [`demo`] | the typed client |
+//! | [`copy`] | A handler with shared state, a lock and checkpoints, and its unit tests |
+//! | [`collector`] | A function that runs only on the leader |
+//! | [`storage`] and [`fence`] | Shared storage that checks fencing tokens |
+//! | [`demo`] | The typed client, and a failover in one process |
 
+mod collector;
+mod copy;
 mod demo;
-mod guard;
-mod rotate;
-mod scrub;
-mod volume;
+mod fence;
+mod storage;
 
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use clap::Parser;
-use taskd::client::{Client, Schedule, Task};
-use taskd::proto::schedule::{Misfire, Overlap};
-use taskd::{Config, HangPolicy, Node, NodeHandle, Wedge};
+use anyhow::{Result, bail, ensure};
+use clap::{Parser, Subcommand};
+use taskd::config::{self, Flags, VipBackend};
+use taskd::worker::Client;
+use taskd::{Config, Node, NodeHandle};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::rotate::{Rotate, Rotation};
-use crate::scrub::{Scrub, Scrubber};
+use crate::copy::CopyVolume;
+use crate::storage::Storage;
 
-/// Scrubs volumes and rotates their snapshots. Without options, runs a short demonstration and exits.
+/// Copies volumes and collects garbage on shared storage. Without a command, runs a short demo.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Maintain the volumes as a daemon until SIGTERM or Ctrl-C
-    #[arg(long, requires = "volumes")]
-    serve: bool,
-    /// Directories to maintain; with several nodes, use shared storage mounted at the same path
-    volumes: Vec<PathBuf>,
-    /// Node name, unique to each machine
-    #[arg(long, default_value = "n1")]
-    node: String,
-    /// Address to listen on for `taskd --addr` and other clients
-    #[arg(long, default_value = "127.0.0.1:10601")]
-    listen: SocketAddr,
-    /// Data directory of the node
-    #[arg(long, default_value = "storage-maintenance.data")]
-    data_dir: PathBuf,
-    /// ZooKeeper ensemble shared by the nodes [default: a single node with an embedded service]
-    #[arg(long, value_name = "HOST:PORT,..")]
-    zookeeper: Option<String>,
-    /// Cron expression for snapshot rotation, with an optional seconds field
-    #[arg(long, default_value = "0 * * * *")]
-    rotate: String,
-    /// Cron expression for scrubbing
-    #[arg(long, default_value = "30 3 * * SUN")]
-    scrub: String,
-    /// Number of snapshots to keep
-    #[arg(long, default_value_t = 24)]
-    keep: usize,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a node until SIGTERM or Ctrl-C
+    Serve {
+        /// Node configuration, in the format of taskd.toml
+        config: PathBuf,
+        /// Directory that all nodes share; each file in its volumes/ is a volume
+        storage: PathBuf,
+        /// Pause after each copied chunk, in milliseconds
+        #[arg(long, default_value_t = 0)]
+        throttle_ms: u64,
+    },
+    /// Copy a volume through the nodes in TASKD_ADDR, and wait for the result
+    Copy {
+        /// Name of an existing volume
+        source: String,
+        /// Name of the new volume
+        target: String,
+    },
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let args = Args::parse();
-    if !args.serve {
-        return demo::run().await;
+    match Args::parse().command {
+        None => demo::run().await,
+        Some(Command::Serve { config, storage, throttle_ms }) => {
+            tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+            let config = config::load(Some(&config), &Flags::default())?;
+            serve(config, Storage::open(&storage, Duration::from_millis(throttle_ms))?).await
+        }
+        Some(Command::Copy { source, target }) => {
+            let task = Client::from_env().await?.enqueue(&CopyVolume { source, target }).await?;
+            println!("{}", serde_json::to_string(&task.result().await?)?);
+            Ok(())
+        }
     }
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-    serve(args).await
 }
 
-/// Starts a node with both task kinds registered.
-async fn start(config: Config) -> Result<NodeHandle> {
-    let builder = Node::builder(config)
-        .service(scrub::KIND, Scrubber)
-        .service(rotate::KIND, Rotation)
-        .on_hang(Arc::new(EndProcess));
-    Ok(builder.start().await?)
+async fn serve(config: Config, storage: Storage) -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut node = start(config, storage).await?;
+    tokio::select! {
+        _ = terminate.recv() => stop(node).await,
+        _ = interrupt.recv() => stop(node).await,
+        report = node.stopped() => bail!("the node stopped unexpectedly: {report:?}"),
+    }
 }
 
-async fn serve(args: Args) -> Result<()> {
-    // From here on, these signals no longer terminate the process.
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let id = args.node.parse()?;
-    let mut config = match &args.zookeeper {
-        Some(hosts) => Config::new(id, hosts.as_str()),
-        None => Config::embedded(id),
-    };
-    config.coordination.embedded_listen = "127.0.0.1:0".parse()?;
-    config.node.listen = args.listen;
-    config.node.data_dir.clone_from(&args.data_dir);
-    let mut node = start(config).await?;
-    let address = node.address().to_owned();
+async fn start(mut config: Config, storage: Storage) -> Result<NodeHandle> {
+    // Commands and virtual IPs need helper processes, which this binary does not provide.
+    config.exec.allow = false;
+    config.vip.backend = VipBackend::Off;
+    let node = Node::builder(config)
+        .handler_with(storage.clone(), copy::copy)
+        .while_leader(move |leadership| collector::run(storage.clone(), leadership))
+        // A blocked thread cannot be killed, so the process must exit before another node takes over.
+        .exit_on_hang();
+    Ok(node.start().await?)
+}
 
-    let signal = tokio::select! {
-        set_up = set_up(&mut node, &address, &args) => match set_up {
-            Ok(()) => {
-                println!("serving {} volumes on {address}", args.volumes.len());
-                tokio::select! { _ = terminate.recv() => "SIGTERM", _ = interrupt.recv() => "SIGINT" }
-            }
-            Err(error) => {
-                node.stop().await;
-                return Err(error);
-            }
-        },
-        _ = terminate.recv() => "SIGTERM",
-        _ = interrupt.recv() => "SIGINT",
-    };
-    println!("{signal}: stopping");
+async fn stop(node: NodeHandle) -> Result<()> {
     let report = node.stop().await;
-    if !report.is_clean() {
-        bail!("the node did not shut down cleanly: {report:?}");
-    }
-    println!("stopped after {:?}", report.took);
+    ensure!(report.is_clean(), "the node did not stop cleanly: {report:?}");
     Ok(())
-}
-
-/// Adds the schedules. Every node calls this; existing schedules are left unchanged.
-async fn set_up(node: &mut NodeHandle, address: &str, args: &Args) -> Result<()> {
-    tokio::time::timeout(Duration::from_secs(60), node.ready())
-        .await
-        .context("timed out after 60s waiting for a leader")?;
-    let client = Client::connect(address.parse()?).await?;
-    for volume in &args.volumes {
-        let volume =
-            volume.canonicalize().with_context(|| format!("cannot open volume {}", volume.display()))?;
-        let name = name_of(&volume);
-        let rotate = Task::new(rotate::KIND, &Rotate { volume: volume.clone(), keep: args.keep })?
-            .name(format!("rotate {}", volume.display()))
-            .lock(lock(&volume))
-            .retries(3);
-        let rotate = Schedule::new(format!("rotate-{name}").parse()?, &args.rotate, rotate);
-        client.put_schedule(rotate.overlap(Overlap::Forbid)).await?;
-        let scrub = Task::new(scrub::KIND, &Scrub { volume: volume.clone(), pause_ms: 0 })?
-            .name(format!("scrub {}", volume.display()))
-            .lock(lock(&volume))
-            .priority(-10)
-            .retries(10)
-            // Time out if the disk hangs.
-            .progress_timeout(Duration::from_secs(600));
-        let scrub = Schedule::new(format!("scrub-{name}").parse()?, &args.scrub, scrub);
-        // Skip a weekly scrub that is more than a day late.
-        let scrub = scrub.overlap(Overlap::Forbid).misfire(Misfire::Skip, Duration::from_secs(24 * 3600));
-        client.put_schedule(scrub).await?;
-    }
-    client.close().await;
-    Ok(())
-}
-
-/// Returns the lock key held by every task that writes to a volume.
-fn lock(volume: &Path) -> String {
-    format!("volume/{}", name_of(volume))
-}
-
-/// Returns a name for a volume that is valid in a schedule name: the last path component and a hash of the full path.
-fn name_of(volume: &Path) -> String {
-    let hash = crc32fast::hash(volume.as_os_str().as_encoded_bytes());
-    let last = volume.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-    let last: String = last.chars().filter(char::is_ascii_alphanumeric).take(40).collect();
-    format!("{last}-{hash:08x}").trim_start_matches('-').to_owned()
-}
-
-/// Terminates the process if the node hangs, so that its work cannot overlap with work that another node has taken over.
-#[derive(Debug)]
-struct EndProcess;
-
-impl HangPolicy for EndProcess {
-    fn abandon(&self, wedge: &Wedge) {
-        eprintln!("terminating the process: {wedge}");
-        std::process::abort();
-    }
 }

@@ -1,65 +1,153 @@
-//! Both of its ways of running, as a user starts them.
+//! Runs the demo, and a failover between two daemons in separate processes.
 
-use std::fs;
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use taskd::{Config, Node};
+use tokio::runtime::Runtime;
 
-const SOON: Duration = Duration::from_secs(90);
+const BINARY: &str = env!("CARGO_BIN_EXE_storage-maintenance");
 
-/// Ended with the test, however that ends.
-struct Daemon(Child);
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+#[test]
+fn demo_shows_a_failover() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut demo = Process::spawn(&mut Command::new(BINARY), dir.path().join("demo.log"))?;
+    assert!(demo.wait()?.success());
+    for expected in ["n1 leads", "n2 resumed the copy", "the copy matches its source", "n2 leads"] {
+        assert!(demo.output().contains(expected), "missing {expected:?}");
     }
+    assert!(!demo.output().contains("at byte 0 "));
+    Ok(())
 }
 
 #[test]
-fn the_demonstration_shows_everything_and_ends() {
-    let run = Command::new(env!("CARGO_BIN_EXE_storage-maintenance")).output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
-    assert!(run.status.success(), "{out}{err}");
-    for says in ["damaged: []", r#"damaged: ["block-17"]"#, "the volume has a higher token", "stopped after"]
-    {
-        assert!(out.contains(says), "{out} should say {says:?}");
-    }
+fn copy_and_collector_move_after_a_stop() -> Result<()> {
+    fail_over(Signal::SIGTERM)
 }
 
 #[test]
-fn the_daemon_rotates_until_it_is_told_to_stop() {
-    let dir = tempfile::tempdir().unwrap();
-    let volume = dir.path().join("Volume 1");
-    fs::create_dir(&volume).unwrap();
-    fs::write(volume.join("file"), "content").unwrap();
-    let mut daemon = Daemon(
-        Command::new(env!("CARGO_BIN_EXE_storage-maintenance"))
-            .args(["--serve", "--listen", "127.0.0.1:0", "--rotate", "* * * * * *", "--keep", "2"])
-            .arg("--data-dir")
-            .arg(dir.path().join("data"))
-            .arg(&volume)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap(),
-    );
-    let second = volume.join(".snapshots/snapshot-000002/file");
-    let give_up = Instant::now() + SOON;
-    while !second.is_file() {
-        assert!(Instant::now() < give_up && daemon.0.try_wait().unwrap().is_none(), "no second snapshot");
+#[ignore = "long: waits for the lease of a killed node"]
+fn copy_and_collector_move_after_a_crash() -> Result<()> {
+    fail_over(Signal::SIGKILL)
+}
+
+fn fail_over(signal: Signal) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let dir = dir.path();
+    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let mut config = Config::embedded("keeper".parse()?);
+    config.coordination.embedded_listen = address;
+    config.node.listen.set_port(0);
+    config.node.data_dir = dir.join("keeper");
+    config.node.eligible = false;
+    let runtime = Runtime::new()?;
+    let keeper = runtime.block_on(Node::builder(config).start())?;
+
+    let data: Vec<u8> = (0..10_000_000).map(|offset| (offset % 251) as u8).collect();
+    fs::create_dir(dir.join("volumes"))?;
+    fs::create_dir(dir.join("staging"))?;
+    fs::write(dir.join("volumes/base"), &data)?;
+    let expect_collector = |node: &Process, name: &str| {
+        File::create(dir.join("staging").join(name))?.set_modified(UNIX_EPOCH)?;
+        poll("the collector", || Ok(node.output().contains(&format!("collected {name}"))))?;
+        ensure!(!dir.join("staging").join(name).exists());
+        Ok(())
+    };
+    let expect_staged = |bytes| {
+        poll("the copy", || {
+            let mut files = fs::read_dir(dir.join("staging"))?.flatten();
+            Ok(files.any(|file| file.metadata().is_ok_and(|metadata| metadata.len() >= bytes)))
+        })
+    };
+
+    let mut n1 = Process::serve(dir, "n1", address, "400")?;
+    let mut copy = Process::spawn(
+        Command::new(BINARY).args(["copy", "base", "clone"]).env("TASKD_ADDR", keeper.address()),
+        dir.join("copy.log"),
+    )?;
+    expect_staged(1)?;
+    let mut n2 = Process::serve(dir, "n2", address, "0")?;
+    expect_staged(800_000)?;
+    expect_collector(&n1, "first")?;
+    assert!(!n2.output().contains("leader service started"));
+    assert!(!dir.join("volumes/clone").exists());
+
+    assert_eq!(n1.stop(signal)?.success(), signal == Signal::SIGTERM);
+    assert!(copy.wait()?.success());
+    let copied: serde_json::Value = serde_json::from_str(&copy.output())?;
+    // A stop reports the latest checkpoint, whereas a crash can lose it.
+    let earliest = if signal == Signal::SIGTERM { 800_000 } else { 1 };
+    assert!(copied["resumed_at"].as_u64().is_some_and(|at| (earliest..data.len() as u64).contains(&at)));
+    assert!(fs::read(dir.join("volumes/clone"))? == data, "the copy differs from its source");
+    expect_collector(&n2, "second")?;
+    assert!(n2.output().contains("leader service started"));
+
+    assert!(n2.stop(Signal::SIGINT)?.success());
+    runtime.block_on(keeper.stop());
+    Ok(())
+}
+
+fn poll(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + Duration::from_secs(130);
+    while !is_done()? {
+        ensure!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
-    assert_eq!(fs::read(second).unwrap(), b"content");
+    Ok(())
+}
 
-    let told = Instant::now();
-    kill(Pid::from_raw(daemon.0.id().cast_signed()), Signal::SIGTERM).unwrap();
-    let lines: Vec<String> =
-        BufReader::new(daemon.0.stdout.take().unwrap()).lines().map(Result::unwrap).collect();
-    assert!(daemon.0.wait().unwrap().success(), "{lines:?}");
-    assert!(told.elapsed() < Duration::from_secs(10), "it has taken {:?}", told.elapsed());
-    assert!(lines.iter().any(|line| line == "SIGTERM: stopping"), "{lines:?}");
+/// A child process. Dropping it kills the process, and adds its output to the test's.
+struct Process {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Process {
+    fn spawn(command: &mut Command, log: PathBuf) -> Result<Self> {
+        let file = File::create(&log)?;
+        Ok(Self { child: command.env("NO_COLOR", "1").stdout(file.try_clone()?).stderr(file).spawn()?, log })
+    }
+
+    fn serve(dir: &Path, name: &str, keeper: SocketAddr, throttle_ms: &str) -> Result<Self> {
+        let data_dir = dir.join(name);
+        let config = data_dir.with_extension("toml");
+        let settings = format!(
+            "node = {{ id = '{name}', listen = '127.0.0.1:0', socket = '', data_dir = {data_dir:?} }}\n\
+             http.listen = ''\n\
+             coordination.hosts = '{keeper}'\n"
+        );
+        fs::write(&config, settings)?;
+        Self::spawn(
+            Command::new(BINARY).arg("serve").args([&config, dir]).args(["--throttle-ms", throttle_ms]),
+            data_dir.with_extension("log"),
+        )
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    fn wait(&mut self) -> Result<ExitStatus> {
+        poll("a process to exit", || Ok(self.child.try_wait()?.is_some()))?;
+        Ok(self.child.wait()?)
+    }
+
+    fn stop(&mut self, signal: Signal) -> Result<ExitStatus> {
+        kill(Pid::from_raw(self.child.id().cast_signed()), signal)?;
+        self.wait()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        println!("{}:\n{}", self.log.display(), self.output());
+    }
 }
