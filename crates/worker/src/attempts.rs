@@ -223,7 +223,9 @@ impl Attempts {
         if end.outcome != WorkerOutcome::Succeeded {
             end.checkpoint.clone_from(&running.shared.reports.lock().checkpoint);
         }
-        if end.outcome != WorkerOutcome::Succeeded && !end.snoozed {
+        if matches!(end.outcome, WorkerOutcome::Released | WorkerOutcome::Cancelled) {
+            tracing::info!(target: "taskd_worker", outcome = ?end.outcome, "{} was stopped", running.shared);
+        } else if end.outcome != WorkerOutcome::Succeeded && !end.snoozed {
             let error = end.error.as_ref().map(|error| error.message.as_str());
             tracing::warn!(target: "taskd_worker", outcome = ?end.outcome, error, "{} did not succeed", running.shared);
         }

@@ -94,7 +94,7 @@ impl Client {
     /// independently, and the results have the order of `requests`.
     ///
     /// # Errors
-    /// No node has responded, or a request has no JSON form.
+    /// No node has responded, or a request has no JSON form or exceeds the size of a batch.
     ///
     /// # Cancel safety
     /// If the future is dropped, some of the tasks may have been queued.
@@ -124,6 +124,14 @@ impl Client {
 fn task_of<K: Kind>(request: &K) -> Result<Task, Error> {
     let payload = payload::encode(request, TRACEPARENT.try_with(Clone::clone).ok().flatten())
         .map_err(|error| Error::invalid(format!("cannot serialize the arguments of {}: {error}", K::NAME)))?;
+    // A node cannot respond to a request that exceeds a frame. It rejects smaller payloads itself.
+    if payload.len() > proto::BATCH_BYTES_MAX {
+        return Err(Error::invalid(format!(
+            "the arguments of {} are too large ({} bytes): put the data on shared storage and pass its location",
+            K::NAME,
+            payload.len()
+        )));
+    }
     Ok(request.options(Task::from(TaskSpec::new(K::NAME, payload.into_bytes())).worker(true)))
 }
 

@@ -94,6 +94,12 @@ impl Context {
         &self.details.token
     }
 
+    /// Returns the epoch of the leader that has started the attempt. It increases with every new leader, so
+    /// `(epoch, attempt)` orders the attempts of a task.
+    pub fn epoch(&self) -> u64 {
+        self.token().split(':').nth(1).and_then(|epoch| epoch.parse().ok()).unwrap_or_default()
+    }
+
     /// Returns the W3C trace context of the submitter. The tasks that the handler submits inherit it.
     pub fn traceparent(&self) -> Option<&str> {
         self.details.traceparent.as_deref()

@@ -29,7 +29,7 @@ const UNACKNOWLEDGED_PAUSE: Duration = Duration::from_millis(100);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// The time for which a stopping worker without attempts tries to notify the leader.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval between warnings about failed requests.
+/// The interval between warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sends a request of the session. The future must complete soon after the given timeout.
@@ -129,6 +129,8 @@ pub(crate) struct Driver {
     has_left: bool,
     backoff: Backoff,
     warnings: LogLimiter,
+    /// True if a failure has been logged since the latest response.
+    has_warned: bool,
 }
 
 impl Driver {
@@ -149,6 +151,7 @@ impl Driver {
             has_left: false,
             backoff: BACKOFF.jittered(Jitter::random()),
             warnings: LogLimiter::new(WARNING_INTERVAL),
+            has_warned: false,
         }
     }
 
@@ -236,9 +239,16 @@ impl Driver {
     fn send(&mut self, now: Instant) {
         self.template.seq += 1;
         let leaving = self.is_leaving();
-        let slots = if leaving { 0 } else { self.template.slots };
+        // After a failure, the link may discard the response of a node that sees another caller.
+        let is_probe = self.has_failed && self.attempts.running() + self.attempts.unacknowledged() > 0;
+        let slots = if leaving || is_probe { 0 } else { self.template.slots };
         let mut request = SyncRequest { slots, leaving, ..self.template.clone() };
         self.attempts.describe(&mut request, self.sends_minimal, now);
+        if let Some(problem) = request.problems.first()
+            && self.warnings.due(now).is_some()
+        {
+            tracing::warn!(target: "taskd_worker", "{problem}");
+        }
         // A request that replaces another must not be replaced in turn, or the lease would never be renewed.
         let is_idle = request.holding.is_empty() && !leaving;
         let is_current = self.attempts.unacknowledged() == 0
@@ -275,6 +285,9 @@ impl Driver {
             }
         };
         self.backoff.reset();
+        if std::mem::take(&mut self.has_warned) {
+            tracing::info!(target: "taskd_worker", "the worker is connected");
+        }
         self.lease = Duration::from_millis(response.lease_ms);
         self.has_left = pending.leaving;
         if self.is_leaving() {
@@ -295,6 +308,7 @@ impl Driver {
     fn warn(&mut self, error: &Error) {
         if self.warnings.due(self.clock.now()).is_some() {
             tracing::warn!(target: "taskd_worker", %error, "the worker's request failed; retrying");
+            self.has_warned = true;
         }
     }
 }

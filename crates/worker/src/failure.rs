@@ -92,8 +92,11 @@ impl Raised {
         if !general.iter().any(|prefix| type_name.starts_with(prefix)) {
             raised.error.type_name = type_name.to_owned();
         }
-        if !error.is::<Failure>() {
-            raised.error.traceback = Some(text::excerpt(&format!("{error:?}"), TRACEBACK_BYTES_MAX));
+        if !error.is::<Failure>() && !matches!(raised.retry, Retry::Snooze(_)) {
+            // A long message must not displace the causes and the frames.
+            let debug = format!("{error:?}");
+            let lines: Vec<_> = debug.lines().map(|line| text::excerpt(line, MESSAGE_BYTES_MAX)).collect();
+            raised.error.traceback = Some(text::excerpt(&lines.join("\n"), TRACEBACK_BYTES_MAX));
         }
         raised
     }

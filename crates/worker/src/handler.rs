@@ -42,10 +42,12 @@ impl Handlers {
         E: Into<BoxError> + 'static,
     {
         let erased: Handler = Arc::new(move |context, payload| {
+            let cancelled = context.scope.cancelled.clone();
             let running = payload.decode().map(|request| Box::pin(handler(context, request)));
             Box::pin(async move {
                 match running {
                     Ok(running) => match running.await {
+                        _ if cancelled.is_cancelled() => Returned::Interrupted,
                         Ok(output) => succeeded(&output),
                         Err(error) => Returned::Error(Raised::of(error)),
                     },
@@ -108,11 +110,8 @@ async fn run(handler: Handler, start: WorkerStart, shared: Arc<Shared>, scope: S
         headers: payload.headers.take().unwrap_or_default(),
         failed_task: start.failure.map(|task| FailedTask::new(*task)),
     };
-    let cancelled = scope.cancelled.clone();
     let context = Context { shared, details: Arc::new(details), scope };
-    let returned =
-        TRACEPARENT.scope(traceparent, async { handler(context, payload).await }).instrument(span).await;
-    if cancelled.is_cancelled() { Returned::Interrupted } else { returned }
+    TRACEPARENT.scope(traceparent, async { handler(context, payload).await }).instrument(span).await
 }
 
 fn succeeded(output: &impl Serialize) -> Returned {

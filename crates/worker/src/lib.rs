@@ -25,6 +25,7 @@ mod handler;
 mod kind;
 mod payload;
 mod phase;
+mod remote;
 mod session;
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,13 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned>(
     traceparent: Option<String>,
 ) -> Result<String, Error> {
     let json = serde_json::to_string(request)?;
+    // NaN and infinity become `null`, for which the task would wait for a newer worker.
+    if json.contains("null")
+        && let Err(error) = deserialize::<T>(&mut serde_json::Deserializer::from_str(&json))
+        && error.to_string().contains("invalid type: null")
+    {
+        return Err(Error::custom(format!("JSON cannot represent NaN or infinity: {error}")));
+    }
     let arguments = match Shape::of::<T>() {
         Shape::Unit => r#""args":[]"#.to_owned(),
         Shape::Tuple if json.starts_with('[') => format!(r#""args":{json}"#),
@@ -190,6 +197,13 @@ mod tests {
         ] {
             assert_eq!(decode(text), Ok(Named { volume: "v".to_owned(), parts: Some(2) }), "{text}");
         }
+    }
+
+    #[test]
+    fn floats_are_exact_or_rejected() {
+        let values: Vec<f64> = (1..200).map(|n| f64::from(n).sqrt() / 7.0).collect();
+        assert_eq!(decode(&encode(&values, None).unwrap()), Ok(values));
+        assert!(encode(&vec![f64::NAN], None).unwrap_err().to_string().contains("NaN"));
     }
 
     #[test]

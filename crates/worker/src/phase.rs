@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 pub use self::machine::{Booting, Draining, Running, Stopped, Worker};
 use crate::client::Client;
-use crate::driver::{Link, Options};
+use crate::driver::Options;
 use crate::error::{Error, ErrorKind};
 use crate::session::Session;
 
@@ -34,12 +34,7 @@ async fn connect(client: Client, options: Options, OnHang(on_hang): OnHang) -> R
     let on_overrun =
         move |what: &str| on_hang(&format!("{what} did not stop before the worker's lease expired"));
     let executor = Executor::start(Arc::clone(&options.clock), Box::new(on_overrun)).map_err(system_error)?;
-    let id = Incarnation::from_u128(rand::random());
-    let link: Link = Box::new(move |request, timeout| {
-        let client = client.clone();
-        let session = proto::worker::Session { id, principal: None };
-        Box::pin(async move { client::workers::sync(client.rpc(), session, request, timeout).await })
-    });
+    let link = crate::remote::link(client.rpc().clone(), Incarnation::from_u128(rand::random()));
     Session::connect(options, executor, link, START_TIMEOUT).await
 }
 

@@ -15,6 +15,11 @@ fn transitions_that_do_not_exist_do_not_compile() {
 }
 
 #[test]
+fn kinds_and_worker_phases_are_checked() {
+    assert_eq!(check_all("tests/ui/worker", "taskd_worker"), 2);
+}
+
+#[test]
 fn misuse_is_explained() {
     assert_eq!(check_all("tests/ui/derive", "typestate_derive"), 8);
 }

@@ -59,7 +59,7 @@ impl Runs {
         let of = task.step_of()?;
         let run = self.active.get(&of.run)?.run_of(of)?;
         // The inputs were checked before the step's first task was created, and do not change.
-        run.inputs(run.step_id(&of.step)?, of.index, &|id| engine.step_result(id)).ok()
+        crate::inputs::of_step(engine, run, run.step_id(&of.step)?, of.index).ok()
     }
 
     /// Returns the inputs of a step that runs on a worker. A skipped step and a fan-out have the ID of the run.

@@ -23,6 +23,7 @@ mod configure;
 mod context;
 mod finish;
 mod gates;
+mod inputs;
 mod leftovers;
 mod load;
 mod node_selection;

@@ -198,7 +198,7 @@ impl Runs {
                 if is_first && run.is_cleanup(step) && has_open_attempts(engine, run) {
                     return Err(Obstacle::OpenAttempt);
                 }
-                match is_first.then(|| run.inputs(step, index, &|id| engine.step_result(id))) {
+                match is_first.then(|| crate::inputs::of_step(engine, run, step, index)) {
                     Some(Err(error)) => (step, None, Some(error.to_string())),
                     _ => (step, index, None),
                 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::TaskId;
-use proto::api::{Method, call};
+use proto::api::{ApiError, ApiErrorKind, Method, call};
 use proto::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
 };
@@ -15,17 +15,26 @@ use super::{CallError, Client, Repeat, TimeLimits};
 /// request uses another node.
 ///
 /// # Errors
-/// See [`CallError`].
+/// The session has another name than `required_name` at this node. See [`CallError`] for other errors.
 pub async fn sync(
     client: &Client,
     session: Session,
     request: SyncRequest,
+    required_name: Option<&str>,
     timeout: Duration,
 ) -> Result<SyncResponse, CallError> {
     let turn = client.reach(Method::WorkerSync, Instant::now()).await?.turn;
     let now = Instant::now();
     let limits = TimeLimits { deadline: now + timeout, reach_by: now, attempt: timeout, target: None };
     let response = client.call(limits, Repeat::No, call::worker_sync(session, request)).await;
+    let response = response.and_then(|response| {
+        if required_name.is_some_and(|name| name != response.worker) {
+            let message =
+                "this node authenticates the worker as another caller: do not mix local and remote addresses";
+            return Err(ApiError::new(ApiErrorKind::Conflict, message).into());
+        }
+        Ok(response)
+    });
     if response.is_err() {
         client.next_address(turn);
     }

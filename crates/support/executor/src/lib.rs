@@ -37,7 +37,7 @@ use tokio::sync::oneshot;
 
 use crate::monitor::Monitor;
 use crate::pool::Pool;
-pub use crate::scope::Scope;
+pub use crate::scope::{Scope, on_thread};
 pub use crate::terminate::terminate;
 
 /// The time before the expiry of its lease at which a future is dropped.

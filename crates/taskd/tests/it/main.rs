@@ -27,6 +27,7 @@ mod failures;
 mod farewell;
 mod faults;
 mod full_disk;
+mod handlers;
 mod history;
 mod http;
 mod incident;

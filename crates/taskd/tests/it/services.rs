@@ -27,6 +27,8 @@ enum Order {
     Panic,
     /// Computes a value on a separate thread.
     Compute { up_to: u64 },
+    /// Blocks its thread while `Worker::gate` is locked.
+    Block,
 }
 
 /// The handler's result.
@@ -41,6 +43,7 @@ struct Done {
 struct Worker {
     runs: Arc<AtomicU32>,
     ended: Arc<AtomicU32>,
+    gate: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Service for Worker {
@@ -70,10 +73,28 @@ impl Service for Worker {
             }
             Order::Panic if context.attempt() == 1 => panic!("the handler of a test panics on purpose"),
             Order::Panic => Ok(done(7)),
+            Order::Block => {
+                while self.gate.try_lock().is_err() {
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+                Ok(done(0))
+            }
             Order::Compute { up_to } => {
                 context.blocking(move || Ok((0..=up_to).sum())).await.map(|sum: u64| done(sum))
             }
         }
+    }
+}
+
+/// Returns a text of the given length.
+struct Text;
+
+impl Service for Text {
+    type Payload = [usize; 1];
+    type Output = String;
+
+    async fn run(&self, _: Context, [bytes]: [usize; 1]) -> Result<String, TaskError> {
+        Ok("x".repeat(bytes))
     }
 }
 
@@ -91,8 +112,14 @@ impl Fixture {
         config.node.data_dir = dir.path().to_owned();
         config.node.listen = "127.0.0.1:0".parse().unwrap();
         config.coordination.embedded_listen = "127.0.0.1:0".parse().unwrap();
+        config.node.slots = Some(8);
         let worker = Worker::default();
-        let mut node = Node::builder(config).service("work", worker.clone()).start().await.unwrap();
+        let mut node = Node::builder(config)
+            .service("work", worker.clone())
+            .service("text", Text)
+            .start()
+            .await
+            .unwrap();
         timeout(SOON, node.ready()).await.unwrap();
         let client = Client::connect(node.address().parse().unwrap()).await.unwrap();
         Self { worker, node, client, _dir: dir }
@@ -197,5 +224,64 @@ async fn a_handler_is_followed_cancelled_and_may_panic() {
     let computed = fixture.submit(&Order::Compute { up_to: 1_000 }).await;
     ended(&computed).await;
     assert_eq!(computed.result::<Done>().await.unwrap().value, 500_500);
+    fixture.stop().await;
+}
+
+/// The runtime of this test has one thread.
+#[tokio::test]
+async fn blocked_services_stall_nothing_and_outputs_are_results() {
+    let fixture = Fixture::start().await;
+    let gate = fixture.worker.gate.lock().await;
+    for _ in 0..6 {
+        fixture.submit(&Order::Block).await;
+    }
+    let all_run = async || (fixture.worker.runs.load(Ordering::Relaxed) == 6).then_some(());
+    harness::until("the blocked attempts", SOON, all_run).await;
+
+    let task = fixture.submit(&Order::Compute { up_to: 3 }).await;
+    ended(&task).await;
+    let result = task.status().await.unwrap().result.expect("the leader stores the result");
+    assert_eq!(result.as_bytes(), task.output().await.unwrap());
+
+    let job = "[job.sum]\nstep.a = { kind = 'work', worker = false, payload = { compute = { up_to = 3 } } }";
+    fixture.client.config_apply(job, None).await.unwrap();
+    let run = Task::new("job", &serde_json::json!({})).unwrap().job("sum".parse().unwrap());
+    let run = fixture.client.submit(run).await.unwrap();
+    ended(&run).await;
+    assert_eq!(run.result::<serde_json::Value>().await.unwrap()["a"]["value"], 6);
+    drop(gate);
+    fixture.stop().await;
+}
+
+#[derive(Serialize, Deserialize)]
+struct Finish;
+
+impl taskd::worker::Kind for Finish {
+    const NAME: &str = "finish";
+    type Output = ();
+}
+
+#[tokio::test]
+async fn results_of_services_do_not_make_their_dependents_fail() {
+    let fixture = Fixture::start().await;
+    let typed = taskd::worker::Client::new(fixture.node.address()).unwrap();
+    let worker = taskd::worker::Worker::new(typed).handler(|_, _: Finish| async { anyhow::Ok(()) });
+    let _worker = worker.start().await.unwrap();
+    let mut dependent = Task::new("finish", &serde_json::json!({})).unwrap().worker(true);
+    for _ in 0..9 {
+        let text = fixture.client.submit(Task::new("text", &[250_000]).unwrap()).await.unwrap();
+        dependent = dependent.after(text.id());
+    }
+    let texts =
+        "{ kind = 'text', worker = false, payload = [250000], for_each = [1, 2, 3, 4, 5, 6, 7, 8, 9] }";
+    let jobs = format!(
+        "[job.last]\nstep.a = {texts}\n[job.first]\nstep.a = {texts}\nstep.b = {{ kind = 'finish', after = ['a'] }}"
+    );
+    fixture.client.config_apply(&jobs, None).await.unwrap();
+    let run = |job: &str| Task::new("job", &serde_json::json!({})).unwrap().job(job.parse().unwrap());
+    for task in [dependent, run("first"), run("last")] {
+        let task = ended(&fixture.client.submit(task).await.unwrap()).await;
+        assert_eq!(task.state, TaskState::Succeeded, "{task:?}");
+    }
     fixture.stop().await;
 }

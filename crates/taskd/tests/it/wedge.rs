@@ -393,23 +393,15 @@ impl HangPolicy for Tell {
     }
 }
 
-/// Blocks its thread in `prepare` or in its work, until the sender is dropped.
+/// Blocks its thread in `prepare`, until the sender is dropped.
 #[derive(Debug)]
 struct Blocks {
-    in_prepare: bool,
     until: Arc<Mutex<mpsc::Receiver<()>>>,
 }
 
 impl TaskService for Blocks {
     fn prepare(&self, _task: Task) -> Result<Work, Unfit> {
-        let until = Arc::clone(&self.until);
-        let block = move || until.lock().unwrap().recv().is_err();
-        if self.in_prepare {
-            return Err(Unfit(format!("it is over: {}", block())));
-        }
-        Ok(Work::InProcess(Box::pin(async move {
-            if block() { Ok(Vec::new()) } else { Err("nobody blocked it".into()) }
-        })))
+        Err(Unfit(format!("it is over: {}", self.until.lock().unwrap().recv().is_err())))
     }
 }
 
@@ -428,31 +420,29 @@ async fn start(config: Config, blocks: Blocks, on_hang: Tell) -> NodeHandle {
     builder.start().await.unwrap()
 }
 
-/// An embedded node also reports a blocking task service, as an attempt or as the loop that calls the service.
+/// An embedded node also reports a task service that blocks the loop that calls it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn an_embedders_service() {
-    for (in_prepare, expected) in [(true, "main loop"), (false, "attempt execution")] {
-        let dir = tempfile::tempdir().unwrap();
-        let (release, released) = mpsc::channel();
-        let (tell, told) = mpsc::channel();
-        let blocks = Blocks { in_prepare, until: Arc::new(Mutex::new(released)) };
-        let mut node = start(embedded(dir.path()), blocks, Tell(tell)).await;
-        timeout(SOON, node.ready()).await.unwrap();
-        let client = Client::connect(node.address().parse().unwrap()).await.unwrap();
-        let submitted = client.submit_spec(TaskSpec::new("blocks", vec![]), SOON).await.unwrap();
-        assert!(matches!(submitted, Submitted::Accepted { .. }), "{submitted:?}");
-        let wedge = until("the last rung", SOON, async || told.try_recv().ok()).await;
-        let Wedge::Component { component, phase, phase_for, what, blocked_for } = wedge else {
-            panic!("{wedge}")
-        };
-        assert_eq!((component, phase, what), ("runner", "Running", expected));
-        assert!(blocked_for >= LAST - TICK && phase_for >= blocked_for, "{blocked_for:?} {phase_for:?}");
-        client.close().await;
-        drop(release);
-        // The policy is called once, and the application decides what follows. This one stops the node, which is no longer
-        // blocked.
-        let report = timeout(SOON, node.stop()).await.unwrap();
-        assert!(report.is_clean(), "{report:?}");
-        assert!(told.try_recv().is_err());
-    }
+    let dir = tempfile::tempdir().unwrap();
+    let (release, released) = mpsc::channel();
+    let (tell, told) = mpsc::channel();
+    let blocks = Blocks { until: Arc::new(Mutex::new(released)) };
+    let mut node = start(embedded(dir.path()), blocks, Tell(tell)).await;
+    timeout(SOON, node.ready()).await.unwrap();
+    let client = Client::connect(node.address().parse().unwrap()).await.unwrap();
+    let submitted = client.submit_spec(TaskSpec::new("blocks", vec![]), SOON).await.unwrap();
+    assert!(matches!(submitted, Submitted::Accepted { .. }), "{submitted:?}");
+    let wedge = until("the last rung", SOON, async || told.try_recv().ok()).await;
+    let Wedge::Component { component, phase, phase_for, what, blocked_for } = wedge else {
+        panic!("{wedge}")
+    };
+    assert_eq!((component, phase, what), ("runner", "Running", "main loop"));
+    assert!(blocked_for >= LAST - TICK && phase_for >= blocked_for, "{blocked_for:?} {phase_for:?}");
+    client.close().await;
+    drop(release);
+    // The policy is called once, and the application decides what follows. This one stops the node, which is no longer
+    // blocked.
+    let report = timeout(SOON, node.stop()).await.unwrap();
+    assert!(report.is_clean(), "{report:?}");
+    assert!(told.try_recv().is_err());
 }

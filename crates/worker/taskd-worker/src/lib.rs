@@ -49,3 +49,8 @@ pub use worker::{
     Booting, Client, Context, Draining, Error, ErrorKind, FailedTask, Failure, Handle, Kind, Running,
     Stopped, Worker,
 };
+
+// Compiles the examples of the guide as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../../../docs/guides/rust.md")]
+struct Guide;

@@ -164,6 +164,10 @@ impl Engine {
         let takes_result = self.has_feature(Feature::Jobs) && task.is_some_and(|task| !task.has_succeeded());
         if let Some(result) = outcome.result.filter(|_| takes_result && outcome.end.is_success()) {
             self.store_result(attempt.task, Some(result.into()));
+            if self.db.is_input(attempt.task) {
+                // The assignment of a dependent must not survive a crash that this result does not survive.
+                self.db.write_first(attempt.task);
+            }
         }
         self.finish_attempt(now, attempt, outcome.end, budget);
         if let Some(started_ms) = outcome.started_ms {
@@ -285,8 +289,11 @@ impl Engine {
 
     /// Removes departed nodes and silent workers, once none of their attempts can still run.
     pub fn remove_departed(&mut self, now: Now) {
+        let departed = self.fleet.iter().filter(|(_, runner)| runner.member.is_none());
+        let busy: Vec<NodeId> =
+            departed.map(|(node, _)| node.clone()).filter(|node| self.attempts_in(node) > 0).collect();
         let Self { fleet, attempts, .. } = self;
-        fleet.remove_idle(now.at, |node| attempts.on_node(node).next().is_some());
+        fleet.remove_idle(now.at, |node| busy.contains(node));
         attempts.prune_responses(now.at, |node, incarnation| fleet.has_reported(node, incarnation));
         self.expire_sessions(now);
     }

@@ -31,6 +31,11 @@ impl Engine {
                 return Err(error);
             }
         } else if let Some(incarnation) = self.fleet.get(node).and_then(|runner| runner.incarnation) {
+            if let Some(worker) = self.worker_of(node).filter(|it| self.attempts.on_node(it).next().is_some())
+            {
+                self.check_absent(now, &worker)?;
+                attempts.extend(self.attempts.on_node(&worker));
+            }
             self.fleet.revoke(node, incarnation, now.at);
         }
         let mut released = NodeReleased::default();

@@ -185,7 +185,8 @@ impl Database {
     /// Returns the expected size of a task's result, in bytes: the maximum, until similar tasks have succeeded. Returns `None` if
     /// the task returns no result, or if no unfinished work needs it.
     pub fn expected_result_bytes(&self, task: &Task) -> Option<u32> {
-        let has_result = (task.is_for_worker() || task.step_of().is_some()) && task.run.is_none();
+        let has_result =
+            (task.is_for_worker() || task.is_for_service() || task.step_of().is_some()) && task.run.is_none();
         self.consumer_of(task).filter(|_| has_result && !task.is_decision())?;
         let steps = self.accounts.expected.get(&Account::in_log(&task.spec));
         Some(steps.and_then(|steps| steps.get(step_name(task)).copied()).unwrap_or(RESULT_BYTES_MAX as u32))

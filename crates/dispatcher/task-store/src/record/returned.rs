@@ -80,6 +80,12 @@ impl Task {
         self.spec.rules().worker
     }
 
+    /// Returns true if the task runs in a service of an application that embeds a node.
+    pub fn is_for_service(&self) -> bool {
+        let is_built_in = ["exec", "noop", "sleep"].contains(&self.spec.kind.as_str());
+        !is_built_in && !self.is_for_worker() && self.run.is_none() && self.gate().is_none()
+    }
+
     /// Returns true if an attempt has succeeded, but the log had no room for its result.
     pub fn has_lost_result(&self) -> bool {
         self.run.is_none() && matches!(self.returned.as_deref(), Some(Returned::Discarded))

@@ -24,7 +24,15 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 impl ApiServer {
     /// Returns the link of the worker inside this node, which needs no authorization.
     pub(crate) fn worker_link(self) -> worker::Link {
-        Box::new(move |request, timeout| {
+        Box::new(move |mut request, timeout| {
+            // A node that is excluded because of its TLS settings receives no tasks.
+            if self
+                .node_state
+                .view()
+                .is_none_or(|view| !view.exclusions.is_known || view.exclusions.own.is_some())
+            {
+                request.slots = 0;
+            }
             let server = self.clone();
             let session = hosted_session(&self.options.node, self.options.incarnation);
             let deadline = Instant::now() + timeout;

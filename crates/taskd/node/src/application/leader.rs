@@ -7,20 +7,20 @@
 //! ```
 //!
 //! The leases of two leaders never overlap. The function's own lease lasts [`STOP_WITHIN`] longer than its
-//! leader's, and the next leader waits for that long. Application code therefore never delays an election,
-//! and the guarantee does not depend on how a term ends.
+//! leader's, and the next leader waits for that long. Application code therefore never delays an election.
+//! Like the leader's lease, this assumes that only taskd deletes its znodes and closes its sessions.
 
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clock::{Backoff, Instant, SharedClock};
+use clock::{Backoff, Instant, ManualClock, SharedClock};
 use coord::{LeaseFlag, Term};
 use executor::{Executor, Interruption, Scope};
 use futures::future::BoxFuture;
 use lifecycle::Mutex;
-use proto::FencingToken;
+use proto::{ClusterId, Epoch, FencingToken};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -85,6 +85,18 @@ impl Leadership {
     /// Dropping the future does not stop `work`.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         self.scope.blocking(work).await
+    }
+
+    /// Returns a leadership of epoch 1 that lasts until `cancelled`, for calling a function without a node.
+    pub fn for_test(cancelled: CancellationToken) -> Self {
+        Self {
+            token: FencingToken { cluster: ClusterId::from_u128(0), epoch: Epoch(1) },
+            lease: LeaseFlag::fixed_for_tests(
+                Instant::from_nanos(u64::MAX),
+                Arc::new(ManualClock::default()),
+            ),
+            scope: Scope { cancelled, ..Scope::default() },
+        }
     }
 }
 

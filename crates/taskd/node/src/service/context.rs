@@ -161,13 +161,9 @@ impl Context {
         &self,
         work: impl FnOnce() -> Result<T, TaskError> + Send + 'static,
     ) -> Result<T, TaskError> {
-        let hold = self.task.holds.hold();
-        let done = lifecycle::spawn_blocking(move || {
-            let _hold = hold;
-            work()
-        });
-        done.await.unwrap_or_else(|error| {
-            Err(TaskError::retryable(format!("a blocking operation crashed: {error}")))
+        executor::on_thread(self.task.holds.hold(), work).await.unwrap_or_else(|panic| {
+            let message = executor::panic_message(&*panic);
+            Err(TaskError::retryable(format!("a blocking operation crashed: {message}")))
         })
     }
 }

@@ -6,8 +6,8 @@ use ordered::CollectMap as _;
 use placement::Now;
 use proto::level::Feature;
 use proto::task::{LostPolicy, TaskState};
-use proto::worker::{INPUTS_BYTES_MAX, ResultAccess, SyncResponse, TaskResult, WorkerStart};
-use proto::{AttemptId, NodeId};
+use proto::worker::{INPUTS_BYTES_MAX, ResultAccess, SyncResponse, TaskResult, Unavailable, WorkerStart};
+use proto::{AttemptId, NodeId, TaskId};
 use task_store::{INPUTS_MAX, Task};
 
 use crate::engine::Engine;
@@ -148,9 +148,23 @@ impl Engine {
             Some(run) if run.history_order() != run.order() => Vec::new(),
             _ => self.db.inputs(workflow.unwrap_or(task)).ok_or_else(too_many)?,
         };
-        for (index, input) in dependencies.into_iter().enumerate() {
+        let read = |input: TaskId| {
             let is_own = self.db.get(input).is_some_and(|input| input.spec.owner == task.spec.owner);
-            let found = self.result_of(input, if is_own { &ResultAccess::All } else { &ResultAccess::None });
+            self.result_of(input, if is_own { &ResultAccess::All } else { &ResultAccess::None })
+        };
+        // Releases before 0.6 stored no results of services, so these never make a dependent fail.
+        let is_service = |input: &TaskId| self.db.get(*input).is_some_and(Task::is_for_service);
+        let add =
+            |sum: usize, input: &TaskId| Some(sum + read(*input).bytes).filter(|it| *it <= INPUTS_BYTES_MAX);
+        let omits_services =
+            dependencies.iter().any(is_service) && dependencies.iter().try_fold(bytes, add).is_none();
+        for (index, input) in dependencies.into_iter().enumerate() {
+            let mut found = read(input);
+            if omits_services && is_service(&input) && found.result.result.is_some() {
+                found.result.result = None;
+                found.result.unavailable = Some(Unavailable::Expired);
+                found.bytes = result_bytes(&found.result);
+            }
             bytes += found.bytes;
             if bytes > INPUTS_BYTES_MAX {
                 return Err(format!(
