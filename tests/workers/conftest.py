@@ -59,6 +59,11 @@ def taskd() -> Path:
 
 
 @pytest.fixture(scope="session")
+def rust_worker() -> Path:
+    return provided("TASKD_SUITE_WORKER")
+
+
+@pytest.fixture(scope="session")
 def haproxy() -> Path:
     return find_program("TASKD_HAPROXY", "haproxy") or missing("HAProxy is not installed")
 

@@ -96,6 +96,9 @@ fn run_selection(workspace: &Workspace, options: &Options) -> Result<Summary> {
 fn run_workers(workspace: &Workspace, options: &Options) -> Result<Summary> {
     let sdks = sdks::Runner::install(workspace, Tier::All)?;
     let taskd = workspace.build_taskd(if options.long { Profile::Release } else { Profile::Dev })?;
+    if !options.long {
+        workspace.build(sdks::RUST_WORKER, Profile::Dev)?;
+    }
     let mut summary = Summary::default();
     if options.long || !options.args.is_empty() {
         sdks.run_pytest(&taskd, options.long, &options.args, &mut summary)?;

@@ -9,6 +9,7 @@ from harness.records import overlaps
 from harness.sdks import (
     PROCESS_POOL,
     RUNTIMES,
+    RUST,
     SDKS,
     Client,
     ClientError,
@@ -45,15 +46,24 @@ cron = "0 0 29 2 *"
 job = "SDK-failing"
 """
 
+RUST_JOB = """
+[job.rust-sum]
+params = { first = 1 }
+step.named = { kind = "rust.add", payload = { kwargs = { first = "{first}", second = 1 } } }
+step.positional = { kind = "rust.add", payload = { args = [2, 3] } }
+step.total = { kind = "rust.sum", payload = { pass = "results" }, after = ["named", "positional"] }
+"""
+
 
 def prepare(node: Node, project: Project) -> None:
     """Defines the jobs and starts the shared workers."""
     config = project.directory / "cluster.toml"
-    config.write_text("".join(JOBS.replace("SDK", sdk) for sdk in SDKS))
+    config.write_text("".join(JOBS.replace("SDK", sdk) for sdk in SDKS) + RUST_JOB)
     node.cli("config", "apply", str(config))
     for runtime in RUNTIMES:
         slots = "4" if runtime == PROCESS_POOL else "32"
         project.worker(runtime, runtime, node.url, "--concurrency", slots).wait_until(node, "ready")
+    project.worker(RUST, RUST, node.address, "--concurrency", "32").wait_until(node, "ready")
 
 
 @worker_case
@@ -120,7 +130,7 @@ def error_has_a_type_and_a_traceback(site: Site) -> None:
     task = site.shared.submit("charge", "declined", 1, retries=2, retry_backoff="10ms")
     error = failure(site.shared, task)
     assert (error.state, error.message) == ("dead", "declined")
-    assert error.type in ("CardDeclined", "handlers.CardDeclined")
+    assert error.type in ("CardDeclined", "handlers.CardDeclined", "suite_worker::failing::CardDeclined")
     assert "authorize" in error.traceback
     assert len(site.node.attempts(task)) == 3
 
@@ -209,12 +219,12 @@ def queue_keys(site: Site) -> None:
     assert json.loads(site.node.get(f"/v1/tasks/{first}")["spec"]["payload"])["args"] == [2]
 
     arguments = [(number, 50) for number in range(3)]
-    tasks = site.shared.submit_many("work", arguments, rate="2/2s", rate_key=site.app)
+    tasks = site.shared.submit_many("work", arguments, rate="2/2s", rate_key=site.name)
     site.shared.results(tasks)
     assigned = sorted(site.node.attempts(task)[0]["assigned_ms"] for task in tasks)
     assert assigned[2] - assigned[0] >= 1990
 
-    tasks = site.shared.submit_many("work", arguments, lock=site.app)
+    tasks = site.shared.submit_many("work", arguments, lock=site.name)
     site.shared.results(tasks)
     assert overlaps(site.project.started(task) for task in tasks) == []
 

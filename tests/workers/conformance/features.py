@@ -4,9 +4,12 @@ import itertools
 import signal
 
 from harness.processes import poll
-from harness.sdks import Client
+from harness.sdks import RUST
 
 from .site import Site, failure, worker_case
+
+# The arguments and options of `doomed` tasks, each with the expected state and message.
+Failures = list[tuple[list[str], dict[str, object], str, str]]
 
 
 @worker_case
@@ -26,14 +29,20 @@ def failure_callback_runs_after_an_error_a_crash_or_a_timeout(site: Site) -> Non
     site.worker()
     succeeded = site.own.submit("doomed", "return", "")
     site.own.result(succeeded)
-    client = Client(site.clients[site.other_sdk], site.app)
+    client = site.own_through(site.clients[site.other_sdk])
     # The node stores payloads above 4 KiB separately from their tasks.
     large = "ä" * 5000
-    failures: list[tuple[list[str], dict[str, object], str, str]] = [
-        (["raise", "small"], {}, "failed", "no stock"),
-        (["raise", large], {"retries": 2}, "dead", "no stock"),
+    crashes: Failures = [
         (["crash", large], {}, "dead", "SIGKILL"),
         (["crash", "small"], {"on_lost": "fail"}, "lost", "SIGKILL"),
+    ]
+    if site.runtime == RUST:
+        # A panic is the only crash that the worker survives.
+        crashes = [(["panic", large], {}, "failed", "panicked: no stock")]
+    failures: Failures = [
+        (["raise", "small"], {}, "failed", "no stock"),
+        (["raise", large], {"retries": 2}, "dead", "no stock"),
+        *crashes,
         (["hang", "small"], {"timeout": "1s"}, "timed_out", ""),
     ]
     calls = {cancelled: 0, succeeded: 0}

@@ -9,12 +9,13 @@ from typing import Any
 
 import pytest
 from harness.cluster import Node
-from harness.processes import poll
-from harness.proxy import Proxy
-from harness.records import overlaps
+from harness.processes import is_running, poll
+from harness.proxy import Proxy, RpcProxy
+from harness.records import Execution, overlaps
 from harness.sdks import (
     PROCESS_POOL,
     RUNTIMES,
+    RUST,
     SDKS,
     Client,
     ClientError,
@@ -23,6 +24,8 @@ from harness.sdks import (
     Worker,
     sdk_of,
 )
+
+from .exemptions import NOT_FOR_RUST
 
 # Longer than any test runs.
 FOREVER_MS = 600_000
@@ -37,11 +40,21 @@ class Site:
     """The resources of one case."""
 
     runtime: str
-    app: str
+    # Unique among the cases.
+    name: str
     node: Node
     project: Project
     clients: dict[str, ClientProcess]
     stack: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
+
+    @property
+    def app(self) -> str:
+        return RUST if self.runtime == RUST else self.name
+
+    @property
+    def stubborn(self) -> str:
+        """A handler that ignores cancellation, but that its worker can stop without exiting."""
+        return "spin" if self.runtime == RUST else "block"
 
     @property
     def sdk(self) -> str:
@@ -55,17 +68,22 @@ class Site:
     @property
     def own(self) -> Client:
         """The client for the workers that the case starts."""
-        return Client(self.clients[self.sdk], self.app)
+        return self.own_through(self.clients[self.sdk])
 
     @property
     def other_sdk(self) -> str:
         return next(sdk for sdk in SDKS if sdk != self.sdk)
 
-    def worker(self, *flags: str, via: Proxy | None = None, **env: str) -> Worker:
+    def own_through(self, process: ClientProcess) -> Client:
+        options: dict[str, object] = {"require": [f"app={self.name}"]} if self.runtime == RUST else {}
+        return Client(process, self.app, options=options)
+
+    def worker(self, *flags: str, via: Proxy | None = None, module: str = "handlers", **env: str) -> Worker:
         with starting:
-            url = via.url if via else self.node.url
+            direct = self.node.address if self.runtime == RUST else self.node.url
+            url = via.url if via else direct
             flags = ("--kill-grace", "500ms", "--concurrency", "3", *flags)
-            worker = self.project.worker(self.runtime, self.app, url, *flags, env=env)
+            worker = self.project.worker(self.runtime, self.name, url, *flags, module=module, env=env)
             self.stack.callback(worker.process.close)
             worker.wait_until(self.node, "ready")
         return worker
@@ -81,7 +99,14 @@ class Site:
         return sum(kind["workers"] for kind in kinds if kind["kind"] == f"{self.app}.work")
 
     def proxy(self, drop: Callable[[bytes], bool] = lambda _: False) -> Proxy:
-        return self.stack.enter_context(contextlib.closing(Proxy(self.node.port, drop)))
+        proxy = RpcProxy(self.node.rpc_port, drop) if self.runtime == RUST else Proxy(self.node.port, drop)
+        return self.stack.enter_context(contextlib.closing(proxy))
+
+    def is_killed(self, execution: Execution) -> bool:
+        """Returns true if a handler's process has exited, or if a Rust worker has dropped the handler."""
+        if self.runtime == RUST and self.project.started(execution.task).last_event == "stop":
+            return True
+        return not is_running(execution.pid)
 
     def returned(self, task: str) -> list[int]:
         """Waits for a result of the form `[number, attempt]`, and returns `[number, call of the handler]`."""
@@ -118,16 +143,28 @@ Case = Callable[[Site], None]
 CASES: list[tuple[Case, str]] = []
 
 
-def case(function: Case) -> Case:
+def rust_case(function: Case) -> Case:
+    """Registers a case for the Rust worker, unless it is exempt."""
+    if function.__name__ not in NOT_FOR_RUST:
+        CASES.append((function, RUST))
+    return function
+
+
+def sdk_case(function: Case) -> Case:
     """Registers a case for each SDK."""
     CASES.extend((function, sdk) for sdk in SDKS)
     return function
 
 
+def case(function: Case) -> Case:
+    """Registers a case for each SDK, and for Rust."""
+    return rust_case(sdk_case(function))
+
+
 def worker_case(function: Case) -> Case:
-    """Registers a case for each SDK, and for Python's process pool."""
+    """Registers a case for each SDK, for Python's process pool, and for Rust."""
     CASES.extend((function, runtime) for runtime in RUNTIMES)
-    return function
+    return rust_case(function)
 
 
 def failure(client: Client, task: str) -> ClientError:

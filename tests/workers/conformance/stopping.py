@@ -10,7 +10,7 @@ from harness.processes import is_running, poll
 from harness.records import Submission, violations
 from harness.sdks import (
     PROCESS_POOL,
-    Client,
+    RUST,
     ClientError,
 )
 
@@ -18,6 +18,8 @@ from .site import FOREVER_MS, LIMITS, Site, case, failure, worker_case
 
 # A worker survives a delay of about half of its lease.
 LEASE_S = 10
+# The exit code of a Rust worker whose handler still blocks a thread at the end of its lease.
+EXIT_HUNG = 70
 
 
 def wait_for_exit(pid: int) -> None:
@@ -30,8 +32,8 @@ def wait_for_report(site: Site, task: str, state: str) -> None:
 
 
 def assert_neighbor_survives(site: Site, task: str) -> None:
-    """Checks an endless `work` task after another task's process has died."""
-    if site.runtime == PROCESS_POOL:
+    """Checks an endless `work` task after another task's handler was killed."""
+    if site.runtime in (PROCESS_POOL, RUST):
         now_ns = time.monotonic_ns()
         poll("the neighbor to keep running", lambda: site.project.started(task).last_ns > now_ns)
         site.assert_no_overlap(task, 1)
@@ -43,7 +45,8 @@ def assert_neighbor_survives(site: Site, task: str) -> None:
 @worker_case
 def partition_kills_handlers_within_the_lease(site: Site) -> None:
     proxies = [site.proxy(), site.proxy()]
-    workers = {site.worker(via=proxy).name: proxy for proxy in proxies}
+    behind = {proxy: site.worker(via=proxy) for proxy in proxies}
+    workers = {worker.name: proxy for proxy, worker in behind.items()}
     task = site.own.submit("block", 1, FOREVER_MS)
     first = site.project.started(task)
     isolated = workers.pop(first.worker)
@@ -60,10 +63,14 @@ def partition_kills_handlers_within_the_lease(site: Site) -> None:
     task = site.own.submit("block", 2, FOREVER_MS, on_lost="requeue-now")
     site.project.started(task)
     isolated.heal()
-    poll("the reconnection", lambda: site.ready_workers() == 2)
+    if site.runtime == RUST:
+        assert behind[isolated].process.wait() == EXIT_HUNG
+        behind[isolated] = site.worker(via=isolated)
+    else:
+        poll("the reconnection", lambda: site.ready_workers() == 2)
     other.partition(FOREVER_MS / 1000)
     results = {task: site.own.result(task)}
-    assert site.project.started(task, 2).worker == first.worker
+    assert site.project.started(task, 2).worker == behind[isolated].name
     found = violations([Submission(task, 2)], results, site.project.records.executions(task))
     assert [violation.partition(":")[0] for violation in found] == ["task overlap"]
 
@@ -90,14 +97,21 @@ def killed_supervisor_takes_its_handlers_along(site: Site) -> None:
 @case
 def failure_callback_runs_after_the_worker_dies(site: Site) -> None:
     worker = site.worker()
-    # Three crashes use up the retries for lost attempts.
-    task = site.own.submit("doomed", "crash-then-hang", "x" * 5000, retry_backoff="10ms")
-    site.project.started(task, 4)
+    if site.runtime == RUST:
+        # Without a supervisor, each crash would take a whole lease.
+        args, state = ["hang", "x" * 5000], "lost"
+        task = site.own.submit("doomed", *args, on_lost="fail")
+        site.project.started(task)
+    else:
+        # Three crashes use up the retries for lost attempts.
+        args, state = ["crash-then-hang", "x" * 5000], "dead"
+        task = site.own.submit("doomed", *args, retry_backoff="10ms")
+        site.project.started(task, 4)
     worker.process.close()
     site.worker()
-    assert failure(site.own, task).state == "dead"
+    assert failure(site.own, task).state == state
     reported = site.reported_failure(task)
-    assert (reported["state"], reported["args"]) == ("dead", ["crash-then-hang", "x" * 5000])
+    assert (reported["state"], reported["args"]) == (state, args)
 
 
 @worker_case
@@ -113,7 +127,7 @@ def sigterm_finishes_or_releases_without_using_a_retry(site: Site) -> None:
     site.project.started(short)
     patient.process.signal(signal.SIGTERM)
     patient.wait_until(site.node, "draining")
-    stubborn = site.own.submit("block", 1, FOREVER_MS)
+    stubborn = site.own.submit(site.stubborn, 1, FOREVER_MS)
     (site.project.directory / f"finish-{short}").touch()
     assert patient.process.wait() == 0
     assert site.returned(short) == [0, 1]
@@ -179,7 +193,7 @@ def timeout_kills_a_handler_that_does_not_cooperate(site: Site) -> None:
         with contextlib.suppress(ClientError):
             site.own.result(task)
             break
-    assert not is_running(site.project.started(task).pid)
+    assert site.is_killed(site.project.started(task))
     assert site.returned(task) == [1, 2]
     site.assert_no_overlap(task, 2)
     assert failure(site.own, site.own.submit("freeze", timeout="300ms")).state == "timed_out"
@@ -191,10 +205,10 @@ def cancel_kills_a_handler_that_does_not_cooperate(site: Site) -> None:
     neighbor = site.own.submit("work", 1, FOREVER_MS)
     site.project.started(neighbor)
     task = site.own.submit("freeze", retries=3)
-    pid = site.project.started(task).pid
+    execution = site.project.started(task)
     site.own.cancel(task)
     assert failure(site.own, task).state == "cancelled"
-    assert not is_running(pid)
+    assert site.is_killed(execution)
     assert_neighbor_survives(site, neighbor)
 
 
@@ -221,6 +235,8 @@ def progress_and_checkpoints_span_attempts(site: Site) -> None:
     expected = {"state": "running", "attempts": attempt, "percent": 40, "message": "row 1 of ä"}
     poll("the progress", lambda: site.own.status(task) == expected)
     os.kill(site.project.started(task).pid, signal.SIGKILL)
+    if site.runtime == RUST:
+        site.worker()
     assert site.own.result(task) == {"rows": [1, 2]}
 
 
@@ -228,6 +244,9 @@ def progress_and_checkpoints_span_attempts(site: Site) -> None:
 def dropped_responses_run_no_handler_twice(site: Site) -> None:
     # A submission, an assignment, an acknowledgment and a result, twice each.
     pending = [b'"existing":', b'"starts":[{', b'"acknowledged":[{', b'"result":'] * 2
+    if site.runtime == RUST:
+        # The worker's responses: keys in MessagePack, each with an array of one element.
+        pending = [b"\xa6starts\x91", b"\xacacknowledged\x91"] * 2
 
     def drop(body: bytes) -> bool:
         found = next((pattern for pattern in pending if pattern in body), None)
@@ -237,7 +256,7 @@ def dropped_responses_run_no_handler_twice(site: Site) -> None:
 
     proxy = site.proxy(drop)
     worker = site.worker(via=proxy)
-    client = Client(site.project.client(site.sdk, proxy.url), site.app)
+    client = site.own if site.runtime == RUST else site.own_through(site.project.client(site.sdk, proxy.url))
     task = client.submit("work", 1, 0)
     assert client.result(task) == site.own.result(task)
     assert site.returned(task) == [1, 1]
@@ -263,7 +282,7 @@ def result_above_a_proxy_limit_fails_permanently(site: Site) -> None:
 @worker_case
 def stop_grace_delays_the_kill_until_a_shutdown(site: Site) -> None:
     worker = site.worker("--shutdown-timeout", "100ms")
-    task = site.own.submit("block", 1, FOREVER_MS, stop_grace="10m", jitter="1ms", warn_after="1h")
+    task = site.own.submit(site.stubborn, 1, FOREVER_MS, stop_grace="10m", jitter="1ms", warn_after="1h")
     site.project.started(task)
     site.own.cancel(task)
     # This is long after the worker's own grace period.

@@ -6,9 +6,9 @@ import time
 
 from harness.processes import is_running, poll
 from harness.records import Execution
+from harness.sdks import RUST
 
 from .site import FOREVER_MS, Site, failure, worker_case
-from .stopping import wait_for_exit
 
 LEASE_S = 6
 TOLERANCE_S = 5
@@ -27,13 +27,17 @@ def wait_for_beat(site: Site, execution: Execution, time_ns: int) -> None:
     """Checks that a handler is still running at the given time."""
     poll(
         "a beat",
-        lambda: not is_running(execution.pid) or site.project.started(execution.task).last_ns > time_ns,
+        lambda: site.is_killed(execution) or site.project.started(execution.task).last_ns > time_ns,
     )
     assert site.project.started(execution.task).last_ns > time_ns
 
 
+def wait_for_kill(site: Site, execution: Execution) -> None:
+    poll(f"the handler of {execution.task} to be killed", lambda: site.is_killed(execution))
+
+
 def last_beat_ns(site: Site, execution: Execution) -> int:
-    wait_for_exit(execution.pid)
+    wait_for_kill(site, execution)
     return site.project.started(execution.task).last_ns
 
 
@@ -80,9 +84,11 @@ def handler_is_killed_when_its_tolerance_expires(site: Site) -> None:
 def timeout_applies_during_the_tolerance(site: Site) -> None:
     proxy = site.proxy()
     site.worker(via=proxy)
-    execution = start(site, "block", 1, FOREVER_MS, disconnect_tolerance="10m", timeout=f"{LEASE_S + 2}s")
+    execution = start(
+        site, site.stubborn, 1, FOREVER_MS, disconnect_tolerance="10m", timeout=f"{LEASE_S + 2}s"
+    )
     proxy.partition(FOREVER_MS / 1000)
-    wait_for_exit(execution.pid)
+    wait_for_kill(site, execution)
     proxy.heal()
     assert failure(site.own, execution.task).state == "timed_out"
 
@@ -121,6 +127,9 @@ def task_of_a_killed_supervisor_waits_for_a_release(site: Site) -> None:
 @worker_case
 def renewals_by_promises_do_not_extend_the_tolerance(site: Site) -> None:
     def without_leader(body: bytes) -> bytes:
+        if site.runtime == RUST:
+            # In MessagePack, 0xc3 is true and 0xc2 is false.
+            return body.replace(b"from_leader\xc3", b"from_leader\xc2")
         fields = json.loads(body)
         fields.pop("from_leader", None)
         return json.dumps(fields).encode()

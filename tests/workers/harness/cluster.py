@@ -36,7 +36,8 @@ class Node:
         self.name = name
         self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
-        self.address = f"127.0.0.1:{free_port()}"
+        self.rpc_port = free_port()
+        self.address = f"127.0.0.1:{self.rpc_port}"
         self._taskd = taskd
         self._token = token
         self._config = directory / f"{name}.toml"

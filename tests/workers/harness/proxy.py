@@ -1,4 +1,4 @@
-"""An HTTP proxy that loses responses, limits request bodies and simulates a network partition."""
+"""Proxies for HTTP and RPC that lose responses, limit request bodies and simulate a network partition."""
 
 import asyncio
 import contextlib
@@ -104,3 +104,22 @@ class Proxy:
     async def _reachable(self) -> None:
         while time.monotonic() < self._silent_until:
             await asyncio.sleep(0.05)
+
+
+class RpcProxy(Proxy):
+    """Forwards to a node's RPC port. A body is one frame of MessagePack, and requests have no size limit."""
+
+    def __init__(self, upstream_port: int, drop: Callable[[bytes], bool] = lambda _: False) -> None:
+        super().__init__(upstream_port, drop)
+        self.url = self.url.removeprefix("http://")
+
+    async def _forward_responses(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while True:
+            body = await reader.readexactly(int.from_bytes(await reader.readexactly(4), "big"))
+            await self._reachable()
+            if self._drop(body) or (changed := self.rewrite(body)) is None:
+                self.dropped += 1
+                return
+            self.forwarded_bytes += 4 + len(changed)
+            writer.write(len(changed).to_bytes(4, "big") + changed)
+            await writer.drain()

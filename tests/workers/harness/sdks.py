@@ -8,7 +8,7 @@ import sys
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -24,13 +24,16 @@ SDKS = ("python", "typescript")
 PROCESS_POOL = "process-pool"
 # The ways to run handlers: each SDK with its defaults, and Python with `--pool process`.
 RUNTIMES = (*SDKS, PROCESS_POOL)
+# The runtime of the crate in `rust`, and the name of its only app. Only the conformance suite runs it.
+RUST = "rust"
 CLIENT_COMMANDS = {"python": [sys.executable, "client.py"], "typescript": ["node", "client.mjs"]}
 
 Plan = dict[str, Any]
 
 
 def sdk_of(runtime: str) -> str:
-    return "python" if runtime == PROCESS_POOL else runtime
+    """Returns the SDK whose client submits a runtime's tasks."""
+    return runtime if runtime in SDKS else "python"
 
 
 def releases_with(file: str) -> list[Path]:
@@ -119,12 +122,14 @@ class Client:
     app: str
     # The file in `apps` that defines the tasks.
     module: str = "handlers"
+    # The default options of `submit` and `submit_many`.
+    options: dict[str, object] = field(default_factory=dict)
 
     def submit(self, task: str, *args: object, **options: object) -> str:
-        return str(self._call("submit", task=task, args=args, options=options))
+        return str(self._call("submit", task=task, args=args, options=self.options | options))
 
     def submit_many(self, task: str, args: Sequence[Sequence[object]], **options: object) -> list[str]:
-        return list(self._call("submit_many", task=task, args=args, options=options))
+        return list(self._call("submit_many", task=task, args=args, options=self.options | options))
 
     def submit_plan(self, plan: Plan) -> str:
         return str(self._call("submit_plan", plan=plan))
@@ -163,10 +168,17 @@ class Client:
 class Project:
     """A copy of `apps` and `EXAMPLES` that can import both SDKs. Closing `stack` kills its processes."""
 
-    def __init__(self, stack: contextlib.ExitStack, directory: Path, clients: Path = CLIENTS) -> None:
+    def __init__(
+        self,
+        stack: contextlib.ExitStack,
+        directory: Path,
+        clients: Path = CLIENTS,
+        rust_worker: Path | None = None,
+    ) -> None:
         """`clients` contains the SDKs to use."""
         self.stack = stack
         self._clients = clients
+        self._rust_worker = rust_worker
         self.directory = directory / "apps"
         shutil.copytree(ROOT / "tests/workers/apps", self.directory)
         for sdk in SDKS:
@@ -195,6 +207,7 @@ class Project:
         module: str = "handlers",
         env: Mapping[str, str] | None = None,
     ) -> "Worker":
+        """Starts a worker. For Rust, `url` is an RPC address, and `app` is the value of the label `app`."""
         name = f"{runtime}-{next(self._numbers)}"
         env = self._environment(url, token) | {"SUITE_APP": app, "SUITE_WORKER": name, **(env or {})}
         commands = {
@@ -202,6 +215,8 @@ class Project:
             "typescript": ["node", str(self._clients / "typescript/dist/cli.js"), "run", f"{module}.mjs"],
         }
         commands[PROCESS_POOL] = [*commands["python"], "--pool", "process"]
+        if self._rust_worker:
+            commands[RUST] = [str(self._rust_worker), "--address", url]
         command = [*commands[runtime], "--name", name, *flags]
         worker = Worker(name, Process(command, self.directory / f"{app}-{name}.log", env=env))
         self.stack.callback(worker.process.close)

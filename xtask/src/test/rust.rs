@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::junit::Report;
+use super::sdks::RUST_WORKER;
 use super::summary::{Outcome, Summary};
 use super::tier::Tier;
 use crate::install::{self, Program, if_available};
@@ -34,11 +35,14 @@ pub(super) enum Selection {
 }
 
 impl Selection {
-    /// Builds the tests and taskd, and returns the directory of the binaries.
+    /// Builds the tests and the binaries that they run, and returns the directory of the binaries.
     pub(super) fn build(self, workspace: &Workspace) -> Result<PathBuf> {
         let tier = if let Self::Tier(tier) = self { tier } else { Tier::All };
         let mut args = tier.packages(workspace);
         args.extend(["--tests", "--bin=taskd"].map(str::to_owned));
+        if matches!(self, Self::Tier(Tier::Rest | Tier::All)) {
+            args.push(format!("--bin={RUST_WORKER}"));
+        }
         args.extend((self == Self::ZooKeeper).then(|| "--example=ensemble".to_owned()));
         workspace.build_for_tests(&args)
     }

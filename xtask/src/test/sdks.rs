@@ -22,6 +22,9 @@ use crate::install::{Unavailable, if_available};
 use crate::shell;
 use crate::workspace::Workspace;
 
+/// The package and binary of the conformance suite's Rust worker.
+pub(super) const RUST_WORKER: &str = "suite-worker";
+
 /// The suites mostly wait, but more of them at a time would overload two cores and miss their deadlines.
 const CONCURRENT_SUITES_MAX: usize = 4;
 
@@ -130,6 +133,7 @@ impl<'a> Runner<'a> {
         command.env_remove("PYTHONDONTWRITEBYTECODE");
         command.envs(harness::require_all().then_some((harness::REQUIRE_ALL, "1")));
         command.env("TASKD_BIN", taskd).envs(&self.servers);
+        command.env("TASKD_SUITE_WORKER", self.workspace.target.join("debug").join(RUST_WORKER));
         Ok(command)
     }
 }
