@@ -164,8 +164,8 @@ impl Context {
         reports.count += 1;
     }
 
-    /// Saves the state from which a later attempt resumes. The latest checkpoint is sent about once a second
-    /// and when the attempt ends, so an attempt can receive an older one after a crash.
+    /// Saves the state from which a later attempt resumes. The latest checkpoint is stored when the attempt
+    /// ends. After a crash, the next attempt can receive one that is about 6 seconds older.
     ///
     /// # Errors
     /// The value has no JSON form, or that exceeds 4 KiB.

@@ -208,3 +208,25 @@ async fn a_leader_service_is_restarted_only_after_a_failure() {
     assert!(report.is_clean(), "{report:?}");
     assert_eq!((stops.load(SeqCst), completions.load(SeqCst)), (starts.load(SeqCst) - 2, 1));
 }
+
+#[derive(Debug)]
+struct Report(std::sync::mpsc::Sender<taskd::Wedge>);
+
+impl taskd::HangPolicy for Report {
+    fn abandon(&self, wedge: &taskd::Wedge) {
+        self.0.send(wedge.clone()).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_stop_that_cannot_release_the_leadership_calls_the_policy() {
+    let dir = tempfile::tempdir().unwrap();
+    let (sender, wedges) = std::sync::mpsc::channel();
+    let failpoints = failpoints::Failpoints::parse("hold:dispatcher.stop").unwrap();
+    let register =
+        |node: Builder| node.handler(double).failpoints(failpoints).on_hang(Arc::new(Report(sender)));
+    let (node, _) = start(dir.path(), register).await;
+    let report = node.stop().await;
+    assert!(report.abandoned.contains(&"dispatcher"), "{report:?}");
+    assert!(matches!(wedges.try_recv(), Ok(taskd::Wedge::Stop { .. })));
+}

@@ -61,6 +61,11 @@ pub(super) fn too_low(
                 path.display()
             )
         }
+        (Caller::Certificate(_), Mode::File(path, _)) if need == Need::Submit => format!(
+            "ask an operator to add \"{who}\" to {least} in {} on every node; an application needs only a \
+             grant such as submit = [\"shop.*\"]",
+            path.display()
+        ),
         (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Mode::File(path, _)) => format!(
             "ask an operator to run the command, or to add \"{who}\" to {least} in {} on every node",
             path.display()

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::slot::Slot;
+use super::watchdog::Wedge;
 use super::{
     APPLICATION_SHARE, DISPATCHER_BY, DeferredStop, EXTENDED_BY, GRACEFUL_SHARE, KEEPER_BY, Part, QUORUM_BY,
     RUNNER_BY, Returned, StopCause, StopReport, Stopping, Supervisor, VIPS_BY,
@@ -44,7 +45,9 @@ impl Supervisor {
             return;
         }
         let leads = matches!(self.dispatcher, Slot::Running(_)) && self.options.settings.warm_standby;
-        let view = self.published.borrow().view.clone().filter(|_| leads);
+        // After a slow application, the dispatcher needs the time that the successor would take.
+        let has_time = self.application_took() < self.share(EXTENDED_BY);
+        let view = self.published.borrow().view.clone().filter(|_| leads && has_time);
         let Some((node, address)) = view.and_then(|view| links::next_leader(&view, None)) else {
             return self.stop_as(StopCause::Requested, leave);
         };
@@ -90,6 +93,11 @@ impl Supervisor {
         if !has_failed {
             self.hand_over(stop.leave);
         }
+    }
+
+    /// Returns the time for which the stop has waited for the application, or zero if there is none.
+    fn application_took(&self) -> Duration {
+        self.options.settings.stop_within - self.stop_within
     }
 
     /// Continues the stop when the next leader has read the task log, or has taken too long.
@@ -323,8 +331,14 @@ impl Supervisor {
         // The application has leases of its own, so the session did not have to stay open for it.
         stopping.abandoned.extend(self.is_application_abandoned.then_some("application"));
         self.options.failpoints.record(self.clock.now(), || "stopped".to_owned());
-        let application_took = self.options.settings.stop_within - self.stop_within;
-        let took = application_took + self.clock.now().since(stopping.since);
+        let took = self.application_took() + self.clock.now().since(stopping.since);
+        // The open session may still own the leadership, and an application can outlive its node.
+        if let Some(part) = stopping.abandoned.first()
+            && [Part::Dispatcher.into_str(), Part::Quorum.into_str()].contains(part)
+            && !self.application_took().is_zero()
+        {
+            self.watchdog.stop_failed(Wedge::Stop { at: format!("stopping the {part}"), took });
+        }
         Some(StopReport { cause: stopping.cause, took, abandoned: stopping.abandoned })
     }
 }

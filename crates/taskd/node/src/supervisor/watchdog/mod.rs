@@ -83,6 +83,8 @@ struct State {
     quorum: Option<quorum::Handle>,
     /// The reason why the watchdog has resigned the leadership. `None` once nothing is hung.
     hang: Option<Wedge>,
+    /// The reason for calling the policy when the watchdog stops.
+    failed_stop: Option<Wedge>,
     done: bool,
 }
 
@@ -151,6 +153,11 @@ impl WatchdogHandle {
         self.0.changed.notify_all();
     }
 
+    /// Has the policy called before the node's stop returns.
+    pub(crate) fn stop_failed(&self, wedge: Wedge) {
+        self.0.state.lock().failed_stop = Some(wedge);
+    }
+
     /// Returns the reason why the watchdog has resigned the leadership. `None` if nothing is hung.
     pub(crate) fn hang(&self) -> Option<Wedge> {
         self.0.state.lock().hang.clone()
@@ -185,6 +192,7 @@ impl Watchdog {
             lease: None,
             quorum: None,
             hang: None,
+            failed_stop: None,
             done: false,
         };
         let inner = Arc::new(Inner { state: Mutex::new(state), changed: Condvar::new(), clock });
@@ -282,6 +290,10 @@ fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetector
             on_hang.alive();
             state = inner.state.lock();
         }
+    }
+    if let Some(wedge) = state.failed_stop.take().filter(|_| !is_policy_called) {
+        drop(state);
+        on_hang.abandon(&wedge);
     }
 }
 
