@@ -23,9 +23,8 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned>(
     // NaN and infinity become `null`, for which the task would wait for a newer worker.
     if json.contains("null")
         && let Err(error) = deserialize::<T>(&mut serde_json::Deserializer::from_str(&json))
-        && error.to_string().contains("invalid type: null")
     {
-        return Err(Error::custom(format!("JSON cannot represent NaN or infinity: {error}")));
+        return Err(Error::custom(format!("{error} (JSON cannot represent NaN or infinity)")));
     }
     let arguments = match Shape::of::<T>() {
         Shape::Unit => r#""args":[]"#.to_owned(),
