@@ -12,6 +12,7 @@ changelog=$GITHUB_SERVER_URL/$GH_REPO/blob/$tag/CHANGELOG.md
 cd "$2"
 packages=(
   "taskd-node_$version"-1_{amd64,arm64}.deb
+  "taskd-zookeeper_$version-1_all.deb"
   "taskd-$version"-linux-{x86_64,aarch64}.tar.gz
   "taskd_node-$version"-py3-none-manylinux_*_{x86_64,aarch64}.whl
   "taskd_worker-$version-py3-none-any.whl"

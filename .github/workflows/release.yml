@@ -54,15 +54,15 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 20
-      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends dpkg-dev python3-venv xz-utils
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends dpkg-dev python3-venv unzip xz-utils zip
       - run: cargo xtask package --only deb,tarball,workers
         env:
           SOURCE_DATE_EPOCH: ${{ needs.prepare.outputs.committed }}
           DEBFULLNAME: ${{ vars.DEBFULLNAME || 'taskd' }}
           DEBEMAIL: ${{ vars.DEBEMAIL || 'taskd@packages.invalid' }}
-      - name: Keep one copy of the SDKs, which suit both architectures
+      - name: Keep one copy of the SDKs and of ZooKeeper, which suit both architectures
         if: runner.arch != 'X64'
-        run: rm target/package/taskd[-_]worker-*
+        run: rm target/package/taskd[-_]worker-* target/package/taskd-zookeeper_*
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ runner.arch }}
@@ -101,6 +101,11 @@ jobs:
           sudo systemctl enable --now taskd-node
           timeout 60 sh -c 'until taskd cluster status --nodes; do sleep 1; done'
           test "$(sudo timeout 60 taskd task submit --wait -- id -un)" = taskd-task
+      - name: Install the ZooKeeper package
+        run: |
+          sudo apt-get update -qq
+          sudo apt-get install -y "./packages/taskd-zookeeper_$VERSION-1_all.deb"
+          java -cp '/usr/share/taskd-zookeeper/lib/*' org.apache.zookeeper.version.VersionInfoMain
 
   # Only this job can write to the repository, and it runs no code of the packages or their dependencies.
   publish:

@@ -2,6 +2,7 @@
 
 mod archive;
 mod debian;
+mod jars;
 mod pinned;
 mod unavailable;
 mod unpacked;
@@ -19,6 +20,7 @@ pub use self::debian::{
     PYTHON_REMEDY, browser, containers, curator, emulator, keepalived, network_lab, programs, python,
     test_tools, zookeeper,
 };
+pub use self::jars::ZooKeeperJars;
 pub use self::pinned::{npm_packages, npm_project, virtual_env, wheels};
 pub use self::unavailable::{Unavailable, if_available};
 pub use self::unpacked::{Program, Unpacked};

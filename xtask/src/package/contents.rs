@@ -26,13 +26,13 @@ changelog = "changelog"
 section = "admin"
 depends = "$auto, systemd | systemd-standalone-sysusers | systemd-sysusers"
 conflicts = "taskd"
-suggests = "zookeeperd"
+suggests = "taskd-zookeeper"
 maintainer-scripts = "scripts"
 extended-description = """
 taskd runs on every node of a cluster. It runs each task on a node with a free
 slot, reschedules the task if that node is lost, and keeps each virtual IP
 address on one healthy node. A single machine needs only this package; a
-cluster of several machines also needs ZooKeeper.
+cluster of several machines also needs ZooKeeper (taskd-zookeeper).
 
 The package taskd is an unrelated program, the Taskwarrior server."""
 "#;
@@ -225,7 +225,7 @@ fn users(unit: &str) -> String {
 }
 
 /// Who has made the package, by the variables that Debian's tools use.
-fn maintainer() -> String {
+pub(super) fn maintainer() -> String {
     let variable = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
     format!("{} <{}>", variable("DEBFULLNAME", "taskd"), variable("DEBEMAIL", "taskd@packages.invalid"))
 }

@@ -9,6 +9,7 @@ mod notices;
 mod sbom;
 mod sdks;
 mod vendored;
+mod zookeeper;
 
 use std::fs;
 use std::path::{self, Path, PathBuf};
@@ -27,7 +28,7 @@ pub(crate) const NAME: &str = "taskd-node";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Artifact {
-    /// The Debian package taskd-node
+    /// The Debian packages taskd-node and taskd-zookeeper
     Deb,
     /// The binary and its documentation, for other distributions
     Tarball,
@@ -54,7 +55,7 @@ pub(crate) struct Options {
     /// Write the artifacts to this directory [default: target/package]
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Version of the binary, if it belongs to another release. Only the Debian package is then built
+    /// Version of the binary, if it belongs to another release. Only the Debian package taskd-node is then built
     #[arg(long, value_name = "VERSION", requires = "program", requires = "unit")]
     version: Option<String>,
     /// Unit file of that release
@@ -126,16 +127,29 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         archives::image(workspace, &release, &stripped, &folder)?;
     }
     if options.selects(Artifact::Deb) {
-        let package = deb(workspace, &release, &contents, &stage, &folder)?;
-        // apt treats an argument that does not begin like a path as a package name.
-        let here = std::env::current_dir()?;
-        let shown =
-            package.strip_prefix(here).map_or_else(|_| package.clone(), |path| Path::new(".").join(path));
-        println!("made {}; to install it: sudo apt install {}", package.display(), shown.display());
+        report(&deb(workspace, &release, &contents, &stage, &folder)?)?;
+    }
+    if options.selects(Artifact::Deb) && release.is_current {
+        match install::if_available(zookeeper::deb(workspace, &release.version, &stage, &folder))? {
+            Ok(package) => report(&package)?,
+            Err(reason) if shell::require_all() => bail!(reason),
+            // A single machine does not need this package.
+            Err(reason) => eprintln!("warning: {} was not built: {reason}", zookeeper::NAME),
+        }
     }
     if release.is_current {
         archives::checksums(&folder, &release.version)?;
     }
+    Ok(())
+}
+
+/// Prints the path of a Debian package, and the command that installs it.
+fn report(package: &Path) -> Result<()> {
+    // apt treats an argument that does not begin like a path as a package name.
+    let here = std::env::current_dir()?;
+    let shown =
+        package.strip_prefix(here).map_or_else(|_| package.to_owned(), |path| Path::new(".").join(path));
+    println!("made {}; to install it: sudo apt install {}", package.display(), shown.display());
     Ok(())
 }
 
