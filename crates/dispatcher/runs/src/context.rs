@@ -6,7 +6,7 @@ use jobs::Input;
 use proto::runner::StartContext;
 use proto::schedule::Origin;
 use proto::task::TaskState;
-use proto::worker::TaskResult;
+use proto::worker::{TaskResult, Unavailable};
 use task_engine::Engine;
 use task_store::Task;
 
@@ -70,9 +70,9 @@ impl Runs {
         let convert = |Input { task, state, result, .. }| TaskResult {
             id: task.unwrap_or(of.run),
             state,
-            result: Some(result).filter(|_| state == TaskState::Succeeded),
+            unavailable: (state == TaskState::Succeeded && result.is_none()).then_some(Unavailable::Expired),
+            result: result.filter(|_| state == TaskState::Succeeded),
             error: task.filter(|_| state != TaskState::Succeeded).and_then(|id| engine.error_of_step(id)),
-            unavailable: None,
         };
         inputs.into_iter().map(convert).collect()
     }

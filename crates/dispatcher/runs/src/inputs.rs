@@ -4,17 +4,26 @@ use jobs::{Input, InputError, Run, StepId};
 use task_engine::Engine;
 use task_store::Task;
 
-/// Returns the inputs of a step. Releases before 0.6 stored no results of services, so these are omitted if
-/// they would make the step fail.
+/// Returns the inputs of a step. Releases before 0.6 stored no results of services, so these are marked as
+/// unavailable if they would make the step fail. A step that does not read them still runs.
 pub(crate) fn of_step(
     engine: &Engine,
     run: &Run,
     step: StepId,
     index: Option<u32>,
 ) -> Result<Vec<Input>, InputError> {
-    let without_services = |id| {
-        if engine.db().get(id).is_some_and(Task::is_for_service) { Ok(None) } else { engine.step_result(id) }
-    };
-    run.inputs(step, index, &|id| engine.step_result(id))
-        .or_else(|_| run.inputs(step, index, &without_services))
+    if let Ok(inputs) = run.inputs(step, index, &|id| engine.step_result(id)) {
+        return Ok(inputs);
+    }
+    let is_omitted =
+        |id| engine.db().get(id).is_some_and(Task::is_for_service) && engine.step_result(id) != Ok(None);
+    let remaining = |id| if is_omitted(id) { Ok(None) } else { engine.step_result(id) };
+    let mut inputs = run.inputs(step, index, &remaining)?;
+    for input in &mut inputs {
+        let mut tasks = run.step_id(&input.step).into_iter().flat_map(|step| run.tasks(step, 0));
+        if tasks.any(|(_, id, _)| is_omitted(id)) {
+            input.result = None;
+        }
+    }
+    Ok(inputs)
 }

@@ -285,3 +285,37 @@ async fn results_of_services_do_not_make_their_dependents_fail() {
     }
     fixture.stop().await;
 }
+
+#[derive(Serialize, Deserialize)]
+struct Count(Vec<Option<String>>);
+
+impl taskd::worker::Kind for Count {
+    const NAME: &str = "count";
+    type Output = usize;
+}
+
+#[tokio::test]
+async fn a_step_that_uses_an_omitted_result_fails() {
+    let fixture = Fixture::start().await;
+    let typed = taskd::worker::Client::new(fixture.node.address()).unwrap();
+    let count = |_, Count(texts): Count| async move { anyhow::Ok(texts.iter().flatten().count()) };
+    let _worker = taskd::worker::Worker::new(typed).handler(count).start().await.unwrap();
+    let run = async |items: u32| {
+        let items = Vec::from_iter(0..items);
+        let job = format!(
+            "[job.j]\nstep.a = {{ kind = 'text', worker = false, payload = [250000], for_each = {items:?} }}\n\
+             step.b = {{ kind = 'count', after = ['a'], payload = {{ pass = 'result' }} }}"
+        );
+        fixture.client.config_apply(&job, None).await.unwrap();
+        let run = Task::new("job", &serde_json::json!({})).unwrap().job("j".parse().unwrap());
+        let run = fixture.client.submit(run).await.unwrap();
+        ended(&run).await;
+        run.status().await.unwrap()
+    };
+    let within_limit = run(2).await;
+    assert_eq!(within_limit.result.as_deref(), Some(r#"{"b":2}"#), "{within_limit:?}");
+    let too_large = run(9).await;
+    assert_eq!(too_large.state, TaskState::Failed, "{too_large:?}");
+    assert!(format!("{too_large:?}").contains("is no longer stored"), "{too_large:?}");
+    fixture.stop().await;
+}

@@ -257,3 +257,14 @@ fn keys_that_cannot_place_a_run_are_rejected() {
         assert!(problems.iter().any(|it| it.message.contains(expected)), "{expected}: {problems:?}");
     }
 }
+
+#[test]
+fn the_inputs_of_a_command_distinguish_null_from_an_unavailable_result() {
+    let input = |step: &str, result: Option<&str>| Input {
+        step: step.to_owned(),
+        task: None,
+        state: TaskState::Succeeded,
+        result: result.map(str::to_owned),
+    };
+    assert_eq!(Input::to_json(vec![input("a", None), input("b", Some("null"))]), r#"{"b":null}"#);
+}

@@ -26,8 +26,8 @@ pub struct Input {
     pub task: Option<TaskId>,
     /// `Succeeded`, `Failed`, or `Cancelled` for a skipped step.
     pub state: TaskState,
-    /// The result, as JSON.
-    pub result: String,
+    /// The result, as JSON. `None` if it is not available.
+    pub result: Option<String>,
 }
 
 impl Run {
@@ -193,7 +193,7 @@ impl Run {
                 _ => TaskState::Cancelled,
             };
             let task = step.tasks.get(&0).map(|(task, _)| *task).filter(|_| !fans_out(*other));
-            inputs.push(Input { step: name.clone(), task, state, result });
+            inputs.push(Input { step: name.clone(), task, state, result: Some(result) });
         }
         Ok(inputs)
     }
@@ -207,7 +207,7 @@ impl Run {
             step: self.job.steps[setup].name.clone(),
             task,
             state: if has_succeeded { TaskState::Succeeded } else { TaskState::Failed },
-            result: result.map_or_else(|| "null".to_owned(), as_json),
+            result: Some(result.map_or_else(|| "null".to_owned(), as_json)),
         }
     }
 
@@ -239,9 +239,9 @@ impl Run {
 }
 
 impl Input {
-    /// Returns the results as a JSON object by step.
+    /// Returns the available results as a JSON object by step.
     pub fn to_json(inputs: Vec<Self>) -> String {
-        object(inputs.into_iter().map(|input| (input.step, input.result)))
+        object(inputs.into_iter().filter_map(|input| Some((input.step, input.result?))))
     }
 }
 
