@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Error, Value};
 
-use self::shape::{Field, Shape};
+use self::shape::{Field, Shape, ignores_last};
 
 /// Returns the payload for `request`.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(
@@ -107,7 +107,9 @@ impl Payload {
                 deserialize(only)
             }
             (Shape::Struct { .. }, &[only], None) if only.get().starts_with('{') => deserialize(only),
-            (Shape::Struct { positions }, ..) if args.len() <= positions => {
+            (Shape::Struct { positions }, ..)
+                if args.len() <= positions && !ignores_last::<T>(args.len()) =>
+            {
                 let named: BTreeMap<String, &RawValue> =
                     serde_json::from_str(kwargs.map_or("{}", RawValue::get))?;
                 let named = named.into_iter().map(|(name, value)| (Field::Name(name), value));
@@ -211,6 +213,7 @@ mod tests {
             ("", "missing field `volume`"),
             (r#"{"kwargs": {"volume": 7}}"#, "argument `volume`: invalid type"),
             (r#"{"args": ["v"], "kwargs": {"volume": "w"}}"#, "duplicate field `volume`"),
+            (r#"{"args": ["v", 1, 2]}"#, "too many arguments"),
             (r#"{"args": ["v", 1, 2, 3]}"#, "too many arguments"),
             (r#"{"volume": "v"}"#, "pass the arguments as"),
             (r#"{"pass": "result"}"#, "one dependency, not 0"),

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use serde::de::value::MapDeserializer;
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 
 /// The form that a type requests from a deserializer.
@@ -10,7 +11,7 @@ use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 pub(super) enum Shape {
     Unit,
     Tuple,
-    /// Named fields, of which at most `positions` can be passed by position.
+    /// Named fields, of which at most `positions` can be passed by position. The count includes aliases.
     Struct {
         positions: usize,
     },
@@ -60,6 +61,42 @@ impl<'de> Deserializer<'de> for Probe {
     serde::forward_to_deserialize_any! {
         bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit newtype_struct
         seq tuple enum identifier ignored_any
+    }
+}
+
+/// Returns true if the struct `T` has no field for the last of `count` positional arguments, and would
+/// silently discard it.
+pub(super) fn ignores_last<T: DeserializeOwned>(count: usize) -> bool {
+    let Some(position) = count.checked_sub(1) else { return false };
+    let argument = MapDeserializer::new(std::iter::once((position, ValueProbe)));
+    T::deserialize(argument).err() == Some(Shape::Unit)
+}
+
+/// A deserializer that fails with [`Shape::Unit`] only if its value is ignored.
+struct ValueProbe;
+
+impl<'de> Deserializer<'de> for ValueProbe {
+    type Error = Shape;
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Shape> {
+        Err(Shape::Single)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Shape> {
+        Err(Shape::Unit)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map struct enum identifier
+    }
+}
+
+impl de::IntoDeserializer<'_, Shape> for ValueProbe {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
     }
 }
 
