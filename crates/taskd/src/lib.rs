@@ -10,8 +10,8 @@
 //! | submit tasks and administer a cluster | [`client::Client`] and [`client::Task`] |
 //! | run commands or virtual IPs on an embedded node | [`shim`] and [`guard`] |
 //!
-//! A node installs no signal handler and no log subscriber, and never exits the process. If the node hangs, it calls the
-//! application's [`HangPolicy`].
+//! A node installs no signal handler and no log subscriber. If it hangs, it calls the application's
+//! [`HangPolicy`]. The default policy only logs, and [`Builder::exit_on_hang`] sets one that exits.
 //!
 //! Code that compiles with one release compiles with every later release. Structs may gain fields, so construct them with struct
 //! update syntax and match them with `..`.

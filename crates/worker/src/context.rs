@@ -23,7 +23,7 @@ tokio::task_local! {
     pub(crate) static TRACEPARENT: Option<String>;
 }
 
-/// One attempt of a task, as its handler sees it. Cheap to clone.
+/// Gives a handler access to its attempt's identity, cancellation, progress and checkpoints. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Context {
     pub(crate) shared: Arc<Shared>,

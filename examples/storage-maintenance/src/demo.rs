@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    // This node stands in for ZooKeeper. It never leads, and has no handlers.
+    // This node runs the embedded coordination service. It never leads, and has no handlers.
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let mut config = local(Config::embedded("keeper".parse()?), dir.path());
     config.coordination.embedded_listen = address;

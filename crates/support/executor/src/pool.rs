@@ -50,6 +50,7 @@ impl Pool {
             state.queue.push_back(runnable);
             pool.0.restore_invariant(state);
         });
+        // The future's `Execution` owns it, and aborts and awaits it without this handle.
         task.detach();
         runnable.schedule();
     }

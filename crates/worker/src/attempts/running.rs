@@ -1,4 +1,4 @@
-//! One running attempt: its lease, its timeouts and its reports.
+//! Tracks the lease, the timeouts and the reports of a running attempt.
 
 use std::sync::Arc;
 use std::time::Duration;
