@@ -1,6 +1,7 @@
 //! Tests of the engine without controllers. They pass events and the time, and inspect its state.
 
 mod bounds;
+mod embedded;
 mod feature_levels;
 mod late_outcomes;
 mod placing;
