@@ -140,7 +140,7 @@ async fn run(
     let guard = GuardProgram { program, args: vec!["vip-guard".to_owned()] };
     let builder =
         Node::builder(config).on_hang(on_hang).shim(shim).vip_guard(guard).log(log).failpoints(failpoints);
-    let node = builder.start().await.map_err(|error| {
+    let node = node::exits_after_stop(builder).start().await.map_err(|error| {
         let exit = if matches!(error, StartError::Config(_)) { Exit::Config } else { Exit::Died };
         died(error.into()).ending(exit)
     })?;

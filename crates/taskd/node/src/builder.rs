@@ -72,8 +72,16 @@ pub struct Builder {
     network: SharedNetwork,
     promise_network: SharedNetwork,
     on_hang: Arc<dyn HangPolicy>,
+    exits_after_stop: bool,
     log_lines_dropped: Counter,
     failpoints: Failpoints,
+}
+
+/// Declares that the caller exits as soon as the node has stopped. That ends an abandoned session, so a stop
+/// that could not release the leadership returns its report without calling the [`HangPolicy`]. This is not a
+/// method, so that it stays out of the public API.
+pub fn exits_after_stop(builder: Builder) -> Builder {
+    Builder { exits_after_stop: true, ..builder }
 }
 
 /// Entry point for running a node. See [`Node::builder`].
@@ -100,6 +108,7 @@ impl Node {
             network: Tcp::shared(),
             promise_network: Arc::new(UrgentTcp),
             on_hang: Arc::new(LogOnly),
+            exits_after_stop: false,
             log_lines_dropped: Counter::default(),
             failpoints: Failpoints::none(),
         }
@@ -323,6 +332,9 @@ impl Builder {
         let stalls = StallDetectors::new(&failpoints);
         let watchdog = Watchdog::start(Arc::clone(&clock), Limits::default(), stalls.clone(), on_hang)
             .map_err(|source| StartError::System { action: "start the watchdog thread", source })?;
+        if self.exits_after_stop {
+            watchdog.expect_exit();
+        }
 
         let tunnel = tunnel::open(&config, encryption.tls()).await;
         let tunnel = tunnel.map_err(|problem| StartError::Config(vec![problem]))?;

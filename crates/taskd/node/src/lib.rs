@@ -15,8 +15,8 @@
 //! # }
 //! ```
 //!
-//! The library installs no signal handler and no log subscriber, and never exits the process. If a node hangs, the caller's
-//! [`HangPolicy`] must terminate the process.
+//! The library installs no signal handler and no log subscriber. If a node hangs, its [`HangPolicy`] must
+//! terminate the process. The default policy only logs, and [`Builder::exit_on_hang`] sets one that exits.
 //!
 //! **Invariant:** the modules import each other without cycles, and only `builder` imports `wiring`.
 //!
@@ -86,7 +86,7 @@ mod vips;
 mod wiring;
 
 pub use application::leader::Leadership;
-pub use builder::{Builder, LogOnly, Node};
+pub use builder::{Builder, LogOnly, Node, exits_after_stop};
 pub use config::Config;
 pub use data_dir::DataDirError;
 pub use error::StartError;

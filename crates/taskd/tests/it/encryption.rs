@@ -13,12 +13,12 @@ use tokio::net::TcpStream;
 
 use crate::support::{Cluster, Node, SOON, free_addresses, run};
 
-fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap()
 }
 
 /// Writes a node's bundle, issued by `ca`.
-fn bundle(dir: &Path, ca: &Authority, node: &str) -> PathBuf {
+pub(crate) fn bundle(dir: &Path, ca: &Authority, node: &str) -> PathBuf {
     let issued = ca.issue(&Participant::Node(node.parse().unwrap()), 30, now_ms()).unwrap();
     let path = dir.join(format!("{node}.pem"));
     std::fs::write(&path, issued.bundle).unwrap();

@@ -1,5 +1,8 @@
 //! Typed handlers and leader services, with a node in this process.
 
+mod failed_stop;
+mod identity;
+
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,6 +15,9 @@ use serde::{Deserialize, Serialize};
 use taskd::worker::{Client, Context, ErrorKind, Handle, Kind, TaskState, Worker};
 use taskd::{Builder, Config, Leadership, Node, NodeHandle};
 use tokio::task::JoinSet;
+
+use crate::encryption::{bundle, now_ms};
+use crate::support::Cluster;
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -76,6 +82,14 @@ async fn start(dir: &Path, register: impl FnOnce(Builder) -> Builder) -> (NodeHa
     soon(node.ready()).await;
     let client = Client::new(node.address()).unwrap();
     (node, client)
+}
+
+/// Returns a builder that runs a node of `cluster` in this process.
+fn embed(cluster: &Cluster, id: &str) -> Builder {
+    let file = cluster.node(id).config_path();
+    let mut config = taskd::config::load(Some(file), &Default::default()).unwrap();
+    config.exec.allow = false;
+    Node::builder(config)
 }
 
 async fn running(client: &Client) -> Handle<Resume> {
@@ -209,24 +223,29 @@ async fn a_leader_service_is_restarted_only_after_a_failure() {
     assert_eq!((stops.load(SeqCst), completions.load(SeqCst)), (starts.load(SeqCst) - 2, 1));
 }
 
-#[derive(Debug)]
-struct Report(std::sync::mpsc::Sender<taskd::Wedge>);
-
-impl taskd::HangPolicy for Report {
-    fn abandon(&self, wedge: &taskd::Wedge) {
-        self.0.send(wedge.clone()).unwrap();
-    }
-}
-
 #[tokio::test]
-async fn a_stop_that_cannot_release_the_leadership_calls_the_policy() {
+async fn the_handlers_of_an_excluded_node_get_no_task() {
     let dir = tempfile::tempdir().unwrap();
-    let (sender, wedges) = std::sync::mpsc::channel();
-    let failpoints = failpoints::Failpoints::parse("hold:dispatcher.stop").unwrap();
-    let register =
-        |node: Builder| node.handler(double).failpoints(failpoints).on_hang(Arc::new(Report(sender)));
-    let (node, _) = start(dir.path(), register).await;
-    let report = node.stop().await;
-    assert!(report.abandoned.contains(&"dispatcher"), "{report:?}");
-    assert!(matches!(wedges.try_recv(), Ok(taskd::Wedge::Stop { .. })));
+    let ca = certificates::Authority::new(now_ms()).unwrap();
+    let rules = dir.path().join("access.toml");
+    std::fs::write(&rules, "operator = [\"user:*\"]\ndenied = [\"cert:n2\"]\n").unwrap();
+    let mut cluster = Cluster::prepare(2, |config| {
+        config.set("tls.cert", &format!("{:?}", bundle(dir.path(), &ca, &config.id)));
+        config.set("tls.peers", "\"accept\"");
+        config.set("access.file", &format!("{rules:?}"));
+    })
+    .await;
+    cluster.node_mut("n1").spawn();
+    cluster.healthy(1).await;
+    let client = Client::new(&cluster.node("n1").address).unwrap();
+    let task = client.enqueue(&Double { value: 2 }).await.unwrap();
+    let node = embed(&cluster, "n2").handler(double).start().await.unwrap();
+    let is_listed = async || cluster.cli(&["worker", "list"]).await.stdout.contains("n2-").then_some(());
+    until("the worker reaches the leader", SOON, is_listed).await;
+    assert!(tokio::time::timeout(Duration::from_secs(3), task.result()).await.is_err());
+
+    std::fs::write(&rules, "operator = [\"user:*\"]\n").unwrap();
+    cluster.node("n1").signal(nix::sys::signal::Signal::SIGHUP);
+    assert_eq!(soon(task.result()).await.unwrap(), 4);
+    node.stop().await;
 }

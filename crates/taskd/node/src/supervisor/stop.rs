@@ -333,12 +333,17 @@ impl Supervisor {
         self.options.failpoints.record(self.clock.now(), || "stopped".to_owned());
         let took = self.application_took() + self.clock.now().since(stopping.since);
         // The open session may still own the leadership, and an application can outlive its node.
-        if let Some(part) = stopping.abandoned.first()
-            && [Part::Dispatcher.into_str(), Part::Quorum.into_str()].contains(part)
-            && !self.application_took().is_zero()
-        {
+        if let Some(part) = leadership_holder(&stopping.abandoned) {
             self.watchdog.stop_failed(Wedge::Stop { at: format!("stopping the {part}"), took });
         }
         Some(StopReport { cause: stopping.cause, took, abandoned: stopping.abandoned })
     }
+}
+
+/// Returns the abandoned component that may have prevented the release of the leadership. A quorum that
+/// follows another component in the list has kept its session open for that component.
+fn leadership_holder(abandoned: &[&'static str]) -> Option<&'static str> {
+    let dispatcher = abandoned.iter().find(|part| **part == Part::Dispatcher.into_str());
+    let quorum = abandoned.first().filter(|part| **part == Part::Quorum.into_str());
+    dispatcher.or(quorum).copied()
 }

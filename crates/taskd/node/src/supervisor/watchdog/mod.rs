@@ -85,6 +85,8 @@ struct State {
     hang: Option<Wedge>,
     /// The reason for calling the policy when the watchdog stops.
     failed_stop: Option<Wedge>,
+    /// True if the process exits as soon as the node has stopped.
+    exits_after_stop: bool,
     done: bool,
 }
 
@@ -153,7 +155,7 @@ impl WatchdogHandle {
         self.0.changed.notify_all();
     }
 
-    /// Has the policy called before the node's stop returns.
+    /// Has the policy called before the node's stop returns, unless the process then exits anyway.
     pub(crate) fn stop_failed(&self, wedge: Wedge) {
         self.0.state.lock().failed_stop = Some(wedge);
     }
@@ -193,6 +195,7 @@ impl Watchdog {
             quorum: None,
             hang: None,
             failed_stop: None,
+            exits_after_stop: false,
             done: false,
         };
         let inner = Arc::new(Inner { state: Mutex::new(state), changed: Condvar::new(), clock });
@@ -202,6 +205,11 @@ impl Watchdog {
             .name("taskd-watchdog".to_owned())
             .spawn(move || watch(&watched, limits, meter, &stalls, &*on_hang))?;
         Ok(Self { inner, thread: Some(thread) })
+    }
+
+    /// Records that the process exits as soon as the node has stopped.
+    pub(crate) fn expect_exit(&self) {
+        self.inner.state.lock().exits_after_stop = true;
     }
 
     pub(crate) fn handle(&self) -> WatchdogHandle {
@@ -291,7 +299,7 @@ fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetector
             state = inner.state.lock();
         }
     }
-    if let Some(wedge) = state.failed_stop.take().filter(|_| !is_policy_called) {
+    if let Some(wedge) = state.failed_stop.take().filter(|_| !is_policy_called && !state.exits_after_stop) {
         drop(state);
         on_hang.abandon(&wedge);
     }
