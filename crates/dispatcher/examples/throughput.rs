@@ -71,6 +71,7 @@ async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: 
         on_failure: OnFailure::default(),
         levels: watch::channel(Arc::default()).1,
         absent: watch::channel(Default::default()).1,
+        guards_reboots: false,
         append_bytes_max: coord::log::LogOptions::default().segment_bytes_max / 4 * 3,
         failpoints: failpoints::Failpoints::none(),
         clock: BootClock::shared(),

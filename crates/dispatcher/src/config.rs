@@ -65,6 +65,8 @@ pub struct Config {
     pub levels: watch::Receiver<Arc<Levels>>,
     /// Nodes that have left the cluster and that no operator has removed.
     pub absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
+    /// Whether a step that reboots its node waits for a call of `decide_reboot`.
+    pub guards_reboots: bool,
     /// Upper bound on the bytes of one append to the log. If the log's segments are smaller, they set the limit.
     pub append_bytes_max: usize,
     /// The faults that tests inject.

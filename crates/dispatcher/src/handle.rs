@@ -2,6 +2,7 @@
 
 mod archive;
 mod jobs;
+mod maintenance;
 mod operations;
 mod requests;
 pub(crate) mod restore;

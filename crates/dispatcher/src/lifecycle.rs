@@ -165,6 +165,7 @@ async fn begin(
         on_failure: config.on_failure.clone(),
         levels: config.levels.clone(),
         absent: config.absent.clone(),
+        guards_reboots: config.guards_reboots,
         failpoints: config.failpoints.clone(),
     };
     let now = Now { at: config.clock.now(), wall_ms: config.clock.wall().0 };

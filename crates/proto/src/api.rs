@@ -30,7 +30,7 @@ use crate::failures::{FailureList, GroupScope};
 use crate::gate::{Signal, SignalReceipt};
 use crate::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use crate::level::{Feature, FinishUpgrade, UpgradeFinished};
-use crate::maintenance::{MaintenanceRequest, MaintenanceStatus};
+use crate::maintenance::{ExitRequest, MaintenanceRequest, MaintenanceStatus};
 use crate::notify::TargetStatus;
 use crate::operate::{Annotation, NodeReleased, OperateDone, OperateOrder, Operations};
 use crate::permit::{Action, Permit};
@@ -479,9 +479,10 @@ declare_api! {
     async fn adopt_archive(via: Via, cluster: ClusterId) -> Result<(), ApiError>;
 
     /// Starts to take a node out of service, or returns it to service if `request` is `None`. Fails with
-    /// [`ApiErrorKind::Conflict`] if virtual IPs would be left on no node. Repeating the call is safe.
+    /// [`ApiErrorKind::Conflict`] if virtual IPs would be left on no node, or ZooKeeper would lose its
+    /// quorum. Repeating the call is safe.
     #[rpc(
-        SetMaintenance, need = Operate, since = Node(5),
+        SetMaintenance, need = Operate, since = Node(5), leader = Lead,
         audit = describe::maintenance(node, request.as_ref())
     )]
     async fn set_maintenance(
@@ -491,7 +492,7 @@ declare_api! {
     ) -> Result<MaintenanceStatus, ApiError>;
 
     /// Returns the progress of [`set_maintenance`](Self::set_maintenance).
-    #[rpc(Maintenance, need = Read, since = Node(5), audit = None, denied = on([node]))]
+    #[rpc(Maintenance, need = Read, since = Node(5), leader = Read, audit = None, denied = on([node]))]
     async fn maintenance(via: Via, node: NodeId) -> Result<MaintenanceStatus, ApiError>;
 
     /// Lists the secrets of the tokens with their last use on any member; with [`Via::Peer`], only on the
@@ -505,4 +506,15 @@ declare_api! {
         audit = on([format!("{name:.128}")])
     )]
     async fn remove_outbox(via: Via, name: String) -> Result<(), ApiError>;
+
+    /// Returns a node to service like [`set_maintenance`](Self::set_maintenance), with options.
+    #[rpc(
+        ExitMaintenance, need = Operate, since = Leader(6, "keep drains after a maintenance"),
+        leader = Operate, audit = on([node]).detail(request.keep_drains.then(|| "--keep-drains".to_owned()))
+    )]
+    async fn exit_maintenance(
+        via: Via,
+        node: NodeId,
+        request: ExitRequest,
+    ) -> Result<MaintenanceStatus, ApiError>;
 }

@@ -19,6 +19,7 @@ pub mod backfill;
 pub mod bulk;
 pub mod change;
 pub mod config;
+pub mod ensemble;
 pub mod failsafe;
 pub mod failures;
 pub mod filter;

@@ -14,8 +14,17 @@ pub struct MaintenanceRequest {
     /// The time until attempts still running on the node are terminated and requeued, in milliseconds. If not set, they run to
     /// completion.
     pub deadline_in_ms: Option<u64>,
-    /// True to continue even if virtual IPs would be left on no node.
+    /// True to continue even if virtual IPs would be left on no node, or ZooKeeper would lose its quorum.
     pub force: bool,
+}
+
+/// A request to return a node to service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ExitRequest {
+    /// True to remove only the drains that the maintenance has set.
+    pub keep_drains: bool,
 }
 
 /// The progress of taking a node out of service, or of returning it.

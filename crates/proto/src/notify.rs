@@ -250,6 +250,20 @@ impl Notice {
     }
 }
 
+/// The time before a certificate's expiry at which warnings begin, in milliseconds (14 days).
+pub const EXPIRY_WARNING_MS: u64 = 14 * 86_400_000;
+
+/// The expiry of a certificate chain that is in use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificateExpiry {
+    /// The name of the certificate in messages, such as `certificate of n1`.
+    pub subject: String,
+    /// The time of the expiry, in Unix milliseconds.
+    pub expires_ms: u64,
+    /// Instructions for the renewal.
+    pub hint: String,
+}
+
 /// The error of a target's latest delivery or test.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

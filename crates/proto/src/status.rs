@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::ArchiveStatus;
+use crate::ensemble::EnsembleStatus;
 use crate::failsafe::FailsafeStatus;
 use crate::finding::{Finding, StalledWork};
 use crate::operate::{Annotation, Drain};
@@ -333,6 +334,12 @@ pub struct EncryptionStatus {
     /// The addresses to which the member fell back to an unencrypted connection, with the reason for each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unencrypted: BTreeMap<String, String>,
+    /// The time at which the member's HTTPS certificate expires, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http_expires_ms: Option<u64>,
+    /// The member's clients whose certificates expire soon, each with that time in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub expiring_clients: BTreeMap<String, u64>,
 }
 
 /// Properties of a member's host that must either match or be unique across hosts.
@@ -384,6 +391,13 @@ pub struct CoordinationStatus {
     /// The type and version of the service, if known.
     #[serde(default)]
     pub service: Option<CoordinationService>,
+    /// The ZooKeeper servers, as observed by the leader. Not set for a keeper, without a leader, in the first
+    /// seconds of a term, or if the leader runs a release before 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ensemble: Option<Box<EnsembleStatus>>,
+    /// The IP addresses of the configured servers that belong to the responding node's machine, if known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_servers: Option<Vec<String>>,
 }
 
 /// The status of one server of the coordination service, as observed by one node.
@@ -394,6 +408,9 @@ pub struct ServerStatus {
     pub address: String,
     /// The result of the last probe.
     pub state: ServerState,
+    /// The reason why TLS failed, if it did. The state is then `closes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls_error: Option<String>,
 }
 
 /// The result of probing a server of the coordination service.

@@ -31,10 +31,10 @@ mod myid;
 pub use myid::{InvalidId, parse_id};
 
 mod query;
-pub use query::{Silence, Word, query};
+pub use query::{Silence, Word, query, query_tls};
 
 mod responses;
 pub use responses::{Conf, KEEPER, Mode, Srvr};
 
 mod standing;
-pub use standing::{MemberResponse, Problem, Standing, evaluate, look};
+pub use standing::{MemberResponse, Problem, Standing, evaluate, look, look_tls};

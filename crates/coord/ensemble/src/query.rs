@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use tls::Tls;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -35,10 +36,29 @@ impl Word {
         stream.flush().await?;
         stream.take(RESPONSE_BYTES_MAX).read_to_end(response).await
     }
+
+    /// Sends the command after a TLS `handshake`, and returns the response. The caller must apply a timeout.
+    ///
+    /// # Errors
+    /// TLS failed, or the server closed the connection without a response.
+    pub async fn send_tls(
+        self,
+        handshake: io::Result<impl AsyncRead + AsyncWrite + Unpin>,
+    ) -> Result<String, Silence> {
+        let stream = handshake.map_err(|error| tls_failure(&error))?;
+        let mut response = Vec::new();
+        // In TLS 1.3, the client learns only here that its certificate was rejected. A server may close
+        // without `close_notify`.
+        match self.send(stream, &mut response).await {
+            _ if !response.is_empty() => Ok(String::from_utf8_lossy(&response).into_owned()),
+            Ok(_) => Err(Silence::Closed),
+            Err(error) => Err(tls_failure(&error)),
+        }
+    }
 }
 
 /// The reason why a server did not respond.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
     /// The name cannot be resolved on this machine.
     #[error("cannot resolve the host name")]
@@ -55,6 +75,9 @@ pub enum Silence {
     /// The query timed out.
     #[error("timed out")]
     Late,
+    /// The server accepts connections, but TLS fails for this reason. It may be serving other clients.
+    #[error("TLS failed: {0}")]
+    Tls(String),
 }
 
 /// Sends `word` to a server and returns its response. `within` bounds the whole exchange, including the connection.
@@ -73,6 +96,33 @@ pub async fn query(host: &str, port: u16, word: Word, within: Duration) -> Resul
         Ok(Err(error)) => Err(error.into()),
         Err(_) => Err(Silence::Late),
     }
+}
+
+/// Like [`query`], but for a server's `secureClientPort`. A JVM's first handshake can take seconds.
+///
+/// # Errors
+/// The server did not respond, or TLS failed.
+pub async fn query_tls(
+    tls: &Tls,
+    host: &str,
+    port: u16,
+    word: Word,
+    within: Duration,
+) -> Result<String, Silence> {
+    let exchange = async {
+        let stream = TcpStream::connect((host, port)).await?;
+        word.send_tls(tls.connect_to_ensemble(stream, host).await).await
+    };
+    tokio::time::timeout(within, exchange).await.unwrap_or(Err(Silence::Late))
+}
+
+fn tls_failure(error: &io::Error) -> Silence {
+    Silence::Tls(tls::objection(error).unwrap_or_else(|| match error.kind() {
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
+            "the server closed the connection during the handshake".to_owned()
+        }
+        _ => error.to_string(),
+    }))
 }
 
 impl From<io::Error> for Silence {

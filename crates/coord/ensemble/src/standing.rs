@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use tls::Tls;
 
-use crate::{Conf, Members, Mode, Peer, Ports, Silence, Srvr, Word, query};
+use crate::{Conf, Members, Mode, Peer, Ports, Silence, Srvr, Word, query, query_tls};
 
 /// Options without which the setup command does not change a server that is in use.
 const OVERWRITE: &str = "--replace --restart";
@@ -68,16 +69,23 @@ impl Standing {
 
 /// Queries all members concurrently. `within` bounds each of the two queries to a member.
 pub async fn look(members: &Members, ports: Ports, within: Duration) -> Vec<MemberResponse> {
-    let port = ports.client;
-    join_all(members.hosts().iter().map(|host| async move {
-        let srvr = query(host, port, Word::Srvr, within).await.map(|response| Srvr::parse(&response));
-        let conf = match srvr {
-            Ok(Srvr::Serves { .. }) => query(host, port, Word::Conf, within).await.ok(),
-            _ => None,
-        };
-        MemberResponse { srvr, conf: conf.and_then(|response| Conf::parse(&response)) }
-    }))
-    .await
+    join_all(members.hosts().iter().map(|host| member(move |word| query(host, ports.client, word, within))))
+        .await
+}
+
+/// Like [`look`], but over TLS. `ports.client` is the servers' `secureClientPort`.
+pub async fn look_tls(members: &Members, ports: Ports, tls: &Tls, within: Duration) -> Vec<MemberResponse> {
+    let hosts = members.hosts().iter();
+    join_all(hosts.map(|host| member(move |word| query_tls(tls, host, ports.client, word, within)))).await
+}
+
+async fn member<F: Future<Output = Result<String, Silence>>>(query: impl Fn(Word) -> F) -> MemberResponse {
+    let srvr = query(Word::Srvr).await.map(|response| Srvr::parse(&response));
+    let conf = match srvr {
+        Ok(Srvr::Serves { .. }) => query(Word::Conf).await.ok(),
+        _ => None,
+    };
+    MemberResponse { srvr, conf: conf.and_then(|response| Conf::parse(&response)) }
 }
 
 /// Evaluates the `responses` of `members`, which are in the same order. `line` is the setup command to suggest in hints.
@@ -192,6 +200,7 @@ fn problem(host: &str, ports: Ports, response: &MemberResponse, line: &str) -> O
             "{host} is not responding: start the machine, or allow ports {port}, {} and {} in its firewall",
             ports.quorum, ports.election
         ),
+        Err(Silence::Tls(reason)) => format!("{host} fails the TLS handshake on port {port}: {reason}"),
         Err(Silence::Closed) => {
             format!(
                 "{host} closes connections to port {port}: see /var/log/zookeeper/zookeeper.log on that machine"

@@ -11,6 +11,7 @@
 mod conditions;
 mod deadlines;
 mod events;
+mod expiries;
 mod failures;
 mod hooks;
 mod outbox;

@@ -11,7 +11,7 @@ use task_store::{Owner, Task, has_own_hook};
 use crate::conditions::{self, Conditions};
 use crate::outbox::Outbox;
 use crate::suspensions::{self, Suspensions};
-use crate::{Notices, targets};
+use crate::{Notices, expiries, targets};
 
 /// Maximum length of a notice's reason, in bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 700;
@@ -79,7 +79,7 @@ impl Notices {
             _ if routes.is_empty() => true,
             Some(("schedule", name)) => !name.parse().is_ok_and(|name| engine.db().schedule(&name).is_some()),
             Some(("job", name)) => !name.parse().is_ok_and(|name| engine.job(&name).is_ok()),
-            Some((conditions::PREFIX | suspensions::PREFIX, _)) => false,
+            Some((conditions::PREFIX | expiries::PREFIX | suspensions::PREFIX, _)) => false,
             Some((targets::PREFIX, name)) => !routes.contains_key(name),
             Some((_, node)) => !engine.db().has_entry(Owner::Nodes, node),
             None => true,

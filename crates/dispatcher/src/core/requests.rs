@@ -7,7 +7,7 @@ use proto::api::ApiError;
 use proto::backfill::{BackfillPlan, BackfillRequest};
 use proto::gate::{Signal, SignalReceipt};
 use proto::job::{Resume, ResumePlan, RunQuery, RunView};
-use proto::notify::{DeliveryError, TargetState};
+use proto::notify::{CertificateExpiry, DeliveryError, TargetState};
 use proto::permit::Permit;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::task::TaskView;
@@ -129,6 +129,10 @@ impl Core {
 
     pub(crate) fn observe_health(&mut self, now: Now, problems: &[String]) {
         self.notices.observe_health(&mut self.engine.control(), now, problems);
+    }
+
+    pub(crate) fn observe_certificates(&mut self, now: Now, certificates: &[CertificateExpiry]) {
+        self.notices.observe_certificates(&mut self.engine.control(), now, certificates);
     }
 
     pub(crate) fn observe_vip(&mut self, service: String, holder: Option<NodeId>, reason: &str) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::NodeId;
 use proto::api::ApiError;
 use proto::job::{JobList, JobName, RunQuery, RunView};
-use proto::notify::{DeliveryError, Notice, TargetState};
+use proto::notify::{CertificateExpiry, DeliveryError, Notice, TargetState};
 
 use super::{Handle, immediately};
 use crate::driver::{Class, Driver};
@@ -112,6 +112,18 @@ impl Handle {
     pub async fn observe_health(&self, problems: Vec<String>) -> Result<(), ApiError> {
         self.execute(Class::Serving, immediately, move |driver, now| {
             driver.core.observe_health(now, &problems);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Raises notices for the certificates in use that expire soon or have been renewed.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader.
+    pub async fn observe_certificates(&self, certificates: Vec<CertificateExpiry>) -> Result<(), ApiError> {
+        self.execute(Class::Serving, immediately, move |driver, now| {
+            driver.core.observe_certificates(now, &certificates);
             Ok(())
         })
         .await

@@ -96,6 +96,7 @@ impl Handle {
             | Request::Jobs { .. }
             | Request::List { .. }
             | Request::Maintenance { .. }
+            | Request::ExitMaintenance { .. }
             | Request::NotifyTargets { .. }
             | Request::NotifyTest { .. }
             | Request::Output { .. }

@@ -77,6 +77,7 @@ pub(super) async fn lead_on(
         on_failure: crate::OnFailure { command: None, retries: 2 },
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: 2, members: Vec::new() })).1,
         absent: tokio::sync::watch::channel(Default::default()).1,
+        guards_reboots: false,
         append_bytes_max: 2_048,
         clock: Arc::new(clock),
         rng_seed: 1,

@@ -62,6 +62,7 @@ pub(super) fn options(hosts: String) -> Options {
         on_failure: Default::default(),
         levels: watch::channel(Default::default()).1,
         absent: watch::channel(Default::default()).1,
+        guards_reboots: false,
         append_bytes_max: usize::MAX,
         failpoints: failpoints::Failpoints::none(),
         stalls: lifecycle::StallDetector::default(),

@@ -19,12 +19,14 @@ mod kind_pause;
 mod lock_order;
 pub(crate) mod locks;
 pub(crate) mod log_space;
+pub(crate) mod maintenance;
 mod node_shutdown;
 pub(crate) mod operations;
 mod outcomes;
 mod payloads;
 mod quotas;
 mod rate_limits;
+pub(crate) mod reboots;
 mod release;
 mod renames;
 mod reports;
@@ -67,6 +69,7 @@ use task_store::{ArchiveGrace, Database, EventCursor, Retention, Tally, Task, Tr
 
 use self::backpressure::Backpressure;
 use self::lock_order::LockOrder;
+use self::reboots::RebootGuard;
 use crate::effect::Effect;
 use crate::errors::Rejection;
 use crate::settings::Settings;
@@ -100,6 +103,7 @@ pub struct Engine {
     /// Size of the results that unfinished work needs and that have not been written yet.
     unwritten_result_bytes: u64,
     backpressure: Box<Backpressure>,
+    reboots: Box<RebootGuard>,
     archive_grace: Box<ArchiveGrace>,
     effects: Vec<Effect>,
     announcements: Vec<String>,
@@ -149,6 +153,7 @@ impl Engine {
             disk: None,
             unwritten_result_bytes: 0,
             backpressure: Box::default(),
+            reboots: Box::default(),
             archive_grace: Box::default(),
             effects: Vec::new(),
             announcements: Vec::new(),
@@ -174,6 +179,7 @@ impl Engine {
         let mut consumers = Vec::new();
         for task in engine.db.iter() {
             progress.step();
+            engine.reboots.observe(task);
             rated.extend(task.rate().map(|_| task.id()));
             if task.is_for_worker() && !task.state().is_final() && !task.spec.rules().after.is_empty() {
                 consumers.push(task.id());

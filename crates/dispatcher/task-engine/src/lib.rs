@@ -71,7 +71,9 @@ pub use self::engine::hook_environment::{Inherited, json_bytes};
 pub use self::engine::job_definitions::Definition;
 pub use self::engine::locks::lock_key;
 pub use self::engine::log_space::LogState;
+pub use self::engine::maintenance::Maintenance;
 pub use self::engine::operations::stamp;
+pub use self::engine::reboots::Reboots;
 pub use self::engine::requeue::Unmet;
 pub use self::engine::restore::{RestoreOptions, deferral};
 #[cfg(any(test, feature = "testing"))]

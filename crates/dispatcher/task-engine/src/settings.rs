@@ -38,6 +38,8 @@ pub struct Settings {
     pub levels: watch::Receiver<Arc<Levels>>,
     /// The known nodes that are not members.
     pub absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
+    /// Whether a step that reboots its node waits for a call of `decide_reboot`.
+    pub guards_reboots: bool,
     /// The injected faults.
     pub failpoints: Failpoints,
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::NodeId;
 use proto::api::call;
-use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
+use proto::maintenance::{ExitRequest, MaintenanceRequest, MaintenanceStatus};
 use proto::token::TokenList;
 
 use super::{CallError, Client, Repeat, TimeLimits};
@@ -24,6 +24,19 @@ pub async fn set(
     request: Option<MaintenanceRequest>,
 ) -> Result<MaintenanceStatus, CallError> {
     client.call(TimeLimits::poll(MOVES), Repeat::Yes, call::set_maintenance(node, request)).await
+}
+
+/// Returns a node to service like [`set`], with options.
+///
+/// # Errors
+/// Returns an error if the contacted node or the leader runs a release before 0.6.0. See [`CallError`] for
+/// other errors.
+pub async fn exit(
+    client: &Client,
+    node: NodeId,
+    request: ExitRequest,
+) -> Result<MaintenanceStatus, CallError> {
+    client.call(TimeLimits::poll(MOVES), Repeat::Yes, call::exit_maintenance(node, request)).await
 }
 
 /// Returns the progress of [`set`].

@@ -124,6 +124,8 @@ features! {
     StarvationReports = 5, "reports of starved nodes";
     TokenUsage = 5, "reports of token usage";
     WorkerTolerance = 5, "disconnect tolerances of worker tasks";
+
+    QuorumGuard = 6, "checks of the ZooKeeper quorum before a maintenance";
 }
 
 impl Feature {
@@ -150,7 +152,7 @@ mod tests {
 
     /// The level of a released feature never changes, because the nodes of that release rely on it.
     #[rustfmt::skip]
-    const LEVELS: [(u32, &[Feature]); 4] = [
+    const LEVELS: [(u32, &[Feature]); 5] = [
         (2, &[
             AccessRules, Capabilities, FailureHooks, NodeDepartures, Workload, ZooKeeperCredentials,
         ]),
@@ -173,6 +175,7 @@ mod tests {
             LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues,
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
+        (6, &[QuorumGuard]),
     ];
 
     #[test]

@@ -107,6 +107,9 @@ impl Certificate {
     fn new(chain: Vec<CertificateDer<'static>>) -> Self {
         let own = chain.first().and_then(|own| Facts::of(own));
         let (names, expires_ms) = own.map(|own| (own.names, own.not_after_ms)).unwrap_or_default();
+        let intermediates =
+            chain.iter().skip(1).filter_map(|ca| Facts::of(ca)).filter(|ca| !ca.is_self_signed);
+        let expires_ms = intermediates.map(|ca| ca.not_after_ms).fold(expires_ms, u64::min);
         Self { names, expires_ms, chain }
     }
 
@@ -134,8 +137,8 @@ impl Certificate {
         self.names.iter().find(is_denied).map(String::as_str)
     }
 
-    /// Returns the time at which the certificate expires, in milliseconds since 1970. For [`Credentials::own`], this is the
-    /// expiry of the whole chain.
+    /// Returns the time at which the certificate or one of its intermediates expires, in milliseconds since
+    /// 1970. For [`Credentials::own`], this includes the CA.
     pub fn expires_ms(&self) -> u64 {
         self.expires_ms
     }

@@ -1,11 +1,29 @@
 //! Verifies ZooKeeper servers, which may present their own certificate or that of a colocated node.
 
+use std::io;
 use std::sync::Arc;
 
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+
+use crate::credentials::shown;
+
+/// Returns the expiry of the chain that a server presented in a `handshake`, in Unix milliseconds. After a
+/// failed handshake, it is known only if it was the cause.
+pub fn server_expiry_ms<S>(handshake: &io::Result<TlsStream<S>>) -> Option<u64> {
+    match handshake {
+        Ok(stream) => Some(shown(stream.get_ref().1).expires_ms()).filter(|ms| *ms > 0),
+        Err(error) => match error.get_ref()?.downcast_ref()? {
+            Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
+                Some(not_after.as_secs().saturating_mul(1_000))
+            }
+            _ => None,
+        },
+    }
+}
 
 /// Accepts a certificate that names the server, or a node certificate.
 #[derive(Debug)]

@@ -33,6 +33,7 @@ mod tests;
 pub use alert::{describe, objection};
 pub use certificates::NODE_NAME;
 pub use credentials::{Certificate, Credentials, InvalidDates};
+pub use ensemble::server_expiry_ms;
 pub use files::{Files, FilesError};
 pub use handle::{Tls, denied_names, own_names};
 pub use session::Session;

@@ -1,6 +1,7 @@
 //! `taskd cluster status`, `handover`, `priority` and `finish-upgrade`.
 
 use client::Client;
+use proto::ensemble::{EnsembleServer, EnsembleStatus, ServerHealth};
 use proto::failsafe::FailsafeStatus;
 use proto::level::UpgradeFinished;
 use proto::status::{ClusterStatus, CoordinationStatus, Health, MemberStatus};
@@ -45,6 +46,11 @@ fn describe(status: &ClusterStatus) -> String {
         ));
     }
     let coordination = &status.coordination;
+    if let Some(ensemble) = &coordination.ensemble {
+        let servers: Vec<_> = ensemble.servers.iter().map(server_row).collect();
+        text.push_str("\n\n");
+        text.push_str(&table(&["ZOOKEEPER", "MACHINE", "HEALTH", "MODE", "NOTE"], &servers));
+    }
     let mut rows = vec![
         ("coordination", coordination.service.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)),
         (
@@ -57,6 +63,7 @@ fn describe(status: &ClusterStatus) -> String {
         ("cluster", status.cluster.map_or_else(|| "-".to_owned(), |cluster| cluster.to_string())),
         ("reported by", status.answered_by.to_string()),
     ];
+    rows.extend(coordination.ensemble.as_deref().map(|ensemble| ("quorum", quorum(ensemble))));
     rows.extend(status.failsafe.as_deref().map(|status| ("failsafe", failsafe(status))));
     if let Some(access) = &status.access {
         rows.push(("access", access.words.clone()));
@@ -114,7 +121,36 @@ fn failsafe(status: &FailsafeStatus) -> String {
 /// Lists the coordination service's servers with their states, as seen by the responding node.
 fn servers(coordination: &CoordinationStatus) -> String {
     let servers = coordination.servers.iter();
-    servers.map(|server| format!("{} {}", server.address, server.state)).collect::<Vec<_>>().join(", ")
+    servers
+        .map(|server| format!("{} {}", server.address, diagnosis::server_state(server)))
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+fn quorum(ensemble: &EnsembleStatus) -> String {
+    let voters = || ensemble.servers.iter().filter(|server| server.votes);
+    let up = voters().filter(|server| server.health == ServerHealth::Up).count();
+    let redundancy =
+        diagnosis::redundancy(ensemble).unwrap_or_else(|| "the redundancy is unknown".to_owned());
+    format!("{up} of {} voting servers up; {redundancy}", voters().count())
+}
+
+fn server_row(server: &EnsembleServer) -> (Tone, Vec<String>) {
+    let tone = match server.health {
+        ServerHealth::Up => Tone::Plain,
+        ServerHealth::Down if !server.in_maintenance => Tone::Bad,
+        _ => Tone::Busy,
+    };
+    let notes =
+        server.in_maintenance.then_some("in maintenance").into_iter().chain(server.problem.as_deref());
+    let cells = vec![
+        server.address.clone(),
+        if server.nodes.is_empty() { "-".to_owned() } else { proto::level::names(&server.nodes) },
+        server.health.to_string(),
+        server.mode.clone().unwrap_or_else(|| "-".to_owned()),
+        notes.collect::<Vec<_>>().join("; "),
+    ];
+    (tone, cells)
 }
 
 fn row(status: &ClusterStatus, member: &MemberStatus) -> (Tone, Vec<String>) {

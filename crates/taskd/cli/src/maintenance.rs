@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use client::{CallError, Client};
 use proto::NodeId;
 use proto::api::ApiErrorKind;
-use proto::maintenance::{MaintenanceRequest, MaintenanceStatus};
+use proto::maintenance::{ExitRequest, MaintenanceRequest, MaintenanceStatus};
 
 use super::args::{MaintenanceCommand, NodeWait};
 use super::failure::Failure;
@@ -32,7 +32,7 @@ pub(super) async fn run(
             let status = client::maintenance::status(client, args.node.clone()).await?;
             return print(output, &args.node, &status).map(|()| Exit::Ok);
         }
-        MaintenanceCommand::Exit(args) => (args, None),
+        MaintenanceCommand::Exit(args) => (&args.wait, None),
         MaintenanceCommand::Enter(args) => {
             if !args.wait.no_wait && is_task_on(&args.wait.node) {
                 let message = format!(
@@ -50,7 +50,14 @@ pub(super) async fn run(
     };
     let (node, begun) = (&args.node, Instant::now());
     let first = loop {
-        let result = client::maintenance::set(client, node.clone(), request.clone()).await;
+        let result = match command {
+            MaintenanceCommand::Exit(args) if args.keep_drains => {
+                let mut request = ExitRequest::default();
+                request.keep_drains = true;
+                client::maintenance::exit(client, node.clone(), request).await
+            }
+            _ => client::maintenance::set(client, node.clone(), request.clone()).await,
+        };
         let has_no_leader =
             matches!(&result, Err(CallError::Api(error)) if error.kind == ApiErrorKind::NoLeader);
         if !has_no_leader || begun.elapsed() >= args.timeout.unwrap_or(ELECTION_MAX).min(ELECTION_MAX) {

@@ -44,7 +44,7 @@ pub(super) enum Effect {
 }
 
 /// The kind of server that is listening at the [`DEFAULT`] address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Listener {
     Nothing,
     /// A member of a ZooKeeper ensemble.
@@ -100,7 +100,7 @@ pub(super) fn settings(args: &StoreArgs, effect: Effect) -> Result<Config, Failu
     if args.config.is_none() && args.coordination.is_none() && is_readable(file) {
         let response =
             runtime()?.block_on(query("127.0.0.1", Ports::default().client, Word::Srvr, PROBE_WITHIN));
-        if let Some(config) = installed(file, listener(response), effect)? {
+        if let Some(config) = installed(file, &listener(response), effect)? {
             output::eprint_line(&format!("using {NODE_FILE}"));
             return Ok(config);
         }
@@ -129,7 +129,7 @@ fn listener(response: Result<String, Silence>) -> Listener {
 }
 
 /// Returns the settings in the installed node's `file` for a command without options, or `None` if [`DEFAULT`] applies.
-fn installed(file: &Path, listener: Listener, effect: Effect) -> Result<Option<Config>, Failure> {
+fn installed(file: &Path, listener: &Listener, effect: Effect) -> Result<Option<Config>, Failure> {
     let path = file.display();
     let choose =
         format!("specify --config {path} for the installed node's cluster, or --coordination HOSTS/ROOT");
@@ -158,7 +158,7 @@ fn installed(file: &Path, listener: Listener, effect: Effect) -> Result<Option<C
 }
 
 /// Returns true if `coordination` selects the same data as [`DEFAULT`]: by that address, or by the ensemble of the server there.
-fn is_default(coordination: &Coordination, listener: Listener) -> bool {
+fn is_default(coordination: &Coordination, listener: &Listener) -> bool {
     // The data of a stopped embedded keeper is opened directly, not through an address.
     if coordination.embedded {
         return false;
@@ -171,7 +171,7 @@ fn is_default(coordination: &Coordination, listener: Listener) -> bool {
     let is_listener = |address: SocketAddr| {
         (coordination.tls || address.port() == Ports::default().client) && is_local(address)
     };
-    listener == Listener::Member
+    *listener == Listener::Member
         && *root == Coordination::default().root
         && servers.split(',').filter_map(|server| server.to_socket_addrs().ok()).flatten().any(is_listener)
 }
@@ -261,7 +261,7 @@ fn config(file: Option<&Path>, flag: Option<&str>) -> Result<Config, Failure> {
 mod tests {
     use super::*;
 
-    fn select(text: &str, listener: Listener, effect: Effect) -> Result<Option<Config>, Failure> {
+    fn select(text: &str, listener: &Listener, effect: Effect) -> Result<Option<Config>, Failure> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("taskd.toml");
         std::fs::write(&file, text).unwrap();
@@ -287,8 +287,8 @@ mod tests {
     #[test]
     fn a_separate_server_takes_precedence_and_a_silent_one_is_an_error() {
         let text = "coordination.hosts = '127.0.0.1:2181'";
-        assert!(matches!(select(text, Listener::Separate, Effect::Destructive), Ok(None)));
-        assert!(select(text, Listener::Silent(Silence::Late), Effect::Ordinary).is_err());
+        assert!(matches!(select(text, &Listener::Separate, Effect::Destructive), Ok(None)));
+        assert!(select(text, &Listener::Silent(Silence::Late), Effect::Ordinary).is_err());
     }
 
     #[test]
@@ -303,8 +303,8 @@ mod tests {
         ];
         for (line, listener, is_allowed) in rows {
             let text = format!("coordination.{line}");
-            assert!(matches!(select(&text, listener, Effect::Ordinary), Ok(Some(_))), "{line}");
-            assert_eq!(select(&text, listener, Effect::Destructive).is_ok(), is_allowed, "{line}");
+            assert!(matches!(select(&text, &listener, Effect::Ordinary), Ok(Some(_))), "{line}");
+            assert_eq!(select(&text, &listener, Effect::Destructive).is_ok(), is_allowed, "{line}");
         }
     }
 
@@ -312,9 +312,9 @@ mod tests {
     fn files_that_the_connection_does_not_need_are_ignored() {
         let text =
             "coordination.hosts = '127.0.0.1:2181'\ntls.cert = '/missing/n.pem'\naccess.file = '/missing/a'";
-        assert!(matches!(select(text, Listener::Member, Effect::Ordinary), Ok(Some(_))));
+        assert!(matches!(select(text, &Listener::Member, Effect::Ordinary), Ok(Some(_))));
         assert!(
-            select(&format!("{text}\ncoordination.tls = true"), Listener::Member, Effect::Ordinary).is_err()
+            select(&format!("{text}\ncoordination.tls = true"), &Listener::Member, Effect::Ordinary).is_err()
         );
     }
 

@@ -23,7 +23,12 @@ pub(crate) fn coordination_hint(service: &Service) -> String {
     if states().any(|state| state == ServerState::UnknownName) {
         return "check coordination.hosts and this machine's name resolution".to_owned();
     }
-    if let [ServerStatus { address, state: ServerState::Closes }] = &service.servers[..] {
+    if service.servers.iter().any(|server| server.tls_error.is_some()) {
+        return "check that coordination.hosts lists ZooKeeper's secure ports, and that this node and the \
+                servers have valid certificates from CAs that both trust"
+            .to_owned();
+    }
+    if let [ServerStatus { address, state: ServerState::Closes, .. }] = &service.servers[..] {
         return format!(
             "if {address} is a private keeper, run this node as root or as the keeper's user; \
              otherwise check that server's log"
@@ -42,7 +47,7 @@ pub(crate) fn coordination_hint(service: &Service) -> String {
         let hosts = service.hosts.split('/').next().unwrap_or_default();
         targets = hosts.split(',').map(|host| host.trim().to_owned()).collect();
     }
-    let command = targets.first().and_then(|target| target.rsplit_once(':'));
+    let command = targets.first().filter(|_| !service.tls).and_then(|target| target.rsplit_once(':'));
     let command = command
         .map(|(host, port)| format!(" (for example: echo srvr | nc {host} {port})"))
         .unwrap_or_default();

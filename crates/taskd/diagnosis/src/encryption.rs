@@ -1,7 +1,6 @@
-//! Encryption between the members: missing certificates, the next step of a TLS rollout, and expiring certificates.
+//! Encryption between the members: missing certificates, and the next step of a TLS rollout.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use proto::NodeId;
 use proto::level::names;
@@ -10,17 +9,18 @@ use proto::status::{EncryptionStatus, MemberStatus};
 use crate::finding::Finding;
 use crate::input::StatusInput;
 use crate::members::UNREACHABLE;
-use crate::phrases::span;
 
 /// Values of `tls.peers` as members report them, in the order in which an operator sets them.
 const STEPS: [&str; 3] = ["accept", "dial", "require"];
 
-fn responding(members: &[MemberStatus]) -> impl Iterator<Item = (&MemberStatus, &EncryptionStatus)> {
+pub(crate) fn responding(
+    members: &[MemberStatus],
+) -> impl Iterator<Item = (&MemberStatus, &EncryptionStatus)> {
     let responders = members.iter().filter(|member| member.phase != UNREACHABLE);
     responders.filter_map(|member| Some((member, member.encryption.as_ref()?)))
 }
 
-/// Reports members whose connections are not encrypted although those of others are, and certificates that expire.
+/// Reports members whose connections are not encrypted although those of others are.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let mut found = Vec::new();
     let (with, without): (Vec<_>, Vec<_>) =
@@ -51,21 +51,6 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
                 ),
             ));
         }
-        let left = encryption.expires_ms.map(|at| at.checked_sub(input.wall_ms).map(Duration::from_millis));
-        let message = match left {
-            Some(None) => format!("the certificate of {node} has expired and is rejected by other nodes"),
-            Some(Some(left)) if left < input.timing.certificate_warning => {
-                format!("the certificate of {node} expires in {}", span(left))
-            }
-            _ => continue,
-        };
-        found.push(Finding::new(
-            message,
-            format!(
-                "run `taskd cert node {node}` on the machine that has the CA, replace the certificate \
-                 file on {node}, and reload taskd"
-            ),
-        ));
     }
     found
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::archive::ArchiveStatus;
+use proto::ensemble::EnsembleStatus;
 use proto::failsafe::FailsafeStatus;
 use proto::finding::{Advice, Finding, StalledWork};
 use proto::operate::{Annotation, Drain};
@@ -343,8 +344,6 @@ pub struct Timing {
     pub tick: Duration,
     /// Time within which a new leader has to start serving.
     pub serve: Duration,
-    /// Remaining validity below which a certificate is reported.
-    pub certificate_warning: Duration,
 }
 
 /// The coordination service: ZooKeeper, or the embedded service.
@@ -360,6 +359,10 @@ pub struct Service {
     pub root: String,
     /// State of each server. Empty if the servers were not queried.
     pub servers: Vec<ServerStatus>,
+    /// True if the connections to the servers use TLS.
+    pub tls: bool,
+    /// The ZooKeeper servers, as the leader reports them.
+    pub ensemble: Option<Box<EnsembleStatus>>,
 }
 
 impl StatusInput {

@@ -21,6 +21,8 @@
 //! | `condition` | this node's description of its own state |
 //! | `leaderless` | the reason why a cluster has no leader |
 //! | `problems`, `stalls`, `encryption`, `log_space` | problems of a cluster that has a leader |
+//! | `ensemble` | ZooKeeper's failed servers, and the effect of a maintenance on its quorum |
+//! | `expiry` | certificates that expire soon |
 //! | `exclusion` | members that are denied or lack required TLS |
 //! | `stalled_work` | schedules and tasks that do not start |
 //! | `archive` | failures, gaps and differing settings of the archive |
@@ -38,7 +40,9 @@ pub mod input;
 mod archive;
 mod condition;
 mod encryption;
+mod ensemble;
 mod exclusion;
+mod expiry;
 mod failsafe;
 mod finding;
 mod leaderless;
@@ -57,11 +61,14 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
+pub use ensemble::{QuorumImpact, quorum_impact, redundancy};
+pub use expiry::{certificates, client_facing_certificates, expiry_warning};
 pub use failsafe::failsafe_status;
 pub use members::{adopt_members, merge_response};
 pub use message::{MemberNote, MemberRole};
 pub use nodes_only::nodes_only;
 pub use notifications::target_problems;
+pub use phrases::server_state;
 pub use stalls::STARVED_COMPONENT;
 pub use suggestion::is_plain;
 pub use summary::{complete, why_no_leader};

@@ -109,6 +109,7 @@ pub fn merge_response(
         let sequence = known.and_then(|known| known.sequence).or(leader.sequence);
         status.leader = Some(LeaderStatus { sequence, ..leader.clone() });
     }
+    input.service.ensemble.clone_from(&theirs.coordination.ensemble);
     input.absent.clone_from(&theirs.absent);
     input.notification_problems = crate::notifications::reported_in(&theirs);
     input.sessionless = sessionless_nodes(&theirs);

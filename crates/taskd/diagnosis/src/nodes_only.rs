@@ -6,9 +6,10 @@
 use proto::status::{ClusterStatus, Health};
 
 use crate::summary::leadership;
-use crate::{log_space, problems, stalled_work};
+use crate::{ensemble, log_space, problems, stalled_work};
 
-/// Turns the problems of applications, schedules and notification targets into notes, and updates the health and the summary.
+/// Turns the problems of applications, schedules, notification targets and ZooKeeper servers into notes, and
+/// updates the health and the summary.
 pub fn nodes_only(mut status: ClusterStatus) -> ClusterStatus {
     let Some(leader) = &status.leader else { return status };
     let base = leadership(&leader.node, leader.epoch, status.members.len());
@@ -37,5 +38,12 @@ fn problems_of_work(status: &ClusterStatus) -> Vec<String> {
     let suspended = status.schedules_ahead.iter().map(problems::schedules);
     let backlog = status.log.iter().filter(|log| log.limit.is_none()).filter_map(log_space::of_budget);
     let targets = status.notification_problems.iter().map(|it| it.problem.clone());
-    stalled.chain(suspended).chain(backlog).map(|finding| finding.message).chain(targets).collect()
+    let servers = status.coordination.ensemble.as_deref().into_iter().flat_map(ensemble::findings);
+    stalled
+        .chain(suspended)
+        .chain(backlog)
+        .chain(servers)
+        .map(|finding| finding.message)
+        .chain(targets)
+        .collect()
 }

@@ -26,6 +26,8 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
     notes.extend(crate::stalls::starvation(input).map(note));
     notes.extend(crate::stalled_work::note(input));
     notes.extend(crate::notifications::select(input, false).map(note));
+    notes.extend(input.service.ensemble.as_deref().into_iter().flat_map(crate::ensemble::notes));
+    notes.extend(crate::expiry::notes(input).map(note));
     notes.extend(upgrade(input));
     notes.extend(encryption::next_step(input));
     notes.extend(input.vips.notes.iter().cloned());

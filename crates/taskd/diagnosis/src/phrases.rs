@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::status::{CoordinationKind, ServerState};
+use proto::status::{CoordinationKind, ServerState, ServerStatus};
 use text::and;
 pub(crate) use text::span;
 
@@ -42,20 +42,30 @@ pub(crate) const fn name(service: &Service) -> &'static str {
 /// Formats the servers' states: "10.0.0.1:2181 refuses connections; …". The result is empty if none was queried.
 pub(crate) fn servers(service: &Service) -> String {
     let mut groups: Vec<(ServerState, Vec<String>)> = Vec::new();
-    for server in &service.servers {
+    for server in service.servers.iter().filter(|server| server.tls_error.is_none()) {
         match groups.iter_mut().find(|(state, _)| *state == server.state) {
             Some((_, addresses)) => addresses.push(server.address.clone()),
             None => groups.push((server.state, vec![server.address.clone()])),
         }
     }
+    let without_tls = service.servers.iter().filter(|server| server.tls_error.is_some());
     let each: Vec<_> = groups
         .iter()
         .map(|(state, addresses)| match addresses.as_slice() {
             [one] => format!("{one} {state}"),
             several => format!("{} {}", and(several), many(*state)),
         })
+        .chain(without_tls.map(|server| format!("{} {}", server.address, server_state(server))))
         .collect();
     each.join("; ")
+}
+
+/// Describes the state of a server, as a clause that follows its address.
+pub fn server_state(server: &ServerStatus) -> String {
+    match &server.tls_error {
+        Some(error) => format!("fails the TLS handshake ({error})"),
+        None => server.state.to_string(),
+    }
 }
 
 /// Describes a state that several servers have in common.

@@ -88,6 +88,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     findings.extend(twins(&input.members));
     findings.extend(access_differs(&input.members));
     findings.extend(encryption::findings(input));
+    findings.extend(crate::expiry::findings(input));
     findings.extend(
         input.exposed.as_ref().map(Advice::parts).map(|(message, advice)| Finding::new(message, advice)),
     );
@@ -102,6 +103,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         let advice = problem.hint.clone().map(|message| Suggestion { message, command });
         Finding { message: problem.message.clone(), hint: advice }
     }));
+    findings.extend(input.service.ensemble.as_deref().into_iter().flat_map(crate::ensemble::findings));
     findings.extend(input.schedules_ahead.as_ref().map(schedules));
     findings.extend(log_space::finding(input));
     findings.extend(input.stalled_work.iter().flat_map(crate::stalled_work::findings));

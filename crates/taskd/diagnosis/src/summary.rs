@@ -36,6 +36,7 @@ pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterSta
     }
     status.stalls = Some(input.stalls).filter(|stalls| *stalls != Stalls::default());
     status.coordination.servers = input.service.servers;
+    status.coordination.ensemble = input.service.ensemble;
     (status.members, status.fences, status.log) = (input.members, input.fences, input.log);
     status.schedules_ahead = input.schedules_ahead;
     status.stalled_work = input.stalled_work;

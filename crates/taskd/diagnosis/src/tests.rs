@@ -117,14 +117,10 @@ fn healthy() -> StatusInput {
         failsafe: None,
         pending_for: BTreeMap::new(),
         vips: Vips::default(),
-        timing: Timing {
-            session: s(4.0),
-            session_requested: s(4.0),
-            tick: s(2.0),
-            serve: s(10.0),
-            certificate_warning: Duration::from_hours(14 * 24),
-        },
+        timing: Timing { session: s(4.0), session_requested: s(4.0), tick: s(2.0), serve: s(10.0) },
         service: Service {
+            tls: false,
+            ensemble: None,
             embedded: false,
             kind: Some(CoordinationKind::Ensemble),
             hosts: "10.0.0.1:2181,10.0.0.2:2181,10.0.0.3:2181".to_owned(),
@@ -166,7 +162,8 @@ fn says(member: &mut MemberStatus, kind: ConditionKind, words: &str, remedy: Opt
 fn servers(input: &mut StatusInput, states: &[ServerState]) {
     let hosts: Vec<_> = input.service.hosts.split(',').map(str::to_owned).collect();
     let each = hosts.into_iter().zip(states);
-    input.service.servers = each.map(|(address, state)| ServerStatus { address, state: *state }).collect();
+    input.service.servers =
+        each.map(|(address, state)| ServerStatus { address, state: *state, tls_error: None }).collect();
 }
 
 /// Sets the condition that `member` would report if its view were `input`.

@@ -135,8 +135,9 @@ pub(crate) fn evaluate(
 
 /// Returns true if a server reacts as a secure port does to an unencrypted query, and none responds.
 fn may_require_tls(servers: &[Server]) -> bool {
-    let rejects =
-        |server: &Server| matches!(server.srvr, Err(Silence::Closed | Silence::Late) | Ok(Srvr::Foreign));
+    let rejects = |server: &Server| {
+        matches!(server.srvr, Err(Silence::Closed | Silence::Late | Silence::Tls(_)) | Ok(Srvr::Foreign))
+    };
     servers.iter().any(rejects) && servers.iter().all(|server| rejects(server) || server.srvr.is_err())
 }
 
@@ -150,7 +151,6 @@ mod tests {
             address: format!("zk:{port}"),
             srvr,
             is_keeper: false,
-            tls_error: None,
             conf: None,
             local: None,
         };

@@ -142,15 +142,9 @@ impl ApiServer {
                 let change = ConfigChange { text, expected, ..ConfigChange::default() };
                 Response::ConfigApply(Box::pin(self.change_config(context, via, change)).await)
             }
-            Request::SetMaintenance { node, request: Some(request), .. } => {
-                Response::SetMaintenance(Box::pin(self.enter_maintenance(context, node, request)).await)
+            request @ (Request::SetMaintenance { .. } | Request::Maintenance { .. }) => {
+                Box::pin(self.route_maintenance(context, request)).await?
             }
-            Request::SetMaintenance { node, request: None, .. } => {
-                Response::SetMaintenance(Box::pin(self.exit_maintenance(context, node)).await)
-            }
-            Request::Maintenance { node, .. } => Response::Maintenance(
-                Box::pin(self.progress(context, &node, self.is_in_maintenance(&node))).await,
-            ),
             Request::WorkerSync { session, request, .. } => {
                 Response::WorkerSync(self.sync(context, via, session, request).await)
             }

@@ -1,12 +1,9 @@
-//! Queries the servers of the coordination service with ZooKeeper's `srvr` command: version, mode, and whether they serve.
-//! Best effort.
+//! Queries the kind and version of the coordination service with ZooKeeper's `srvr` command. Best effort.
 
-use std::io;
 use std::time::Duration;
 
-use ensemble::{KEEPER, Srvr, Word};
-use futures::future::join_all;
-use proto::status::{CoordinationKind, CoordinationService, ServerState, ServerStatus};
+use ensemble::{KEEPER, Word};
+use proto::status::{CoordinationKind, CoordinationService};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use client::net::SharedNetwork;
@@ -19,55 +16,6 @@ const ALL_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// The maximum size of a server's response to `srvr`, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 4 * 1024;
-
-/// The mode that a ZooKeeper server reports when it has lost its quorum and serves only reads.
-const READ_ONLY: &str = "read-only";
-
-/// The maximum number of servers that are queried.
-const SERVERS_MAX: usize = 16;
-
-/// Queries the state of all servers in `hosts` concurrently.
-pub(crate) async fn servers(network: &SharedNetwork, hosts: &str) -> Vec<ServerStatus> {
-    let servers = hosts.split('/').next().unwrap_or_default().split(',').map(str::trim);
-    let queries = servers.take(SERVERS_MAX).map(|address| async move {
-        let state = state(network, address).await;
-        ServerStatus { address: address.to_owned(), state }
-    });
-    join_all(queries).await
-}
-
-async fn state(network: &SharedNetwork, address: &str) -> ServerState {
-    let stream = match tokio::time::timeout(SERVER_WITHIN, network.connect(address)).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return unreachable(&error),
-        Err(_) => return ServerState::NoAnswer,
-    };
-    let response = tokio::time::timeout(SERVER_WITHIN, srvr(stream)).await;
-    response.map_or(ServerState::Silent, |response| state_from_response(&response.unwrap_or_default()))
-}
-
-/// Returns the state of a server to which the connection failed with `error`.
-fn unreachable(error: &io::Error) -> ServerState {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => ServerState::Refuses,
-        io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable => ServerState::NoRoute,
-        io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted => ServerState::Closes,
-        // Errors of the name resolver have no kind and no OS error number.
-        _ if error.raw_os_error().is_none() => ServerState::UnknownName,
-        _ => ServerState::NoAnswer,
-    }
-}
-
-/// Derives the state of a server from its response to `srvr`.
-fn state_from_response(response: &str) -> ServerState {
-    if response.is_empty() {
-        ServerState::Closes
-    } else if Srvr::parse(response) == Srvr::NoQuorum || mode(response) == Some(READ_ONLY) {
-        ServerState::NoQuorum
-    } else {
-        ServerState::Serves
-    }
-}
 
 /// Returns the mode that a server reports: `leader`, `follower`, `standalone`, ….
 fn mode(response: &str) -> Option<&str> {
@@ -116,51 +64,6 @@ fn parse(response: &str) -> Option<CoordinationService> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn what_servers_do() {
-        use io::ErrorKind;
-        for (kind, state) in [
-            (ErrorKind::ConnectionRefused, ServerState::Refuses),
-            (ErrorKind::NetworkUnreachable, ServerState::NoRoute),
-            (ErrorKind::HostUnreachable, ServerState::NoRoute),
-            (ErrorKind::ConnectionReset, ServerState::Closes),
-            (ErrorKind::Other, ServerState::UnknownName),
-        ] {
-            assert_eq!(unreachable(&io::Error::from(kind)), state, "{kind:?}");
-        }
-        assert_eq!(state_from_response(""), ServerState::Closes);
-        assert_eq!(
-            state_from_response("This ZooKeeper instance is not currently serving requests\n"),
-            ServerState::NoQuorum
-        );
-        assert_eq!(state_from_response("Zookeeper version: 3.8.0\nMode: follower\n"), ServerState::Serves);
-        assert_eq!(state_from_response("Zookeeper version: 3.8.0\nMode: read-only\n"), ServerState::NoQuorum);
-    }
-
-    /// A read-only server still responds to `srvr`, and serves reads for clients that accept that mode.
-    #[tokio::test]
-    #[ignore = "long: starts ZooKeeper"]
-    async fn a_server_without_a_quorum_that_answers_reads_does_not_serve() {
-        if let Some(reason) = harness::missing() {
-            return harness::skip(&reason);
-        }
-        let zoo = harness::Zoo { properties: &["readonlymode.enabled=true"], ..harness::Zoo::default() };
-        let mut ensemble = harness::Ensemble::start_with(zoo, 2).await;
-        let network: SharedNetwork = std::sync::Arc::new(client::net::Tcp);
-        let hosts = ensemble.hosts();
-        let states = async || {
-            servers(&network, &hosts).await.into_iter().map(|server| server.state).collect::<Vec<_>>()
-        };
-        assert_eq!(states().await, [ServerState::Serves, ServerState::Serves]);
-        ensemble.servers[1].kill().await;
-        let read_only = async || {
-            let answer = ensemble.servers[0].ask("srvr").await?;
-            (mode(&answer) == Some(READ_ONLY)).then_some(())
-        };
-        harness::until("the other one is read-only", Duration::from_secs(30), read_only).await;
-        assert_eq!(states().await, [ServerState::NoQuorum, ServerState::Refuses]);
-    }
 
     #[test]
     fn answers() {

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::client_certificates::{ClientCertificates, InUse};
 use crate::config::{self, Config, Problem, TlsPeers};
 use crate::guard::{Mode, opener};
 use crate::tls_state;
@@ -33,9 +34,6 @@ const TRY_EVERY: Duration = Duration::from_secs(10);
 const ENCRYPTED_ONLY: &str = "the node requires TLS for remote connections: configure a node certificate (taskd cert node, then \
      set tls.cert) or a client certificate (taskd cert client, then set TASKD_CERT), or run the command \
      on one of the nodes";
-
-/// The time before a certificate's expiry at which warnings begin.
-pub(crate) const ENDS_SOON: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
 /// The interval between log warnings about an expiring or expired certificate.
 const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -57,6 +55,7 @@ pub(crate) struct Encryption {
     site: watch::Sender<Option<Site>>,
     /// The TLS state that is published to the other members.
     state: watch::Sender<Arc<TlsState>>,
+    clients: ClientCertificates,
 }
 
 /// Settings in effect.
@@ -90,7 +89,7 @@ impl Encryption {
         let tls = tls::Tls::default();
         let network = Encrypted::new(network, tls.clone(), Dialing::Plain);
         let (settings, site, state) = Default::default();
-        let this = Self { tls, network, settings, site, state };
+        let this = Self { tls, network, settings, site, state, clients: ClientCertificates::default() };
         this.apply(config)?;
         Ok(this)
     }
@@ -260,6 +259,12 @@ impl Encryption {
         certificate.names().iter().any(|name| name.eq_ignore_ascii_case(tls_name(&settings.tls)))
     }
 
+    /// Records the certificate of a connection, unless it is that of a node.
+    pub(crate) fn observe_client(&self, certificate: &Certificate, now_ms: u64) -> Option<InUse> {
+        let name = certificate.names().first().filter(|_| !self.is_node(certificate))?;
+        Some(self.clients.observe(name, certificate.expires_ms(), now_ms))
+    }
+
     /// Returns the caller that a certificate identifies.
     pub(crate) fn caller(&self, certificate: &Certificate) -> Caller {
         let settings = self.settings.borrow();
@@ -272,7 +277,7 @@ impl Encryption {
     /// Describes the certificates that expire soon or have expired.
     fn ending(&self, now_ms: u64) -> Vec<String> {
         let both = [("tls.cert", self.expires_ms()), ("http.cert", self.http_expires_ms())];
-        let soon = now_ms.saturating_add(proto::millis(ENDS_SOON));
+        let soon = now_ms.saturating_add(proto::notify::EXPIRY_WARNING_MS);
         let ending = both.into_iter().filter_map(|(key, at)| Some((key, at.filter(|at| *at < soon)?)));
         ending.map(|(key, at)| format!("{key} expires on {}", certificates::day(at))).collect()
     }
@@ -366,11 +371,13 @@ impl Encryption {
     }
 
     /// Describes the encryption for `taskd cluster status`.
-    pub(crate) fn status(&self) -> EncryptionStatus {
+    pub(crate) fn status(&self, now_ms: u64) -> EncryptionStatus {
         EncryptionStatus {
             step: self.settings.borrow().step.map(|step| step.name().to_owned()),
             expires_ms: self.expires_ms(),
             unencrypted: self.network.unencrypted(),
+            http_expires_ms: self.http_expires_ms(),
+            expiring_clients: self.clients.expiring(now_ms),
         }
     }
 }

@@ -51,6 +51,7 @@ mod api_server;
 mod application;
 mod archiving;
 mod builder;
+mod client_certificates;
 mod coordination;
 mod data_dir;
 mod dispatchers;
@@ -84,6 +85,7 @@ mod supervisor;
 mod tls_state;
 mod vips;
 mod wiring;
+mod zookeeper;
 
 pub use application::leader::Leadership;
 pub use builder::{Builder, LogOnly, Node, exits_after_stop};

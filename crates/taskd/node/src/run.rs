@@ -96,6 +96,10 @@ impl NodeTask {
         let notifiers = notifiers.run(servers.api.options.status.clone(), ending.clone());
         reading.spawn(stalls.notifier.watch("the term monitor", lifecycle::boxed(notifiers)));
         reading.spawn(stalls.quorum.watch("the prober", lifecycle::boxed(prober.run(ending.clone()))));
+        let monitor = servers.api.options.status.zookeeper.clone();
+        let monitor =
+            monitor.run(servers.node_state.clone(), servers.api.options.peers.clone(), ending.clone());
+        reading.spawn(stalls.quorum.watch("the ensemble monitor", lifecycle::boxed(monitor)));
         let resetter = ConnectionResetter {
             node_state: servers.node_state.clone(),
             peers: servers.api.options.peers.clone(),
@@ -215,6 +219,8 @@ impl Servers {
     async fn serve_while_accepted(self, incoming: Incoming) {
         let (encryption, origin) = (self.encryption.clone(), incoming.origin);
         let (certificate, node) = (incoming.certificate.clone(), incoming.peer.node.clone());
+        let now_ms = self.api.options.clock.wall().0;
+        let _in_use = certificate.as_ref().and_then(|it| encryption.observe_client(it, now_ms));
         let applicant = Applicant { origin, certificate: certificate.as_ref(), node: node.as_ref() };
         tokio::select! {
             biased;

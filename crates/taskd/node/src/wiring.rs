@@ -42,6 +42,7 @@ use crate::supervisor::stall_detectors::StallDetectors;
 use crate::supervisor::watchdog::Watchdog;
 use crate::supervisor::{self, Components, KeeperStart, StopRequester, Supervisor};
 use crate::vips::{self, AddressAccess};
+use crate::zookeeper;
 
 /// Timeout of connecting to a peer.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -161,9 +162,16 @@ impl Resources {
         // Servers of incoming connections.
         let outage = OutageProbe::new(node_state.clone(), failsafe.clone(), Arc::clone(clock));
         let prober = self.prober(&node_state, heartbeats, outage);
-        let metrics =
-            self.metrics(&node_state, &prober, reconciler.targets(), archive_handle.clone(), &failsafe);
-        let handles = (standby.clone(), settles, notifier, &prober, &failsafe);
+        let zookeeper = zookeeper::Monitor::new(config, Arc::clone(&self.network), self.encryption.tls());
+        let metrics = self.metrics(
+            &node_state,
+            &prober,
+            reconciler.targets(),
+            archive_handle.clone(),
+            &failsafe,
+            &zookeeper,
+        );
+        let handles = (standby.clone(), settles, notifier, &prober, &failsafe, zookeeper);
         let servers = self.servers(&node_state, &peers, handles, metrics.clone(), marks, archive_handle);
         components.application =
             self.application.map(|it| it.start(servers.api.clone().worker_link(), &node_state, clock));
@@ -239,12 +247,13 @@ impl Resources {
         &self,
         node_state: &StateWatch,
         peers: &Peers,
-        (standby, reconciler, notifier, prober, failsafe): (
+        (standby, reconciler, notifier, prober, failsafe, zookeeper): (
             StandbyHandle,
             ReconcilerHandle,
             NotifierHandle,
             &Prober,
             &failsafe::Handle,
+            zookeeper::Monitor,
         ),
         metrics: Metrics,
         marks: Arc<quorum::Marks>,
@@ -256,7 +265,7 @@ impl Resources {
             identity: status::Identity::of(config),
             address: address.clone(),
             clock: Arc::clone(clock),
-            network: Arc::clone(&self.network),
+            zookeeper,
             peers: peers.clone(),
             requests: status::Requests::default(),
             node_state: node_state.clone(),
@@ -348,11 +357,13 @@ impl Resources {
         targets: watch::Receiver<notify::Targets>,
         archive: Option<archive::Handle>,
         failsafe: &failsafe::Handle,
+        zookeeper: &zookeeper::Monitor,
     ) -> Metrics {
         let sources = metrics::Sources {
             leader_stalls: prober.stalls.subscribe(),
             progress: prober.progress.clone(),
             targets,
+            zookeeper: zookeeper.clone(),
             archive,
             failsafe: failsafe.clone(),
             node_state: node_state.clone(),

@@ -161,6 +161,12 @@ impl Engine {
         } else {
             free
         };
+        if stored.is_some_and(Task::reboots)
+            && let Some(node) = &node
+            && let Some(limit) = self.hold_reboot(now, task, node)
+        {
+            return self.queue.set_aside(place, limit);
+        }
         if let Some(node) = node
             && let Some(id) = self.queue.start(place, now.wall_ms)
         {
@@ -209,7 +215,10 @@ impl Engine {
             // The next assignment has to see the space that is expected for this result.
             self.db.charge(id);
         }
-        self.db.get(id).into_iter().for_each(|task| self.lock_order.remove(task));
+        if let Some(task) = self.db.get(id) {
+            self.lock_order.remove(task);
+            self.reboots.observe(task);
+        }
         self.waiting.clear_queue_deadline(id);
         self.count_rate(now, id);
         let attempt_id = attempt_id(id, attempt.number);

@@ -75,6 +75,7 @@ impl Engine {
             .is_some_and(|it| it.spread.is_some() || !it.prefer.is_empty());
         let may_start = older.spec.kind != task.spec.kind
             && !has_preferences
+            && !older.reboots()
             && self.kind_exhausted(&older.spec.kind).is_none()
             && self.exhausted(&older.spec.rules().limits).is_none();
         may_start.then(|| (older.id(), self.place(older), Need::of(&older.spec)))

@@ -64,7 +64,7 @@ impl Engine {
         self.db.change_settings(|settings| settings.set_configured(revision));
     }
 
-    fn drain(
+    pub(super) fn drain(
         &mut self,
         now: Now,
         node: &NodeId,
@@ -110,7 +110,8 @@ impl Engine {
         Ok(changed)
     }
 
-    fn undrain(&mut self, now: Now, node: &NodeId) -> bool {
+    pub(super) fn undrain(&mut self, now: Now, node: &NodeId) -> bool {
+        self.forget_maintenance(node);
         if self.db.settings().drain(node).is_none() {
             return false;
         }
@@ -129,7 +130,7 @@ impl Engine {
     }
 
     /// Sets the timer for the deadline at which attempts on a drained node are terminated, or clears it if there is no deadline.
-    fn await_deadline(&mut self, now: Now, node: &NodeId) {
+    pub(super) fn await_deadline(&mut self, now: Now, node: &NodeId) {
         let key = node_key(node);
         let deadline_ms = self.db.settings().drain(node).and_then(|drain| drain.deadline_ms);
         let at = deadline_ms.map(|ms| now.at + Duration::from_millis(ms.saturating_sub(now.wall_ms)));

@@ -83,6 +83,7 @@ pub fn settings() -> Settings {
         on_failure: Default::default(),
         levels: watch::channel(Default::default()).1,
         absent: watch::channel(Default::default()).1,
+        guards_reboots: false,
         failpoints: failpoints::Failpoints::none(),
     }
 }

@@ -27,6 +27,9 @@ impl Engine {
                 Hint::ResumeCluster,
             );
         }
+        if let Some(reason) = task.and_then(|task| self.reboots.why(task)) {
+            return reason;
+        }
         if need.worker.is_some() {
             return self.why_no_worker(now, &need, task);
         }

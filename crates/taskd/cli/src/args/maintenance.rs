@@ -33,7 +33,8 @@ Examples:
 
 The node's virtual IPs and leadership move to other nodes, its running tasks
 finish, and it leaves the roster of failsafe mode. The command is rejected if no
-other node can hold one of the addresses.
+other node can hold one of the addresses, or if ZooKeeper would lose its quorum
+without the machine.
 
 Maintenance continues if you interrupt the command, and persists across restarts
 until you run `taskd maintenance exit`. The command is safe to repeat. It
@@ -42,8 +43,9 @@ retains the deadline and the reason unless you pass new ones.")]
     /// Return a node to service, and wait until it can run tasks and hold virtual IPs
     #[command(after_help = "\
 The command also removes drains that were set with `taskd node drain` or `taskd
-vip drain`. Virtual IPs move back only if their service sets failback = true.")]
-    Exit(NodeWait),
+vip drain`, unless you pass --keep-drains. Virtual IPs move back only if their
+service sets failback = true.")]
+    Exit(ExitArgs),
     /// Show whether a node can be switched off, or what it is waiting for
     Status(NodeName),
 }
@@ -58,9 +60,18 @@ pub(crate) struct EnterArgs {
     /// Reason for the maintenance, shown in the cluster status
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
-    /// Continue even if virtual IPs are left on no node
+    /// Continue even if virtual IPs are left on no node, or ZooKeeper would lose its quorum
     #[arg(long)]
     pub(crate) force: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExitArgs {
+    #[command(flatten)]
+    pub(crate) wait: NodeWait,
+    /// Keep the drains of tasks and virtual IPs that the node had before its maintenance
+    #[arg(long)]
+    pub(crate) keep_drains: bool,
 }
 
 #[derive(Debug, Args)]

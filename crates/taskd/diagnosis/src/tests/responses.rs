@@ -19,6 +19,8 @@ fn response(from: &str, members: Vec<MemberStatus>) -> ClusterStatus {
         leader: None,
         members,
         coordination: CoordinationStatus {
+            ensemble: None,
+            local_servers: None,
             hosts: String::new(),
             state: "connected".to_owned(),
             for_ms: 0,

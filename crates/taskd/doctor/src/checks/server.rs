@@ -189,7 +189,6 @@ mod tests {
                 address: "zk:2181".to_owned(),
                 srvr: Err(ensemble::Silence::Late),
                 is_keeper: false,
-                tls_error: None,
                 conf: None,
                 local: Some(local.clone()),
             };

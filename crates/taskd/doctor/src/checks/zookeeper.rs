@@ -17,7 +17,7 @@ pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
     if servers.iter().any(|server| server.is_keeper) {
         return Report::of(CHECK, Vec::new(), "the keeper is responding");
     }
-    if let [Server { address, srvr: Err(Silence::Closed), tls_error: None, .. }] = servers {
+    if let [Server { address, srvr: Err(Silence::Closed), .. }] = servers {
         let reason = format!(
             "{address} closed the connection; run taskd doctor as root if it is a private keeper, or set \
              coordination.tls if it is a secure port"
@@ -96,7 +96,10 @@ fn write_loss(servers: &[Server]) -> Option<String> {
 
 /// Reports servers that accept connections, but with which TLS fails.
 fn tls(servers: &[Server]) -> Option<Finding> {
-    let describe = |server: &Server| Some(format!("{} ({})", server.address, server.tls_error.as_ref()?));
+    let describe = |server: &Server| match &server.srvr {
+        Err(Silence::Tls(reason)) => Some(format!("{} ({reason})", server.address)),
+        _ => None,
+    };
     let failed: Vec<_> = servers.iter().filter_map(describe).collect();
     let is_usable = servers.iter().any(|server| server.srvr.is_ok());
     let make = if is_usable { Finding::warning } else { Finding::error };
@@ -114,7 +117,7 @@ fn tls(servers: &[Server]) -> Option<Finding> {
 /// Reports the servers that are not serving. `serves` is true if the others form a quorum.
 fn down(servers: &[Server], serves: bool) -> Option<Finding> {
     let state = |server: &Server| match &server.srvr {
-        _ if server.tls_error.is_some() => None,
+        Err(Silence::Tls(_)) => None,
         Ok(Srvr::NoQuorum) => Some(format!("{} has no quorum", server.address)),
         Ok(Srvr::Serves { mode: Mode::ReadOnly, .. }) => {
             Some(format!("{} is in read-only mode", server.address))
@@ -132,7 +135,7 @@ fn down(servers: &[Server], serves: bool) -> Option<Finding> {
     let what = text::and(&down);
     // A server whose mode is unknown may be serving.
     let serves = serves
-        || servers.iter().any(|server| server.srvr == Ok(Srvr::Forbidden) || server.tls_error.is_some());
+        || servers.iter().any(|server| matches!(server.srvr, Ok(Srvr::Forbidden) | Err(Silence::Tls(_))));
     Some(if serves {
         let problem =
             format!("{} of {} ZooKeeper servers are unavailable: {what}", down.len(), servers.len());
@@ -343,14 +346,7 @@ mod tests {
     use super::*;
 
     fn server(port: u16, srvr: Result<Srvr, Silence>) -> Server {
-        Server {
-            address: format!("zk:{port}"),
-            srvr,
-            is_keeper: false,
-            tls_error: None,
-            conf: None,
-            local: None,
-        }
+        Server { address: format!("zk:{port}"), srvr, is_keeper: false, conf: None, local: None }
     }
 
     fn serves(port: u16, mode: Mode) -> Server {
@@ -424,7 +420,7 @@ mod tests {
     #[test]
     fn a_tls_failure_is_not_a_stopped_server() {
         use crate::report::Severity::{Error, Warning};
-        let rejects = Server { tls_error: Some("unknown CA".to_owned()), ..server(3, Err(Silence::Closed)) };
+        let rejects = server(3, Err(Silence::Tls("unknown CA".to_owned())));
         let found = |servers: &[Server]| {
             ensemble(servers, 1).findings.iter().map(|it| (it.id, it.severity)).collect::<Vec<_>>()
         };

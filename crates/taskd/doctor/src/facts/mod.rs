@@ -9,7 +9,6 @@ pub(crate) mod network;
 pub(crate) mod packages;
 pub(crate) mod permissions;
 pub(crate) mod relays;
-pub(crate) mod secure_port;
 pub(crate) mod sync;
 pub(crate) mod unit;
 pub(crate) mod users;

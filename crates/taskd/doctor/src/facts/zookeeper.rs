@@ -7,15 +7,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use coord::{Hosts, Server as Address};
-use ensemble::{Environment, KEEPER, Paths, Silence, Srvr, Word, ZooCfg, query};
+use ensemble::{Environment, KEEPER, Paths, Silence, Srvr, Word, ZooCfg, query, query_tls};
 use futures::future::join_all;
 use tls::Tls;
 
-use super::secure_port::{self, Failure};
 use super::volume::{self, Volume};
 
 /// The timeout for one query to a server.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// The timeout for one query over TLS. The first handshake of a JVM is slow.
+const TLS_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Upper bound on the size of a configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -32,8 +34,6 @@ pub(crate) struct Server {
     /// `HOST:PORT`
     pub(crate) address: String,
     pub(crate) srvr: Result<Srvr, Silence>,
-    /// The reason why TLS failed, if the server accepted the connection. The server's state is then unknown.
-    pub(crate) tls_error: Option<String>,
     /// True if the server is taskd's keeper, which has no ZooKeeper files.
     pub(crate) is_keeper: bool,
     /// The server's effective settings, if it permits the `conf` command.
@@ -63,20 +63,14 @@ pub(crate) async fn read(hosts: &Hosts, tls: Option<&Tls>) -> Vec<Server> {
 async fn server(at: &Address, tls: Option<&Tls>) -> Server {
     let host = at.host.trim_matches(['[', ']']);
     let question = async |word| match tls {
-        Some(tls) => secure_port::query(tls, host, at.port, word).await,
-        None => query(host, at.port, word, QUERY_TIMEOUT).await.map_err(Failure::Silent),
+        Some(tls) => query_tls(tls, host, at.port, word, TLS_QUERY_TIMEOUT).await,
+        None => query(host, at.port, word, QUERY_TIMEOUT).await,
     };
     let (srvr, conf, local) = tokio::join!(question(Word::Srvr), question(Word::Conf), local(host, at.port));
-    let (srvr, tls_error) = match srvr {
-        Ok(response) => (Ok(response), None),
-        Err(Failure::Silent(why)) => (Err(why), None),
-        Err(Failure::Tls(why)) => (Err(Silence::Closed), Some(why)),
-    };
     Server {
         address: at.to_string(),
         is_keeper: srvr.as_ref().is_ok_and(|response| response.contains(KEEPER)),
         srvr: srvr.map(|response| Srvr::parse(&response)),
-        tls_error,
         conf: conf
             .ok()
             .map(|response| ZooCfg::parse(&response))

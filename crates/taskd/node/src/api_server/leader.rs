@@ -59,6 +59,11 @@ impl ApiServer {
             Request::ForgetNode { node, .. } => {
                 Response::ForgetNode(Box::pin(self.forget(context, &node)).await)
             }
+            request @ (Request::SetMaintenance { .. }
+            | Request::ExitMaintenance { .. }
+            | Request::Maintenance { .. }) => {
+                Box::pin(self.serve_maintenance(Some(&live), context, request)).await?
+            }
             Request::ReleaseNode { node, .. } => {
                 Response::ReleaseNode(Box::pin(self.release(&live, &node)).await)
             }

@@ -5,6 +5,9 @@
 //! roster when it is idle. The mark is written last and removed first, so a node in maintenance always has both drains. Removing
 //! either drain ends the maintenance.
 
+mod ensemble;
+mod routing;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -57,6 +60,18 @@ impl Facts<'_> {
         all.filter(|(node, _, local)| *node == self.node || local.phase == LocalPhase::Held)
     }
 
+    /// Describes the drains of a node that is not in maintenance.
+    fn remaining_drains(&self) -> impl Iterator<Item = String> {
+        let node = self.node;
+        let tasks = self.runner.as_ref().and_then(|runner| runner.drain.as_ref());
+        let tasks =
+            tasks.map(|_| format!("{node} receives no tasks until you run taskd node undrain {node}"));
+        let vips = self.vips.drained.get(node);
+        let vips =
+            vips.map(|_| format!("{node} holds no virtual IPs until you run taskd vip undrain {node}"));
+        tasks.into_iter().chain(vips)
+    }
+
     /// Describes the tasks, runs, services and hooks that switching the node off would harm.
     fn unfinished_work(&self) -> Vec<String> {
         let (node, mut work) = (self.node, Vec::new());
@@ -79,13 +94,14 @@ impl Facts<'_> {
 }
 
 impl ApiServer {
-    pub(super) async fn enter_maintenance(
+    async fn enter_maintenance(
         &self,
+        live: Option<&dispatcher::Handle>,
         context: Context,
         node: NodeId,
-        request: MaintenanceRequest,
+        mut request: MaintenanceRequest,
     ) -> Result<MaintenanceStatus, ApiError> {
-        let MaintenanceRequest { mut annotation, mut deadline_in_ms, force, .. } = request;
+        let MaintenanceRequest { annotation, deadline_in_ms, force, .. } = &mut request;
         // The leader would reject these values only after the addresses have moved.
         if annotation.reason.as_ref().is_some_and(|it| it.len() > REASON_BYTES_MAX) {
             return Err(ApiError::new(
@@ -93,27 +109,40 @@ impl ApiServer {
                 format!("the reason exceeds {REASON_BYTES_MAX} bytes"),
             ));
         }
-        if deadline_in_ms > Some(DEADLINE_MS_MAX) {
+        if *deadline_in_ms > Some(DEADLINE_MS_MAX) {
             return Err(ApiError::new(ApiErrorKind::Invalid, "the deadline is more than a year away"));
         }
         let quorum = self.joined_quorum()?;
+        let decision = match live.filter(|_| !*force) {
+            Some(live) => Some(self.check_quorum(live, &node).await?),
+            None => None,
+        };
         let facts = self.facts(context, &node).await?;
         let now_ms = self.options.clock.wall().0;
         if let Some(earlier) = facts.runner.as_ref().and_then(|runner| runner.drain.as_ref()) {
-            annotation.reason = annotation.reason.or_else(|| earlier.said.reason.clone());
-            deadline_in_ms = deadline_in_ms.or(earlier.deadline_ms.map(|ms| ms.saturating_sub(now_ms)));
+            annotation.reason = annotation.reason.take().or_else(|| earlier.said.reason.clone());
+            *deadline_in_ms = deadline_in_ms.or(earlier.deadline_ms.map(|ms| ms.saturating_sub(now_ms)));
         }
         let why = annotation.reason.clone().unwrap_or_else(|| "maintenance".to_owned());
         let drain = Drained { since_ms: now_ms, why };
-        if force {
+        if let Some(live) = live.filter(|_| !facts.vips.drained.contains_key(&node)) {
+            live.record_vip_drain(node.clone(), now_ms).await?;
+        }
+        if *force {
             self.vip_store()?.drain(&node, drain).await.map_err(|error| store_failed(&error))?;
         } else {
             self.evacuate(context, &node, facts.vips, drain).await?;
         }
-        let order =
-            OperateOrder::Drain { node: node.clone(), deadline_in_ms, absent: true, said: annotation };
-        self.call(context, call::operate(order)).await?;
+        if let Some(live) = live {
+            live.drain_for_maintenance(node.clone(), request).await?;
+        } else {
+            let MaintenanceRequest { annotation: said, deadline_in_ms, .. } = request;
+            let order = OperateOrder::Drain { node: node.clone(), deadline_in_ms, absent: true, said };
+            self.call(context, call::operate(order)).await?;
+        }
         quorum.set_maintenance(node.clone(), true).await.map_err(|error| priority_failed(&error))?;
+        self.await_mark(&node, true).await;
+        drop(decision);
         // Without this request, the leader would hand over only after `election.hysteresis`.
         if self.leads(&node)
             && self.has_successor(&node)
@@ -121,16 +150,29 @@ impl ApiServer {
         {
             tracing::info!(%node, %error, "the node in maintenance has not handed over its leadership yet");
         }
+        if live.is_some() && !self.leads(&self.options.node) {
+            // Only the new leader knows the state of the ensemble.
+            let status = self.call(context, call::maintenance(node.clone())).await?;
+            if status.in_maintenance {
+                return Ok(status);
+            }
+        }
         self.progress(context, &node, true).await
     }
 
-    pub(super) async fn exit_maintenance(
+    /// Ends a maintenance. With the leader's `records`, it keeps the drains that the maintenance has not set.
+    async fn exit_maintenance(
         &self,
+        records: Option<&dispatcher::Handle>,
         context: Context,
         node: NodeId,
     ) -> Result<MaintenanceStatus, ApiError> {
-        self.facts(context, &node).await?;
-        self.undo_maintenance(context, &node).await?;
+        let facts = self.facts(context, &node).await?;
+        match records {
+            Some(live) => self.undo_own_drains(live, &facts).await?,
+            None => self.undo_maintenance(context, &node).await?,
+        }
+        self.await_mark(&node, false).await;
         match self.progress(context, &node, false).await {
             // A node that is starting, or has been absent for long, is unknown once its maintenance has ended.
             Err(error) if error.kind == ApiErrorKind::NotFound => {
@@ -140,6 +182,26 @@ impl ApiServer {
             }
             status => status,
         }
+    }
+
+    /// Removes the mark of a node, and the drains that are recorded as those of its maintenance.
+    async fn undo_own_drains(&self, live: &dispatcher::Handle, facts: &Facts<'_>) -> Result<(), ApiError> {
+        let node = facts.node;
+        let record = live.maintenance(node.clone()).await?;
+        if record.is_none() && self.is_in_maintenance(node) {
+            let message = format!(
+                "the earlier drains of {node} are unknown, because a release before 0.6.0 began its \
+                 maintenance; repeat the command without --keep-drains"
+            );
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
+        }
+        let quorum = self.joined_quorum()?;
+        quorum.set_maintenance(node.clone(), false).await.map_err(|error| priority_failed(&error))?;
+        let own_ms = record.and_then(|record| record.vip_drain_ms);
+        if facts.vips.drained.get(node).is_some_and(|drain| Some(drain.since_ms) == own_ms) {
+            self.vip_store()?.undrain(node).await.map_err(|error| store_failed(&error))?;
+        }
+        live.restore_drain(node.clone()).await
     }
 
     /// Removes a node from the list of known nodes, and ends its maintenance.
@@ -229,7 +291,7 @@ impl ApiServer {
     }
 
     /// Returns what remains to be done until the node is out of service or, without `in_maintenance`, back in service.
-    pub(super) async fn progress(
+    async fn progress(
         &self,
         context: Context,
         node: &NodeId,
@@ -247,7 +309,9 @@ impl ApiServer {
                 Some(format!("{node} cannot hold service {service}: {}", local.unfit.as_ref()?))
             };
             status.warnings.extend(unhealthy.filter_map(warning));
+            status.warnings.extend(facts.remaining_drains());
         }
+        self.report_ensemble(&facts, &mut status).await?;
         Ok(status)
     }
 
@@ -333,12 +397,7 @@ impl ApiServer {
     /// Reads the state of a node. Rejects a name that nothing refers to, as a likely typing error.
     async fn facts<'a>(&self, context: Context, node: &'a NodeId) -> Result<Facts<'a>, ApiError> {
         self.joined_quorum()?.refresh();
-        let operations = self.call(context, call::operations()).await.map_err(|error| match error.kind {
-            ApiErrorKind::NoLeader => {
-                ApiError::new(error.kind, "maintenance requires a leader; see taskd cluster status")
-            }
-            _ => error,
-        })?;
+        let operations = self.call(context, call::operations()).await.map_err(requires_leader)?;
         let listing = self.options.failsafe.listing(node).await;
         let listing = listing.map_err(|error| ApiError::new(ApiErrorKind::NoLeader, error.to_string()))?;
         let runner = operations.nodes.into_iter().find(|runner| runner.node == *node);
@@ -356,6 +415,15 @@ impl ApiServer {
     }
 }
 
+fn requires_leader(error: ApiError) -> ApiError {
+    match error.kind {
+        ApiErrorKind::NoLeader => {
+            ApiError::new(error.kind, "maintenance requires a leader; see taskd cluster status")
+        }
+        _ => error,
+    }
+}
+
 /// Returns the first condition for being in service that the node does not meet.
 fn returning(facts: &Facts<'_>) -> Option<String> {
     let Facts { node, runner, member, listing, .. } = facts;
@@ -365,7 +433,8 @@ fn returning(facts: &Facts<'_>) -> Option<String> {
     if let Some(fault) = runner.as_ref().and_then(|runner| runner.fault.as_ref()) {
         return Some(format!("{node} to accept tasks; it {}", fault.words));
     }
-    if runner.as_ref().is_none_or(|runner| runner.state != NodeState::Ready) {
+    let state = runner.as_ref().map(|runner| runner.state);
+    if !matches!(state, Some(NodeState::Ready | NodeState::Draining | NodeState::Drained)) {
         return Some(format!("{node} to accept tasks"));
     }
     let has_roster = member.as_ref().is_some_and(|member| Feature::Failsafe.is_available_at(member.level));

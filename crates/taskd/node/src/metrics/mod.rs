@@ -9,10 +9,12 @@
 //! | `snapshot` | [`Snapshot`]: the gauges at one point in time |
 //! | `workers` | The gauges of external workers |
 //! | `archive` | The gauges of the archive |
+//! | `ensemble` | The gauges of the ZooKeeper servers |
 //! | `connections` | Open connections, by listener |
 
 mod archive;
 mod connections;
+mod ensemble;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -70,6 +72,7 @@ pub(crate) struct Sources {
     pub(crate) targets: tokio::sync::watch::Receiver<notify::Targets>,
     pub(crate) archive: Option<::archive::Handle>,
     pub(crate) failsafe: failsafe::Handle,
+    pub(crate) zookeeper: crate::zookeeper::Monitor,
     pub(crate) gate: Gate,
     pub(crate) encryption: Encryption,
     pub(crate) stalls: StallDetectors,

@@ -19,7 +19,7 @@ use proto::vip::LocalPhase;
 use quorum::Role;
 use vip::impact::Fleet;
 
-use super::{ListenerKind, Sources, archive, workers};
+use super::{ListenerKind, Sources, archive, ensemble, workers};
 use crate::guard::Mode;
 use crate::node_state::NodeState;
 
@@ -65,7 +65,7 @@ pub(super) fn by<N: ToString>(
     Gauge { name, help, label, values }
 }
 
-fn yes(value: bool) -> f64 {
+pub(super) fn yes(value: bool) -> f64 {
     f64::from(u8::from(value))
 }
 
@@ -99,6 +99,7 @@ impl Snapshot {
             gauges.extend(led.iter().flat_map(|led| workers::gauges(&led.workers)));
             gauges.extend(led.into_iter().flat_map(|led| of_leader(&led, absent)));
             gauges.extend(notices);
+            gauges.extend(ensemble::gauges(&sources.zookeeper.status().unwrap_or_default()));
             let stalls = sources.progress.stalls(&published, sources.leader_stalls.borrow().clone());
             gauges.extend(of_stalls(&stalls, sample.as_ref().map(|sample| &sample.log)));
         }

@@ -13,6 +13,8 @@ use crate::status::Reporter;
 const TARGETS_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two checks of the cluster, each of which queries all members.
 const CLUSTER_INTERVAL: Duration = Duration::from_secs(5);
+/// The time between two checks of the certificates, each of which queries all members.
+const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Publishes the problems of the targets until the future is dropped. The status thus never waits for the notifier.
 pub(super) async fn check_targets(
@@ -59,5 +61,24 @@ pub(super) async fn check_cluster(
         let problems = problems.map(|it| it.problem.clone()).collect();
         // The next check repeats a failed report.
         drop(dispatcher.observe_health(problems).await);
+    }
+}
+
+/// Reports the certificates in use to the dispatcher while there are targets, until the future is dropped.
+pub(super) async fn check_certificates(
+    options: &Options,
+    reporter: &Reporter,
+    dispatcher: &dispatcher::Handle,
+) -> Infallible {
+    loop {
+        let has_targets = options.targets.borrow().as_ref().is_some_and(|targets| !targets.is_empty());
+        // The dispatcher receives new targets slightly later.
+        tokio::time::sleep(TARGETS_INTERVAL).await;
+        if has_targets {
+            let status = Box::pin(reporter.report(Via::Client)).await;
+            // The next check repeats a failed report.
+            drop(dispatcher.observe_certificates(diagnosis::certificates(&status)).await);
+            tokio::time::sleep(CERTIFICATES_INTERVAL).await;
+        }
     }
 }

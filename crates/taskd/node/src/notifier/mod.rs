@@ -136,6 +136,7 @@ impl Notifiers {
                 () = term_ended => {}
                 never = holders::report(&self.options, &dispatcher) => match never {},
                 never = health::check_targets(&self, notifier.handle(), &dispatcher) => match never {},
+                never = health::check_certificates(&self.options, &reporter, &dispatcher) => match never {},
                 never = health::check_cluster(&self.options, &reporter, &dispatcher) => match never {},
             }
             self.problems.send_replace(Vec::new());

@@ -15,7 +15,6 @@ use proto::failsafe::FailsafeStatus;
 use quorum::{Pause, Role, View};
 
 use super::Identity;
-use crate::encryption::ENDS_SOON;
 use crate::node_state::NodeState;
 
 /// Collects this node's local state, without querying other nodes.
@@ -88,14 +87,15 @@ pub(super) fn input(
             session_requested: identity.session_timeout,
             tick: identity.tick,
             serve: identity.serve_deadline,
-            certificate_warning: ENDS_SOON,
         },
         service: Service {
             embedded: identity.embedded,
             kind: published.service.as_ref().map(|service| service.kind),
-            hosts: published.hosts.clone(),
+            hosts: identity.hosts(published).to_owned(),
             root: identity.root.clone(),
             servers: Vec::new(),
+            tls: identity.secure_hosts.is_some(),
+            ensemble: None,
         },
         unit: identity.unit.clone(),
     }

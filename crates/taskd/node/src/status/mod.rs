@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use audit::Audit;
-use client::net::{Peers, SharedNetwork};
+use client::net::Peers;
 use clock::{Instant, SharedClock};
 use coord::LinkState;
 use diagnosis::input::{Link, StatusInput, TargetProblem};
@@ -23,6 +23,7 @@ use futures::StreamExt;
 use futures::stream;
 use proto::NodeId;
 use proto::api::Via;
+use proto::finding::Advice;
 use proto::millis;
 use proto::status::{ClusterStatus, CoordinationStatus, Health, ServerStatus, Stalls};
 use tokio::sync::watch;
@@ -31,11 +32,10 @@ pub(crate) use self::machine::Machine;
 pub(crate) use self::members::leader;
 pub(crate) use self::requests::Requests;
 use crate::config::Config;
-use crate::coordination;
 use crate::encryption::Encryption;
 use crate::guard::Gate;
 use crate::node_state::{NodeState, StateWatch};
-use crate::{progress, promising};
+use crate::{progress, promising, zookeeper};
 
 /// The number of members that are queried concurrently.
 const MEMBER_CONCURRENCY: usize = 16;
@@ -66,6 +66,8 @@ pub(crate) struct Identity {
     node: NodeId,
     root: String,
     embedded: bool,
+    /// The configured servers, if the node reaches them through the TLS tunnel.
+    secure_hosts: Option<String>,
     eligible: bool,
     session_timeout: Duration,
     tick: Duration,
@@ -80,12 +82,18 @@ impl Identity {
             node: config.node.id.clone(),
             root: config.coordination.root.clone(),
             embedded: config.coordination.embedded,
+            secure_hosts: config.coordination.tls.then(|| config.coordination.servers()),
             eligible: config.node.eligible,
             session_timeout: config.coordination.session_timeout,
             tick: config.coordination.tick,
             serve_deadline: config.election.serve_deadline,
             unit: unit::own(),
         }
+    }
+
+    /// Returns the addresses of the coordination service, never those of the tunnel.
+    fn hosts<'a>(&'a self, published: &'a NodeState) -> &'a str {
+        self.secure_hosts.as_ref().unwrap_or(&published.hosts)
     }
 }
 
@@ -96,7 +104,7 @@ pub(crate) struct Reporter {
     /// `HOST:PORT` at which other nodes reach this one.
     pub(crate) address: String,
     pub(crate) clock: SharedClock,
-    pub(crate) network: SharedNetwork,
+    pub(crate) zookeeper: zookeeper::Monitor,
     pub(crate) peers: Peers,
     pub(crate) requests: Requests,
     pub(crate) node_state: StateWatch,
@@ -137,10 +145,12 @@ impl Reporter {
         input.archives.insert(input.node.clone(), self.archive.as_ref().map(archive::Handle::status));
         input.notification_problems = self.target_problems.borrow().clone();
         let mut status = frame(&self.identity, &published, now);
+        status.coordination.local_servers = self.zookeeper.local_servers();
+        input.service.ensemble = self.zookeeper.status().map(Box::new);
         let access = self.gate.status();
         if let Some(me) = input.members.iter_mut().find(|member| member.address == self.address) {
             me.access = Some(access.rules.clone());
-            let encryption = self.encryption.status();
+            let encryption = self.encryption.status(input.wall_ms);
             // Drop the unencrypted connections, so that their next use tests whether the peers support TLS by now.
             self.encryption.due_for_tls_retry().iter().for_each(|address| self.peers.forget(address));
             me.encryption = Some(encryption);
@@ -172,7 +182,6 @@ impl Reporter {
             input.service.servers = servers;
         }
         let mut status = diagnosis::complete(status, input);
-        self.name_servers(&mut status);
         if scope == Scope::Local
             && status.leader.as_ref().is_none_or(|leader| leader.node != status.answered_by)
         {
@@ -183,20 +192,9 @@ impl Reporter {
         status
     }
 
-    /// Replaces the local tunnel addresses in `status` with the real addresses of the ZooKeeper servers.
-    fn name_servers(&self, status: &mut ClusterStatus) {
-        let coordination = &mut status.coordination;
-        let servers = coordination.servers.iter_mut().map(|server| &mut server.address);
-        let texts = [&mut coordination.hosts, &mut status.summary].into_iter().chain(servers);
-        let findings =
-            status.findings.iter_mut().flat_map(|it| it.remedy.iter_mut().chain([&mut it.problem]));
-        for text in texts.chain(&mut status.remedy).chain(&mut status.notes).chain(findings) {
-            for (near, server) in &*self.ways {
-                if text.contains(near) {
-                    *text = text.replace(near, server);
-                }
-            }
-        }
+    /// Replaces the local tunnel addresses in `text` with the real addresses of the ZooKeeper servers.
+    fn name_servers(&self, text: &str) -> String {
+        self.ways.iter().fold(text.to_owned(), |text, (near, server)| text.replace(near, server))
     }
 
     /// Queries the leader's state, then that of all other members. The leader comes first because its member list is the most
@@ -249,7 +247,7 @@ impl Reporter {
         if fine || published.hosts.is_empty() {
             return Vec::new();
         }
-        coordination::servers(&self.network, &published.hosts).await
+        self.zookeeper.states(self.identity.hosts(published)).await
     }
 
     /// Explains why the cluster has no leader, based only on local state.
@@ -265,7 +263,22 @@ impl Reporter {
 
     /// Returns the diagnosis input from this node's local state.
     fn input(&self, published: &NodeState, now: Instant) -> StatusInput {
-        collect::input(&self.identity, published, promising::status(&self.failsafe, published), now)
+        let mut input =
+            collect::input(&self.identity, published, promising::status(&self.failsafe, published), now);
+        // The errors of the ZooKeeper client name the addresses to which it connects.
+        let own = &mut input.own;
+        let failure = own.ending.as_mut().and_then(|ending| ending.failure.as_mut());
+        let terms = input.line.iter_mut().filter_map(|place| Some(&mut place.failed.as_mut()?.1));
+        for error in own.last_error.iter_mut().chain(failure).chain(terms) {
+            *error = self.name_servers(error);
+        }
+        for advice in [&mut own.barrier, &mut input.obstacle, &mut input.exposed].into_iter().flatten() {
+            if self.name_servers(advice) != **advice {
+                let (problem, hint) = advice.parts();
+                *advice = Advice::new(&self.name_servers(problem), self.name_servers(hint));
+            }
+        }
+        input
     }
 }
 
@@ -313,12 +326,14 @@ fn coordination_now(identity: &Identity, published: &NodeState, now: Instant) ->
         None => ("disconnected", published.busy.first().map(|busy| busy.since)),
     };
     CoordinationStatus {
-        hosts: format!("{}{}", published.hosts, identity.root),
+        hosts: format!("{}{}", identity.hosts(published), identity.root),
         state: state.to_owned(),
         for_ms: since.map_or(0, |since| millis(now.since(since))),
         session: view.and_then(|view| view.session).map(|session| session.to_string()),
         session_timeout_ms: millis(view.map_or(identity.session_timeout, |view| view.session_timeout)),
         servers: Vec::new(),
         service: published.service.clone(),
+        ensemble: None,
+        local_servers: None,
     }
 }

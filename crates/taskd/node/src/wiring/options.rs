@@ -241,6 +241,7 @@ impl Resources {
             },
             levels: membership.levels(),
             absent: membership.absent(),
+            guards_reboots: !self.config.coordination.embedded,
             payload_inline_max: PAYLOAD_INLINE_MAX,
             append_bytes_max: usize::MAX,
             failpoints: self.failpoints.clone(),

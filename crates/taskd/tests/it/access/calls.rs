@@ -123,6 +123,7 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::AcceptRollback { via, request: AcceptRollback::default() }, Operator),
         (ApiRequest::ReleaseNode { via, node: node.clone() }, Operator),
         (ApiRequest::SetMaintenance { via, node: node.clone(), request: None }, Operator),
+        (ApiRequest::ExitMaintenance { via, node: node.clone(), request: Default::default() }, Operator),
         (ApiRequest::Maintenance { via, node: node.clone() }, Reader),
         (ApiRequest::Tokens { via }, Operator),
         (ApiRequest::RemoveOutbox { via, name: "db/shop".to_owned() }, Operator),

@@ -62,6 +62,8 @@ pub(super) fn status() -> ClusterStatus {
             machine: None,
         }],
         coordination: CoordinationStatus {
+            ensemble: None,
+            local_servers: None,
             hosts: "zk1:2181/taskd".to_owned(),
             state: "connected".to_owned(),
             for_ms: 61_000,

@@ -2,7 +2,7 @@
 
 use proto::NodeId;
 use proto::api::call;
-use proto::maintenance::MaintenanceRequest;
+use proto::maintenance::{ExitRequest, MaintenanceRequest};
 use proto::operate::Annotation;
 use serde::Deserialize;
 
@@ -10,7 +10,7 @@ use super::route::routes;
 use super::{JsonResponse, READ_WITHIN, WRITE_WITHIN};
 use crate::caller::Caller;
 use crate::problem::ApiResult;
-use crate::read::{Body, Named};
+use crate::read::{Body, Flag, Named, QueryParams};
 
 routes! {
     get "/v1/nodes/{id}/maintenance" => show;
@@ -38,7 +38,7 @@ struct MaintenanceOptions {
     reason: Option<String>,
     /// Milliseconds until attempts that are still running on the node are terminated and requeued. By default there is no deadline.
     deadline_in_ms: Option<u64>,
-    /// Continue even if virtual IPs are left on no node.
+    /// Continue even if virtual IPs are left on no node, or ZooKeeper would lose its quorum.
     #[serde(default)]
     force: bool,
 }
@@ -46,7 +46,7 @@ struct MaintenanceOptions {
 /// Takes a node out of service: moves its virtual IPs and its leadership, and drains its tasks.
 ///
 /// The machine can be switched off when `waiting_for` is empty. The request is rejected if no other node can hold one of the
-/// addresses.
+/// addresses, or if ZooKeeper would lose its quorum without the machine.
 #[cfg_attr(feature = "schema", utoipa::path(
     put,
     path = "/v1/nodes/{id}/maintenance",
@@ -66,13 +66,34 @@ async fn enter(
     Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::set_maintenance(node, Some(request))).await?))
 }
 
+/// Options for returning a node to service.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+struct ExitOptions {
+    /// Keep the drains of tasks and virtual IPs that the node had before its maintenance.
+    #[serde(default)]
+    #[cfg_attr(feature = "schema", param(value_type = Option<bool>))]
+    keep_drains: Flag,
+}
+
 /// Returns a node to service, and removes its drains.
 #[cfg_attr(feature = "schema", utoipa::path(
     delete,
     path = "/v1/nodes/{id}/maintenance",
-    params(("id" = NodeId, Path, description = "Node ID", example = "n1")),
+    params(("id" = NodeId, Path, description = "Node ID", example = "n1"), ExitOptions),
     responses((status = 200, description = "The progress", body = proto::maintenance::MaintenanceStatus)),
 ))]
-async fn exit(caller: Caller, Named(node): Named<NodeId>) -> ApiResult<JsonResponse> {
-    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::set_maintenance(node, None)).await?))
+async fn exit(
+    caller: Caller,
+    Named(node): Named<NodeId>,
+    QueryParams(options): QueryParams<ExitOptions>,
+) -> ApiResult<JsonResponse> {
+    let mut request = ExitRequest::default();
+    request.keep_drains = options.keep_drains.0;
+    // Leaders of earlier releases support only the second call.
+    let call = match request.keep_drains {
+        true => call::exit_maintenance(node, request),
+        false => call::set_maintenance(node, None),
+    };
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call).await?))
 }

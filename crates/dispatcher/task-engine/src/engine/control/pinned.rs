@@ -59,6 +59,7 @@ impl Control<'_> {
         may_start
             && !is_throttled
             && engine.hold_for_space(id).is_none()
+            && engine.hold_reboot(now, id, node).is_none()
             && engine.queue.remove(place).is_some()
     }
 

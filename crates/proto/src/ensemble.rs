@@ -1,0 +1,61 @@
+//! The state of a ZooKeeper ensemble, as the cluster's leader observes it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::NodeId;
+
+/// The servers of a ZooKeeper ensemble, and its remaining redundancy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct EnsembleStatus {
+    /// The configured servers, followed by the other members that they report.
+    pub servers: Vec<EnsembleServer>,
+    /// The number of further servers that can fail without a loss of the quorum. Not set if the size of the
+    /// ensemble or the health of a voting server is unknown.
+    #[serde(default)]
+    pub tolerated_failures: Option<u32>,
+}
+
+/// One server of a ZooKeeper ensemble.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct EnsembleServer {
+    /// The address of the server, as `HOST:PORT`.
+    pub address: String,
+    /// The result of the latest query.
+    pub health: ServerHealth,
+    /// The role of a server that is up: `leader`, `follower`, `observer` or `standalone`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode: Option<String>,
+    /// The reason why the server is down or unknown, as a clause that follows its address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// Whether the server counts toward the quorum.
+    pub votes: bool,
+    /// The nodes that are known to run on the server's machine.
+    pub nodes: Vec<NodeId>,
+    /// Whether the server is expected to be down, because its machine is in maintenance or is rebooting.
+    pub in_maintenance: bool,
+    /// The expiry of the certificate chain that the server last presented, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_expires_ms: Option<u64>,
+}
+
+/// The health of a ZooKeeper server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+#[non_exhaustive]
+pub enum ServerHealth {
+    /// The server is serving requests.
+    Up,
+    /// The server is unreachable, or is not part of a quorum.
+    Down,
+    /// The server cannot be queried, but may be serving requests.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}

@@ -1,0 +1,106 @@
+//! The ZooKeeper ensemble: its failed servers, and whether its quorum survives the loss of a machine.
+
+use std::collections::BTreeSet;
+
+use proto::NodeId;
+use proto::ensemble::{EnsembleServer, EnsembleStatus, ServerHealth};
+use proto::level::names;
+
+use crate::finding::Finding;
+
+/// The smallest number of voting servers that tolerates a failure.
+const REDUNDANT_MIN: usize = 3;
+
+/// The effect of switching a machine off on ZooKeeper's quorum.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QuorumImpact {
+    /// The reason why the machine must stay on, if it must.
+    pub obstacle: Option<String>,
+    /// The risks that waiting does not remove.
+    pub warnings: Vec<String>,
+}
+
+fn name(server: &EnsembleServer) -> String {
+    match server.nodes.is_empty() {
+        true => server.address.clone(),
+        false => format!("{} on {}", server.address, names(&server.nodes)),
+    }
+}
+
+fn describe(server: &EnsembleServer) -> String {
+    format!("{} {}", name(server), server.problem.as_deref().unwrap_or("cannot be queried"))
+}
+
+/// Evaluates switching off the machine of `node`. The servers of the nodes that are `out` count as down, and
+/// unknown servers as up.
+pub fn quorum_impact(ensemble: &EnsembleStatus, node: &NodeId, out: &BTreeSet<NodeId>) -> QuorumImpact {
+    let voters = ensemble.servers.iter().filter(|server| server.votes);
+    let (own, others): (Vec<_>, Vec<_>) = voters.partition(|server| server.nodes.contains(node));
+    let mut impact = QuorumImpact::default();
+    if own.is_empty() {
+        return impact;
+    }
+    let size = own.len() + others.len();
+    if size < REDUNDANT_MIN || others.is_empty() {
+        impact.warnings.push(format!(
+            "the machine of {node} runs {} of {size} known ZooKeeper servers, so the cluster may have no \
+             leader while it is off",
+            own.len()
+        ));
+        return impact;
+    }
+    let mut missing = Vec::new();
+    for server in &others {
+        if server.nodes.iter().any(|other| out.contains(other)) {
+            missing.push(format!("{} is in maintenance or rebooting", name(server)));
+        } else if server.health == ServerHealth::Down {
+            missing.push(describe(server));
+        } else if server.health != ServerHealth::Up {
+            let server = describe(server);
+            impact
+                .warnings
+                .push(format!("ZooKeeper server {server}; check that it is running before {node} goes down"));
+        }
+    }
+    let remaining = others.len() - missing.len();
+    impact.obstacle = (remaining <= size / 2).then(|| {
+        let causes = text::in_parentheses(&missing.join("; "));
+        format!("ZooKeeper would lose its quorum, with {remaining} of {size} servers left{causes}")
+    });
+    impact
+}
+
+/// Describes how many more servers can fail. Returns `None` if that is unknown.
+pub fn redundancy(ensemble: &EnsembleStatus) -> Option<String> {
+    Some(match ensemble.tolerated_failures? {
+        0 => "no more servers may fail".to_owned(),
+        1 => "1 more server may fail".to_owned(),
+        count => format!("{count} more servers may fail"),
+    })
+}
+
+fn failure(ensemble: &EnsembleStatus, server: &EnsembleServer) -> String {
+    let redundancy = text::in_parentheses(&redundancy(ensemble).unwrap_or_default());
+    format!("ZooKeeper server {}{redundancy}", describe(server))
+}
+
+/// Reports the servers that are down, except those in maintenance.
+pub(crate) fn findings(ensemble: &EnsembleStatus) -> impl Iterator<Item = Finding> {
+    let failed = ensemble.servers.iter().filter(|it| it.health == ServerHealth::Down && !it.in_maintenance);
+    failed.map(|server| {
+        let hint =
+            format!("start ZooKeeper at {}; if it is running, check its log and its network", server.address);
+        Finding::new(failure(ensemble, server), hint)
+    })
+}
+
+/// Describes the servers that are unknown, or down for maintenance.
+pub(crate) fn notes(ensemble: &EnsembleStatus) -> impl Iterator<Item = String> {
+    ensemble.servers.iter().filter_map(|server| match server.health {
+        ServerHealth::Up => None,
+        ServerHealth::Down => {
+            server.in_maintenance.then(|| format!("during its maintenance, {}", failure(ensemble, server)))
+        }
+        _ => Some(format!("ZooKeeper server {}, so its health is unknown", describe(server))),
+    })
+}

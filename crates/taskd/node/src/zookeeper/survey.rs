@@ -1,0 +1,243 @@
+//! Queries all servers of an ensemble: the configured ones, and the other members that they report.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use coord::Server;
+use ensemble::{Conf, Mode, Peer, Srvr, Word};
+use futures::future::join_all;
+use lifecycle::Mutex;
+use proto::NodeId;
+use proto::ensemble::{EnsembleServer, EnsembleStatus, ServerHealth};
+use proto::status::ServerState;
+use tokio::time::Instant;
+
+use super::addresses::Resolver;
+use super::probe::{Probe, Response, Timeouts};
+
+/// Upper bound on the configured servers that are queried, and on the other members.
+pub(super) const SERVERS_MAX: usize = 16;
+
+/// The interval at which the member list of a running server is read again.
+const CONF_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The latest facts from a server, which are still needed while it is down.
+#[derive(Clone, Debug, Default)]
+struct Known {
+    mode: Option<Mode>,
+    conf: Option<Conf>,
+    conf_read: Option<Instant>,
+    expires_ms: Option<u64>,
+}
+
+/// One server in a survey.
+#[derive(Debug)]
+struct Row {
+    at: Server,
+    addresses: Vec<IpAddr>,
+    known: Known,
+    status: EnsembleServer,
+}
+
+impl Row {
+    fn id(&self) -> Option<u8> {
+        self.known.conf.as_ref().filter(|conf| !conf.peers.is_empty()).map(|conf| conf.id)
+    }
+
+    fn is_up(&self) -> bool {
+        self.status.health == ServerHealth::Up
+    }
+
+    fn overrule(&mut self, health: ServerHealth, problem: &str) {
+        self.status.health = health;
+        self.status.mode = None;
+        self.status.problem = Some(problem.to_owned());
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Surveyor {
+    pub(super) probe: Probe,
+    pub(super) resolver: Resolver,
+    pub(super) configured: Vec<Server>,
+    known: Mutex<BTreeMap<Server, Known>>,
+}
+
+impl Surveyor {
+    pub(super) fn new(probe: Probe, configured: Vec<Server>) -> Self {
+        Self { probe, resolver: Resolver::default(), configured, known: Mutex::default() }
+    }
+
+    /// Queries the servers concurrently. `nodes_at` returns the nodes on the machine with the given addresses.
+    pub(super) async fn survey(
+        &self,
+        nodes_at: &(dyn Fn(&[IpAddr]) -> Vec<NodeId> + Sync),
+    ) -> EnsembleStatus {
+        let endpoints = self.endpoints().await;
+        let mut rows = join_all(endpoints.into_iter().map(|(at, name)| self.query(at, name))).await;
+        let informed = rows.iter().filter(|row| row.id().is_some());
+        let source = informed.max_by_key(|row| (row.is_up(), row.known.mode == Some(Mode::Leader)));
+        let peers = source.and_then(|row| row.known.conf.clone()).map(|conf| conf.peers).unwrap_or_default();
+        if !peers.is_empty() {
+            let unlisted = self.match_peers(&mut rows, &peers).await;
+            let queries = unlisted.into_iter().take(SERVERS_MAX).map(|peer| self.query_unlisted(peer, &rows));
+            let others = join_all(queries).await;
+            rows.extend(others);
+        }
+        let mut known = BTreeMap::new();
+        known.extend(rows.iter().map(|row| (row.at.clone(), row.known.clone())));
+        *self.known.lock() = known;
+
+        let is_replicated = rows.iter().any(|row| row.known.mode.is_some_and(|it| it != Mode::Standalone));
+        let voters: Vec<_> = rows.iter().filter(|row| row.status.votes).filter_map(Row::id).collect();
+        // A server can be listed under several addresses.
+        rows.retain(|row| row.status.votes || row.id().is_none_or(|id| !voters.contains(&id)));
+        let mut status = EnsembleStatus::default();
+        for mut row in rows {
+            if is_replicated && row.is_up() && row.known.mode == Some(Mode::Standalone) {
+                row.overrule(ServerHealth::Down, "is a standalone server outside the ensemble");
+            }
+            row.status.nodes = nodes_at(&row.addresses);
+            status.servers.push(row.status);
+        }
+        let is_partial = peers.is_empty() && is_replicated && status.servers.len() < 3;
+        status.tolerated_failures = tolerated_failures(&status.servers).filter(|_| !is_partial);
+        status
+    }
+
+    /// Returns the configured servers, each with the name in its certificate. A name with several addresses of
+    /// one family represents several servers.
+    async fn endpoints(&self) -> Vec<(Server, &str)> {
+        let resolved = join_all(self.configured.iter().map(|it| self.resolver.resolve(&it.host))).await;
+        let mut endpoints: Vec<(Server, &str)> = Vec::new();
+        for (server, mut addresses) in self.configured.iter().zip(resolved) {
+            let has_ipv4 = addresses.iter().any(IpAddr::is_ipv4);
+            addresses.retain(|address| address.is_ipv4() == has_ipv4);
+            let hosts = match addresses.len() {
+                0 | 1 => vec![server.host.clone()],
+                _ => addresses.iter().map(ToString::to_string).collect(),
+            };
+            for at in hosts.into_iter().map(|host| Server { host, port: server.port }) {
+                if endpoints.len() < SERVERS_MAX && endpoints.iter().all(|(other, _)| *other != at) {
+                    endpoints.push((at, &server.host));
+                }
+            }
+        }
+        endpoints
+    }
+
+    async fn query(&self, at: Server, name: &str) -> Row {
+        let mut known = self.known.lock().get(&at).cloned().unwrap_or_default();
+        let response = self.probe.query(&at, name, Word::Srvr, Timeouts::LONG).await;
+        known.expires_ms = response.expires_ms.or(known.expires_ms);
+        let mut status = EnsembleServer::default();
+        match classify(&response) {
+            Ok(mode) => {
+                if known.mode != Some(mode) || known.conf_read.is_none_or(|at| at.elapsed() >= CONF_INTERVAL)
+                {
+                    let conf = self.probe.query(&at, name, Word::Conf, Timeouts::LONG).await;
+                    known.conf = Conf::parse(&conf.text).or(known.conf);
+                    known.conf_read = (conf.status.state == ServerState::Serves).then(Instant::now);
+                }
+                known.mode = Some(mode);
+                status.health = ServerHealth::Up;
+                status.mode = Some(mode.to_string());
+            }
+            Err((health, problem)) => {
+                known.conf_read = None;
+                status.health = health;
+                status.problem = Some(problem);
+            }
+        }
+        status.address = response.status.address;
+        status.votes = known.mode != Some(Mode::Observer);
+        status.certificate_expires_ms = known.expires_ms;
+        Row { addresses: self.resolver.resolve(&at.host).await, at, known, status }
+    }
+
+    /// Assigns each member to at most one row, which then has its vote. Returns the remaining members.
+    async fn match_peers<'a>(&self, rows: &mut [Row], peers: &'a [(u8, Peer)]) -> Vec<&'a (u8, Peer)> {
+        let resolved = join_all(peers.iter().map(|(_, peer)| self.resolver.resolve(&peer.host))).await;
+        let mut remaining: Vec<_> = peers.iter().zip(resolved).collect();
+        let mut unmatched: Vec<_> = rows.iter_mut().collect();
+        for evidence in [Evidence::Response, Evidence::EarlierResponse, Evidence::Address, Evidence::None] {
+            remaining.retain(|(member, addresses)| {
+                let Some(index) = unmatched.iter().position(|row| evidence.links(row, member, addresses))
+                else {
+                    return true;
+                };
+                let row = unmatched.remove(index);
+                row.status.votes = member.1.votes;
+                if evidence != Evidence::None {
+                    row.addresses.extend(addresses);
+                }
+                false
+            });
+        }
+        unmatched.into_iter().for_each(|row| row.status.votes = false);
+        remaining.into_iter().map(|(member, _)| member).collect()
+    }
+
+    /// Queries a member that is not configured. Its port is a guess and a firewall may block it, so it can be
+    /// down only if it has responded before.
+    async fn query_unlisted(&self, (id, peer): &(u8, Peer), listed: &[Row]) -> Row {
+        let usual_port = listed.first().map_or(coord::DEFAULT_PORT, |row| row.at.port);
+        let port = peer.client_port.filter(|_| self.probe.tls.is_none()).unwrap_or(usual_port);
+        let mut row = self.query(Server { host: peer.host.clone(), port }, &peer.host).await;
+        if row.id().is_some_and(|other| other != *id) {
+            // The members share a machine, and the port belongs to another one.
+            row.at.port = peer.quorum_port;
+            row.known = Known::default();
+            row.status = EnsembleServer::default();
+            row.status.address = row.at.to_string();
+        }
+        if row.known.mode.is_none() {
+            row.overrule(ServerHealth::Unknown, "is not in coordination.hosts and cannot be queried");
+        }
+        row.status.votes = peer.votes;
+        row
+    }
+}
+
+/// The evidence that a configured server is a certain member, from the strongest to the weakest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Evidence {
+    Response,
+    EarlierResponse,
+    Address,
+    /// Members can use another network than clients, so an unidentified server is one of the remaining members.
+    None,
+}
+
+impl Evidence {
+    fn links(self, row: &Row, (id, peer): &(u8, Peer), addresses: &[IpAddr]) -> bool {
+        let is_at_address = row.at.host == peer.host || row.addresses.iter().any(|it| addresses.contains(it));
+        match self {
+            Self::Response => row.id() == Some(*id) && row.is_up(),
+            Self::EarlierResponse => row.id() == Some(*id),
+            Self::Address => row.id().is_none() && is_at_address,
+            Self::None => row.id().is_none(),
+        }
+    }
+}
+
+/// Returns the mode of a server that is up, or else its health and the cause.
+fn classify(response: &Response) -> Result<Mode, (ServerHealth, String)> {
+    let unknown = |problem: &str| Err((ServerHealth::Unknown, problem.to_owned()));
+    match (response.status.state, Srvr::parse(&response.text)) {
+        (ServerState::Serves, Srvr::Serves { mode, .. }) => Ok(mode),
+        (ServerState::Serves, Srvr::Forbidden) => unknown("does not have srvr in 4lw.commands.whitelist"),
+        (ServerState::Serves, _) => unknown("sends an unexpected response"),
+        // The server may reject only this node, because of its certificate or a connection limit.
+        (ServerState::Closes, _) => unknown(&diagnosis::server_state(&response.status)),
+        (state, _) => Err((ServerHealth::Down, state.to_string())),
+    }
+}
+
+fn tolerated_failures(servers: &[EnsembleServer]) -> Option<u32> {
+    let voters = || servers.iter().filter(|server| server.votes);
+    let count = |health| voters().filter(|server| server.health == health).count();
+    let spare = count(ServerHealth::Up).saturating_sub(voters().count() / 2 + 1);
+    u32::try_from(spare).ok().filter(|_| count(ServerHealth::Unknown) == 0)
+}
