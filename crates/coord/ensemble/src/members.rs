@@ -76,6 +76,15 @@ impl Members {
         }
     }
 
+    /// Normalizes one host name or IP address.
+    ///
+    /// # Errors
+    /// The text is neither, or other machines cannot reach that address.
+    pub fn parse_host(text: &str) -> Result<String, InvalidMembers> {
+        let host = host(text)?;
+        if is_loopback(&host) { Err(InvalidMembers::Loopback(host)) } else { Ok(host) }
+    }
+
     /// Returns the members in the order of their IDs.
     pub fn hosts(&self) -> &[String] {
         &self.0

@@ -18,6 +18,7 @@
 //! | `participant` | [`Participant`]: nodes and clients, and the names in their certificates |
 //! | `error` | [`ReadError`]: the cause and a hint |
 //! | `secret` | [`read_credentials`]: a node's ZooKeeper credentials |
+//! | `zookeeper` | [`ZooKeeperStores`]: the key stores of the ZooKeeper server on a node's machine |
 //! | `pem` | A PEM parser that tolerates editing and pasting |
 //!
 //! The crate performs no I/O: callers pass in file contents and the time. Only keys and secrets come from the system's random
@@ -33,6 +34,7 @@ mod participant;
 mod pem;
 mod pkcs8;
 mod secret;
+mod zookeeper;
 
 pub use authority::{Authority, Issued, MakeError, NoAuthority, day, timestamp};
 pub use bundle::Bundle;
@@ -42,6 +44,7 @@ pub use facts::{Facts, Usages, read};
 pub use key::{belongs_to, read_key};
 pub use participant::{ClientName, NoClientName, Participant, node_name};
 pub use secret::read_credentials;
+pub use zookeeper::ZooKeeperStores;
 
 /// The DNS name in every node certificate, and in no client certificate. Callers verify this name, never the node's address.
 pub const NODE_NAME: &str = "node.taskd";

@@ -11,6 +11,7 @@ mod events;
 mod history;
 mod incident;
 mod job;
+mod machines;
 mod maintenance;
 mod operate;
 mod schedule;
@@ -48,6 +49,7 @@ pub(super) use self::incident::{FailureCommand, GroupArgs, KindCommand};
 pub(super) use self::job::{
     JobArgs, JobCommand, ResumeArgs, RunArgs, RunName, RunsArgs, StatusArgs, StepLogsArgs,
 };
+pub(super) use self::machines::{MachineCommand, Wait};
 pub(super) use self::maintenance::{MaintenanceArgs, MaintenanceCommand, NodeWait};
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,
@@ -69,7 +71,7 @@ const EXAMPLES: &str = "\
 Examples:
   taskd serve --config /etc/taskd/taskd.toml
   taskd serve --embedded --allow-exec     # single machine, no ZooKeeper
-  taskd coordination setup --members 10.0.0.1,10.0.0.2,10.0.0.3
+  taskd cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
   taskd task submit --wait -- sha256sum /etc/os-release
   taskd task list --state failed
   taskd task list --history --since 2026-12-22 --until 2026-12-23
@@ -161,7 +163,7 @@ acknowledged writes.")]
     Trends(TrendsArgs),
     /// Inspect and manage the archive of finished tasks, their output and the audit log
     Archive(ArchiveArgs),
-    /// Show cluster status, transfer leadership, and pause or resume the cluster
+    /// Create a cluster, show its status, transfer leadership, and pause or resume it
     Cluster(ClusterArgs),
     /// Check this machine and its cluster for configuration problems
     Doctor(DoctorArgs),

@@ -81,6 +81,15 @@ impl From<client::certificate::LoadError> for Failure {
     }
 }
 
+impl From<setup::Error> for Failure {
+    fn from(error: setup::Error) -> Self {
+        match error {
+            setup::Error::Usage(message) => Self::new(Exit::Usage, message),
+            setup::Error::Failed(message) => Self::new(Exit::Failure, message),
+        }
+    }
+}
+
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         match error {

@@ -33,6 +33,7 @@ mod incident;
 mod job;
 mod keeper;
 mod list;
+mod machines;
 mod maintenance;
 mod node;
 mod node_file;
@@ -142,6 +143,7 @@ pub fn main() -> Exit {
             ClusterCommand::AcceptRollback(args) => rollback::accept(client, output, args).await,
             ClusterCommand::Pause(args) => node::pause(client, output, args.reason.as_ref()).await,
             ClusterCommand::Resume => node::resume(client, output).await,
+            ClusterCommand::Machine(command) => machines::run(output, command).await,
         }),
         Command::Doctor(args) => doctor::main(&args),
         Command::Node(args) => on_client(&args.common, async |client, output| match &args.command {
@@ -190,6 +192,10 @@ pub fn main() -> Exit {
             CoordinationCommand::Setup(setup) => {
                 on_runtime(async || coordination::setup(args.common.output.into(), setup).await)
             }
+            CoordinationCommand::Certificates => on_runtime(async || {
+                setup::cluster::refresh_certificates().await?;
+                Ok(Exit::Ok)
+            }),
         },
         Command::Cert(args) => {
             let output = args.common.output.into();

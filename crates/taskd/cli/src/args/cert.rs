@@ -114,9 +114,9 @@ pub(crate) struct CaArgs {
 /// Flags of commands that make bundles.
 #[derive(Debug, Args)]
 pub(crate) struct MakeArgs {
-    /// Certificate lifetime in days
-    #[arg(long, value_name = "N", default_value_t = 365, value_parser = value_parser!(u32).range(1..=DAYS_MAX))]
-    pub(crate) days: u32,
+    /// Certificate lifetime in days [default: as long as the CA for a node, 365 for a client]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=DAYS_MAX))]
+    pub(crate) days: Option<u32>,
     /// Issue a new key and certificate even if the current ones are not due for renewal
     #[arg(long)]
     pub(crate) new: bool,

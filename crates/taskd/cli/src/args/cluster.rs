@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use proto::NodeId;
 
-use super::{Common, PauseArgs};
+use super::{Common, MachineCommand, PauseArgs};
 
-/// Show cluster status, transfer leadership, and pause or resume the cluster.
+/// Create a cluster, show its status, transfer leadership, and pause or resume it.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 With -o json (stable: fields may be added, but are never renamed or removed):
@@ -22,6 +22,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   accept-rollback  {\"evidence\": null if no rollback was pending, \"resumes_in_ms\",
              \"tolerance_ms\": the part of it that --ignore-tolerance skips,
              \"leader\", \"epoch\": both null unless the command waited}
+  init, join, invite, update  {\"summary\", \"files\": [PATH…],
+             \"next\": [SENTENCE…]}
   pause, resume  see taskd node --help
   LEADER    {\"node\", \"address\", \"epoch\", \"sequence\", \"serving\", \"lease_ms\"}
   MEMBER    {\"index\", \"sequence\", \"node\", \"address\", \"role\", \"phase\",
@@ -95,6 +97,8 @@ interrupt or repeat, and has no effect if no rollback is pending.")]
     Pause(PauseArgs),
     /// Resume a paused cluster
     Resume,
+    #[command(flatten)]
+    Machine(MachineCommand),
 }
 
 #[derive(Debug, Args)]

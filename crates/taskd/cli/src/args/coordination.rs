@@ -27,6 +27,8 @@ Examples:
   sudo taskd coordination setup --members n1,n2,n3 --node
   sudo taskd coordination setup --check
 
+For a new cluster, prefer taskd cluster init, which also sets up TLS.
+
 Run the same command as root on each machine. It writes
 /etc/zookeeper/conf_taskd and selects it as the configuration of the zookeeper
 and zookeeperd packages, which can be installed before or after this step.
@@ -54,6 +56,9 @@ With -o json (stable: fields may be added, but are never renamed or removed):
    \"me\": HOST or null, \"files\": [{\"path\", \"state\": \"unchanged\"|\"written\"|
    \"would be written\"}…], \"done\": [SENTENCE…], \"next\": [SENTENCE…]}")]
     Setup(SetupArgs),
+    /// Rewrite the key stores of taskd-zookeeper from the node's bundle; its systemd units run this command
+    #[command(hide = true)]
+    Certificates,
 }
 
 #[derive(Debug, Args)]

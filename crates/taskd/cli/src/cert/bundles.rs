@@ -13,6 +13,9 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{self, Output, now_ms};
 
+/// The default lifetime of a client certificate.
+const CLIENT_DAYS: u32 = 365;
+
 /// A bundle to issue, and its destination path.
 #[derive(Debug)]
 struct Order {
@@ -142,7 +145,12 @@ fn look(order: &Order, ca: &Authority, issued: &[Issued], new: bool) -> Result<P
     }
 }
 
-fn write(order: &Order, folder: &CaDirectory, ca: &Authority, days: u32) -> Result<Facts, Failure> {
+fn write(order: &Order, folder: &CaDirectory, ca: &Authority, days: Option<u32>) -> Result<Facts, Failure> {
+    let days = days.unwrap_or(match order.to {
+        // The CA's own expiry limits the lifetime.
+        Participant::Node(_) => u32::MAX,
+        Participant::Client(_) => CLIENT_DAYS,
+    });
     let issued = ca.issue(&order.to, days, now_ms()).map_err(|error| match error {
         MakeError::Ended(_) => {
             Failure::new(Exit::Failure, format!("{error}; renew it with taskd cert ca --renew"))
@@ -174,6 +182,9 @@ fn describe(Done { order, facts, place }: &Done, ca: &Authority) -> String {
         Place::Good(_) => " (unchanged; use --new to reissue)",
     };
     let end = match facts.not_after_ms >= ca.certificate().not_after_ms {
+        true if facts.not_after_ms.saturating_sub(now_ms()) > u64::from(CLIENT_DAYS) * 86_400_000 => {
+            " with the CA"
+        }
         true => " with the CA (to renew the CA, run taskd cert ca --renew)",
         false => "",
     };

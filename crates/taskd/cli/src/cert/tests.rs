@@ -52,6 +52,18 @@ fn a_repeated_command_changes_nothing() {
 }
 
 #[test]
+fn node_certificates_last_as_long_as_the_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    for line in ["ca", "node n1 --out @", "node n2 --out @ --days 9", "client ada --out @"] {
+        cert(dir, line).unwrap();
+    }
+    let [ca, n1, n2, ada] = ["ca/ca.pem", "n1.pem", "n2.pem", "ada.pem"].map(|name| own(&dir.join(name)));
+    assert_eq!(n1.not_after_ms, ca.not_after_ms);
+    assert_eq!([n2, ada].map(|one| (one.not_after_ms - one.not_before_ms) / DAY_MS), [9, 365]);
+}
+
+#[test]
 fn after_a_new_password_nodes_get_new_bundles_and_clients_keep_theirs() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

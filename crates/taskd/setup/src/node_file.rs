@@ -6,23 +6,30 @@ use std::time::Duration;
 
 use toml_edit::{DocumentMut, Item, Table, value};
 
-use super::files::{Planned, read};
-use crate::exit::Exit;
-use crate::failure::Failure;
-pub(super) use crate::store::NODE_FILE as FILE;
+use crate::Error;
+use crate::files::{Planned, read};
+
+/// The configuration file of the node that the package installs.
+pub(crate) const FILE: &str = "/etc/taskd/taskd.toml";
+
+/// The `tickTime` of the generated servers.
+pub(crate) const TICK: Duration = Duration::from_secs(1);
+
+/// The shortest session whose lease outlasts the failure of ZooKeeper's leader and the following election.
+const SESSION_TIMEOUT: &str = "6s";
 
 /// The access rules file that the package installs.
-const ACCESS: &str = "/etc/taskd/access.toml";
+pub(crate) const ACCESS: &str = "/etc/taskd/access.toml";
 
 /// The ZooKeeper credentials file, which the operator creates with the same contents on every machine.
 const CREDENTIALS: &str = "/etc/taskd/coordination.auth";
 
 /// The node's certificate, with its key and the CA.
-const BUNDLE: &str = "/etc/taskd/node.pem";
+pub(crate) const BUNDLE: &str = "/etc/taskd/node.pem";
 
 /// How nodes authenticate each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trust {
+pub(crate) enum Trust {
     /// Every node has a certificate.
     Certificates,
     /// The network is trusted: anyone who can reach a node can impersonate one.
@@ -48,8 +55,8 @@ struct OwnBundle {
 }
 
 impl OwnBundle {
-    fn read(path: &Path) -> Result<Self, Failure> {
-        let failed = |why: String| Failure::new(Exit::Failure, why);
+    fn read(path: &Path) -> Result<Self, Error> {
+        let failed = |why: String| Error::Failed(why);
         let at = path.display();
         let bytes = match std::fs::read(path) {
             Ok(bytes) => bytes,
@@ -79,15 +86,15 @@ impl OwnBundle {
 
 /// The node settings on which ZooKeeper's configuration depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Needs {
+pub(crate) struct Needs {
     /// `tasks.log_bytes_budget`.
-    pub(super) log_bytes_budget: u64,
+    pub(crate) log_bytes_budget: u64,
     /// `coordination.tick`.
-    pub(super) tick: Duration,
+    pub(crate) tick: Duration,
 }
 
 /// Extracts the settings that affect ZooKeeper from a node's file. Uses the defaults for missing or invalid values.
-pub(super) fn needs(text: Option<&str>) -> Needs {
+pub(crate) fn needs(text: Option<&str>) -> Needs {
     let file = text.and_then(|text| text.parse::<DocumentMut>().ok()).unwrap_or_default();
     let get = |section: &str, key: &str| file.get(section)?.get(key);
     let budget = get("tasks", "log_bytes_budget").and_then(Item::as_integer);
@@ -100,13 +107,13 @@ pub(super) fn needs(text: Option<&str>) -> Needs {
 }
 
 /// Returns `coordination.hosts` of a node's file.
-pub(super) fn hosts(text: &str) -> Option<String> {
+pub(crate) fn hosts(text: &str) -> Option<String> {
     let file = text.parse::<DocumentMut>().ok()?;
     file.get("coordination")?.get("hosts")?.as_str().map(str::to_owned)
 }
 
 /// Returns the port of the servers in a node's file if the node uses TLS to ZooKeeper. That is not the port that the setup configures.
-pub(super) fn secure_port(text: &str) -> Option<u16> {
+pub(crate) fn secure_port(text: &str) -> Option<u16> {
     let file = text.parse::<DocumentMut>().ok()?;
     file.get("coordination")?.get("tls")?.as_bool().filter(|tls| *tls)?;
     Some(hosts(text)?.parse::<coord::Hosts>().ok()?.servers.first()?.port)
@@ -118,14 +125,14 @@ fn has_hosts(text: &str, wanted: &str) -> bool {
 }
 
 /// Returns `node.id` of a node's file.
-pub(super) fn id(text: &str) -> Option<String> {
+pub(crate) fn id(text: &str) -> Option<String> {
     let file = text.parse::<DocumentMut>().ok()?;
     file.get("node")?.get("id")?.as_str().map(str::to_owned)
 }
 
 /// Infers the authentication mode from a node's file. Returns `None` if the file specifies another ensemble, or matches neither
 /// `--node` nor `--insecure-node`.
-pub(super) fn trust(text: &str, hosts: &str) -> Option<Trust> {
+pub(crate) fn trust(text: &str, hosts: &str) -> Option<Trust> {
     let file = text.parse::<DocumentMut>().unwrap_or_default();
     let insecure = file.get("node").and_then(|node| node.get("insecure")?.as_bool());
     let certificate = file.get("tls").and_then(|tls| tls.get("cert"));
@@ -151,13 +158,13 @@ fn own_keeper(text: &str) -> Option<PathBuf> {
 /// # Errors
 /// The file cannot be read; or `replace` is not set, and the file specifies another address or ensemble, or the node has the data
 /// of a single-node cluster.
-pub(super) fn file(
+pub(crate) fn file(
     path: &Path,
     me: &str,
     hosts: &str,
     replace: bool,
     trust: Trust,
-) -> Result<Planned, Failure> {
+) -> Result<Planned, Error> {
     let present = read(path)?;
     if let Some(keeper) = present.as_deref().and_then(own_keeper).filter(|keeper| keeper.is_dir() && !replace)
     {
@@ -167,7 +174,7 @@ pub(super) fn file(
              stop the node, move its data directory aside, and run this command again",
             keeper.display()
         );
-        return Err(Failure::new(Exit::Failure, message));
+        return Err(Error::Failed(message));
     }
     let bundle = match trust {
         Trust::Certificates => Some(OwnBundle::read(Path::new(BUNDLE))?),
@@ -176,7 +183,7 @@ pub(super) fn file(
     let beside =
         Beside { access: Path::new(ACCESS).exists(), credentials: Path::new(CREDENTIALS).exists(), bundle };
     let wanted = edited(present.as_deref(), me, hosts, replace, &beside)
-        .map_err(|why| Failure::new(Exit::Failure, format!("{}: {why}", path.display())))?;
+        .map_err(|why| Error::Failed(format!("{}: {why}", path.display())))?;
     Ok(Planned { path: path.to_owned(), present, wanted })
 }
 
@@ -189,11 +196,7 @@ fn edited(
 ) -> Result<String, String> {
     let mut file: DocumentMut =
         present.unwrap_or_default().parse().map_err(|error: toml_edit::TomlError| error.to_string())?;
-    let (listen, advertise) = match me.parse::<IpAddr>() {
-        Ok(address) => (SocketAddr::new(address, proto::DEFAULT_PORT).to_string(), None),
-        // Listen on all addresses, because the name may resolve to 127.0.1.1 on this machine.
-        Err(_) => (format!("0.0.0.0:{}", proto::DEFAULT_PORT), Some(format!("{me}:{}", proto::DEFAULT_PORT))),
-    };
+    let (listen, advertise) = addresses(me);
     let mut wanted = vec![("node", "listen", listen)];
     wanted.extend(advertise.map(|advertise| ("node", "advertise", advertise)));
     wanted.push(("coordination", "hosts", hosts.to_owned()));
@@ -260,8 +263,32 @@ fn edited(
     Ok(file.to_string())
 }
 
+/// Returns `node.listen` and `node.advertise` for the machine `me`.
+pub(crate) fn addresses(me: &str) -> (String, Option<String>) {
+    match me.parse::<IpAddr>() {
+        Ok(address) => (SocketAddr::new(address, proto::DEFAULT_PORT).to_string(), None),
+        // Listen on all addresses, because the name may resolve to 127.0.1.1 on this machine.
+        Err(_) => (format!("0.0.0.0:{}", proto::DEFAULT_PORT), Some(format!("{me}:{}", proto::DEFAULT_PORT))),
+    }
+}
+
+/// Sets the timing for the generated servers, unless the operator has set a part of it.
+pub(crate) fn set_timing(coordination: &mut Table) {
+    if !["tick", "session_timeout", "margin"].iter().any(|key| coordination.contains_key(key)) {
+        coordination.insert("tick", value(format!("{}s", TICK.as_secs())));
+        coordination.insert("session_timeout", value(SESSION_TIMEOUT));
+    }
+}
+
+/// Returns a node's file after [`set_timing`].
+pub(crate) fn with_timing(text: &str) -> Result<String, Error> {
+    let mut file: DocumentMut = text.parse().map_err(Error::of)?;
+    set_timing(table(&mut file, "coordination").map_err(Error::Failed)?);
+    Ok(file.to_string())
+}
+
 /// Returns a section of the file, and creates it if it is missing.
-fn table<'a>(file: &'a mut DocumentMut, section: &str) -> Result<&'a mut Table, String> {
+pub(crate) fn table<'a>(file: &'a mut DocumentMut, section: &str) -> Result<&'a mut Table, String> {
     let item = file.entry(section).or_insert_with(|| Item::Table(Table::new()));
     item.as_table_mut().ok_or_else(|| format!("{section} must be a table: use [{section}]"))
 }
@@ -353,7 +380,7 @@ mod tests {
         let path = directory.path().join("node.pem");
         let missing = format!("{:?}", OwnBundle::read(&path).unwrap_err());
         assert!(missing.contains("taskd cert node NAME"), "{missing}");
-        let now_ms = crate::output::now_ms();
+        let now_ms = 1_800_000_000_000;
         let ca = certificates::Authority::new(now_ms).unwrap();
         for (participant, expected) in [
             (certificates::Participant::Node("n1".parse().unwrap()), Some("n1")),

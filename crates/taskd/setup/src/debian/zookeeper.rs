@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 
 use ensemble::{Environment, MemberResponse, Paths, Peer, Plan, ZooCfg, parse_id};
 
-use super::files::{Planned, read, without_passwords};
-use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::Error;
+use crate::files::{Planned, read, without_passwords};
 
 /// The configuration directory of Debian's packages, a link that `update-alternatives` manages.
 pub(super) const LINK: &str = "/etc/zookeeper/conf";
@@ -35,7 +34,7 @@ const EXAMPLE: [(&str, &[&str]); 8] = [
 ///
 /// # Errors
 /// The existing files have different values, and `replace` is not set.
-pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<Planned>, Failure> {
+pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<Planned>, Error> {
     let mut differences = Vec::new();
     let mut files = Vec::new();
     let mut add = |path: PathBuf, present: Option<String>, wanted: String| {
@@ -99,14 +98,11 @@ pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<
     if differences.is_empty() || replace {
         return Ok(files);
     }
-    Err(Failure::new(
-        Exit::Failure,
-        format!(
-            "the configuration in {} differs, so nothing was changed:\n  {}\nAdd --replace to overwrite these settings; the previous files are kept as backups",
-            directory.display(),
-            differences.join("\n  ")
-        ),
-    ))
+    Err(Error::Failed(format!(
+        "the configuration in {} differs, so nothing was changed:\n  {}\nAdd --replace to overwrite these settings; the previous files are kept as backups",
+        directory.display(),
+        differences.join("\n  ")
+    )))
 }
 
 /// Returns the hosts of the members in a configuration, ordered by server ID.
@@ -120,7 +116,7 @@ pub(super) fn check_data_is_retained(
     effective: &Path,
     plan: &Plan,
     responses: &[MemberResponse],
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let data = plan.paths.data.join("version-2");
     let configured = read(&effective.join("zoo.cfg"))?.map(|text| ZooCfg::parse(&text)).unwrap_or_default();
     let configured: Vec<_> = configured.peers().into_iter().flatten().collect();
@@ -128,7 +124,7 @@ pub(super) fn check_data_is_retained(
     // other users can only do a dry run.
     let epoch = match fs::read_to_string(data.join("currentEpoch")) {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
-            return Err(Failure::new(Exit::Failure, format!("cannot read {}: {error}", data.display())));
+            return Err(Error::Failed(format!("cannot read {}: {error}", data.display())));
         }
         epoch => epoch.ok().and_then(|epoch| epoch.trim().parse::<u64>().ok()),
     };
@@ -164,7 +160,7 @@ pub(super) fn check_data_is_retained(
                     effective.join("zoo.cfg").display()
                 )
             };
-            Failure::new(Exit::Failure, message)
+            Error::Failed(message)
         })?;
     }
     Ok(())
@@ -176,7 +172,7 @@ fn is_list(hosts: &[String], peers: &[(u8, Peer)]) -> bool {
 }
 
 /// Plans the systemd drop-in file. An existing file is left unchanged.
-pub(super) fn unit() -> Result<Planned, Failure> {
+pub(super) fn unit() -> Result<Planned, Error> {
     let path = PathBuf::from(UNIT);
     let present = read(&path)?;
     let wanted = present.clone().unwrap_or_else(Plan::unit_additions);
@@ -197,14 +193,14 @@ fn differing(present: &ZooCfg, wanted: &ZooCfg) -> Vec<String> {
 
 /// Checks that no user-written configuration would be deactivated: unless `replace` is set, the link must be missing or point to
 /// taskd's configuration or the package's example. Returns the directory that would be deactivated.
-pub(super) fn foreign(link: &Path, own: &Path, replace: bool) -> Result<Option<PathBuf>, Failure> {
+pub(super) fn foreign(link: &Path, own: &Path, replace: bool) -> Result<Option<PathBuf>, Error> {
     if link.symlink_metadata().is_ok_and(|found| found.is_dir()) {
         let link = link.display();
         let message = format!(
             "{link} is a directory, but Debian's packages expect a symbolic link: move it aside with \
              `mv {link} {link}_old`"
         );
-        return Err(Failure::new(Exit::Failure, message));
+        return Err(Error::Failed(message));
     }
     let Ok(target) = link.canonicalize() else { return Ok(None) };
     if own.canonicalize().is_ok_and(|own| own == target) {
@@ -221,14 +217,11 @@ pub(super) fn foreign(link: &Path, own: &Path, replace: bool) -> Result<Option<P
     if touched.is_empty() || replace {
         return Ok(Some(target));
     }
-    Err(Failure::new(
-        Exit::Failure,
-        format!(
-            "ZooKeeper is already configured on this machine, so nothing was changed. {} contains:\n  {}\nTo use the existing ensemble, list its servers in coordination.hosts. To switch to a new configuration with an empty data directory, add --replace; the existing files are left in place",
-            target.join("zoo.cfg").display(),
-            touched.join("\n  ")
-        ),
-    ))
+    Err(Error::Failed(format!(
+        "ZooKeeper is already configured on this machine, so nothing was changed. {} contains:\n  {}\nTo use the existing ensemble, list its servers in coordination.hosts. To switch to a new configuration with an empty data directory, add --replace; the existing files are left in place",
+        target.join("zoo.cfg").display(),
+        touched.join("\n  ")
+    )))
 }
 
 /// Returns the server's directories: those under `directory` if it is given, and otherwise Debian's.
@@ -281,7 +274,7 @@ mod tests {
             let files = files(directory.path(), &plan(members), replace)?;
             let changed = files.iter().filter(|file| file.changes()).count();
             files.iter().try_for_each(Planned::write)?;
-            Ok::<_, Failure>(changed)
+            Ok::<_, Error>(changed)
         };
         assert_eq!(write(false, "a,b,c").unwrap(), 4);
         assert_eq!(write(false, "a,b,c").unwrap(), 0);

@@ -9,8 +9,7 @@ use ensemble::{Mode, Silence, Srvr};
 use tokio::process::Command;
 
 use super::zookeeper::{LINK, OWN, UNIT};
-use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::Error;
 
 /// Start script of the package `zookeeperd`.
 const SCRIPT: &str = "/etc/init.d/zookeeper";
@@ -57,13 +56,13 @@ pub(super) fn runs() -> bool {
 }
 
 /// Selects taskd's configuration for the ZooKeeper packages, including those that are installed later.
-pub(super) async fn link() -> Result<(), Failure> {
+pub(super) async fn link() -> Result<(), Error> {
     run("update-alternatives", &["--install", LINK, "zookeeper-conf", OWN, "50"]).await?;
     run("update-alternatives", &["--set", "zookeeper-conf", OWN]).await
 }
 
 /// Starts the server, or restarts it.
-pub(super) async fn restart() -> Result<(), Failure> {
+pub(super) async fn restart() -> Result<(), Error> {
     if Path::new("/run/systemd/system").exists() {
         run("systemctl", &["daemon-reload"]).await?;
         run("systemctl", &["restart", "zookeeper"]).await
@@ -74,17 +73,8 @@ pub(super) async fn restart() -> Result<(), Failure> {
     }
 }
 
-async fn run(program: &str, arguments: &[&str]) -> Result<(), Failure> {
-    let line = format!("{program} {}", arguments.join(" "));
-    let failed = |why: String| Failure::new(Exit::Failure, format!("`{line}` failed: {why}"));
-    let mut command = Command::new(program);
-    command.args(arguments).env("LC_ALL", "C.UTF-8").stdin(Stdio::null()).kill_on_drop(true);
-    match tokio::time::timeout(COMMAND_WITHIN, command.output()).await {
-        Ok(Ok(output)) if output.status.success() => Ok(()),
-        Ok(Ok(output)) => Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
-        Ok(Err(error)) => Err(failed(error.to_string())),
-        Err(_) => Err(failed(format!("timed out after {}s", COMMAND_WITHIN.as_secs()))),
-    }
+async fn run(program: &str, arguments: &[&str]) -> Result<(), Error> {
+    crate::process::run(Command::new(program).args(arguments).stdin(Stdio::null()), COMMAND_WITHIN).await
 }
 
 /// The action that makes the server use the current files.

@@ -7,41 +7,38 @@ use std::path::{Path, PathBuf};
 
 use atomic_file::AtomicFile;
 
-use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::Error;
 
 /// Upper bound on the size of a configuration file.
 const BYTES_MAX: usize = 1 << 20;
 
 /// A file's current and desired contents.
 #[derive(Debug)]
-pub(super) struct Planned {
-    pub(super) path: PathBuf,
+pub(crate) struct Planned {
+    pub(crate) path: PathBuf,
     /// The current text, or `None` if the file does not exist.
-    pub(super) present: Option<String>,
+    pub(crate) present: Option<String>,
     /// The desired text.
-    pub(super) wanted: String,
+    pub(crate) wanted: String,
 }
 
 impl Planned {
-    pub(super) fn changes(&self) -> bool {
+    /// Plans to give the file at `path` the contents `wanted`.
+    pub(crate) fn new(path: impl Into<PathBuf>, wanted: String) -> Result<Self, Error> {
+        let path = path.into();
+        Ok(Self { present: read(&path)?, path, wanted })
+    }
+
+    pub(crate) fn changes(&self) -> bool {
         self.present.as_ref() != Some(&self.wanted)
     }
 
     /// Writes the file if it changes, and retains the previous version with the suffix `.old`.
-    pub(super) fn write(&self) -> Result<(), Failure> {
+    pub(crate) fn write(&self) -> Result<(), Error> {
         if !self.changes() {
             return Ok(());
         }
-        let failed = |error: io::Error| {
-            let advice = if error.kind() == io::ErrorKind::PermissionDenied {
-                "; run the command as root"
-            } else {
-                ""
-            };
-            Failure::new(Exit::Failure, format!("cannot write {}: {error}{advice}", self.path.display()))
-        };
-        self.replace().map_err(failed)
+        self.replace().map_err(cannot("write", &self.path))
     }
 
     fn replace(&self) -> io::Result<()> {
@@ -64,11 +61,70 @@ impl Planned {
     }
 }
 
+/// The owner of a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Owner {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+}
+
+/// Writes a file that only its owner can read, and retains no backup. `None` stands for the current user.
+pub(crate) fn write_secret(path: &Path, text: &str, owner: Option<Owner>) -> Result<(), Error> {
+    let temporary = beside(path, ".new");
+    let mut file = AtomicFile::new(path, &temporary);
+    if let Some(Owner { uid, gid }) = owner {
+        file = file.owner(uid, gid);
+    }
+    file.replace(text.as_bytes()).map_err(cannot("write", path))
+}
+
+/// Durably removes a file if it exists.
+pub(crate) fn remove(path: &Path) -> Result<(), Error> {
+    let removed = fs::remove_file(path).and_then(|()| atomic_file::sync_parent(path));
+    atomic_file::if_exists(removed).map(drop).map_err(cannot("remove", path))
+}
+
+/// A temporary file that is removed when this value is dropped. Its name is fixed, so that a repeated command
+/// also removes the file of an interrupted one.
+#[derive(Debug)]
+pub(crate) struct Scratch(PathBuf);
+
+impl Scratch {
+    /// Writes `text` to a private file beside `path`.
+    pub(crate) fn beside(path: &str, text: &str) -> Result<Self, Error> {
+        let path = beside(Path::new(path), ".pending");
+        write_secret(&path, text, None)?;
+        Ok(Self(path))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // A remaining file is private, and nothing reads it.
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+/// Returns a converter for the error of a file operation. `action` is a verb, such as "write".
+pub(crate) fn cannot(action: &str, path: &Path) -> impl Fn(io::Error) -> Error {
+    move |error| {
+        let advice = match error.kind() {
+            io::ErrorKind::PermissionDenied => "; run the command as root",
+            _ => "",
+        };
+        Error::Failed(format!("cannot {action} {}: {error}{advice}", path.display()))
+    }
+}
+
 /// Excludes concurrent setups, which could leave the files inconsistent, until the returned file is dropped. Locks the nearest
 /// existing directory, so it creates nothing.
-pub(super) fn lock(directory: &Path) -> Result<fs::File, Failure> {
+pub(crate) fn lock(directory: &Path) -> Result<fs::File, Error> {
     let place = directory.ancestors().find(|place| place.is_dir()).unwrap_or(Path::new("/"));
-    let failed = |why: String| Failure::new(Exit::Failure, format!("cannot lock {}: {why}", place.display()));
+    let failed = |why: String| Error::Failed(format!("cannot lock {}: {why}", place.display()));
     let file = fs::File::open(place).map_err(|error| failed(error.to_string()))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
@@ -90,7 +146,7 @@ fn unused(path: &Path) -> PathBuf {
 }
 
 /// Redacts the passwords in ZooKeeper settings and Java options, for display.
-pub(super) fn without_passwords(text: &str) -> String {
+pub(crate) fn without_passwords(text: &str) -> String {
     const NAME: &str = "password";
     let lower = text.to_ascii_lowercase();
     let (mut shown, mut from) = (String::with_capacity(text.len()), 0);
@@ -116,12 +172,17 @@ fn beside(path: &Path, end: &str) -> PathBuf {
 }
 
 /// Reads a text file. Returns `None` if it does not exist.
-pub(super) fn read(path: &Path) -> Result<Option<String>, Failure> {
+pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
     match text::read_utf8(path, BYTES_MAX) {
         Ok(text) => Ok(Some(text)),
         Err(text::Unreadable::Io(error)) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Failure::new(Exit::Failure, format!("cannot read {}: {error}", path.display()))),
+        Err(error) => Err(Error::Failed(format!("cannot read {}: {error}", path.display()))),
     }
+}
+
+/// Reads a text file that must exist.
+pub(crate) fn read_existing(path: &Path) -> Result<String, Error> {
+    read(path)?.ok_or_else(|| Error::Failed(format!("{} does not exist", path.display())))
 }
 
 #[cfg(test)]

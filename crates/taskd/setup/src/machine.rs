@@ -7,8 +7,7 @@ use std::time::Duration;
 use ensemble::Members;
 use futures::future::join_all;
 
-use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::Error;
 
 /// The timeout for a DNS lookup.
 const RESOLVED_WITHIN: Duration = Duration::from_secs(5);
@@ -17,46 +16,23 @@ const RESOLVED_WITHIN: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// A member's name cannot be resolved, or this machine is not exactly one of the members.
-pub(super) async fn id(members: &Members, me: Option<&str>) -> Result<u8, Failure> {
+pub(crate) async fn id(members: &Members, me: Option<&str>) -> Result<u8, Error> {
     let hosts = members.hosts();
-    let found = join_all(hosts.iter().map(|host| addresses(host))).await;
-    let unknown: Vec<String> = hosts
-        .iter()
-        .zip(&found)
-        .filter(|(_, found)| found.is_empty())
-        .map(|(host, _)| host.clone())
-        .collect();
-    if !unknown.is_empty() {
-        return Err(usage(format!(
-            "cannot resolve {}: add the names to /etc/hosts on each machine, or list the members by \
-             IP address",
-            text::and(&unknown)
-        )));
-    }
-    let own = own_addresses();
-    let mine: Vec<usize> = found
-        .iter()
-        .enumerate()
-        .filter(|(_, found)| found.iter().any(|address| own.contains(address) || address.is_loopback()))
-        .map(|(index, _)| index)
-        .collect();
+    let mine = local(hosts).await?;
     if let Some(me) = me {
         return named(hosts, &mine, me);
     }
     match mine.as_slice() {
         [one] => Ok(place(*one)),
-        [] => {
-            let own: Vec<_> = own.iter().filter(|ip| !ip.is_loopback()).map(ToString::to_string).collect();
-            Err(usage(format!(
-                "this machine is not in the member list: its addresses are {}. Correct the list, or \
+        [] => Err(Error::Usage(format!(
+            "this machine is not in the member list: its addresses are {}. Correct the list, or \
                  select its entry with --me. A machine that is not a member needs only \
                  `coordination.hosts` in /etc/taskd/taskd.toml, not a ZooKeeper server",
-                text::and(&own)
-            )))
-        }
+            describe_addresses()
+        ))),
         several => {
             let several: Vec<_> = several.iter().map(|index| hosts[*index].clone()).collect();
-            Err(usage(format!(
+            Err(Error::Usage(format!(
                 "{} are all addresses of this machine, but each member must be a separate machine. If \
                  the other machines have these addresses too, select this machine's entry with --me \
                  {}",
@@ -69,22 +45,53 @@ pub(super) async fn id(members: &Members, me: Option<&str>) -> Result<u8, Failur
 
 /// Returns the server ID of the member `me`. `mine` lists the indices of the members with a local address; it is empty if this
 /// machine is reached through another address, as with NAT.
-fn named(hosts: &[String], mine: &[usize], me: &str) -> Result<u8, Failure> {
+fn named(hosts: &[String], mine: &[usize], me: &str) -> Result<u8, Error> {
     let me = me.trim().trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase();
     let Some(index) = hosts.iter().position(|host| *host == me) else {
-        return Err(usage(format!("--me {me} is not one of the members ({})", text::and(hosts))));
+        return Err(Error::Usage(format!("--me {me} is not one of the members ({})", text::and(hosts))));
     };
     match mine.first() {
         // The command was copied from another machine, and would give two servers the same ID.
         Some(own) if !mine.contains(&index) => {
-            Err(usage(format!("--me {me} refers to another machine: this machine is {}", hosts[*own])))
+            Err(Error::Usage(format!("--me {me} refers to another machine: this machine is {}", hosts[*own])))
         }
         _ => Ok(place(index)),
     }
 }
 
-fn usage(message: String) -> Failure {
-    Failure::new(Exit::Usage, message)
+/// Returns the indices of the `hosts` that refer to this machine.
+///
+/// # Errors
+/// A name cannot be resolved.
+pub(crate) async fn local(hosts: &[String]) -> Result<Vec<usize>, Error> {
+    let found = join_all(hosts.iter().map(|host| addresses(host))).await;
+    let unknown: Vec<String> = hosts
+        .iter()
+        .zip(&found)
+        .filter(|(_, found)| found.is_empty())
+        .map(|(host, _)| host.clone())
+        .collect();
+    if !unknown.is_empty() {
+        return Err(Error::Usage(format!(
+            "cannot resolve {}: add the names to /etc/hosts on each machine, or list the members by \
+             IP address",
+            text::and(&unknown)
+        )));
+    }
+    let own = own_addresses();
+    let mine: Vec<usize> = found
+        .iter()
+        .enumerate()
+        .filter(|(_, found)| found.iter().any(|address| own.contains(address) || address.is_loopback()))
+        .map(|(index, _)| index)
+        .collect();
+    Ok(mine)
+}
+
+/// Lists this machine's addresses for a message.
+pub(crate) fn describe_addresses() -> String {
+    let own = own_addresses().into_iter().filter(|ip| !ip.is_loopback());
+    text::and(&own.map(|ip| ip.to_string()).collect::<Vec<_>>())
 }
 
 fn place(index: usize) -> u8 {

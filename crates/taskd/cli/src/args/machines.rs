@@ -1,0 +1,93 @@
+//! Grammar of `taskd cluster init`, `join`, `invite` and `update`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use proto::NodeId;
+use setup::cluster::Machine;
+
+use super::values::{duration, path};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MachineCommand {
+    /// Create a cluster with TLS and ZooKeeper on its first machine, or grow a single node into one
+    #[command(after_help = "\
+Examples:
+  sudo taskd cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
+
+Run this on one of the listed machines, with the packages taskd-node and
+taskd-zookeeper installed. It creates the CA, starts the services, and writes
+NAME.join to the current directory for each other machine. Copy each file to its
+machine, and run taskd cluster join there.
+
+If this machine has a single-node cluster, the command waits until ZooKeeper has
+a quorum, and then moves the data, which stops the node briefly.
+
+The command is safe to repeat, and never overwrites a cluster.")]
+    Init {
+        /// Node names with IP addresses or host names: three machines, or five to tolerate two failures
+        #[arg(required = true, value_name = "NAME=ADDRESS", value_delimiter = ',')]
+        machines: Vec<Machine>,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Add this machine to a cluster with a join file
+    #[command(after_help = "\
+Examples:
+  sudo taskd cluster join n2.join
+
+The command installs the certificate, the access rules and the shared settings,
+starts the services, and waits until the node is a member. It is safe to repeat.
+Delete the file afterward, because it contains the node's private key.")]
+    Join {
+        /// File that taskd cluster init or invite wrote for this machine
+        #[arg(value_name = "FILE", value_parser = path())]
+        file: PathBuf,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Write the join file for an additional machine or a replacement
+    #[command(after_help = "\
+Examples:
+  sudo taskd cluster invite n4=10.0.0.4
+  sudo taskd cluster invite n4=10.0.0.4 --replaces n3
+  sudo taskd cluster invite n3=10.0.0.3 --replaces n3    # n3 was reinstalled
+
+Run this on the node that has the CA. It writes NAME.join to the current
+directory. A new machine runs a ZooKeeper server only if it replaces one.")]
+    Invite {
+        /// Node name with the machine's IP address or host name
+        #[arg(value_name = "NAME=ADDRESS")]
+        machine: Machine,
+        /// Remove this node, and reschedule its tasks. Its machine must be off and must not start again with its
+        /// old disk, or tasks and virtual IPs can run twice
+        #[arg(long, value_name = "NODE")]
+        replaces: Option<NodeId>,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Apply a changed server address, log budget or ZooKeeper package on this machine
+    #[command(after_help = "\
+Examples:
+  sudo taskd cluster update
+  sudo taskd cluster update n1=10.0.0.1 n2=10.0.0.2 n4=10.0.0.4
+
+Run this on one machine at a time. It regenerates the ZooKeeper settings, and
+restarts the server and the node if they are outdated. The server's restart
+waits until the other servers form a quorum. Tasks keep running.")]
+    Update {
+        /// The new list of servers, as printed by taskd cluster join [default: the current list]
+        #[arg(value_name = "NAME=ADDRESS", value_delimiter = ',')]
+        machines: Vec<Machine>,
+        #[command(flatten)]
+        wait: Wait,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Wait {
+    /// Maximum duration of each wait for other machines or for running tasks
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
+    pub(crate) timeout: Duration,
+}

@@ -1,0 +1,102 @@
+//! Decides whether a server with an empty disk may start.
+//!
+//! A write is stored on a majority of the servers. A server that has lost its disk could form a new majority
+//! with one that missed the write, so it may vote only if nothing has been written yet.
+
+use super::survey::Survey;
+use crate::Error;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// The cluster is being created, and the server votes immediately.
+    Vote,
+    /// The server receives the data from the quorum before it votes.
+    Synchronize {
+        /// The other host that the quorum still lists under this server's ID. It must not be running.
+        predecessor: Option<String>,
+    },
+}
+
+/// Decides for the server at `own`. `founder` is the index of the server that wrote the join file with `init`,
+/// provided that no node has ever belonged to the cluster.
+pub(super) fn decide(survey: &Survey<'_>, own: usize, founder: Option<usize>) -> Result<Admission, Error> {
+    if let Some(founder) = founder
+        && !survey.others(own).any(|index| survey.is_serving(index))
+    {
+        return match survey.responses[founder].srvr {
+            Ok(_) => Ok(Admission::Vote),
+            Err(_) => Err(Error::Failed(format!(
+                "the machine that ran `taskd cluster init` must be reachable, but {}",
+                survey.describe(founder)
+            ))),
+        };
+    }
+    survey.require_quorum_without(own).map_err(|error| {
+        Error::Failed(format!(
+            "{error}. A server with an empty disk cannot restore a quorum: start the others. If they are \
+             permanently lost, see /usr/share/doc/taskd-node/guides/backup.md"
+        ))
+    })?;
+    let wanted = survey.servers.members().hosts();
+    let mut predecessor = None;
+    for index in survey.others(own).filter(|index| survey.is_serving(*index)) {
+        let name = &survey.servers.machines()[index].name;
+        let running = survey.running_list(index);
+        let running =
+            running.ok_or_else(|| Error::Failed(format!("{name} did not report its server list")))?;
+        if running.len() != wanted.len() || survey.others(own).any(|other| running[other] != wanted[other]) {
+            return Err(Error::Failed(format!(
+                "{name} uses the servers {}, not {}: complete the previous replacement with `taskd cluster \
+                 update`, and then create a new join file with `taskd cluster invite`",
+                running.join(","),
+                wanted.join(",")
+            )));
+        }
+        if running[own] != wanted[own] {
+            predecessor = Some(running[own].clone());
+        }
+    }
+    Ok(Admission::Synchronize { predecessor })
+}
+
+#[cfg(test)]
+mod tests {
+    use ensemble::{Conf, MemberResponse, Silence, Srvr};
+
+    use super::*;
+
+    /// Parses a state: `off`, `looking`, or the hosts of a serving server as one letter each.
+    fn response(state: &str) -> MemberResponse {
+        let peers: String =
+            (1..).zip(state.chars()).map(|(id, host)| format!("server.{id}={host}:1:2\n")).collect();
+        match state {
+            "off" => MemberResponse { srvr: Err(Silence::Late), conf: None },
+            "looking" => MemberResponse { srvr: Ok(Srvr::NoQuorum), conf: None },
+            _ => MemberResponse {
+                srvr: Ok(Srvr::parse("Zookeeper version: 3.9.6\nZxid: 0x1\nMode: follower\n")),
+                conf: Conf::parse(&format!("serverId=1\ntickTime=1000\n{peers}")),
+            },
+        }
+    }
+
+    #[test]
+    fn an_empty_server_votes_only_beside_the_founder_of_a_new_cluster() {
+        let servers = "a=x b=y c=z".parse().unwrap();
+        let synchronize =
+            |host: Option<&str>| Some(Admission::Synchronize { predecessor: host.map(Into::into) });
+        for (first, second, founder, expected) in [
+            ("looking", "off", Some(0), Some(Admission::Vote)),
+            ("off", "looking", Some(0), None),
+            ("looking", "off", None, None),
+            ("looking", "looking", None, None),
+            ("xyz", "off", Some(0), None),
+            ("xyz", "xyz", Some(0), synchronize(None)),
+            ("xyz", "xyw", None, synchronize(Some("w"))),
+            ("xvw", "xyw", None, None),
+            ("xyzvw", "xyzvw", None, None),
+        ] {
+            let survey = Survey { servers: &servers, responses: [first, second, "off"].map(response).into() };
+            assert_eq!(decide(&survey, 2, founder).ok(), expected, "{first} {second} {founder:?}");
+        }
+    }
+}

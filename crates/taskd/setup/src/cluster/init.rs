@@ -1,0 +1,154 @@
+//! `taskd cluster init`: creates a cluster on its first machine.
+
+use std::path::Path;
+
+use node_config::Config;
+
+use super::host::{self, Host, Options, START_OVER};
+use super::join_file::JoinFile;
+use super::server::{self, Disk};
+use super::servers::{Machine, Servers};
+use super::settings::{self, Settings};
+use super::survey::{self, Survey};
+use super::{Outcome, bundle, migration, node};
+use crate::node_file::BUNDLE;
+use crate::{Error, files};
+
+/// Creates the CA, this machine's server and node, and a join file for each other machine. Migrates the data of
+/// a single-node cluster.
+///
+/// # Errors
+/// A check or a step failed, or a wait timed out. The command can then be repeated.
+pub async fn init(machines: Vec<Machine>, options: Options) -> Result<Outcome, Error> {
+    let servers = Servers::try_from(machines)?;
+    let host = Host::lock(options).await?;
+    node::check(&host).await?;
+    let own = servers.local().await?;
+    let me = &servers.machines()[own];
+    let current = settings::current()?;
+    let disk = server::disk()?;
+    check(&servers, me, &current, disk).await?;
+    server::check(&host, &servers, own).await?;
+
+    let migrates = node::has_keeper_data(&current) || migration::has_begun();
+    let mut settings = Settings::read()?;
+    if current.coordination.embedded || disk != Disk::Used {
+        settings.set_identity(me)?;
+        settings.set_ensemble(&servers)?;
+    }
+    let mut outcome = Outcome::default();
+    if disk != Disk::Used {
+        outcome = prepare(&host, &servers, own, &settings).await?;
+    }
+    let config = settings.validate()?;
+
+    host.step("Starting ZooKeeper");
+    host.start(server::NAME, disk != Disk::Used && server::is_stale()).await?;
+    let tls = bundle::tls(Path::new(BUNDLE))?;
+    host.wait(async || {
+        let survey = Survey::take(&servers, &tls).await;
+        if survey.responses[own].srvr.is_ok() { Ok(()) } else { survey.require_serving(own) }
+    })
+    .await?;
+
+    if migrates {
+        host.step("Waiting for the other machines to join");
+        outcome.next.drain(..).for_each(|instruction| host.detail(&instruction));
+        host.wait(async || Survey::take(&servers, &tls).await.require_serving(own)).await?;
+        migration::migrate(&host, &current, &settings).await?;
+    } else {
+        settings.store()?;
+    }
+
+    host.step("Starting the node");
+    host.start(node::NAME, disk != Disk::Used && node::is_stale()).await?;
+    if migrates || disk == Disk::Used {
+        node::await_member(&host, &config).await?;
+        outcome.next.extend(migration::finish(&host, &config).await?);
+        outcome.summary = format!("the cluster is running, and {} is a member", me.name);
+    } else {
+        outcome.summary = format!(
+            "{} is ready; the cluster starts when {} of its machines are",
+            me.name,
+            servers.majority()
+        );
+    }
+    outcome.next.push("back up /etc/taskd/ca securely: adding and replacing machines requires it".to_owned());
+    Ok(outcome)
+}
+
+/// Fails if the command would replace a cluster, or create a second one.
+async fn check(servers: &Servers, me: &Machine, current: &Config, disk: Disk) -> Result<(), Error> {
+    let invite = "To add or replace a machine, run `taskd cluster invite` on the machine that has the CA";
+    let stored = Servers::read()?;
+    if let Some(stored) = stored.as_ref().filter(|stored| disk == Disk::Used && *stored != servers) {
+        return Err(Error::Failed(format!("this machine already belongs to the cluster {stored}. {invite}")));
+    }
+    let has_joined = disk == Disk::Empty && current.node.data_dir.join("mark").exists();
+    if !current.coordination.embedded && (stored.is_none() || has_joined) {
+        return Err(Error::Failed(format!(
+            "this node already belongs to the cluster on {}. {invite}. {START_OVER}",
+            current.coordination.servers()
+        )));
+    }
+    if stored.is_some() {
+        // A machine that has begun to join must not create the cluster.
+        bundle::require_ca()?;
+    }
+    if node::has_keeper_data(current) && current.node.id != me.name {
+        return Err(Error::Usage(format!(
+            "this machine's node must keep its name, because tasks and settings can refer to it: list it as {}={}",
+            current.node.id, me.host
+        )));
+    }
+    if disk == Disk::Empty {
+        for other in servers.machines().iter().filter(|machine| *machine != me) {
+            if survey::is_listening(&other.host).await {
+                return Err(Error::Failed(format!(
+                    "{} ({}) already runs a ZooKeeper server. Run `taskd cluster init` on only one machine, and \
+                     `taskd cluster join` on the others. {invite}",
+                    other.name, other.host
+                )));
+            }
+        }
+    }
+    if stored.is_none() && !node::has_keeper_data(current) {
+        host::require_free_ports(&me.host, &[proto::DEFAULT_PORT])?;
+    }
+    Ok(())
+}
+
+/// Writes the certificates, the join files and the server's configuration.
+async fn prepare(host: &Host, servers: &Servers, own: usize, settings: &Settings) -> Result<Outcome, Error> {
+    let me = &servers.machines()[own];
+    host.step("Creating the certificates");
+    bundle::create_ca(host).await?;
+    let issued = bundle::issue(host, &me.name).await?;
+    bundle::install(&bundle::newest(&me.name, files::read(Path::new(BUNDLE))?, &issued)?)?;
+    let config = settings.validate()?;
+
+    host.step("Writing the join files");
+    let mut outcome = Outcome::default();
+    for machine in servers.machines().iter().filter(|machine| *machine != me) {
+        let others = servers.machines().iter().filter(|other| *other != machine);
+        let file = JoinFile {
+            machine: machine.clone(),
+            servers: Some(servers.clone()),
+            founder: Some(me.name.clone()),
+            nodes: others.map(Machine::node_address).collect(),
+            settings: settings.shared()?,
+            access: config.access.file.as_deref().map(files::read_existing).transpose()?,
+            bundle: bundle::issue(host, &machine.name).await?,
+        };
+        outcome.files.push(file.write()?);
+        outcome.next.push(file.instruction());
+    }
+
+    host.step("Configuring ZooKeeper");
+    servers.store()?;
+    server::configure(servers, own, &config).await?;
+    if server::disk()? == Disk::Empty {
+        server::initialize()?;
+    }
+    Ok(outcome)
+}

@@ -1,0 +1,159 @@
+//! This machine's ZooKeeper server, from the package `taskd-zookeeper`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use atomic_file::if_exists;
+use certificates::{Bundle, ZooKeeperStores, read_credentials};
+use ensemble::{Environment, Paths, Plan, Ports, ZooCfg};
+use node_config::Config;
+use tokio::time::sleep;
+
+use super::host::{self, Host, START_OVER};
+use super::servers::Servers;
+use crate::Error;
+use crate::files::{self, Owner, Planned, cannot};
+use crate::node_file::BUNDLE;
+
+/// The name of the package, its unit and its user.
+pub(super) const NAME: &str = "taskd-zookeeper";
+
+pub(super) const PORTS: Ports = Ports { client: 2281, quorum: 2888, election: 3888 };
+
+const CONF: &str = "/etc/taskd-zookeeper";
+const ZOO_CFG: &str = "/etc/taskd-zookeeper/zoo.cfg";
+const ENVIRONMENT: &str = "/etc/taskd-zookeeper/environment";
+const JARS: &str = "/usr/share/taskd-zookeeper/lib";
+const DATA: &str = "/var/lib/taskd-zookeeper";
+const MYID: &str = "/var/lib/taskd-zookeeper/myid";
+
+/// The marker that permits a server with an empty disk to vote. ZooKeeper deletes it at startup.
+const INITIALIZE: &str = "/var/lib/taskd-zookeeper/initialize";
+
+/// The interval between reads of a bundle that may be in the process of being replaced, and their number.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+const REFRESH_ATTEMPTS: usize = 50;
+
+/// The contents of the server's disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disk {
+    /// The server has no database, and does not vote.
+    Empty,
+    /// The server votes with an empty database, and has never been part of a quorum.
+    Initialized,
+    /// The server has been part of a quorum.
+    Used,
+}
+
+pub(super) fn disk() -> Result<Disk, Error> {
+    let directory = Path::new(DATA).join("version-2");
+    let entries = if_exists(fs::read_dir(&directory)).map_err(cannot("read", &directory))?;
+    let mut names = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let has_snapshot = names.any(|name| name.as_encoded_bytes().starts_with(b"snapshot."));
+    let epoch =
+        files::read(&directory.join("currentEpoch"))?.and_then(|text| text.trim().parse::<u32>().ok());
+    Ok(match epoch {
+        Some(1..) => Disk::Used,
+        _ if has_snapshot || Path::new(INITIALIZE).exists() => Disk::Initialized,
+        _ => Disk::Empty,
+    })
+}
+
+/// Checks that this machine can run the server at `index`.
+pub(super) async fn check(host: &Host, servers: &Servers, index: usize) -> Result<(), Error> {
+    host.require_package(NAME).await?;
+    if disk()? == Disk::Used {
+        let id = files::read(Path::new(MYID))?.and_then(|text| ensemble::parse_id(&text).ok());
+        if !super::is_configured() || !Path::new(BUNDLE).exists() || id.map(usize::from) != Some(index + 1) {
+            return Err(Error::Failed(format!("{DATA} contains the data of another server. {START_OVER}")));
+        }
+    }
+    if !Path::new(ZOO_CFG).exists() {
+        let address = &servers.machines()[index].host;
+        host::require_free_ports(address, &[PORTS.client, PORTS.quorum, PORTS.election])?;
+    }
+    Ok(())
+}
+
+/// Writes the files of the server at `index`, sized for the node's `config`. Preserves the operator's additions.
+pub(super) async fn configure(servers: &Servers, index: usize, config: &Config) -> Result<(), Error> {
+    let plan = Plan {
+        members: servers.members().clone(),
+        id: u8::try_from(index + 1).map_err(Error::of)?,
+        ports: PORTS,
+        paths: Paths { conf: CONF.into(), data: DATA.into(), ..Paths::default() },
+        log_bytes_budget: config.tasks.log_bytes_budget,
+        tick: config.coordination.tick,
+    };
+    let heap_mib = Plan::heap_mib(plan.log_bytes_budget);
+    let environment = match files::read(Path::new(ENVIRONMENT))? {
+        Some(text) if Environment::parse(&text).heap_bytes() >= Some(heap_mib << 20) => text,
+        Some(text) => Environment::with_heap(&text, heap_mib),
+        None => format!("JAVA_OPTS=\"-Xmx{heap_mib}m\"\n"),
+    };
+    Planned::new(ENVIRONMENT, environment)?.write()?;
+    // The server must be able to read the directory, whatever the operator's umask.
+    fs::set_permissions(CONF, fs::Permissions::from_mode(0o755))
+        .map_err(cannot("change", Path::new(CONF)))?;
+    Planned::new(MYID, plan.myid())?.write()?;
+    refresh_certificates().await?;
+    let present = files::read(Path::new(ZOO_CFG))?.map(|text| ZooCfg::parse(&text));
+    Planned::new(ZOO_CFG, plan.secure_zoo_cfg(present.as_ref()).to_string())?.write()
+}
+
+/// Permits the server to vote although its disk is empty. Only the creation of a cluster may do that.
+pub(super) fn initialize() -> Result<(), Error> {
+    // A server that has started without the marker has stored an epoch of -1, and would now reject it.
+    for name in ["currentEpoch", "acceptedEpoch"] {
+        files::remove(&Path::new(DATA).join("version-2").join(name))?;
+    }
+    Planned::new(INITIALIZE, String::new())?.write()
+}
+
+/// Returns true if the server is running with outdated settings or code.
+pub(super) fn is_stale() -> bool {
+    host::is_stale(NAME, &[ZOO_CFG, ENVIRONMENT, INITIALIZE, JARS])
+}
+
+/// Rewrites the server's key stores from the node's bundle. ZooKeeper reloads them without a restart.
+///
+/// # Errors
+/// The bundle remains invalid for ten seconds, or a file cannot be written.
+pub async fn refresh_certificates() -> Result<(), Error> {
+    // systemd starts this command when a replacement of the bundle begins, and ignores changes while it runs.
+    for _ in 1..REFRESH_ATTEMPTS {
+        if write_stores() == Ok(false) {
+            return Ok(());
+        }
+        sleep(REFRESH_INTERVAL).await;
+    }
+    write_stores().map(drop)
+}
+
+/// Returns true if a store has changed.
+fn write_stores() -> Result<bool, Error> {
+    let _lock = files::lock(Path::new(CONF))?;
+    let invalid = |reason: String| Error::Failed(format!("{BUNDLE}: {reason}"));
+    let bytes = fs::read(BUNDLE).map_err(cannot("read", Path::new(BUNDLE)))?;
+    let bundle = Bundle::read(&bytes).map_err(|error| invalid(error.to_string()))?;
+    let credentials = read_credentials(&bytes)
+        .ok_or_else(|| invalid("the ZooKeeper password is missing: use `taskd cert node`".to_owned()))?;
+    let stores = ZooKeeperStores::derive(&bundle, &credentials).map_err(Error::of)?;
+    let user = nix::unistd::User::from_name(NAME).map_err(Error::of)?;
+    let user =
+        user.ok_or_else(|| Error::Failed(format!("user {NAME} not found: install the package {NAME}")))?;
+    let owner = Owner { uid: user.uid.as_raw(), gid: user.gid.as_raw() };
+    let mut changed = false;
+    for (name, text) in
+        [("ca.pem", stores.trusted), ("server.pem", stores.server), ("quorum.pem", stores.quorum)]
+    {
+        let path = Path::new(CONF).join(name);
+        if files::read(&path)?.as_ref() != Some(&text) {
+            files::write_secret(&path, &text, Some(owner))?;
+            changed = true;
+        }
+    }
+    Ok(changed)
+}

@@ -1,0 +1,190 @@
+//! Edits a node's configuration file for a cluster, and preserves its other contents.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use node_config::{Config, Flags};
+use toml_edit::{DocumentMut, Item, Table, value};
+
+use super::servers::{Machine, Servers};
+use crate::Error;
+use crate::files::{self, Planned, Scratch};
+use crate::node_file::{self, ACCESS, BUNDLE, FILE};
+
+/// The sections that should be the same on every node, and that a join file therefore contains.
+const SHARED: [&str; 5] = ["coordination", "election", "tasks", "archive", "stop"];
+
+/// The contents of a node's configuration file.
+#[derive(Debug)]
+pub(super) struct Settings(DocumentMut);
+
+impl Settings {
+    pub(super) fn read() -> Result<Self, Error> {
+        Self::parse(&files::read_existing(Path::new(FILE))?)
+    }
+
+    fn parse(text: &str) -> Result<Self, Error> {
+        text.parse().map(Self).map_err(Error::of)
+    }
+
+    /// Sets the node's name, address, certificate and access rules.
+    pub(super) fn set_identity(&mut self, machine: &Machine) -> Result<(), Error> {
+        self.set("node", "id", machine.name.as_str())?;
+        self.set_address(machine)?;
+        self.set("tls", "cert", BUNDLE)?;
+        // A single node may have enabled this key for its HTTP port.
+        if self.get("node", "insecure").and_then(Item::as_bool) == Some(true) {
+            self.set("tls", "peers", "require")?;
+        }
+        self.section("access")?.remove("open");
+        self.section("access")?.entry("file").or_insert(value(ACCESS));
+        Ok(())
+    }
+
+    /// Sets the node's address. A node that listens on all addresses continues to do so.
+    pub(super) fn set_address(&mut self, machine: &Machine) -> Result<(), Error> {
+        let present = self.get("node", "listen").and_then(|item| item.as_str()?.parse::<SocketAddr>().ok());
+        if present.is_some_and(|it| it.ip().is_unspecified() && it.port() == proto::DEFAULT_PORT) {
+            return self.set("node", "advertise", &machine.node_address());
+        }
+        let (listen, advertise) = node_file::addresses(&machine.host);
+        match advertise {
+            Some(address) => self.set("node", "advertise", &address)?,
+            None => drop(self.section("node")?.remove("advertise")),
+        }
+        self.set("node", "listen", &listen)
+    }
+
+    /// Replaces the embedded keeper with a new ensemble.
+    pub(super) fn set_ensemble(&mut self, servers: &Servers) -> Result<(), Error> {
+        let coordination = self.section("coordination")?;
+        if coordination.remove("embedded").is_some() {
+            // These keys applied to the keeper.
+            for key in ["embedded_listen", "tick", "session_timeout", "margin", "acl"] {
+                coordination.remove(key);
+            }
+        }
+        self.set_servers(servers)?;
+        self.set("coordination", "auth_file", BUNDLE)?;
+        let coordination = self.section("coordination")?;
+        coordination.insert("tls", value(true));
+        node_file::set_timing(coordination);
+        Ok(())
+    }
+
+    pub(super) fn set_servers(&mut self, servers: &Servers) -> Result<(), Error> {
+        self.set("coordination", "hosts", &servers.connect_string())
+    }
+
+    /// Returns the sections that all nodes share.
+    pub(super) fn shared(&self) -> Result<String, Error> {
+        let mut all: toml::Table = self.0.to_string().parse().map_err(Error::of)?;
+        all.retain(|section, _| SHARED.contains(&section));
+        Ok(all.to_string())
+    }
+
+    /// Applies the [`shared`](Self::shared) sections of another node.
+    pub(super) fn set_shared(&mut self, shared: &str) -> Result<(), Error> {
+        let shared = Self::parse(shared)?;
+        self.section("coordination")?.remove("embedded");
+        for section in SHARED {
+            for (key, item) in shared.0.get(section).and_then(Item::as_table).into_iter().flatten() {
+                self.section(section)?[key] = item.clone();
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the settings to a temporary file.
+    pub(super) fn stage(&self) -> Result<Scratch, Error> {
+        Scratch::beside(FILE, &self.0.to_string())
+    }
+
+    /// Checks that a node can start with these settings.
+    pub(super) fn validate(&self) -> Result<Config, Error> {
+        load(self.stage()?.path())
+            .map_err(|error| Error::Failed(format!("the node's new configuration would be invalid: {error}")))
+    }
+
+    pub(super) fn store(&self) -> Result<(), Error> {
+        Planned::new(FILE, self.0.to_string())?.write()
+    }
+
+    fn get(&self, section: &str, key: &str) -> Option<&Item> {
+        self.0.get(section)?.get(key)
+    }
+
+    fn set(&mut self, section: &str, key: &str, wanted: &str) -> Result<(), Error> {
+        if self.get(section, key).and_then(Item::as_str) != Some(wanted) {
+            self.section(section)?[key] = value(wanted);
+        }
+        Ok(())
+    }
+
+    fn section(&mut self, name: &str) -> Result<&mut Table, Error> {
+        node_file::table(&mut self.0, name).map_err(|reason| Error::Failed(format!("{FILE}: {reason}")))
+    }
+}
+
+/// Loads the configuration of this machine's node, which must not use certificates from another source.
+pub(super) fn current() -> Result<Config, Error> {
+    let config = load(Path::new(FILE))?;
+    let tls = &config.tls;
+    if tls.cert.as_ref().is_some_and(|path| path != Path::new(BUNDLE))
+        || tls.key.is_some()
+        || tls.ca.is_some()
+        || tls.name.is_some()
+    {
+        return Err(Error::Failed(format!(
+            "[tls] in {FILE} specifies custom certificates, but this command supports only a bundle from \
+             `taskd cert` in {BUNDLE}; see /usr/share/doc/taskd-node/guides/own-zookeeper.md"
+        )));
+    }
+    Ok(config)
+}
+
+fn load(path: &Path) -> Result<Config, Error> {
+    // The package's unit supplies this default for `exec.user`.
+    node_config::load_for(Some(path), &Flags::default(), Some("taskd-task")).map_err(Error::of)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PACKAGED: &str = include_str!("../../../../../etc/debian/taskd.toml");
+
+    fn founder(text: &str) -> Settings {
+        let servers: Servers = "a=10.0.0.1 b=10.0.0.2 c=10.0.0.3".parse().unwrap();
+        let mut settings = Settings::parse(text).unwrap();
+        settings.set_identity(&servers.machines()[0]).unwrap();
+        settings.set_ensemble(&servers).unwrap();
+        settings
+    }
+
+    #[test]
+    fn a_new_node_gets_only_the_shared_settings() {
+        let first = founder(&format!("{PACKAGED}users = ['ada']\n[tasks]\nretention_count = 7\n"));
+        assert_eq!(founder(&first.0.to_string()).0.to_string(), first.0.to_string());
+        let mut second = Settings::parse(PACKAGED).unwrap();
+        second.set_identity(&"b=10.0.0.2".parse().unwrap()).unwrap();
+        second.set_shared(&first.shared().unwrap()).unwrap();
+        assert_eq!(second.shared().unwrap(), first.shared().unwrap());
+        assert_eq!(second.0["tasks"]["retention_count"].as_integer(), Some(7));
+        assert_eq!(second.0["node"]["listen"].as_str(), Some("10.0.0.2:10601"));
+        assert!(second.get("exec", "users").is_none() && second.get("coordination", "embedded").is_none());
+    }
+
+    #[test]
+    fn an_open_single_node_becomes_secure() {
+        let Settings(file) = founder(
+            "node.listen = '0.0.0.0:10601'\nnode.insecure = true\naccess.open = true\n\
+             coordination.embedded = true\ncoordination.tick = '100ms'\n",
+        );
+        assert_eq!(file["tls"]["peers"].as_str(), Some("require"));
+        assert_eq!(file["access"]["file"].as_str(), Some(ACCESS));
+        assert_eq!(file["coordination"]["tick"].as_str(), Some("1s"));
+        assert_eq!(file["node"]["listen"].as_str(), Some("0.0.0.0:10601"));
+        assert_eq!(file["node"]["advertise"].as_str(), Some("10.0.0.1:10601"));
+    }
+}
