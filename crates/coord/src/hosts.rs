@@ -60,6 +60,12 @@ impl Hosts {
     pub fn ensemble(&self) -> String {
         self.servers.iter().map(Server::to_string).collect::<Vec<_>>().join(",")
     }
+
+    /// Returns the connect string for the ZooKeeper client, which must contain no [literals](Server::not_literal).
+    pub(crate) fn connect_string(&self) -> String {
+        let servers: Vec<_> = self.servers.iter().map(Server::not_literal).collect();
+        servers.join(",") + self.path.as_deref().unwrap_or_default()
+    }
 }
 
 impl FromStr for Hosts {

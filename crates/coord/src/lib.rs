@@ -4,6 +4,7 @@
 //!  Session (owner, one per ZooKeeper session) ── close() ──▶ the server deletes the session and its ephemeral nodes
 //!    ├── monitor task   client state ─▶ watch<LinkState>, reconnect timeout, session identity check
 //!    ├── write actor    every non-idempotent write: pipelined, resolved after a lost reply, undone if abandoned
+//!    ├── relay          selects the server for each connection, on the client's thread
 //!    └── client         on a dedicated OS thread (ClientRuntime), since it may spin
 //!  Link (cheap clone)   reads, followers, writes; each with a deadline
 //!  Lease, GroupLease    committed probes ─▶ LeaseFlag (checked immediately before each side effect)
@@ -36,6 +37,7 @@ mod protection;
 mod standalone;
 pub use protection::{Access, AccessError, Changed, Protection, change_access, open_node};
 
+mod relay;
 mod resolve;
 mod runtime;
 pub use runtime::{ClientRuntime, Host};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::{Hosts, InvalidHosts, Server};
+use crate::{Hosts, InvalidHosts};
 
 /// Minimum by which the lease margin has to exceed one ZooKeeper tick. Covers clock drift and timers that fire late.
 const DRIFT_MIN: Duration = Duration::from_millis(50);
@@ -11,6 +11,9 @@ const DRIFT_MIN: Duration = Duration::from_millis(50);
 /// Lower bound of [`Options::connection_timeout`]. Servers respond to pings only after earlier writes are on disk, so a shorter
 /// timeout would drop connections whenever a disk is busy.
 const CONNECTION_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
+/// Upper bound of [`Options::head_start`]. Covers a TLS handshake, and is a small part of a lease.
+const HEAD_START_MAX: Duration = Duration::from_millis(200);
 
 /// Settings of a [`Session`](crate::Session) and of the leases on it.
 #[derive(Clone)]
@@ -67,26 +70,25 @@ impl Options {
     /// # Errors
     /// Fails if `hosts` cannot be parsed.
     pub fn connect_string(&self) -> Result<String, InvalidHosts> {
-        let Hosts { servers, path } = self.hosts.parse()?;
-        let servers: Vec<_> = servers.iter().map(Server::not_literal).collect();
-        Ok(servers.join(",") + path.as_deref().unwrap_or_default())
+        Ok(self.hosts.parse::<Hosts>()?.connect_string())
     }
 
     /// Returns the time after which the client disconnects from an unresponsive server, or `None` if the client's default of 0.4
     /// session timeouts is shorter.
-    ///
-    /// A reconnection can wait this long twice, because the client may try the failed server again. With the default, no session
-    /// timeout would be long enough for a lease to outlast that.
     pub(crate) fn connection_timeout(&self) -> Option<Duration> {
         let timeout = self.call_deadline.max(CONNECTION_TIMEOUT_MIN);
         (timeout < self.session_timeout.mul_f64(0.4)).then_some(timeout)
     }
 
+    /// Returns how long a session waits for a server before it also queries the next one.
+    pub(crate) fn head_start(&self) -> Duration {
+        (self.session_timeout / 20).min(HEAD_START_MAX)
+    }
+
     /// Returns how long a disconnected session with the timeout `granted` tries to reconnect.
     ///
     /// With T as the session timeout, the client abandons the session 1.4 T after the server's last response. The attempts stop
-    /// at 1.35 T, including the time to notice the loss. That leaves time to wait twice for a failed ZooKeeper leader, before and
-    /// after the election of its successor, and then to resume the session on another server.
+    /// at 1.35 T, including the time to notice the loss.
     pub(crate) fn reconnect_within(&self, granted: Duration) -> Duration {
         let noticed = granted.mul_f64(0.4).min(self.connection_timeout().unwrap_or(Duration::MAX));
         granted.mul_f64(1.35).saturating_sub(noticed)

@@ -22,7 +22,7 @@ use crate::{Hosts, Server};
 
 /// Longest duration of a name lookup that is left to the ZooKeeper client, whose own timeout is short. Names that take
 /// longer are replaced by their addresses.
-const PROMPT_WITHIN: Duration = Duration::from_millis(300);
+pub(crate) const PROMPT_WITHIN: Duration = Duration::from_millis(300);
 
 /// Timeout for connecting to each address of a server that has several. Unresponsive addresses are omitted.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -61,17 +61,17 @@ struct Name {
 }
 
 impl Resolver {
-    /// Returns a connect string for the ZooKeeper client. Server names that the client might fail to resolve are replaced by
+    /// Returns the endpoints for a session. Server names that the client might fail to resolve are replaced by
     /// their addresses.
     ///
     /// # Errors
     /// Fails if no server has an address `within` the given time. Returns the resolver's reason, if there is one.
-    pub(crate) async fn connect_string(
+    pub(crate) async fn endpoints(
         &self,
         host: &Arc<dyn Host>,
         hosts: &Hosts,
         within: Duration,
-    ) -> Result<String, Option<String>> {
+    ) -> Result<Hosts, Option<String>> {
         let named = || hosts.servers.iter().filter(|server| !server.is_address());
         let awaited: Vec<(&Server, u64)> =
             named().map(|server| (server, self.start_lookup(host, server))).collect();
@@ -99,22 +99,30 @@ impl Resolver {
                 // The client looks the name up again at each reconnect, so it finds a server that has moved.
                 Some(name) if name.client_can_resolve && in_time() => {
                     found = true;
-                    endpoints.push(server.to_string());
+                    endpoints.push(server.clone());
                 }
                 Some(name) => {
                     found = true;
                     endpoints.extend(name.addresses.iter().map(endpoint));
                     // The name comes last: all servers may have moved before the session needs another endpoint.
-                    endpoints.extend((name.all_responsive && in_time()).then(|| server.to_string()));
+                    endpoints.extend((name.all_responsive && in_time()).then(|| server.clone()));
                 }
                 // Either an IP address, or a name that may be resolvable by the time the client tries it.
-                None => endpoints.push(server.not_literal()),
+                None => endpoints.push(server.clone()),
             }
         }
         if !found {
             return Err(named().find_map(|server| known.get(server)?.failure.clone()));
         }
-        Ok(endpoints.join(",") + hosts.path.as_deref().unwrap_or_default())
+        Ok(Hosts { servers: endpoints, path: hosts.path.clone() })
+    }
+
+    /// Returns the known addresses of `server`, without a lookup.
+    pub(crate) fn addresses(&self, server: &Server) -> Vec<SocketAddr> {
+        match server.to_string().parse() {
+            Ok(address) => vec![address],
+            Err(_) => self.names.borrow().get(server).map(|name| name.addresses.clone()).unwrap_or_default(),
+        }
     }
 
     /// Starts a lookup of `server`, unless one is running. The lookup is done once [`Name::responses`] has reached the
@@ -221,13 +229,13 @@ pub(crate) fn srvr(address: &SocketAddr, timeout: Duration, bytes_max: u64) -> O
     Some(sent.and_then(|()| stream.take(bytes_max).read_to_end(&mut response)).map(|_| response))
 }
 
-/// Formats an address for the ZooKeeper client, with the zone of a link-local IPv6 address.
-fn endpoint(address: &SocketAddr) -> String {
+/// Converts an address to an endpoint, with the zone of a link-local IPv6 address.
+fn endpoint(address: &SocketAddr) -> Server {
     let host = match address {
         SocketAddr::V6(v6) if v6.scope_id() != 0 => format!("{}%{}", v6.ip(), v6.scope_id()),
         address => address.ip().to_string(),
     };
-    Server { host, port: address.port() }.not_literal()
+    Server { host, port: address.port() }
 }
 
 #[cfg(test)]
@@ -254,6 +262,17 @@ mod tests {
 
         fn responsive(&self, addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
             addresses
+        }
+    }
+
+    impl Resolver {
+        async fn connect_string(
+            &self,
+            host: &Arc<dyn Host>,
+            hosts: &Hosts,
+            within: Duration,
+        ) -> Result<String, Option<String>> {
+            Ok(self.endpoints(host, hosts, within).await?.connect_string())
         }
     }
 

@@ -17,6 +17,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
 use crate::log::DirectWriter;
+use crate::relay::{self, Candidate, Observations};
 use crate::resolve::{self, Resolver};
 use crate::{Generation, Hosts, Server, standalone};
 
@@ -59,6 +60,9 @@ pub trait Host: Debug + Send + Sync {
 pub struct ClientRuntime {
     host: Arc<dyn Host>,
     resolver: Resolver,
+    observations: Observations,
+    /// Each port of the TLS tunnel, with the server that it forwards to.
+    routes: OnceLock<Vec<(Server, Server)>>,
     direct_writer: OnceLock<Arc<dyn DirectWriter>>,
     generations: AtomicU64,
     live: Arc<watch::Sender<usize>>,
@@ -80,6 +84,8 @@ impl ClientRuntime {
         Arc::new(Self {
             host,
             resolver,
+            observations: Observations::default(),
+            routes: OnceLock::new(),
             direct_writer: OnceLock::new(),
             generations: AtomicU64::new(0),
             live: Arc::new(live),
@@ -89,6 +95,13 @@ impl ClientRuntime {
     /// Makes all later sessions write the task log through `writer`, which must be their server. Only the first call has an effect.
     pub fn set_direct_writer(&self, writer: Arc<dyn DirectWriter>) {
         self.direct_writer.get_or_init(|| writer);
+    }
+
+    /// Declares the server behind each port of the TLS tunnel, both as `HOST:PORT`, so that sessions can
+    /// prefer the local server. Only the first call has an effect.
+    pub fn set_routes(&self, routes: &[(String, String)]) {
+        let parsed = routes.iter().filter_map(|(port, server)| port.parse().ok().zip(server.parse().ok()));
+        self.routes.get_or_init(|| parsed.collect());
     }
 
     pub(crate) fn direct_writer(&self) -> Option<Arc<dyn DirectWriter>> {
@@ -111,17 +124,29 @@ impl ClientRuntime {
         tokio::time::timeout(within, live.wait_for(|live| *live == 0)).await.is_ok_and(|ended| ended.is_ok())
     }
 
-    /// Returns a connect string for the ZooKeeper client. Names in `hosts` that the client might fail to resolve are replaced by
+    /// Returns the endpoints for a session. Names in `hosts` that the client might fail to resolve are replaced by
     /// their addresses.
     ///
     /// # Errors
     /// Fails if no server has an address `within` the given time. Returns the resolver's reason, if there is one.
-    pub(crate) async fn connect_string(
-        &self,
-        hosts: &Hosts,
-        within: Duration,
-    ) -> Result<String, Option<String>> {
-        self.resolver.connect_string(&self.host, hosts, within).await
+    pub(crate) async fn endpoints(&self, hosts: &Hosts, within: Duration) -> Result<Hosts, Option<String>> {
+        self.resolver.endpoints(&self.host, hosts, within).await
+    }
+
+    /// Determines which of `endpoints` lead to a server on this machine.
+    pub(crate) async fn candidates(&self, endpoints: &[Server]) -> Vec<Candidate> {
+        let routes = self.routes.get().map_or(&[][..], Vec::as_slice);
+        let tunneled =
+            Hosts { servers: routes.iter().map(|(_, server)| server.clone()).collect(), path: None };
+        // Fills the resolver's cache. A name without an address counts as remote.
+        let _ = self.endpoints(&tunneled, resolve::PROMPT_WITHIN).await;
+        let candidate = |endpoint| {
+            let server =
+                routes.iter().find(|(port, _)| port == endpoint).map_or(endpoint, |(_, server)| server);
+            let is_local = self.resolver.addresses(server).into_iter().any(relay::is_local);
+            Candidate::new(server.clone(), endpoint, is_local, &self.observations)
+        };
+        endpoints.iter().map(candidate).collect()
     }
 
     /// Returns whether the only server of `hosts` is found, `within` the given time, to close connections without a response.
@@ -179,7 +204,7 @@ struct OsThreads;
 
 impl Host for OsThreads {
     fn run(&self, job: BoxFuture<'static, ()>) -> io::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         // Not joined: a stuck client never exits. `shutdown` waits for the others.
         std::thread::Builder::new().name("zookeeper".into()).spawn(move || runtime.block_on(job))?;
         Ok(())

@@ -32,6 +32,7 @@ const PARSERS: &[(&str, &str)] = &[
     ("coord/ensemble/src/responses.rs", "responses of ZooKeeper"),
     ("coord/keeper/src/server/admin_commands.rs", "the kernel's list of process limits"),
     ("coord/src/limit.rs", "errors of zookeeper-client"),
+    ("coord/src/relay/readiness.rs", "responses of ZooKeeper"),
     ("coord/src/standalone.rs", "responses of ZooKeeper"),
     ("proto/certificates/src/pem.rs", "the markers of PEM files"),
     ("runner/src/cgroup.rs", "the kernel's cgroup files"),

@@ -9,6 +9,7 @@ use zookeeper_client as zk;
 
 use super::ConnectError;
 use crate::protection::Access;
+use crate::relay::{Relay, Selector};
 use crate::{ClientRuntime, Hosts, InvalidOptions, Layout, Options};
 
 /// Time allowed for closing a session that was established after the caller stopped waiting.
@@ -27,10 +28,14 @@ pub(super) async fn open(options: &Options, runtime: &ClientRuntime) -> Result<O
     let begun = Instant::now();
     // A slow name lookup may leave too little time for a session. The next attempt then starts with the names known.
     let within = options.session_timeout.mul_f64(0.8);
-    let connect_string = runtime.connect_string(&ensemble, within).await.map_err(|reason| {
+    let endpoints = runtime.endpoints(&ensemble, within).await.map_err(|reason| {
         let reason = reason.unwrap_or_else(|| "no response from any name server".to_owned());
         ConnectError::Names { hosts: hosts.clone(), within: begun.elapsed(), reason }
     })?;
+    let selector = match ensemble.servers.len() {
+        1 => None,
+        _ => Some(Selector::new(runtime.candidates(&endpoints.servers).await, options.head_start())),
+    };
     let left = |of: Duration| of.saturating_sub(begun.elapsed());
     // Shorter than the client's own deadline, in case the resolver does not know the forms of `Server::not_literal`.
     let within = left(within);
@@ -43,9 +48,9 @@ pub(super) async fn open(options: &Options, runtime: &ClientRuntime) -> Result<O
     }
     let release = CancellationToken::new();
     let (sender, receiver) = oneshot::channel();
-    runtime
-        .run(Box::pin(host_session(connector, connect_string, within, sender, release.clone())))
-        .map_err(ConnectError::Thread)?;
+    let released = release.clone();
+    let client = move |hosts| host_session(connector, hosts, within, sender, released);
+    runtime.run(Box::pin(with_relay(endpoints, selector, client))).map_err(ConnectError::Thread)?;
     let unreachable = async || ConnectError::Unreachable {
         hosts: hosts.clone(),
         within: options.session_timeout,
@@ -87,6 +92,31 @@ pub(super) async fn learn_access(options: &Options, client: &zk::Client) -> Resu
             closes: false,
         }),
     }
+}
+
+/// Runs `client` with the connect string of a relay, or with that of `endpoints` if there is no selector or
+/// the relay cannot work on this machine.
+async fn with_relay<F: Future<Output = ()>>(
+    endpoints: Hosts,
+    selector: Option<Selector>,
+    client: impl FnOnce(String) -> F,
+) {
+    if let Some(selector) = selector {
+        match Relay::open(selector).await {
+            Ok(relay) => {
+                let hosts = Hosts { servers: relay.servers(), ..endpoints };
+                tokio::select! {
+                    () = client(hosts.connect_string()) => return,
+                    never = relay.run() => match never {},
+                }
+            }
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot use a loopback port; this session tries ZooKeeper servers in random order"
+            ),
+        }
+    }
+    client(endpoints.connect_string()).await;
 }
 
 /// Runs the ZooKeeper client of one session until the session terminates. Tasks spawned by the client terminate when this call

@@ -15,6 +15,7 @@ mod lease;
 mod log;
 mod names;
 mod protection;
+mod selection;
 mod session;
 mod settings;
 mod slow;

@@ -338,6 +338,7 @@ impl Builder {
 
         let tunnel = tunnel::open(&config, encryption.tls()).await;
         let tunnel = tunnel.map_err(|problem| StartError::Config(vec![problem]))?;
+        runtime.set_routes(&tunnel.as_ref().map(tunnel::routes).unwrap_or_default());
         let incarnation = Incarnation::from_u128(rand::rng().random());
         let daemon = promises::Owner {
             node: config.node.id.clone(),
