@@ -154,15 +154,19 @@ async fn accept(server: Server, mut port: Box<dyn Acceptor>, tls: Tls) {
     let mut connections: JoinSet<io::Result<()>> = JoinSet::new();
     let mut log_limiter = LogLimiter::new(WARN_EVERY);
     loop {
-        while let Some(ended) = connections.try_join_next() {
-            if let Ok(Err(error)) = ended
-                && let Some(suppressed) = log_limiter.due(Instant::now())
-            {
-                let why = tls::describe(&error);
-                tracing::warn!(target: LOG_TARGET, %server, suppressed, "TLS connection to ZooKeeper failed: {why}");
+        let accepted = tokio::select! {
+            accepted = port.accept_with_origin() => accepted,
+            Some(ended) = connections.join_next() => {
+                if let Ok(Err(error)) = ended
+                    && let Some(suppressed) = log_limiter.due(Instant::now())
+                {
+                    let why = tls::describe(&error);
+                    tracing::warn!(target: LOG_TARGET, %server, suppressed, "TLS connection to ZooKeeper failed: {why}");
+                }
+                continue;
             }
-        }
-        let Ok((stream, _, origin)) = port.accept_with_origin().await else {
+        };
+        let Ok((stream, _, origin)) = accepted else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
