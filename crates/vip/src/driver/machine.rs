@@ -246,6 +246,10 @@ impl Driver {
         }
         let present: BTreeSet<_> = self.cluster.reports.keys().cloned().collect();
         for (service, able) in able {
+            let reports = self.cluster.reports.values();
+            let starting =
+                reports.filter(|it| it.services.get(&service).is_some_and(|local| local.is_starting));
+            self.feed(&service, Event::Starting(starting.map(|it| it.node.clone()).collect()));
             self.feed(&service, Event::Peers { present: present.clone(), able, drained: me_drained });
         }
         if self.options.backend.kind() == BackendKind::DryRun {

@@ -134,7 +134,9 @@ impl Driver {
                 || old.services.len() != report.services.len()
                 || report.services.iter().any(|(name, new)| {
                     old.services.get(name).is_none_or(|old| {
-                        old.unfit.is_some() != new.unfit.is_some() || old.failed_checks != new.failed_checks
+                        old.unfit.is_some() != new.unfit.is_some()
+                            || old.is_starting != new.is_starting
+                            || old.failed_checks != new.failed_checks
                     })
                 })
         });

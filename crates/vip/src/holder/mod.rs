@@ -140,6 +140,8 @@ pub(crate) enum Event {
     /// The other nodes' reports changed: the nodes `present`, those of them `able` to take the service (not drained), and whether
     /// this node is drained.
     Peers { present: BTreeSet<NodeId>, able: BTreeSet<NodeId>, drained: bool },
+    /// The nodes that report that they have just started, and may have to wait before they add an address.
+    Starting(BTreeSet<NodeId>),
     /// The node's health changed. Contains the reason why it cannot hold the service, if any.
     Health(Option<String>),
     /// The configured takeover grace changed: the time that a new holder waits if the previous one did not release the service.

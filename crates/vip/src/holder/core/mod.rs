@@ -122,6 +122,8 @@ pub(crate) struct Core {
     vacated: Option<Instant>,
     term: Option<(i32, Term)>,
     present: BTreeSet<NodeId>,
+    /// Nodes that cannot add an address yet, according to their reports.
+    starting: BTreeSet<NodeId>,
     /// Nodes that can take the service. `None` until the nodes' reports have been read, and every node counts as eligible until
     /// then.
     able: Option<BTreeSet<NodeId>>,
@@ -170,6 +172,7 @@ impl Core {
             vacated: None,
             term: None,
             present: BTreeSet::new(),
+            starting: BTreeSet::new(),
             able: None,
             drained: false,
             unhealthy: None,
@@ -305,6 +308,7 @@ impl Core {
                 }
                 self.term = term;
             }
+            Event::Starting(nodes) => self.starting = nodes,
             Event::Peers { present, able, drained } => {
                 (self.present, self.able) = (present, Some(able));
                 self.drained = drained;
@@ -358,6 +362,7 @@ impl Core {
         self.term = None;
         // Reports read on the old session may be out of date.
         self.present.clear();
+        self.starting.clear();
         self.able = None;
         if self.injects(Bug::KeepOnWithoutSession) {
             return;

@@ -84,7 +84,13 @@ impl Core {
             return;
         }
         let (HolderSeen::Vacant(gone), Some(Some(assigned))) = (&self.holder, &self.assigned) else { return };
-        let Some(place) = assigned.order.iter().position(|node| *node == self.settings.me) else { return };
+        // A successor that has just restarted would take the service, and then wait for its earlier promises.
+        let (mut order, starting): (Vec<_>, Vec<_>) = assigned
+            .order
+            .iter()
+            .partition(|node| assigned.order.first() == Some(node) || !self.starting.contains(*node));
+        order.extend(starting);
+        let Some(place) = order.iter().position(|node| **node == self.settings.me) else { return };
         // A node that has just released the service will not take it back, although its report may not show that yet. This
         // applies for a short time, and only under the same assignment, because a newer one may assign the service to that node.
         let lately = |left: Instant| left >= self.assigned_since && now < left + JUST_LEFT;
@@ -95,10 +101,10 @@ impl Core {
         let is_able = |node: &NodeId| {
             gave_it_up != Some(node) && self.able.as_ref().is_none_or(|able| able.contains(node))
         };
-        let overtakes = assigned.order.iter().take(place).any(is_able);
+        let overtakes = order.iter().copied().take(place).any(is_able);
         let mut due = self.take_not_before.max(*gone);
         let turn = TURN * u32::try_from(place).unwrap_or(u32::MAX);
-        if assigned.order.iter().take(place).any(|node| !self.present.contains(node)) {
+        if order.iter().copied().take(place).any(|node| !self.present.contains(node)) {
             due = due.max(self.session_since + RETURN + turn);
         }
         if overtakes {
@@ -214,6 +220,26 @@ mod tests {
         assert_eq!(takes(second_in_line(&both, &both), 5_000), 5_300, "n1 has its turn first");
         assert_eq!(takes(second_in_line(&alone, &alone), 100), 2_300, "n1 may be about to come back too");
         assert_eq!(takes(second_in_line(&both, &alone), 100), 100, "n1 is back and cannot take it");
+    }
+
+    #[test]
+    fn starting_successors_take_their_turn_last() {
+        // The holder n0 has stopped. (assignment, starting nodes, delay of n2)
+        let rows = [
+            ("n0 n1 n2", "", 600),
+            ("n0 n1 n2", "n1", 0),
+            ("n0 n2 n1", "n2", 600),
+            ("n0 n2 n1", "n1 n2", 0),
+            ("n0 n2", "n2", 0),
+            ("n1 n2", "n1", 300),
+        ];
+        for (order, starting, delay_ms) in rows {
+            let mut core = second_in_line(&["n0", "n1", "n2"], &["n1", "n2"]);
+            let assigned = Assigned { version: 0, mark: 8, order: order.split(' ').map(node).collect() };
+            core.step(Event::Assigned(Some(assigned)), at(0));
+            core.step(Event::Starting(starting.split_whitespace().map(node).collect()), at(0));
+            assert_eq!(takes(core, 5_000), 5_000 + delay_ms, "{order}; starting: {starting}");
+        }
     }
 
     #[test]
