@@ -1,11 +1,13 @@
 //! A client that polls the virtual IP over UDP, and the echo servers on the machines.
 
+use std::fs::File;
+use std::io::{self, Seek as _};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use harness::cluster::Host;
 use harness::{Interrupt, lock};
 
@@ -26,6 +28,8 @@ struct Responses {
     gap: Duration,
     /// The machine that responded to the last request, and for how long it has responded to all of them.
     latest: Option<(usize, Duration)>,
+    /// The largest number of machines that had the address at the same time.
+    holders_max: usize,
 }
 
 impl Responses {
@@ -57,15 +61,25 @@ impl Client {
         };
         let client = bind(machines.client())?;
         let servers = (0..COUNT).map(|machine| bind(machines.host(machine))).collect::<Result<Vec<_>>>()?;
+        let open =
+            |machine| Ok(machines.host(machine).enter(|| File::open("/proc/thread-self/net/fib_trie"))??);
+        let routes = (0..COUNT).map(open).collect::<Result<Vec<_>>>()?;
         let responses = Arc::default();
         let shared = Arc::downgrade(&responses);
-        thread::Builder::new().spawn(move || poll(&client, &servers, &shared))?;
+        thread::Builder::new().spawn(move || poll(&client, &servers, &routes, &shared))?;
         Ok(Self { responses, interrupt: interrupt.clone() })
     }
 
     /// Returns the total time without responses since the start.
     pub(super) fn gap(&self) -> Duration {
         lock(&self.responses).gap
+    }
+
+    /// Fails if several machines ever had the address at the same time, or if it was never seen.
+    pub(super) fn check_single_holder(&self) -> Result<()> {
+        let holders = lock(&self.responses).holders_max;
+        ensure!(holders == 1, "{holders} machines had the address at the same time");
+        Ok(())
     }
 
     /// Waits until a machine that `accept` selects responds steadily, and returns it.
@@ -78,7 +92,7 @@ impl Client {
 }
 
 /// Runs the client and the servers on one thread, so that scheduling delays cannot cause missed responses.
-fn poll(client: &UdpSocket, servers: &[UdpSocket], responses: &Weak<Mutex<Responses>>) {
+fn poll(client: &UdpSocket, servers: &[UdpSocket], routes: &[File], responses: &Weak<Mutex<Responses>>) {
     while let Some(responses) = responses.upgrade() {
         let (start, mut byte) = (Instant::now(), [0]);
         // A failure to send counts as a missing response.
@@ -94,8 +108,19 @@ fn poll(client: &UdpSocket, servers: &[UdpSocket], responses: &Weak<Mutex<Respon
         while client.recv(&mut byte).is_ok() {
             responder = Some(usize::from(byte[0]));
         }
-        lock(&responses).record(responder, start.elapsed());
+        // A single pass could see a handover on both machines.
+        let holders = count_holders(routes).min(count_holders(routes));
+        let mut responses = lock(&responses);
+        responses.holders_max = responses.holders_max.max(holders);
+        responses.record(responder, start.elapsed());
     }
+}
+
+/// Returns the number of routing tables that list the address, including those of disconnected machines.
+fn count_holders(routes: &[File]) -> usize {
+    let entry = format!("|-- {VIP}\n");
+    let read = |mut file: &File| file.rewind().and_then(|()| io::read_to_string(file));
+    routes.iter().flat_map(read).filter(|table| table.contains(&entry)).count()
 }
 
 #[cfg(test)]

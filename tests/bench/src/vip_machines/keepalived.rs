@@ -57,12 +57,16 @@ impl Group for Keepalived {
         Ok(if role.holds { holder } else { (holder + 1 + usize::from(role.leads)) % COUNT })
     }
 
+    fn shut_down(&mut self, machine: usize) -> Result<()> {
+        self.daemons[machine].stop(SETTLED).map(drop)
+    }
+
     fn detection_time(&self) -> Duration {
         SETTLED
     }
 
     fn recover(&mut self, machine: usize, fault: Fault) -> Result<()> {
-        if fault == Fault::PowerLoss {
+        if fault != Fault::CarrierLoss {
             self.launch(machine)?;
         }
         self.interrupt.sleep(SETTLED)

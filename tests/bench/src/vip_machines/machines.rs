@@ -25,6 +25,8 @@ const SWITCH: &str = "net";
 pub(super) enum Fault {
     /// The machine is disconnected, and then its processes are killed, so that its peers receive no reset.
     PowerLoss,
+    /// The services stop gracefully, and then the machine is disconnected.
+    Reboot,
     /// The machine's switch port is disabled.
     CarrierLoss,
 }
@@ -42,6 +44,9 @@ pub(super) struct Role {
 pub(super) trait Group {
     /// Returns a machine that has `role`, after moving the address if necessary.
     fn select(&mut self, role: Role, client: &Client) -> Result<usize>;
+
+    /// Stops a machine's services gracefully, in the same order as systemd.
+    fn shut_down(&mut self, machine: usize) -> Result<()>;
 
     /// Returns the time after a fault by which an affected holder has lost the address.
     fn detection_time(&self) -> Duration;

@@ -9,8 +9,9 @@ mod keepalived;
 mod machines;
 mod report;
 mod taskd;
+mod zookeeper;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
@@ -26,6 +27,10 @@ use self::keepalived::Keepalived;
 use self::machines::{Fault, Group, Machines, Role};
 use self::taskd::Taskd;
 
+/// `coordination.tick` of an installation.
+const TICK: Duration = Duration::from_secs(1);
+/// `coordination.session_timeout` of an installation.
+const SESSION_TIMEOUT_MS: u64 = 6_000;
 /// Delays of each `fdatasync`: within a lease, close to its end, and beyond the generated `syncLimit`.
 const SYNC_DELAYS_MS: [u64; 3] = [500, 1_000, 3_000];
 /// Duration of a slow disk. It exceeds the `syncLimit` of every contender.
@@ -33,16 +38,25 @@ const SLOW_FOR: Duration = Duration::from_secs(12);
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Build without optimization; ignored if `TASKD_BIN` names a binary
+    /// Build without optimization
     #[arg(long)]
     dev: bool,
-    /// Number of rounds
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
-    rounds: u32,
+    /// Measure this binary instead of building one
+    #[arg(long, env = "TASKD_BIN", value_name = "FILE")]
+    taskd: Option<PathBuf>,
+    /// Number of rounds [default: 5; with --slow-disks 3]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: Option<u32>,
+    /// Session timeout of the contender `taskd`
+    #[arg(long, default_value_t = SESSION_TIMEOUT_MS, value_name = "MILLISECONDS")]
+    session_timeout_ms: u64,
+    /// Append this line to each server's zoo.cfg
+    #[arg(long, value_name = "KEY=VALUE")]
+    zoo_cfg: Vec<String>,
     /// Delay the disk syncs of ZooKeeper instead of failing machines
     #[arg(long)]
     slow_disks: bool,
-    /// Measure these contenders [default: keepalived,taskd,no-gap; with --slow-disks taskd,untuned]
+    /// Measure these contenders [default: keepalived,taskd; with --slow-disks taskd,defaults]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CONTENDER,…")]
     only: Vec<Contender>,
 }
@@ -51,12 +65,18 @@ pub(crate) struct Options {
 enum Contender {
     /// keepalived with its default advertisement interval of 1 s
     Keepalived,
-    /// taskd with its default settings, and ZooKeeper as `taskd coordination setup` configures it
+    /// taskd and ZooKeeper as `taskd cluster init` configures them, with TLS on every port
     Taskd,
-    /// Like `taskd`, with a session timeout of 10 s
-    NoGap,
-    /// Like `taskd`, with the timing of ZooKeeper's example configuration
+    /// taskd with its built-in defaults, and ZooKeeper as `taskd coordination setup` configures it
+    Defaults,
+    /// Like `defaults`, with the timing of ZooKeeper's example configuration
     Untuned,
+}
+
+impl Contender {
+    fn client_port(self) -> u16 {
+        if self == Self::Taskd { 2281 } else { 2181 }
+    }
 }
 
 /// A fault of one machine.
@@ -84,9 +104,11 @@ enum Disks {
 
 fn cases() -> impl Iterator<Item = Case> {
     let roles = [(false, false), (false, true), (true, false), (true, true)];
-    [Fault::PowerLoss, Fault::CarrierLoss]
+    [Fault::PowerLoss, Fault::Reboot, Fault::CarrierLoss]
         .into_iter()
         .flat_map(move |fault| roles.map(|(holds, leads)| Case { fault, role: Role { holds, leads } }))
+        // A reboot of the holder is a planned move.
+        .filter(|case| !(case.fault == Fault::Reboot && case.role.holds))
 }
 
 fn slow_cases() -> impl Iterator<Item = (Disks, Duration)> {
@@ -98,16 +120,21 @@ fn slow_cases() -> impl Iterator<Item = (Disks, Duration)> {
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let interrupt = Interrupt::install()?;
     install::network_lab()?;
-    install::zookeeper()?;
-    let program = workspace.build_taskd(Profile::from_dev_flag(options.dev))?;
+    let jars = install::ZooKeeperJars::ensure(workspace)?.lib();
+    let class_path = format!("{}:{}/*", workspace.root.join("etc/zookeeper").display(), jars.display());
+    let program = match &options.taskd {
+        Some(file) => file.canonicalize().with_context(|| format!("cannot find {}", file.display()))?,
+        None => workspace.build_taskd(Profile::from_dev_flag(options.dev))?,
+    };
     let contenders = match (&options.only[..], options.slow_disks) {
-        ([], false) => &[Contender::Keepalived, Contender::Taskd, Contender::NoGap],
-        ([], true) => &[Contender::Taskd, Contender::Untuned][..],
+        ([], false) => &[Contender::Keepalived, Contender::Taskd],
+        ([], true) => &[Contender::Taskd, Contender::Defaults][..],
         (only, _) => only,
     };
     let run_dir = workspace.run_dir()?;
     let base = run_dir.path().parent().context("the run directory has no parent")?;
-    let lab = Lab { program: &program, base, rounds: options.rounds, interrupt: &interrupt };
+    let rounds = options.rounds.unwrap_or(if options.slow_disks { 3 } else { 5 });
+    let lab = Lab { options, program: &program, class_path, base, rounds, interrupt: &interrupt };
     let (table, missed) = if options.slow_disks {
         install::programs(&[("strace", "strace")])?;
         (report::slow_disks(contenders, &lab.each(contenders, Lab::slow_disks)?), 0)
@@ -126,7 +153,10 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
 /// The inputs that all contenders share.
 #[derive(Debug)]
 struct Lab<'a> {
+    options: &'a Options,
     program: &'a Path,
+    /// The packaged ZooKeeper and its logging settings.
+    class_path: String,
     /// Parent of the contenders' directories.
     base: &'a Path,
     rounds: u32,
@@ -146,17 +176,20 @@ impl Lab<'_> {
         let one = |number, contender| {
             let machines = Machines::create(number)?;
             let client = Client::start(&machines, self.interrupt)?;
-            measure(self, contender, &machines, &client).with_context(|| format!("{contender:?} failed"))
+            let failed = || format!("{contender:?} failed");
+            let results = measure(self, contender, &machines, &client).with_context(failed)?;
+            // A killed keepalived leaves the address in the kernel.
+            if contender != Contender::Keepalived {
+                client.check_single_holder().with_context(failed)?;
+                println!("{contender:?}: never two holders");
+            }
+            Ok(results)
         };
         thread::scope(|scope| {
             let spawn = |(number, &contender)| scope.spawn(move || one(number, contender));
             let threads: Vec<_> = contenders.iter().enumerate().map(spawn).collect();
             threads.into_iter().map(|it| it.join().map_err(|_| anyhow!("a measurement panicked"))?).collect()
         })
-    }
-
-    fn taskd(&self, contender: Contender, machines: &Machines) -> Result<Taskd> {
-        Taskd::start(contender, machines, self.program, RunDir::create(self.base)?, self.interrupt)
     }
 
     fn faults(
@@ -169,13 +202,20 @@ impl Lab<'_> {
             Contender::Keepalived => {
                 Box::new(Keepalived::start(machines, RunDir::create(self.base)?, self.interrupt)?)
             }
-            _ => Box::new(self.taskd(contender, machines)?),
+            _ => Box::new(Taskd::start(self, contender, machines)?),
         };
         let mut results: Results<_> = cases().map(|_| Vec::new()).collect();
         for round in 1..=self.rounds {
             for (Case { fault, role }, gaps) in cases().zip(&mut results) {
+                // For the other machines, a lost carrier is the same as a power loss.
+                if fault == Fault::CarrierLoss && round > 1 {
+                    continue;
+                }
                 let victim = group.select(role, client)?;
                 let before = client.gap();
+                if fault == Fault::Reboot {
+                    group.shut_down(victim)?;
+                }
                 machines.fail(victim, fault)?;
                 self.interrupt.sleep(group.detection_time())?;
                 client.holder(|holder| holder != victim)?;
@@ -200,7 +240,7 @@ impl Lab<'_> {
         machines: &Machines,
         client: &Client,
     ) -> Result<Results<Slowed>> {
-        let mut taskd = self.taskd(contender, machines)?;
+        let mut taskd = Taskd::start(self, contender, machines)?;
         let mut results: Results<_> = slow_cases().map(|_| Vec::new()).collect();
         for round in 1..=self.rounds {
             for ((disks, delay), series) in slow_cases().zip(&mut results) {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::machines::{Fault, Role};
+use harness::stats;
+
+use super::machines::Fault;
 use super::{Case, Contender, Results, Slowed, cases, slow_cases};
 use crate::table;
 
@@ -11,40 +13,41 @@ impl Contender {
         match self {
             Self::Keepalived => "keepalived",
             Self::Taskd => "taskd",
-            Self::NoGap => "taskd, T = 10 s",
+            Self::Defaults => "taskd, built-in defaults",
             Self::Untuned => "taskd, `tickTime=2000`, `syncLimit=5`",
         }
     }
+}
 
-    /// Returns the longest acceptable gap in seconds, if there is a goal, and whether every round met it.
-    fn goal(self, role: Role, gaps: &[Duration]) -> Option<(u64, bool)> {
-        let goal = match (self, role.holds) {
-            (Self::Taskd, false) => 5,
-            (Self::Taskd, true) => 10,
-            (Self::NoGap, false) => 0,
-            _ => return None,
-        };
-        Some((goal, gaps.iter().all(|gap| *gap <= Duration::from_secs(goal))))
+/// Returns the goal of an installation for one case, and whether `gaps` meet it.
+fn goal(case: Case, gaps: &[Duration], keepalived: &[Duration]) -> Option<(String, bool)> {
+    if !case.role.holds {
+        return Some(("; goal 0".to_owned(), gaps.iter().all(Duration::is_zero)));
     }
+    let median =
+        |gaps: &[Duration]| stats::median(&gaps.iter().map(Duration::as_secs_f64).collect::<Vec<_>>());
+    let ratio = median(gaps)? / median(keepalived)?;
+    let bound = if case.role.leads { 4.0 } else { 3.0 };
+    (case.fault == Fault::PowerLoss).then(|| (format!("; {ratio:.2} ×, goal {bound} ×"), ratio <= bound))
+}
+
+/// Returns the [`goal`] of each case.
+fn goals(contenders: &[Contender], results: &[Results<Duration>]) -> Vec<Option<(String, bool)>> {
+    let gaps =
+        |contender, case: usize| Some(&results[contenders.iter().position(|it| *it == contender)?][case][..]);
+    let of = |(index, case)| {
+        goal(case, gaps(Contender::Taskd, index)?, gaps(Contender::Keepalived, index).unwrap_or_default())
+    };
+    cases().enumerate().map(of).collect()
 }
 
 fn seconds(gaps: impl Iterator<Item = Duration>) -> String {
     table::spread(&gaps.map(|gap| gap.as_secs_f64()).collect::<Vec<_>>(), 2)
 }
 
-/// Returns the number of cases in which a contender missed its goal.
+/// Returns the number of cases in which the installation missed its goal.
 pub(super) fn missed(contenders: &[Contender], results: &[Results<Duration>]) -> usize {
-    let goals = contenders.iter().zip(results).flat_map(|(contender, results)| {
-        cases().zip(results).filter_map(|(case, gaps)| contender.goal(case.role, gaps))
-    });
-    goals.filter(|(_, is_met)| !is_met).count()
-}
-
-/// Formats the gaps of one case.
-fn cell(contender: Contender, role: Role, gaps: &[Duration]) -> String {
-    let verdict =
-        contender.goal(role, gaps).map(|(goal, is_met)| table::verdict(&format!("; goal {goal}"), is_met));
-    seconds(gaps.iter().copied()) + &verdict.unwrap_or_default()
+    goals(contenders, results).into_iter().flatten().filter(|(_, is_met)| !is_met).count()
 }
 
 fn render(head: [&str; 2], contenders: &[Contender], rows: impl Iterator<Item = Vec<String>>) -> String {
@@ -53,11 +56,20 @@ fn render(head: [&str; 2], contenders: &[Contender], rows: impl Iterator<Item = 
 }
 
 pub(super) fn faults(contenders: &[Contender], results: &[Results<Duration>]) -> String {
+    let goals = goals(contenders, results);
     let rows = cases().enumerate().map(|(index, Case { fault, role })| {
-        let fault = if fault == Fault::PowerLoss { "Power loss" } else { "Carrier lost" };
+        let fault = match fault {
+            Fault::PowerLoss => "Power loss",
+            Fault::Reboot => "Reboot",
+            Fault::CarrierLoss => "Carrier lost",
+        };
         let machine = if role.holds { "Holder" } else { "Other" };
         let server = if role.leads { "leader" } else { "follower" };
-        let cells = contenders.iter().zip(results).map(|(&it, results)| cell(it, role, &results[index]));
+        let cells = contenders.iter().zip(results).map(|(&it, results)| {
+            let goal = goals[index].as_ref().filter(|_| it == Contender::Taskd);
+            let verdict = goal.map(|(goal, is_met)| table::verdict(goal, *is_met));
+            seconds(results[index].iter().copied()) + &verdict.unwrap_or_default()
+        });
         [fault.to_owned(), format!("{machine}, ZooKeeper {server}")].into_iter().chain(cells).collect()
     });
     format!("Seconds without a response\n\n{}", render(["Fault", "Machine"], contenders, rows))
@@ -82,13 +94,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_slow_round_misses_the_goal() {
-        let (other, ms) = (Role { holds: false, leads: true }, Duration::from_millis);
-        let gaps = [ms(0), ms(0), ms(10)];
-        assert_eq!(cell(Contender::NoGap, other, &gaps), "0.00 (0.00–0.01); goal 0, **missed**");
-        assert_eq!(cell(Contender::Taskd, other, &gaps), "0.00 (0.00–0.01); goal 5, met");
-        assert_eq!(cell(Contender::Keepalived, other, &gaps), "0.00 (0.00–0.01)");
-        let results = [vec![gaps.to_vec(); cases().count()]];
-        assert_eq!([Contender::NoGap, Contender::Taskd].map(|it| missed(&[it], &results)), [4, 0]);
+    fn bystander_goals_apply_to_every_round_and_holder_goals_to_the_median() {
+        let results = |bystander_ms, holder_ms| -> Results<Duration> {
+            let gaps = |case: Case| {
+                if case.role.holds { [holder_ms, holder_ms, 60_000] } else { [0, 0, bystander_ms] }
+            };
+            cases().map(|case| gaps(case).map(Duration::from_millis).to_vec()).collect()
+        };
+        for (bystander_ms, holder_ms, expected) in
+            [(0, 9_000, 0), (0, 9_100, 1), (0, 12_100, 2), (10, 9_000, 6)]
+        {
+            let results = [results(0, 3_000), results(bystander_ms, holder_ms)];
+            assert_eq!(missed(&[Contender::Keepalived, Contender::Taskd], &results), expected);
+        }
     }
 }

@@ -1,19 +1,18 @@
 //! A node and a ZooKeeper server on each machine, as in the installation guide.
 
 use std::fs;
-use std::net::SocketAddrV4;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::cluster::{Cluster, Host, RunDir, Service, Settings};
-use harness::{Daemon, Interrupt, process};
+use harness::cluster::{Choice, Cluster, Host, RunDir, STOP_WITHIN, Service};
+use harness::{Daemon, process};
 
 use super::client::Client;
 use super::machines::{ADDRESSES, COUNT, Fault, Group, Machines, NAMES, Role, VIP};
-use super::{Contender, Disks};
+use super::zookeeper::ZooKeeper;
+use super::{Contender, Disks, Lab, TICK};
 
-const CLIENT_PORT: u16 = 2181;
+const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for a healthy cluster, and for a command.
 const WITHIN: Duration = Duration::from_secs(120);
 /// Time by which a fault outlasts the session timeout. It covers a ZooKeeper election and the expiry of sessions.
@@ -23,45 +22,52 @@ const AFTER_CRASH: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Taskd {
+    zookeeper: ZooKeeper,
     cluster: Cluster,
     session_timeout: Duration,
 }
 
 impl Taskd {
-    pub(super) fn start(
-        contender: Contender,
-        machines: &Machines,
-        program: &Path,
-        dir: RunDir,
-        interrupt: &Interrupt,
-    ) -> Result<Self> {
-        let place = |machine| (machines.host(machine), SocketAddrV4::new(ADDRESSES[machine], CLIENT_PORT));
-        let places: Vec<_> = (0..COUNT).map(place).collect();
-        let service = Service::zookeeper(dir.path(), &places, machines.client(), Settings::DEFAULT)?;
-        for (machine, server) in service.iter().enumerate() {
-            let mut config = generate(machines, machine, program, dir.path())?;
-            if contender == Contender::Untuned {
-                config += "tickTime=2000\nsyncLimit=5\n";
-            }
-            fs::write(dir.path().join(&server.name).join("zoo.cfg"), config)?;
-        }
-        let mut cluster = Cluster::new(program.to_owned(), service, dir, interrupt)?;
-        let session_timeout = Duration::from_secs(if contender == Contender::NoGap { 10 } else { 4 });
+    pub(super) fn start(lab: &Lab<'_>, contender: Contender, machines: &Machines) -> Result<Self> {
+        let dir = RunDir::create(lab.base)?;
+        let hosts = ADDRESSES.map(|address| format!("{address}:{}", contender.client_port())).join(",");
+        let service = Service::loopback(&Choice::Hosts(hosts), lab.program, dir.path())?;
+        let mut cluster = Cluster::new(lab.program.to_owned(), service, dir, lab.interrupt)?;
+        // The logs explain a gap.
+        cluster.keep_files();
+        let session_timeout = match contender {
+            Contender::Taskd => Duration::from_millis(lab.options.session_timeout_ms),
+            _ => DEFAULT_SESSION_TIMEOUT,
+        };
         for (machine, (name, address)) in NAMES.into_iter().zip(ADDRESSES).enumerate() {
+            let socket = cluster.dir().join(name).with_extension("sock");
             let mut config = cluster.config(name, &format!("{address}:10601"));
             config.unset("vip.backend");
-            config.set("node.insecure", "true");
-            config.set_quoted("node.socket", "");
-            config.set_quoted("coordination.session_timeout", format!("{session_timeout:?}"));
-            cluster.add(config, machines.host(machine))?;
+            config.set_quoted("node.socket", socket.to_string_lossy());
+            if contender == Contender::Taskd {
+                let bundle = cluster.certificate(name)?;
+                config.set_quoted("tls.cert", bundle.to_string_lossy());
+                config.set_quoted("coordination.auth_file", bundle.to_string_lossy());
+                config.set("coordination.tls", "true");
+                config.set_quoted("coordination.tick", format!("{TICK:?}"));
+                config
+                    .set_quoted("coordination.session_timeout", format!("{}ms", session_timeout.as_millis()));
+            } else {
+                config.set("node.insecure", "true");
+            }
+            // Clients need no certificate on the socket.
+            cluster.add(config, machines.host(machine))?.address = format!("unix:{}", socket.display());
         }
+        let mut zookeeper = ZooKeeper::prepare(lab, contender, machines, cluster.dir())?;
+        zookeeper.spawn()?;
+        zookeeper.leader()?;
         cluster.start(WITHIN)?;
         let file = cluster.dir().join("vips.toml");
         fs::write(
             &file,
             format!("[service.s]\nvips = [{{ address = \"{VIP}/24\", interface = \"eth0\" }}]\n"),
         )?;
-        let taskd = Self { cluster, session_timeout };
+        let taskd = Self { zookeeper, cluster, session_timeout };
         taskd.command(&["config", "apply", &file.to_string_lossy()])?;
         Ok(taskd)
     }
@@ -79,17 +85,9 @@ impl Taskd {
         Ok(())
     }
 
-    /// Returns the machine that runs ZooKeeper's leader, and its epoch.
-    fn zookeeper_leader(&self) -> Result<(usize, u64)> {
-        self.cluster.interrupt.poll("the election of a ZooKeeper leader", WITHIN, || {
-            let mut responses = self.cluster.service.probe().srvr()?.into_iter().enumerate();
-            Ok(responses.find_map(|(machine, srvr)| Some((machine, srvr.filter(|it| it.leads)?.epoch()))))
-        })
-    }
-
     /// Returns the epochs of ZooKeeper and of taskd, which count their elections.
-    pub(super) fn epochs(&self) -> Result<(u64, u64)> {
-        Ok((self.zookeeper_leader()?.1, self.cluster.wait_leader(WITHIN)?.epoch))
+    pub(super) fn epochs(&mut self) -> Result<(u64, u64)> {
+        Ok((self.zookeeper.leader()?.epoch, self.cluster.wait_leader(WITHIN)?.epoch))
     }
 
     /// Returns the number of connections from a node to a ZooKeeper server.
@@ -100,14 +98,14 @@ impl Taskd {
             "state",
             "established",
             "dst",
-            &format!("{}:{CLIENT_PORT}", ADDRESSES[server]),
+            &format!("{}:{}", ADDRESSES[server], self.zookeeper.port),
         ]);
         Ok(process::run(&mut command, "")?.lines().count())
     }
 
     /// Delays every disk sync of some servers for `duration`, and then waits until the cluster is healthy.
     pub(super) fn slow_disks(&mut self, disks: Disks, delay: Duration, duration: Duration) -> Result<()> {
-        let (leader, _) = self.zookeeper_leader()?;
+        let leader = self.zookeeper.leader()?.machine;
         let servers = match disks {
             Disks::Follower => vec![(leader + 1) % COUNT],
             Disks::Leader => vec![leader],
@@ -117,7 +115,7 @@ impl Taskd {
         command.args(["-f", "-qq", "-e", "trace=fsync,fdatasync", "-e"]);
         command.arg(format!("inject=fsync,fdatasync:delay_enter={}", delay.as_micros()));
         for server in servers {
-            command.arg("-p").arg(self.cluster.service[server].process.pid()?.to_string());
+            command.arg("-p").arg(self.zookeeper.servers[server].process.pid()?.to_string());
         }
         let mut strace = Daemon::new("strace", self.cluster.dir().join("strace.log"));
         strace.start(&mut command)?;
@@ -129,24 +127,16 @@ impl Taskd {
 
     /// Starts the processes that are not running, and waits until every server serves and the cluster is healthy.
     fn start_all(&mut self) -> Result<()> {
-        self.cluster.service.start(&self.cluster.interrupt)?;
-        self.cluster.start(WITHIN)
+        // As at a boot, the node does not wait for its local server.
+        self.zookeeper.spawn()?;
+        self.cluster.start(WITHIN)?;
+        self.zookeeper.leader().map(drop)
     }
-}
-
-/// Returns the `zoo.cfg` that `taskd coordination setup` generates for a machine.
-fn generate(machines: &Machines, machine: usize, program: &Path, dir: &Path) -> Result<String> {
-    let dir = dir.join(format!("zookeeper-{}", NAMES[machine]));
-    let mut setup = machines.host(machine).command(program);
-    setup.args(["coordination", "setup", "--members", &ADDRESSES.map(|it| it.to_string()).join(",")]);
-    let output = process::output(setup.arg("--dir").arg(&dir), WITHIN)?;
-    ensure!(output.status.success(), "taskd coordination setup failed: {}", output.stderr);
-    Ok(fs::read_to_string(dir.join("zoo.cfg"))?)
 }
 
 impl Group for Taskd {
     fn select(&mut self, role: Role, client: &Client) -> Result<usize> {
-        let (leader, _) = self.zookeeper_leader()?;
+        let leader = self.zookeeper.leader()?.machine;
         let mut pairs = Vec::new();
         for victim in (0..COUNT).filter(|&victim| (victim == leader) == role.leads) {
             for holder in (0..COUNT).filter(|&holder| (holder == victim) == role.holds) {
@@ -163,13 +153,18 @@ impl Group for Taskd {
         Ok(victim)
     }
 
+    fn shut_down(&mut self, machine: usize) -> Result<()> {
+        self.cluster.nodes[machine].process.stop(STOP_WITHIN)?;
+        self.zookeeper.servers[machine].process.stop(STOP_WITHIN).map(drop)
+    }
+
     fn detection_time(&self) -> Duration {
         self.session_timeout + BEYOND_SESSION
     }
 
     fn recover(&mut self, machine: usize, fault: Fault) -> Result<()> {
-        if fault == Fault::PowerLoss {
-            self.cluster.service[machine].process.kill()?;
+        if fault != Fault::CarrierLoss {
+            self.zookeeper.servers[machine].process.kill()?;
             self.cluster.nodes[machine].process.kill()?;
         }
         self.start_all()
