@@ -251,6 +251,12 @@ impl Plan {
             ("ssl.quorum.hostnameVerification", "false"),
             ("client.certReload", "true"),
             ("sslQuorumReloadCertFiles", "true"),
+            // Closing a TLS socket waits for a blocked write to a dead peer, which would prevent the election.
+            ("learner.closeSocketAsync", "true"),
+            ("leader.closeSocketAsync", "true"),
+            // A server rereads its current log file before it votes. Both sizes are in KiB.
+            ("preAllocSize", "8192"),
+            ("txnLogSizeLimitInKb", "16384"),
         ] {
             file.set(name, value);
         }

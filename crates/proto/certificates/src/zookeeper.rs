@@ -89,7 +89,8 @@ mod tests {
         assert!(!quorum(&ca, "n2", "other").chain[0].is_signed_by(root));
         let client = ca.issue(&Participant::Client("ada".parse().unwrap()), 1, NOW_MS).unwrap();
         assert!(!client.facts.is_signed_by(root));
-        assert_eq!(root.fingerprint, "PIN", "servers of different releases must derive the same CA");
+        // Servers of different releases must derive the same CA.
+        assert_eq!(root.fingerprint, "1adf04bc787d3e91d3a36307c3c38081fc6cb786eb09a7cec482e35f31c77705");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::output::{self, Output, Tone, clean, json};
 use crate::exit::Exit;
 
 pub(super) async fn run(output: Output, command: &MachineCommand) -> Result<Exit, Failure> {
-    let options = |wait: &Wait| Options { timeout: wait.timeout, report };
+    let options = |wait: &Wait| Options { timeout: wait.timeout, now_ms: output::now_ms(), report };
     let outcome = match command {
         MachineCommand::Init { machines, wait } => {
             Box::pin(cluster::init(machines.clone(), options(wait))).await?

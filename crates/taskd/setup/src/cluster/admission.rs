@@ -21,7 +21,7 @@ pub(super) enum Admission {
 /// provided that no node has ever belonged to the cluster.
 pub(super) fn decide(survey: &Survey<'_>, own: usize, founder: Option<usize>) -> Result<Admission, Error> {
     if let Some(founder) = founder
-        && !survey.others(own).any(|index| survey.is_serving(index))
+        && !survey.has_quorum()
     {
         return match survey.responses[founder].srvr {
             Ok(_) => Ok(Admission::Vote),

@@ -67,11 +67,12 @@ pub(super) fn newest(name: &NodeId, installed: Option<String>, offered: &str) ->
     let password = read_credentials(offered.as_bytes());
     let is_same_cluster = old.trusted.iter().any(|ca| new.trusted.contains(ca))
         || (password.is_some() && password == read_credentials(installed.as_bytes()));
+    let hint = format!("If this machine has never joined that cluster, move the file aside. {START_OVER}");
     if !is_same_cluster {
-        return Err(Error::Failed(format!("{BUNDLE} belongs to another cluster. {START_OVER}")));
+        return Err(Error::Failed(format!("{BUNDLE} belongs to another cluster. {hint}")));
     }
     if !old.own().is_some_and(|own| own.has_name(&node_name(name.as_str()))) {
-        return Err(Error::Failed(format!("{BUNDLE} belongs to a node other than {name}. {START_OVER}")));
+        return Err(Error::Failed(format!("{BUNDLE} belongs to a node other than {name}. {hint}")));
     }
     let issued = |bundle: &Bundle| bundle.own().map(|own| own.not_before_ms);
     Ok(if issued(&new) > issued(&old) { offered.to_owned() } else { installed })

@@ -36,6 +36,8 @@ pub enum Event<'a> {
 pub struct Options {
     /// The timeout for each wait.
     pub timeout: Duration,
+    /// The time at which the command began, in milliseconds since 1970.
+    pub now_ms: u64,
     /// Receives the progress.
     pub report: fn(Event<'_>),
 }
@@ -84,6 +86,10 @@ impl Host {
         (options.report)(Event::Step("Checking this machine"));
         let lock = options.wait(async || files::lock(Path::new("/etc"))).await?;
         Ok(Self { options, lock })
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.options.now_ms
     }
 
     pub(super) fn step(&self, text: &str) {

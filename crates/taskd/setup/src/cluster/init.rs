@@ -31,6 +31,9 @@ pub async fn init(machines: Vec<Machine>, options: Options) -> Result<Outcome, E
     server::check(&host, &servers, own).await?;
 
     let migrates = node::has_keeper_data(&current) || migration::has_begun();
+    if migrates {
+        migration::check(&current)?;
+    }
     let mut settings = Settings::read()?;
     if current.coordination.embedded || disk != Disk::Used {
         settings.set_identity(me)?;
@@ -38,7 +41,7 @@ pub async fn init(machines: Vec<Machine>, options: Options) -> Result<Outcome, E
     }
     let mut outcome = Outcome::default();
     if disk != Disk::Used {
-        outcome = prepare(&host, &servers, own, &settings).await?;
+        outcome = prepare(&host, &servers, own, &settings, migrates).await?;
     }
     let config = settings.validate()?;
 
@@ -84,8 +87,8 @@ async fn check(servers: &Servers, me: &Machine, current: &Config, disk: Disk) ->
     if let Some(stored) = stored.as_ref().filter(|stored| disk == Disk::Used && *stored != servers) {
         return Err(Error::Failed(format!("this machine already belongs to the cluster {stored}. {invite}")));
     }
-    let has_joined = disk == Disk::Empty && current.node.data_dir.join("mark").exists();
-    if !current.coordination.embedded && (stored.is_none() || has_joined) {
+    // The node's settings are stored after its server has started, so an empty disk has lost its data.
+    if !current.coordination.embedded && (stored.is_none() || disk == Disk::Empty) {
         return Err(Error::Failed(format!(
             "this node already belongs to the cluster on {}. {invite}. {START_OVER}",
             current.coordination.servers()
@@ -119,7 +122,13 @@ async fn check(servers: &Servers, me: &Machine, current: &Config, disk: Disk) ->
 }
 
 /// Writes the certificates, the join files and the server's configuration.
-async fn prepare(host: &Host, servers: &Servers, own: usize, settings: &Settings) -> Result<Outcome, Error> {
+async fn prepare(
+    host: &Host,
+    servers: &Servers,
+    own: usize,
+    settings: &Settings,
+    migrates: bool,
+) -> Result<Outcome, Error> {
     let me = &servers.machines()[own];
     host.step("Creating the certificates");
     bundle::create_ca(host).await?;
@@ -129,12 +138,14 @@ async fn prepare(host: &Host, servers: &Servers, own: usize, settings: &Settings
 
     host.step("Writing the join files");
     let mut outcome = Outcome::default();
+    outcome.next.extend(settings::archive_instruction(&config));
     for machine in servers.machines().iter().filter(|machine| *machine != me) {
         let others = servers.machines().iter().filter(|other| *other != machine);
         let file = JoinFile {
             machine: machine.clone(),
             servers: Some(servers.clone()),
             founder: Some(me.name.clone()),
+            migration_ms: migrates.then(|| host.now_ms()),
             nodes: others.map(Machine::node_address).collect(),
             settings: settings.shared()?,
             access: config.access.file.as_deref().map(files::read_existing).transpose()?,

@@ -67,12 +67,14 @@ pub async fn invite(machine: Machine, replaces: Option<NodeId>, options: Options
     }
 
     host.step("Writing the join file");
+    let mut rename = None;
     let mut settings = Settings::read()?;
     if let Some((servers, stored)) = servers.as_ref().zip(stored.as_ref()) {
         settings.set_servers(servers)?;
-        // A new name at the same address needs no `cluster update`.
-        if servers.members() == stored.members() {
+        // `join` detects only a changed address.
+        if servers != stored && servers.members() == stored.members() {
             servers.store()?;
+            rename = Some(format!("then run on the other nodes: sudo taskd cluster update {servers}"));
         }
     }
     let role = if server.is_some() { "with" } else { "without" };
@@ -81,12 +83,14 @@ pub async fn invite(machine: Machine, replaces: Option<NodeId>, options: Options
         machine,
         servers,
         founder: None,
+        migration_ms: None,
         nodes: status.members.into_iter().map(|member| member.address).take(NODES_MAX).collect(),
         settings: settings.shared()?,
         access: config.access.file.as_deref().map(files::read_existing).transpose()?,
         bundle,
     };
-    Ok(Outcome { summary, files: vec![file.write()?], next: vec![file.instruction()] })
+    let next = settings::archive_instruction(&config).into_iter().chain([file.instruction()]).chain(rename);
+    Ok(Outcome { summary, files: vec![file.write()?], next: next.collect() })
 }
 
 /// Checks that a bundle from this machine's CA is all that a new node needs.
@@ -134,7 +138,10 @@ async fn require_off(name: &NodeId, status: &ClusterStatus, servers: Option<&Ser
         Some(server) if survey::is_listening(&server.host).await => "ZooKeeper server",
         _ => return Ok(()),
     };
-    Err(Error::Failed(format!("the {running} on {name} is still running: power off that machine")))
+    Err(Error::Failed(format!(
+        "the {running} on {name} is running. If that is the new machine, the replacement is complete; \
+         otherwise, power it off"
+    )))
 }
 
 /// Reschedules the attempts of a powered-off node, and removes it from the roster and the known nodes.

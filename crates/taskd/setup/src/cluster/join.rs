@@ -14,9 +14,9 @@ use super::servers::{Machine, Servers};
 use super::settings::{self, Settings};
 use super::survey::{self, Survey};
 use super::{Outcome, bundle, node, peers};
+use crate::Error;
 use crate::files::{self, Planned, Scratch};
 use crate::node_file::{ACCESS, BUNDLE};
-use crate::{Error, machine};
 
 /// The time for which a failed check of the cluster is repeated. It covers an election or a restart.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,10 +45,10 @@ pub async fn join(path: &Path, options: Options) -> Result<Outcome, Error> {
     let config = settings.validate()?;
 
     let mut next = Vec::new();
-    if own.is_some() {
+    if let Some(own) = own {
         host.step("Starting ZooKeeper, and waiting for its quorum");
         host.start(server::NAME, server::disk()? != Disk::Used && server::is_stale()).await?;
-        next.extend(await_server(&host).await?);
+        next.extend(await_server(&host, own).await?);
     }
     if !has_joined {
         host.step("Waiting for the cluster");
@@ -69,13 +69,8 @@ pub async fn join(path: &Path, options: Options) -> Result<Outcome, Error> {
 }
 
 /// Checks that this is the invited machine, and that it has no cluster of its own.
-async fn check(Machine { name, host }: &Machine, current: &Config) -> Result<(), Error> {
-    if machine::local(std::slice::from_ref(host)).await?.is_empty() {
-        return Err(Error::Usage(format!(
-            "this join file is for {name} at {host}, but this machine's addresses are {}",
-            machine::describe_addresses()
-        )));
-    }
+async fn check(machine: &Machine, current: &Config) -> Result<(), Error> {
+    machine.require_local().await?;
     if node::has_keeper_data(current) {
         let data = current.node.data_dir.display();
         return Err(Error::Failed(format!(
@@ -85,7 +80,7 @@ async fn check(Machine { name, host }: &Machine, current: &Config) -> Result<(),
         )));
     }
     if current.coordination.embedded {
-        return host::require_free_ports(host, &[proto::DEFAULT_PORT]);
+        return host::require_free_ports(&machine.host, &[proto::DEFAULT_PORT]);
     }
     if current.tls.cert.is_none() {
         let hosts = current.coordination.servers();
@@ -105,7 +100,7 @@ async fn configure(host: &Host, file: &JoinFile, bundle: &str, current: &Config)
     let disk = server::disk()?;
     let votes = host
         .wait_up_to(CHECK_TIMEOUT, async || match server {
-            Some((servers, own)) if disk == Disk::Empty => admit(file, servers, own, &tls).await,
+            Some((servers, own)) if disk == Disk::Empty => admit(host, file, servers, own, &tls).await,
             Some(_) => Ok(false),
             None => peers::require_cluster(file, &tls).await.map(|()| false),
         })
@@ -136,14 +131,21 @@ async fn configure(host: &Host, file: &JoinFile, bundle: &str, current: &Config)
 }
 
 /// Checks that the empty server at `own` may start. Returns true if it may vote immediately.
-async fn admit(file: &JoinFile, servers: &Servers, own: usize, tls: &Tls) -> Result<bool, Error> {
+async fn admit(
+    host: &Host,
+    file: &JoinFile,
+    servers: &Servers,
+    own: usize,
+    tls: &Tls,
+) -> Result<bool, Error> {
+    let survey = Survey::take(servers, tls).await;
     let mut founder = file.founder.as_ref().and_then(|name| servers.position(name));
     if let Some(index) = founder
-        && !peers::is_new_cluster(file, &servers.machines()[index], tls).await?
+        && !survey.has_quorum()
+        && !peers::is_new_cluster(file, &servers.machines()[index], tls, host.now_ms()).await?
     {
         founder = None;
     }
-    let survey = Survey::take(servers, tls).await;
     match admission::decide(&survey, own, founder)? {
         Admission::Synchronize { predecessor: Some(other) } if survey::is_listening(&other).await => {
             Err(Error::Failed(format!(
@@ -156,9 +158,11 @@ async fn admit(file: &JoinFile, servers: &Servers, own: usize, tls: &Tls) -> Res
 }
 
 /// Waits until the local server has the data. Returns the instruction for updating other machines, if needed.
-async fn await_server(host: &Host) -> Result<Option<String>, Error> {
+async fn await_server(host: &Host, own: usize) -> Result<Option<String>, Error> {
     let servers = Servers::require()?;
-    let own = servers.local().await?;
+    if own >= servers.machines().len() {
+        return Err(Error::Usage(format!("the join file does not match this machine's servers, {servers}")));
+    }
     let tls = bundle::tls(Path::new(BUNDLE))?;
     let survey = host
         .wait(async || {

@@ -21,6 +21,8 @@ pub(super) struct JoinFile {
     pub(super) servers: Option<Servers>,
     /// The node on which `init` wrote this file. `None` if `invite` wrote it.
     pub(super) founder: Option<NodeId>,
+    /// The time at which `init` wrote this file, if the founder had a single-node cluster to migrate.
+    pub(super) migration_ms: Option<u64>,
     /// The addresses of other nodes.
     pub(super) nodes: Vec<String>,
     /// The sections of `taskd.toml` that all nodes share.
@@ -86,6 +88,7 @@ mod tests {
             machine: "b=y".parse().unwrap(),
             servers: Some("a=x b=y c=z".parse().unwrap()),
             founder: Some("a".parse().unwrap()),
+            migration_ms: Some(NOW_MS),
             nodes: vec!["x:10601".to_owned()],
             settings: "[tasks]\non_failure = '''echo \"\"\" \\n'''\n".to_owned(),
             access: Some("operator = [\"user:root\"]\n".to_owned()),

@@ -7,6 +7,7 @@
 //! **Invariant:** while the unit is blocked, no node uses either copy, even after a reboot: this node cannot
 //! start, and joining nodes wait for it. The save and the restore can therefore be repeated.
 
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -17,7 +18,7 @@ use proto::operate::{Annotation, OperateOrder};
 
 use super::host::{COMMAND_TIMEOUT, Host};
 use super::node;
-use super::settings::Settings;
+use super::settings::{self, Settings};
 use crate::files::{self, Planned, cannot};
 use crate::node_file::FILE;
 use crate::{Error, process};
@@ -29,6 +30,23 @@ const BLOCK: &str = "/etc/systemd/system/taskd-node.service.d/migration.conf";
 /// point. The subdirectory is created when the restore is complete.
 const OLD_DATA: &str = "before-migration";
 
+/// The names, without extensions, of the entries in the data directory that belong to the old cluster.
+const OLD_ENTRIES: [&str; 13] = [
+    "archive",
+    "archive-cursor",
+    "archive-index",
+    "archive-seen",
+    "audit",
+    "identity",
+    "keeper",
+    "mark",
+    "migration",
+    "owner",
+    "roster",
+    "runner",
+    "vips",
+];
+
 /// The reason of the migration's pause. The migration does not end a pause with another reason.
 const PAUSE_REASON: &str = "moving to ZooKeeper; if `taskd cluster init` was interrupted, repeat it";
 
@@ -38,6 +56,24 @@ const NOT_FOUND: i32 = 4;
 /// Returns true if a migration has blocked the node, and has not finished.
 pub(super) fn has_begun() -> bool {
     Path::new(BLOCK).exists()
+}
+
+/// Fails if the old data cannot be moved aside.
+pub(super) fn check(config: &Config) -> Result<(), Error> {
+    let data = &config.node.data_dir;
+    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let resolved = fs::canonicalize(data).map_err(cannot("read", data))?;
+    for name in old_entries(data, settings::archive_directory(config)).map_err(cannot("read", data))? {
+        let path = resolved.join(name);
+        if mounts.lines().filter_map(|line| line.split(' ').nth(4)).any(|mount| Path::new(mount) == path) {
+            return Err(Error::Failed(format!(
+                "{} is a mount point, which the migration cannot move aside: mount it elsewhere, and leave a \
+                 symbolic link in its place",
+                path.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Stops the node, which runs with `current`, moves its data, and stores the new `settings`.
@@ -74,9 +110,8 @@ pub(super) async fn migrate(host: &Host, current: &Config, settings: &Settings) 
     }
 
     host.step("Switching the node to ZooKeeper");
-    // An archive that the settings name explicitly stays in use.
-    let archive = current.archive.url.as_deref().map(|url| Path::new(url.trim_start_matches("file://")));
-    move_contents(data, archive).map_err(cannot("move the contents of", data))?;
+    move_contents(data, settings::archive_directory(current))
+        .map_err(cannot("move the contents of", data))?;
     if current.coordination.embedded {
         files::write_secret(&old.join("taskd.toml"), &files::read_existing(Path::new(FILE))?, None)?;
     }
@@ -161,19 +196,29 @@ pub(super) async fn finish(host: &Host, config: &Config) -> Result<Vec<String>, 
     Ok(next)
 }
 
-/// Durably moves the entries of `data` to [`OLD_DATA`], except for the one that contains `retained`.
+/// Lists the [`OLD_ENTRIES`] of `data`, except for the one that contains the configured archive `retained`.
+fn old_entries(data: &Path, retained: Option<&Path>) -> std::io::Result<Vec<OsString>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(data)? {
+        let entry = entry?;
+        let path = entry.path();
+        let is_old = path.file_stem().is_some_and(|stem| OLD_ENTRIES.iter().any(|name| stem == *name));
+        if is_old && !retained.is_some_and(|archive| archive.starts_with(&path)) {
+            names.push(entry.file_name());
+        }
+    }
+    Ok(names)
+}
+
+/// Durably moves the [`old_entries`] to [`OLD_DATA`].
 fn move_contents(data: &Path, retained: Option<&Path>) -> std::io::Result<()> {
     let old = data.join(OLD_DATA);
     DirBuilder::new().recursive(true).mode(0o700).create(&old)?;
     atomic_file::sync_parent(&old)?;
-    for entry in fs::read_dir(data)? {
-        let name = entry?.file_name();
-        let path = data.join(&name);
-        if name != OLD_DATA && name != "lost+found" && !retained.is_some_and(|it| it.starts_with(&path)) {
-            let target = old.join(name);
-            fs::rename(path, &target)?;
-            atomic_file::sync_parent(&target)?;
-        }
+    for name in old_entries(data, retained)? {
+        let target = old.join(&name);
+        fs::rename(data.join(name), &target)?;
+        atomic_file::sync_parent(&target)?;
     }
     atomic_file::sync_parent(&old)
 }
@@ -186,12 +231,11 @@ mod tests {
     fn an_interrupted_move_is_completed() {
         let data = tempfile::tempdir().unwrap();
         let path = |name: &str| data.path().join(name);
-        for name in ["before-migration/keeper", "runner/output", "shared/archive", "lost+found"] {
+        for name in ["before-migration/keeper", "runner/output", "archive/shared", "scripts"] {
             fs::create_dir_all(path(name)).unwrap();
         }
-        move_contents(data.path(), Some(&path("shared/archive"))).unwrap();
-        for name in
-            ["before-migration/keeper", "before-migration/runner/output", "shared/archive", "lost+found"]
+        move_contents(data.path(), Some(&path("archive/shared"))).unwrap();
+        for name in ["before-migration/keeper", "before-migration/runner/output", "archive/shared", "scripts"]
         {
             assert!(path(name).exists(), "{name}");
         }

@@ -15,6 +15,9 @@ use crate::{Error, node_file};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The time for which a join file vouches for a founder whose node cannot report, because it awaits migration.
+const MIGRATION_WINDOW_MS: u64 = 3_600_000;
+
 /// The state of another node.
 #[derive(Debug)]
 enum State {
@@ -45,18 +48,37 @@ pub(super) async fn require_cluster(file: &JoinFile, tls: &Tls) -> Result<(), Er
     Err(Error::Failed(format!("{subject}: {}", reasons.join("; "))))
 }
 
-/// Returns true unless a node reports that it has been a member of the cluster.
+/// Returns true if the cluster is still being created, and false if a node has been a member.
 ///
 /// # Errors
-/// The state of the node on `founder` is unknown.
-pub(super) async fn is_new_cluster(file: &JoinFile, founder: &Machine, tls: &Tls) -> Result<bool, Error> {
-    let mut result = Ok(true);
-    for (address, state) in query_all(file, tls).await {
-        match state {
+/// There is no evidence of either.
+pub(super) async fn is_new_cluster(
+    file: &JoinFile,
+    founder: &Machine,
+    tls: &Tls,
+    now_ms: u64,
+) -> Result<bool, Error> {
+    let is_migrating = file.migration_ms.is_some_and(|ms| now_ms.abs_diff(ms) < MIGRATION_WINDOW_MS);
+    judge(query_all(file, tls).await, founder, is_migrating)
+}
+
+fn judge(
+    states: Vec<(&String, Result<State, Error>)>,
+    founder: &Machine,
+    is_migrating: bool,
+) -> Result<bool, Error> {
+    let mut result = Ok(false);
+    for (address, state) in states {
+        result = match state {
             Ok(State::Member | State::Disconnected) => return Ok(false),
-            Err(error) if *address == founder.node_address() => result = Err(error),
-            _ => {}
-        }
+            _ if *address != founder.node_address() => continue,
+            Ok(State::Absent(reason)) if !is_migrating => Err(Error::Failed(format!(
+                "cannot confirm that the cluster is new ({reason}). If it is, repeat `taskd cluster init` on {}, \
+                 and copy the new join file. Otherwise, start the other machines",
+                founder.name
+            ))),
+            state => state.map(|_| true),
+        };
     }
     result
 }
@@ -95,5 +117,28 @@ fn classify(status: &ClusterStatus, hosts: &str) -> State {
         State::Disconnected
     } else {
         State::New
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_is_new_only_with_evidence() {
+        let absent = || Ok(State::Absent(String::new()));
+        let [first, second] = ["x:10601", "y:10601"].map(String::from);
+        for (founder, other, is_migrating, expected) in [
+            (Ok(State::New), absent(), false, Some(true)),
+            (absent(), absent(), true, Some(true)),
+            (absent(), Ok(State::New), false, None),
+            (Err(Error::Failed(String::new())), absent(), true, None),
+            (Ok(State::Disconnected), absent(), true, Some(false)),
+            (Ok(State::New), Ok(State::Member), false, Some(false)),
+        ] {
+            let row = format!("{founder:?} {other:?} {is_migrating}");
+            let states = vec![(&first, founder), (&second, other)];
+            assert_eq!(judge(states, &"a=x".parse().unwrap(), is_migrating).ok(), expected, "{row}");
+        }
     }
 }

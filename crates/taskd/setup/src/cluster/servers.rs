@@ -25,6 +25,19 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// Fails unless this is the local machine.
+    pub(super) async fn require_local(&self) -> Result<(), Error> {
+        if machine::local(std::slice::from_ref(&self.host)).await?.is_empty() {
+            return Err(Error::Usage(format!(
+                "this machine is not {} at {}: its addresses are {}",
+                self.name,
+                self.host,
+                machine::describe_addresses()
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns the address at which other nodes reach this machine's node.
     pub(super) fn node_address(&self) -> String {
         let (listen, advertise) = crate::node_file::addresses(&self.host);

@@ -44,7 +44,8 @@ impl Settings {
     /// Sets the node's address. A node that listens on all addresses continues to do so.
     pub(super) fn set_address(&mut self, machine: &Machine) -> Result<(), Error> {
         let present = self.get("node", "listen").and_then(|item| item.as_str()?.parse::<SocketAddr>().ok());
-        if present.is_some_and(|it| it.ip().is_unspecified() && it.port() == proto::DEFAULT_PORT) {
+        let wildcard = present.filter(|it| it.ip().is_unspecified() && it.port() == proto::DEFAULT_PORT);
+        if wildcard.is_some_and(|it| it.is_ipv6() || !machine.host.contains(':')) {
             return self.set("node", "advertise", &machine.node_address());
         }
         let (listen, advertise) = node_file::addresses(&machine.host);
@@ -141,6 +142,20 @@ pub(super) fn current() -> Result<Config, Error> {
         )));
     }
     Ok(config)
+}
+
+/// Returns the directory that `archive.url` names, if any.
+pub(super) fn archive_directory(config: &Config) -> Option<&Path> {
+    let url = config.archive.url.as_deref()?;
+    Some(Path::new(url.trim_start_matches("file://"))).filter(|path| path.is_absolute())
+}
+
+/// Returns the step that gives new machines the cluster's archive, if that is a directory.
+pub(super) fn archive_instruction(config: &Config) -> Option<String> {
+    let path = archive_directory(config)?.display();
+    Some(format!(
+        "mount the archive {path} on each new machine before it joins, because all nodes must share it"
+    ))
 }
 
 fn load(path: &Path) -> Result<Config, Error> {

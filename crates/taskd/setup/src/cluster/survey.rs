@@ -33,6 +33,11 @@ impl<'a> Survey<'a> {
         matches!(self.responses[index].srvr, Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. }))
     }
 
+    /// Returns true if any server is serving, which it does only as part of a quorum.
+    pub(super) fn has_quorum(&self) -> bool {
+        (0..self.responses.len()).any(|index| self.is_serving(index))
+    }
+
     pub(super) fn is_leader(&self, index: usize) -> bool {
         matches!(self.responses[index].srvr, Ok(Srvr::Serves { mode: Mode::Leader, .. }))
     }

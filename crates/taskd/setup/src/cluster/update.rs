@@ -28,14 +28,18 @@ pub async fn update(machines: Vec<Machine>, options: Options) -> Result<Outcome,
     let name = &current.node.id;
     let moved = moved(&stored, &servers)?;
     let own = stored.position(name);
-    if servers.position(name) != own || (own.is_some() && Some(servers.local().await?) != own) {
+    if servers.position(name) != own {
         return Err(Error::Usage(format!("{name} must keep its position in the current list: {stored}")));
     }
     let tls = bundle::tls(Path::new(BUNDLE))?;
     let mut settings = Settings::read()?;
     settings.set_servers(&servers)?;
     match moved {
-        Some(index) if Some(index) == own => settings.set_address(&servers.machines()[index])?,
+        Some(index) if Some(index) == own => {
+            let me = &servers.machines()[index];
+            me.require_local().await?;
+            settings.set_address(me)?;
+        }
         Some(index) => {
             let survey = Survey::take(&servers, &tls).await;
             if survey.responses[index].srvr.is_err() {
@@ -87,8 +91,7 @@ fn moved(stored: &Servers, wanted: &Servers) -> Result<Option<usize>, Error> {
 
 /// Fails if the quorum may depend on the server at `own`.
 fn may_restart(survey: &Survey<'_>, own: usize) -> Result<(), Error> {
-    let has_quorum = survey.is_serving(own) || survey.others(own).any(|index| survey.is_serving(index));
-    if has_quorum { survey.require_quorum_without(own) } else { Ok(()) }
+    if survey.has_quorum() { survey.require_quorum_without(own) } else { Ok(()) }
 }
 
 #[cfg(test)]
