@@ -341,6 +341,28 @@ tests:
         runbook: docs/guides/monitoring.md#taskdschedulestalled
   - {eval_time: 3m15s, alertname: TaskdScheduleStalled, exp_alerts: []}
 
+# Server a fails, b restarts, c is off for maintenance, and d cannot be queried.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_zookeeper_server_up{job="taskd",instance="n1",server="a:2281"}', values: '1 0x9'}
+  - {series: 'taskd_zookeeper_server_up{job="taskd",instance="n1",server="b:2281"}', values: '1 1 1 0 1x6'}
+  - {series: 'taskd_zookeeper_server_up{job="taskd",instance="n1",server="c:2281"}', values: '0x10'}
+  - {series: 'taskd_zookeeper_server_maintenance{job="taskd",instance="n1",server="a:2281"}', values: '0x10'}
+  - {series: 'taskd_zookeeper_server_maintenance{job="taskd",instance="n1",server="c:2281"}', values: '1x10'}
+  - {series: 'taskd_zookeeper_server_maintenance{job="taskd",instance="n1",server="d:2281"}', values: '0x10'}
+  - {series: 'taskd_zookeeper_tolerated_failures{job="taskd",instance="n1"}', values: '1 0x9'}
+  alert_rule_test:
+  - {eval_time: 2m, alertname: TaskdZooKeeperServerDown, exp_alerts: []}
+  - eval_time: 3m30s
+    alertname: TaskdZooKeeperServerDown
+    exp_alerts:
+    - exp_labels: {job: taskd, server: 'a:2281', severity: warning}
+      exp_annotations:
+        summary: ZooKeeper server a:2281 of cluster taskd is down
+        description: >-
+          More servers that may fail before the cluster stops: 0. Run taskd cluster status to find the cause.
+        runbook: docs/guides/monitoring.md#taskdzookeeperserverdown
+
 # Time starts at 0. The certificate expires after eight days. n2 has access rules, and n3 gets them within the hour.
 - interval: 1m
   input_series:

@@ -36,6 +36,18 @@ groups:
         Restart taskd on the affected nodes.
       runbook: docs/guides/monitoring.md#taskdnodelost
 
+  - alert: TaskdZooKeeperServerDown
+    expr: max by (job, server) (taskd_zookeeper_server_up unless taskd_zookeeper_server_maintenance == 1) == 0
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: ZooKeeper server {{ $labels.server }} of cluster {{ $labels.job }} is down
+      description: >-
+        More servers that may fail before the cluster stops:
+        {{ with printf "min(taskd_zookeeper_tolerated_failures{job=%q})" $labels.job | query }}{{ . | first | value }}{{ else }}unknown{{ end }}.
+        Run taskd cluster status to find the cause.
+      runbook: docs/guides/monitoring.md#taskdzookeeperserverdown
+
   - alert: TaskdFailsafeUnavailable
     expr: min by (job) (taskd_failsafe_ready and taskd_failsafe_enabled == 1) == 0
     for: 10m

@@ -101,6 +101,24 @@ job("a node is taken out of service", async () => {
   await shown(".maintenance", "n3 is in maintenance: can be switched off");
 });
 
+test("the overview shows each ZooKeeper server, and how many more may fail", options, async () => {
+  const server = (id, more) => ({ address: `10.0.0.${id}:2281`, votes: true, nodes: [`n${id}`], in_maintenance: false, ...more });
+  const servers = [
+    server(1, { health: "up", mode: "leader" }),
+    server(2, { health: "down", problem: "refuses connections" }),
+    server(3, { health: "down", problem: "does not respond", in_maintenance: true }),
+  ];
+  const status = cluster().status();
+  status.coordination.ensemble = { servers, tolerated_failures: 0 };
+  cluster().status = () => status;
+  await visit();
+  await shown(".ensemble tr", /10\.0\.0\.1:2281\s+n1\s+leader/);
+  await shown(".ensemble tr", /n2\s+down\s+refuses connections/);
+  await shown(".ensemble tr", /n3\s+in maintenance/);
+  await shown(".ensemble p", "No more servers may fail");
+  assert.deepEqual(await unfit(page), []);
+});
+
 test("larger groups of the same kind do not hide a job, and a group links to its members", options, async () => {
   const failure = (name) => task(name, "failed", { tries: [["n2", 1, 0.1, { exited: { code: 1 } }]] });
   cluster().tasks.unshift(...Array.from({ length: 24 }, (_, at) => failure(`tool-${at % 12}`)));

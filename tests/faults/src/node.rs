@@ -312,6 +312,11 @@ impl Node {
 
     /// Waits for the end of one that was told at `at_ns`.
     pub(crate) fn wait(&mut self, at_ns: u64, begun: Instant) -> Result<Stopped> {
+        self.wait_beside(&[], at_ns, begun)
+    }
+
+    /// Like [`wait`](Self::wait), on a host where the processes `others` keep running.
+    pub(crate) fn wait_beside(&mut self, others: &[i32], at_ns: u64, begun: Instant) -> Result<Stopped> {
         self.node.process.pid()?;
         let status = self.node.process.wait(STOP_MAX.saturating_sub(begun.elapsed()))?;
         let took = begun.elapsed();
@@ -322,10 +327,12 @@ impl Node {
         });
         self.node.process.kill()?;
         let begun = Instant::now();
-        let mut left = self.node.host.pids();
+        let is_own = |pid: &i32| !others.contains(pid);
+        let own = || Vec::from_iter(self.node.host.pids().into_iter().filter(is_own));
+        let mut left = own();
         while !left.is_empty() && begun.elapsed() < GONE {
             std::thread::sleep(Duration::from_millis(10));
-            left = self.node.host.pids();
+            left = own();
         }
         Ok(Stopped { took, at_ns, status, left: left.into_iter().map(name_of).collect() })
     }

@@ -104,3 +104,47 @@ pub(crate) fn notes(ensemble: &EnsembleStatus) -> impl Iterator<Item = String> {
         _ => Some(format!("ZooKeeper server {}, so its health is unknown", describe(server))),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parses one letter for each server: up, down, unknown, in maintenance, observer, or on n0's machine too.
+    fn impact_of_n0(letters: &str) -> QuorumImpact {
+        let mut ensemble = EnsembleStatus::default();
+        let mut out = BTreeSet::new();
+        for (index, letter) in letters.char_indices() {
+            let node: NodeId = format!("n{}", if letter == '0' { 0 } else { index }).parse().unwrap();
+            out.extend((letter == 'm').then(|| node.clone()));
+            let mut server = EnsembleServer::default();
+            server.nodes.push(node);
+            server.votes = letter != 'o';
+            server.health = match letter {
+                'd' => ServerHealth::Down,
+                '?' => ServerHealth::Unknown,
+                _ => ServerHealth::Up,
+            };
+            ensemble.servers.push(server);
+        }
+        quorum_impact(&ensemble, &"n0".parse().unwrap(), &out)
+    }
+
+    #[test]
+    fn a_machine_may_go_down_only_if_a_majority_remains() {
+        for (rows, is_rejected, warnings) in [
+            ("uuu duu muu uuumu ouud", false, 0),
+            ("uu? u uu u00", false, 1),
+            ("uud uum dum uudo uuud uuumd u0u", true, 0),
+            ("u?d", true, 1),
+        ] {
+            for letters in rows.split(' ') {
+                let impact = impact_of_n0(letters);
+                assert_eq!(
+                    (impact.obstacle.is_some(), impact.warnings.len()),
+                    (is_rejected, warnings),
+                    "{letters}"
+                );
+            }
+        }
+    }
+}

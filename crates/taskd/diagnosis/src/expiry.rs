@@ -10,6 +10,7 @@ use proto::status::{ClusterStatus, MemberStatus};
 use crate::encryption::responding;
 use crate::finding::Finding;
 use crate::input::StatusInput;
+use crate::message::RENEW_SERVER;
 use crate::phrases::span;
 
 /// Returns all certificates that a status lists.
@@ -36,10 +37,7 @@ fn of_servers(ensemble: Option<&EnsembleStatus>) -> impl Iterator<Item = Certifi
         Some(CertificateExpiry {
             subject: format!("certificate of ZooKeeper server {}", server.address),
             expires_ms: server.certificate_expires_ms?,
-            hint:
-                "on that server, renew the node's certificate and run `sudo taskd cluster update`; without \
-                   the package taskd-zookeeper, replace ZooKeeper's key store and restart it"
-                    .to_owned(),
+            hint: RENEW_SERVER.to_owned(),
         })
     })
 }

@@ -1,6 +1,7 @@
 //! Texts that nodes parse in each other's status. Clusters with mixed releases depend on them, so they must not change.
 
 use proto::NodeId;
+use proto::finding::Finding;
 use proto::status::{ClusterStatus, MemberStatus};
 
 /// The values of [`MemberStatus::role`].
@@ -50,6 +51,15 @@ impl MemberNote {
             Self::Unhealthy => note.contains(self.as_str()) || note.contains("takes no tasks"),
         })
     }
+}
+
+/// The hint for the expiring certificate of a ZooKeeper server.
+pub(crate) const RENEW_SERVER: &str = "on that server, renew the node's certificate and run `sudo taskd \
+    cluster update`; without the package taskd-zookeeper, replace ZooKeeper's key store and restart it";
+
+/// Returns true if a finding is about a ZooKeeper server's certificate. Its problem changes with the time.
+pub(crate) fn is_server_expiry(finding: &Finding) -> bool {
+    finding.remedy.as_deref() == Some(RENEW_SERVER)
 }
 
 /// Describes an absent node whose heartbeats still reach the leader.

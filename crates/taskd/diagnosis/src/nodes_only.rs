@@ -5,6 +5,7 @@
 
 use proto::status::{ClusterStatus, Health};
 
+use crate::message::is_server_expiry;
 use crate::summary::leadership;
 use crate::{ensemble, log_space, problems, stalled_work};
 
@@ -14,7 +15,8 @@ pub fn nodes_only(mut status: ClusterStatus) -> ClusterStatus {
     let Some(leader) = &status.leader else { return status };
     let base = leadership(&leader.node, leader.epoch, status.members.len());
     let of_work = problems_of_work(&status);
-    let ignored: Vec<_> = status.findings.extract_if(.., |it| of_work.contains(&it.problem)).collect();
+    let ignored: Vec<_> =
+        status.findings.extract_if(.., |it| of_work.contains(&it.problem) || is_server_expiry(it)).collect();
     if ignored.is_empty() {
         return status;
     }

@@ -69,7 +69,10 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
         None => Report::default(),
     };
     let cluster = match &cluster {
-        Ok(status) => checks::cluster::cluster(status),
+        Ok(status) => Report::all([
+            checks::cluster::cluster(status),
+            checks::certificate::client_facing(&status.members, ::clock::BootClock.wall().0),
+        ]),
         Err(_) if settings.is_known() && own.has_run && own.daemon.is_none() => {
             checks::cluster::down(&settings.name(), own.unit.as_ref().map(|unit| unit.name.as_str()))
         }

@@ -21,6 +21,7 @@ mod coordination;
 mod doctor;
 mod embedded;
 mod encryption;
+mod ensemble;
 mod explain;
 mod failsafe;
 mod failures;

@@ -138,3 +138,65 @@ async fn runs_that_need_the_node_delay_it_and_forgetting_the_node_ends_its_maint
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_exit_can_keep_the_drains_that_preceded_the_maintenance() {
+    let cluster = Cluster::start(2).await;
+    let run = async |line: &str| {
+        let ran = cluster.cli(&Vec::from_iter(line.split(' '))).await;
+        ran.refused(0, &[]);
+        ran
+    };
+    for (earlier, reason, has_vip_drain) in [
+        ("node list", None, false),
+        ("node drain n2 --reason fan", Some("fan"), false),
+        ("vip drain n2", None, true),
+    ] {
+        run(earlier).await;
+        for line in ["maintenance enter n2 --reason update", "maintenance exit n2 --keep-drains"] {
+            run(line).await;
+            run(line).await;
+        }
+        assert_eq!(run("node show n2 -o json").await.json()["drain"]["said"]["reason"].as_str(), reason);
+        let status = run("maintenance status n2").await;
+        assert_eq!(status.stderr.contains("taskd vip undrain n2"), has_vip_drain, "{status:?}");
+        assert!(!run("maintenance exit n2").await.stderr.contains("undrain"));
+    }
+}
+
+#[tokio::test]
+async fn the_os_update_leaves_a_failed_machine_out_of_service_and_keeps_a_drain() {
+    let cluster = Cluster::start(2).await;
+    let repaired = cluster.dir.path().join("repaired");
+    let mut job = String::new();
+    for line in include_str!("../../../../examples/pipelines/os-update.toml").lines() {
+        // Only taskd's own commands run, and nothing reboots.
+        let line = match line.strip_prefix(r#"command = ["sudo", "-n", "taskd", "maintenance","#) {
+            Some(rest) => {
+                format!("command = ['{TASKD}', 'maintenance', '--addr={}',{rest}", cluster.addresses())
+            }
+            None if line.contains("is-system-running") => format!("command = ['test', '-e', {repaired:?}]"),
+            None if line.ends_with("'''") => line.replace("\"sh\"", "\"true\""),
+            None if line.starts_with("command") => "command = ['true']".to_owned(),
+            None if line.starts_with("reboot") || line.starts_with("defaults") => continue,
+            None => line.replace("\"5s\"", "\"1ms\""),
+        };
+        let is_harmless = line.starts_with('#') || !line.contains("sudo") && !line.contains("systemctl");
+        assert!(is_harmless, "this would change the machine: {line}");
+        job += &format!("{line}\n");
+    }
+    let file = cluster.dir.path().join("job.toml");
+    std::fs::write(&file, job).unwrap();
+    cluster.cli(&["config", "apply", file.to_str().unwrap()]).await.refused(0, &[]);
+    cluster.cli(&["vip", "drain", "n1"]).await.refused(0, &[]);
+    let run = &cluster.submit(&["--job", "os-update"]).await;
+    let failed = cluster.reaches(run, &["failed"]).await;
+    assert!(failed["note"].to_string().contains("check"), "{failed:#}");
+    assert_eq!(cluster.healthy(2).await["maintenance"], json!(["n1"]));
+
+    std::fs::write(repaired, "").unwrap();
+    cluster.cli(&["task", "retry", run]).await.refused(0, &[]);
+    cluster.reaches(run, &["succeeded"]).await;
+    assert_eq!(cluster.healthy(2).await["drained"], json!({}));
+    cluster.cli(&["maintenance", "status", "n1"]).await.refused(0, &["taskd vip undrain n1"]);
+}

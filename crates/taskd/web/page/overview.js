@@ -4,6 +4,7 @@ import { PROBLEMS_SHOWN as SHOWN } from "./cluster.js";
 import { events } from "./events.js";
 import { count, plural, span, when } from "./format.js";
 import { advice, named, noTask, order, toSchedule, toTasks, toVip } from "./parts.js";
+import { ensemble } from "./ensemble.js";
 import { nodes, vips } from "./places.js";
 import { failureRows, latestFailure } from "./problems.js";
 import { schedules } from "./schedules.js";
@@ -19,7 +20,7 @@ export const overview = () => html`
     <div>
       ${problems()}
       ${Object.values(s.status.tasks).some(Boolean) ? figures() : led() ? noTask() : nothing}
-      ${nodes()} ${vips()} ${schedules()}
+      ${nodes()} ${vips()} ${ensemble()} ${schedules()}
     </div>
     ${events()}
   </div>`;

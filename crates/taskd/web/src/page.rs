@@ -37,6 +37,7 @@ files![
     "comparison.js",
     "dates.js",
     "effects.js",
+    "ensemble.js",
     "events.js",
     "failures.js",
     "find.js",

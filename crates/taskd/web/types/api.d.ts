@@ -312,6 +312,21 @@ interface WorkerList {
   oldest_result_ms?: number | null;
 }
 
+/** The servers of a ZooKeeper ensemble. */
+interface EnsembleStatus {
+  servers: EnsembleServer[];
+  tolerated_failures: number | null;
+}
+
+interface EnsembleServer {
+  address: string;
+  health: string;
+  mode?: string;
+  problem?: string;
+  nodes: string[];
+  in_maintenance: boolean;
+}
+
 /** The progress of taking a node out of service, or of returning it. */
 interface MaintenanceStatus {
   in_maintenance: boolean;

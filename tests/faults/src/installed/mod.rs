@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use checkers::history::STOP_MAX;
+use checkers::history::Timing;
 use harness::cluster::{Host, Kind, NodeConfig, Settings};
 use harness::{Client, Interrupt, process};
 use nix::sys::signal::Signal;
@@ -25,7 +26,6 @@ use crate::node::{Node, Program};
 use crate::noise::Noise;
 use crate::pace;
 use crate::time::boot_ns;
-use crate::vips::DEFAULT;
 use crate::vips::ground::{Ground, VIPS};
 use crate::vips::observer::Observer;
 
@@ -55,6 +55,8 @@ pub(crate) struct Setup<'a> {
     pub(crate) old_release: Option<&'a Path>,
     /// The kinds that the application may run and submit.
     pub(crate) kinds: &'static [&'static str],
+    /// The timing of the nodes, and the tick of the servers.
+    pub(crate) timing: Timing,
     /// Changes a node before its first start.
     pub(crate) prepare: &'a dyn Fn(&mut Node) -> Result<()>,
 }
@@ -86,10 +88,10 @@ impl Site {
         setup: Setup<'_>,
         interrupt: &Interrupt,
     ) -> Result<Self> {
-        let Setup { ground, eyes, old_release, kinds, prepare } = setup;
+        let Setup { ground, eyes, old_release, kinds, timing, prepare } = setup;
         let net = Arc::clone(&ground.net);
-        let mut servers =
-            prepare_service(&net, dir, &ground.servers, program, Kind::ZooKeeper, Settings::DEFAULT)?;
+        let settings = Settings { tick: timing.tick, ..Settings::DEFAULT };
+        let mut servers = prepare_service(&net, dir, &ground.servers, program, Kind::ZooKeeper, settings)?;
         servers.spawn()?;
         fs::create_dir_all(dir.join("programs"))?;
         let first = old_release.map_or_else(|| Ok(program.taskd.clone()), |packed| unpack(packed, dir))?;
@@ -103,7 +105,7 @@ impl Site {
         let (dir, interrupt, nodes) = (dir.to_owned(), interrupt.clone(), Vec::new());
         let mut site = Self {
             eyes: Arc::new(eyes),
-            lab: Lab { dir, timing: DEFAULT, nodes, servers, client, interrupt, spared: None, net },
+            lab: Lab { dir, timing, nodes, servers, client, interrupt, spared: None, net },
             ground,
             credentials,
             slowest_stop: Duration::ZERO,
@@ -124,7 +126,8 @@ impl Site {
         let host = self.ground.nodes.get(lab.nodes.len()).context("no machine is left")?;
         self.credentials.issue(&host.0)?;
         let machine = Host::on(&lab.net, &host.0);
-        let mut node = Node::prepare(&lab.dir, &self.installed, host, machine, lab.servers.hosts(), DEFAULT)?;
+        let mut node =
+            Node::prepare(&lab.dir, &self.installed, host, machine, lab.servers.hosts(), lab.timing)?;
         node.configure(&|config| configure(config, &self.credentials))?;
         node.disable_failpoints();
         prepare(&mut node)?;
@@ -135,7 +138,7 @@ impl Site {
     }
 
     /// Returns true if the nodes and the command line have the new release.
-    fn is_upgraded(&self) -> bool {
+    pub(crate) fn is_upgraded(&self) -> bool {
         self.installed.taskd == self.new_release
     }
 
@@ -269,7 +272,8 @@ impl Site {
     pub(crate) fn stop(&mut self, index: usize, signal: Signal, journal: &Journal) -> Result<()> {
         let (node, at_ns, begun) = (&mut self.lab.nodes[index], boot_ns(), Instant::now());
         node.signal(signal)?;
-        let stopped = node.wait(at_ns, begun)?;
+        let servers = Vec::from_iter(self.lab.servers.iter().flat_map(|server| server.process.pid()));
+        let stopped = node.wait_beside(&servers, at_ns, begun)?;
         let (name, took) = (&node.name, stopped.took);
         journal.note(&format!("{name} stopped {took:.2?} after {signal}"));
         self.slowest_stop = self.slowest_stop.max(took);

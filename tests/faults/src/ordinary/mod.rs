@@ -32,8 +32,10 @@ mod status;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
+use checkers::history::Timing;
 use harness::Interrupt;
 use tooling::install::{self, Unpacked};
 use tooling::workspace::{Profile, Workspace};
@@ -52,6 +54,13 @@ use crate::tasks::{self, TaskResults};
 use crate::time::{between, boot_ns};
 use crate::vips::ground::Ground;
 use crate::vips::observer::Observer;
+
+/// The timing that `taskd cluster init` writes, with which addresses survive an election of ZooKeeper.
+const INSTALLED: Timing = Timing {
+    timeout: Duration::from_secs(6),
+    margin: Duration::from_millis(1_100),
+    tick: Duration::from_secs(1),
+};
 
 /// Options of the suite.
 #[derive(Clone, Debug)]
@@ -111,13 +120,16 @@ fn play(
 ) -> Result<TaskResults> {
     let journal = &Journal::create(dir)?;
     // The fourth machine is added by an operation.
-    let ground = Ground::create(1, 4, 3)?;
+    let mut ground = Ground::create(1, 4, 0)?;
+    // As in the installation guide, the servers run on the machines of the first nodes.
+    ground.servers = ground.nodes[..3].to_vec();
     let upgrades = rounds.iter().flatten().any(|operation| operation.name == UPGRADE);
     let old_release = upgrades.then(|| tools.root.join(OLD_RELEASE));
     let setup = Setup {
         eyes: Observer::start(&ground)?,
         ground,
         old_release: old_release.as_deref(),
+        timing: INSTALLED,
         kinds: &["shop.*"],
         prepare: &|node| day::prepare(node, dir),
     };

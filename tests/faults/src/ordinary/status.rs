@@ -14,6 +14,7 @@ use crate::vips::cluster::SERVICES;
 pub(super) fn check(day: &Day<'_>) -> Result<()> {
     let status = day.status()?;
     check_members(day, &status)?;
+    check_servers(day, &status)?;
     // The guides wait for this command after each restart.
     day.run(&["cluster", "status", "--nodes"])?;
     for name in day.taken_out.iter().map(|node| day.name(*node)) {
@@ -29,6 +30,21 @@ pub(super) fn check(day: &Day<'_>) -> Result<()> {
         let is_true =
             services.any(|it| it["service"] == name && it["state"] == "held" && it["holder"] == holder);
         ensure!(is_true, "{holder} has the addresses of {name}, but the list shows {}", page["services"]);
+    }
+    Ok(())
+}
+
+/// Succeeds if the status shows the true health and machine of each ZooKeeper server.
+fn check_servers(day: &Day<'_>, status: &Value) -> Result<()> {
+    // Earlier releases do not report the servers.
+    if !day.site.is_upgraded() {
+        return Ok(());
+    }
+    for (index, server) in day.site.lab.servers.iter().enumerate() {
+        let shown = &status["coordination"]["ensemble"]["servers"][index];
+        let health = if server.process.runs() { "up" } else { "down" };
+        let is_true = shown["health"] == health && shown["nodes"][0] == day.name(index);
+        ensure!(is_true, "{} is {health}, but the status shows {shown}", server.name);
     }
     Ok(())
 }

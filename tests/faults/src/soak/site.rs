@@ -11,6 +11,7 @@ use harness::cluster::NodeConfig;
 use crate::installed::journal::Journal;
 use crate::installed::{Setup, Site};
 use crate::node::{Node, Program};
+use crate::vips::DEFAULT;
 use crate::vips::cluster::Services;
 use crate::vips::ground::Ground;
 use crate::vips::observer::Observer;
@@ -48,7 +49,7 @@ pub(super) fn start(
         })
     };
     let eyes = Observer::addresses(&ground, ADDRESS_INTERVAL)?;
-    let setup = Setup { ground, eyes, old_release: Some(packed), kinds: KINDS, prepare };
+    let setup = Setup { ground, eyes, old_release: Some(packed), kinds: KINDS, timing: DEFAULT, prepare };
     let mut site = Site::start(dir, program, setup, interrupt)?;
     site.lab.spared = Some(STEADY);
     apply(&site, "")?;

@@ -173,3 +173,24 @@ fn the_check_of_the_nodes_ignores_only_the_problems_of_applications() {
     );
     assert_eq!(check(&vacant(5.0)).health, Health::NoLeader);
 }
+
+#[test]
+fn the_certificate_of_a_zookeeper_server_degrades_the_cluster_but_not_its_nodes() {
+    let mut input = healthy();
+    let mut server = proto::ensemble::EnsembleServer::default();
+    server.address = "zk:2281".to_owned();
+    server.certificate_expires_ms = Some(input.wall_ms + 3_600_000);
+    input.service.ensemble.get_or_insert_default().servers.push(server);
+    let mut status = crate::complete(response("n1", Vec::new()), input);
+    assert!(status.summary.ends_with("ZooKeeper server zk:2281 expires in 1 h"), "{}", status.summary);
+    assert_eq!(crate::certificates(&status).len(), 1);
+    status.leader = Some(proto::status::LeaderStatus {
+        node: node("n1"),
+        address: String::new(),
+        epoch: Epoch(1),
+        sequence: None,
+        serving: true,
+        lease_ms: None,
+    });
+    assert_eq!(crate::nodes_only(status).health, Health::Healthy);
+}

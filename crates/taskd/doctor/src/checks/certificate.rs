@@ -4,6 +4,7 @@
 //! node or of a client.
 
 use certificates::day;
+use proto::status::MemberStatus;
 
 use crate::facts::certificate::Certificate;
 use crate::report::{Finding, Report};
@@ -20,6 +21,16 @@ pub(crate) fn certificate(found: &Certificate, now_ms: u64) -> Report {
     let findings = [lifetime(found, now_ms), intermediate(found, now_ms), ca(found, now_ms)];
     let fine = format!("{} is valid until {}", found.path.display(), day(found.expires_ms));
     Report::of(CHECK, findings.into_iter().flatten().collect(), fine)
+}
+
+/// Reports the expiring certificates of HTTPS listeners and clients. The cluster's health covers the others.
+pub(crate) fn client_facing(members: &[MemberStatus], now_ms: u64) -> Report {
+    let findings = diagnosis::client_facing_certificates(members).into_iter().filter_map(|it| {
+        let id = if it.expires_ms < now_ms { "certificate-expired" } else { "certificate-expires" };
+        let problem = diagnosis::expiry_warning(&it, now_ms)?;
+        Some(Finding::warning(id, problem, "clients cannot connect after the expiry", it.hint))
+    });
+    Report { findings: findings.collect(), ..Report::default() }
 }
 
 fn lifetime(found: &Certificate, now_ms: u64) -> Option<Finding> {

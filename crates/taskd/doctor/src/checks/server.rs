@@ -3,7 +3,7 @@
 use ensemble::Plan;
 use node_config::{Config, Coordination};
 
-use super::zookeeper::RESTART;
+use super::zookeeper::reconfigure;
 use crate::facts::volume::{Keeps, Volume};
 use crate::facts::zookeeper::{Local, Server};
 use crate::report::{Finding, Report};
@@ -63,7 +63,10 @@ fn heap(here: &[(&str, &Local)], config: &Config) -> Option<Finding> {
             "ZooKeeper runs out of memory before the task log reaches its budget of {} MiB, leaving the cluster without a leader",
             config.tasks.log_bytes_budget >> 20
         ),
-        format!("set JAVA_OPTS=\"-Xmx{wanted}m\" in {} on every server, {RESTART}", environment.display()),
+        reconfigure(
+            local.is_managed(),
+            &format!("set JAVA_OPTS=\"-Xmx{wanted}m\" in {}", environment.display()),
+        ),
     ))
 }
 
@@ -73,13 +76,17 @@ fn purge(here: &[(&str, &Local)]) -> Option<Finding> {
         "zookeeper-autopurge",
         format!("ZooKeeper does not purge old snapshots and logs (autopurge.purgeInterval is 0) at {at}"),
         "the disk eventually fills up, leaving the cluster without a leader",
-        format!("set autopurge.purgeInterval=1 in {} on every server, {RESTART}", local.file.display()),
+        reconfigure(
+            local.is_managed(),
+            &format!("set autopurge.purgeInterval=1 in {}", local.file.display()),
+        ),
     ))
 }
 
 fn requests(here: &[(&str, &Local)]) -> Option<Finding> {
     let (at, local) =
         those(here, |local| local.request_bytes_max.is_some_and(|bytes| bytes < REQUEST_BYTES))?;
+    let change = "remove -Djute.maxbuffer from the JVM options";
     let bytes = local.request_bytes_max.unwrap_or_default();
     Some(Finding::warning(
         "zookeeper-request-size",
@@ -87,7 +94,10 @@ fn requests(here: &[(&str, &Local)]) -> Option<Finding> {
             "ZooKeeper at {at} limits requests to {bytes} bytes (jute.maxbuffer; the default is {REQUEST_BYTES})"
         ),
         "tasks with large payloads are rejected, and the task log is written in smaller batches",
-        format!("remove -Djute.maxbuffer from the JVM options on every server, {RESTART}"),
+        match local.is_managed() {
+            true => format!("{change}, and {}", reconfigure(true, change)),
+            false => reconfigure(false, change),
+        },
     ))
 }
 
@@ -100,10 +110,15 @@ fn lost(here: &[(&str, &Local)]) -> Option<Finding> {
         "zookeeper-in-memory",
         format!("ZooKeeper at {at} stores its data in {path}, which does not survive a reboot"),
         "all tasks are lost if all machines reboot, for example after a power failure",
-        format!(
-            "stop the server, copy {path} to /var/lib/zookeeper, set dataDir in {}, and start the server",
-            local.file.display()
-        ),
+        match local.is_managed() {
+            true => format!(
+                "stop the server, mount a disk with a copy of the data at {path}, and start the server"
+            ),
+            false => format!(
+                "stop the server, copy {path} to /var/lib/zookeeper, set dataDir in {}, and start the server",
+                local.file.display()
+            ),
+        },
     ))
 }
 

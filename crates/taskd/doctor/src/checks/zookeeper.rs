@@ -5,11 +5,21 @@ use std::time::Duration;
 use ensemble::{Mode, PEERS_MAX, Plan, Silence, Srvr, ZooCfg};
 use node_config::Config;
 
-use crate::facts::zookeeper::Server;
+use crate::facts::zookeeper::{Server, is_managed};
 use crate::report::{Finding, Report};
 
-/// The last step of a hint that changes the servers' files. A rolling restart preserves the quorum.
-pub(super) const RESTART: &str = "then restart the servers one at a time with systemctl restart zookeeper";
+/// The hint that regenerates the files of managed servers, and restarts them without a loss of the quorum.
+const UPDATE: &str = "run sudo taskd cluster update on each server in turn";
+
+/// Returns the hint for a setting that taskd generates on managed servers. Others need the manual `change`.
+pub(super) fn reconfigure(is_managed: bool, change: &str) -> String {
+    match is_managed {
+        true => UPDATE.to_owned(),
+        false => format!(
+            "{change} on every server, then restart the servers one at a time with systemctl restart zookeeper"
+        ),
+    }
+}
 
 /// Checks the servers as one ensemble. `members` is the number of nodes, or 0 if it is unknown.
 pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
@@ -43,7 +53,7 @@ pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
             "zookeeper-apart",
             format!("ZooKeeper servers {} do not belong to the same ensemble", text::and(&apart)),
             "the nodes form separate clusters that run the same schedules and hold the same virtual IPs",
-            format!("use the same server.N lines in zoo.cfg on every server, {RESTART}"),
+            change_members(servers, "use the same server.N lines in zoo.cfg"),
         ));
     }
     findings.extend(count(servers, !alone.is_empty(), members));
@@ -88,7 +98,8 @@ fn write_loss(servers: &[Server]) -> Option<String> {
     (!affected.is_empty()).then(|| {
         format!(
             "the ZooKeeper release on {} can lose recent writes when the ensemble's leader fails; upgrade to 3.8.4 \
-             or a later 3.8 release, or to 3.9.4 or later (see docs/guides/zookeeper.md)",
+             or a later 3.8 release, or to 3.9.4 or later, which the package taskd-zookeeper provides \
+             (see docs/guides/zookeeper.md)",
             text::and(&affected)
         )
     })
@@ -168,6 +179,14 @@ fn hint_for(servers: &[Server], down: &Server) -> String {
     // Starting a server does not help if all are running but cannot form a quorum.
     let stopped = servers.iter().find(|server| server.srvr == Err(Silence::NotListening));
     match stopped.or_else(|| down.srvr.is_err().then_some(down)) {
+        Some(stopped) if is_managed(servers) => format!(
+            "on {}, run sudo systemctl start taskd-zookeeper and check journalctl -u taskd-zookeeper",
+            host_and_port(&stopped.address).0
+        ),
+        None if is_managed(servers) => format!(
+            "allow ports 2888 and 3888 between the servers, and check journalctl -u taskd-zookeeper; if \
+             /etc/taskd/servers differs between them, {UPDATE} with the correct list"
+        ),
         Some(stopped) => {
             let (host, _) = host_and_port(&stopped.address);
             format!(
@@ -178,6 +197,13 @@ fn hint_for(servers: &[Server], down: &Server) -> String {
             "run {check} to find the cause; zoo.cfg must have the same server.N lines on every server, so run \
              taskd coordination setup with the same arguments on each"
         ),
+    }
+}
+
+fn change_members(servers: &[Server], change: &str) -> String {
+    match is_managed(servers) {
+        true => format!("{UPDATE}, with the same list of NAME=ADDRESS"),
+        false => reconfigure(false, change),
     }
 }
 
@@ -201,7 +227,7 @@ fn count(servers: &[Server], is_alone: bool, members: usize) -> Option<Finding> 
                 "zookeeper-single",
                 format!("{members} nodes depend on a single ZooKeeper server, {}", only.address),
                 "while that server is down, the cluster has no leader and running tasks are terminated after about 20 s",
-                "add two servers so that the ensemble tolerates one failure; see taskd coordination setup --help",
+                "add two servers so that the ensemble tolerates one failure; see taskd cluster init --help",
             )
         });
     }
@@ -216,7 +242,7 @@ more => format!("{more} failures"),
             "zookeeper-even",
             format!("the ZooKeeper ensemble has an even number of servers ({count})"),
             format!("the ensemble tolerates {losses}, the same as an ensemble of {odd}, but has more servers that can fail"),
-            format!("add or remove a server in the server.N lines of zoo.cfg on every server, {RESTART}"),
+            change_members(servers, "add or remove a server in the server.N lines of zoo.cfg"),
         )
     })
 }
@@ -261,8 +287,8 @@ pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
             seconds(ours.tick)
         );
         let hint = format!(
-            "set tickTime={} in zoo.cfg on every server, {RESTART}; or set coordination.tick = \"{}ms\" on every node",
-            ours.tick.as_millis(),
+            "{}; or set coordination.tick = \"{}ms\" on every node",
+            reconfigure(is_managed(servers), &format!("set tickTime={} in zoo.cfg", ours.tick.as_millis())),
             tick.as_millis()
         );
         findings.push(if is_longer {
@@ -331,13 +357,19 @@ fn slow_election(servers: &[Server], config: &Config) -> Option<String> {
         Some((wait(conf).filter(|_| conf.peers().len() > 1)?, &server.address))
     });
     let (longest, address) = members.max().filter(|(longest, _)| *longest > recommended)?;
+    let hint = match is_managed(servers) {
+        true => UPDATE.to_owned(),
+        false => format!(
+            "on one server at a time, repeat taskd coordination setup with --replace --restart, or set {} in \
+             zoo.cfg and restart the server",
+            text::and(&lines)
+        ),
+    };
     Some(format!(
         "ZooKeeper at {address} replaces a failed leader only after {} (tickTime × syncLimit) instead of {}, which \
-         delays failover and can keep virtual IPs down; on one server at a time, repeat taskd coordination setup \
-         with --replace --restart, or set {} in zoo.cfg and restart the server",
+         delays failover and can keep virtual IPs down; {hint}",
         text::seconds(longest),
-        text::seconds(recommended),
-        text::and(&lines)
+        text::seconds(recommended)
     ))
 }
 
@@ -427,6 +459,19 @@ mod tests {
         assert_eq!(found(std::slice::from_ref(&rejects)), [("zookeeper-tls", Error)]);
         let three = [serves(1, Mode::Leader), serves(2, Mode::Follower), rejects];
         assert_eq!(found(&three), [("zookeeper-tls", Warning)]);
+    }
+
+    #[test]
+    fn hints_for_a_managed_ensemble_name_its_unit_and_its_command() {
+        let conf = Some(ZooCfg::parse("dataDir=/var/lib/taskd-zookeeper/version-2\ntickTime=3000"));
+        let servers = [
+            Server { conf, ..serves(1, Mode::Leader) },
+            serves(2, Mode::Follower),
+            server(3, Err(Silence::NotListening)),
+        ];
+        assert!(ensemble(&servers, 3).findings[0].remedy.contains("systemctl start taskd-zookeeper"));
+        let config = Config::new("n1".parse().unwrap(), "zk");
+        assert!(timing(&servers, &config).findings[0].remedy.starts_with(UPDATE));
     }
 
     #[test]

@@ -28,6 +28,12 @@ const SERVERS_MAX: usize = 16;
 /// Main class of a server. Its configuration file is the next argument.
 const MAIN: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
 
+/// The configuration directory of the package taskd-zookeeper.
+const MANAGED_CONF: &str = "/etc/taskd-zookeeper";
+
+/// The data directory of the package taskd-zookeeper.
+const MANAGED_DATA: &str = "/var/lib/taskd-zookeeper";
+
 /// One server of the coordination service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Server {
@@ -53,6 +59,22 @@ pub(crate) struct Local {
     pub(crate) request_bytes_max: Option<u64>,
     /// The volumes of `dataDir`, and of `dataLogDir` if that is a different directory.
     pub(crate) volumes: Vec<Volume>,
+}
+
+impl Local {
+    /// Returns true if `taskd cluster init` or `join` has configured the server.
+    pub(crate) fn is_managed(&self) -> bool {
+        self.file.starts_with(MANAGED_CONF)
+    }
+}
+
+/// Returns true if `taskd cluster init` has created the ensemble.
+pub(crate) fn is_managed(servers: &[Server]) -> bool {
+    servers.iter().any(|server| {
+        let data = server.conf.as_ref().and_then(|conf| conf.get("dataDir"));
+        server.local.as_ref().is_some_and(Local::is_managed)
+            || data.is_some_and(|path| Path::new(path).starts_with(MANAGED_DATA))
+    })
 }
 
 /// Queries all servers concurrently, over `tls` if it is given.
@@ -93,7 +115,7 @@ fn is_here(address: SocketAddr) -> bool {
     UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
-/// Finds the server that is configured for `port`: a running one, or else that of Debian's package.
+/// Finds the server that is configured for `port`: a running one, or else that of a package.
 fn files(port: u16) -> Option<Local> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let running = processes.filter_map(|entry| {
@@ -114,9 +136,9 @@ fn files(port: u16) -> Option<Local> {
         let options: Vec<_> = options.iter().map(AsRef::as_ref).collect();
         Some(describe(file, &text, &options.join(" ")))
     });
-    let package = || {
-        let file = Paths::default().conf.join("zoo.cfg");
-        let environment = small(&Paths::default().conf.join("environment")).unwrap_or_default();
+    let package = |conf: &Path| {
+        let file = conf.join("zoo.cfg");
+        let environment = small(&conf.join("environment")).unwrap_or_default();
         let text = small(&file)?;
         let options = Environment::parse(&environment).get("JAVA_OPTS").unwrap_or_default().to_owned();
         Some(describe(file, &text, &options))
@@ -124,7 +146,8 @@ fn files(port: u16) -> Option<Local> {
     let is_it = |found: &Local| {
         ["clientPort", "secureClientPort"].iter().any(|name| found.config.number(name) == Some(port.into()))
     };
-    let found = running.into_iter().find(is_it).or_else(|| package().filter(is_it))?;
+    let packages = [MANAGED_CONF.into(), Paths::default().conf];
+    let found = running.chain(packages.iter().filter_map(|conf| package(conf))).find(is_it)?;
     Some(with_volumes(found))
 }
 

@@ -13,8 +13,8 @@ use crate::status::Reporter;
 const TARGETS_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two checks of the cluster, each of which queries all members.
 const CLUSTER_INTERVAL: Duration = Duration::from_secs(5);
-/// The time between two checks of the certificates, each of which queries all members.
-const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(15);
+/// The time between two checks of the certificates, for each member that a check queries.
+const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Publishes the problems of the targets until the future is dropped. The status thus never waits for the notifier.
 pub(super) async fn check_targets(
@@ -78,7 +78,8 @@ pub(super) async fn check_certificates(
             let status = Box::pin(reporter.report(Via::Client)).await;
             // The next check repeats a failed report.
             drop(dispatcher.observe_certificates(diagnosis::certificates(&status)).await);
-            tokio::time::sleep(CERTIFICATES_INTERVAL).await;
+            let members = u32::try_from(status.members.len()).unwrap_or(1);
+            tokio::time::sleep(CERTIFICATES_INTERVAL * members).await;
         }
     }
 }

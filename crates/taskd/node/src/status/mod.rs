@@ -18,7 +18,7 @@ use audit::Audit;
 use client::net::Peers;
 use clock::{Instant, SharedClock};
 use coord::LinkState;
-use diagnosis::input::{Link, StatusInput, TargetProblem};
+use diagnosis::input::{Link, StatusInput, TargetProblem, TermState};
 use futures::StreamExt;
 use futures::stream;
 use proto::NodeId;
@@ -169,6 +169,9 @@ impl Reporter {
             members::merge_operator_settings(&mut input, sample.operations);
         }
         input.stalls = self.progress.stalls(&published, self.stalls.borrow().clone());
+        if let Some(failure) = &mut input.stalls.coordination {
+            failure.error = self.name_servers(&failure.error);
+        }
         // A member that requests the status has its own findings about virtual IPs.
         if scope != Scope::Local {
             input.vips = collect::vips(&published);
@@ -271,6 +274,9 @@ impl Reporter {
         let terms = input.line.iter_mut().filter_map(|place| Some(&mut place.failed.as_mut()?.1));
         for error in own.last_error.iter_mut().chain(failure).chain(terms) {
             *error = self.name_servers(error);
+        }
+        if let Some(TermState::Resigning { why, .. }) = own.term.as_mut().map(|term| &mut term.state) {
+            *why = self.name_servers(why);
         }
         for advice in [&mut own.barrier, &mut input.obstacle, &mut input.exposed].into_iter().flatten() {
             if self.name_servers(advice) != **advice {

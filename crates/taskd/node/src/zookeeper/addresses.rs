@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
-use futures::{StreamExt as _, stream};
+use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use lifecycle::Mutex;
 use proto::{Incarnation, NodeId};
 use quorum::View;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// The time for which the addresses of a name are reused.
 const RESOLVED_FOR: Duration = Duration::from_secs(60);
 
-/// The timeout for resolving one name, and for resolving those of all nodes.
+/// The time for which a survey waits for one name, and for those of all nodes. Slower lookups continue.
 const RESOLVE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The number of names that are resolved concurrently.
@@ -22,39 +23,67 @@ const CONCURRENCY: usize = 16;
 /// Upper bound on the cached names.
 const NAMES_MAX: usize = 8_192;
 
+#[derive(Debug, Default)]
+struct Name {
+    addresses: Vec<IpAddr>,
+    resolved: Option<Instant>,
+    /// The lookup in progress. It occupies a thread, so it is never repeated before it has finished.
+    lookup: Option<Shared<BoxFuture<'static, Vec<IpAddr>>>>,
+}
+
 /// A cache of host names. A name retains its addresses while it cannot be resolved.
 #[derive(Debug, Default)]
-pub(super) struct Resolver(Mutex<BTreeMap<String, (Instant, Vec<IpAddr>)>>);
+pub(super) struct Resolver(Mutex<BTreeMap<String, Name>>);
 
 impl Resolver {
     pub(super) async fn resolve(&self, host: &str) -> Vec<IpAddr> {
-        let is_fresh = self.0.lock().get(host).is_some_and(|(at, _)| at.elapsed() < RESOLVED_FOR);
-        if !is_fresh && host.parse::<IpAddr>().is_err() {
-            // A lookup that hangs occupies a thread, so it must not be repeated after a cancellation.
-            self.store(host, self.cached(host));
-            if let Ok(Ok(found)) = timeout(RESOLVE_WITHIN, tokio::net::lookup_host((host, 0))).await {
-                self.store(host, found.map(|address| address.ip()).collect());
-            }
+        if let Some(lookup) = self.due_lookup(host)
+            && let Ok(found) = timeout(RESOLVE_WITHIN, lookup).await
+        {
+            self.store(host, found);
         }
         self.cached(host)
     }
 
-    pub(super) fn store(&self, host: &str, mut addresses: Vec<IpAddr>) {
-        addresses.sort_unstable();
-        addresses.dedup();
+    fn due_lookup(&self, host: &str) -> Option<Shared<BoxFuture<'static, Vec<IpAddr>>>> {
         let mut names = self.0.lock();
         if names.len() >= NAMES_MAX {
             names.clear();
         }
-        names.insert(host.to_owned(), (Instant::now(), addresses));
+        let name = names.entry(host.to_owned()).or_default();
+        let is_due = name.resolved.is_none_or(|at| at.elapsed() >= RESOLVED_FOR);
+        is_due.then(|| name.lookup.get_or_insert_with(|| look_up(host.to_owned()).boxed().shared()).clone())
     }
 
-    fn cached(&self, host: &str) -> Vec<IpAddr> {
-        match host.parse() {
-            Ok(address) => vec![address],
-            Err(_) => self.0.lock().get(host).map(|(_, addresses)| addresses.clone()).unwrap_or_default(),
+    pub(super) fn store(&self, host: &str, addresses: Vec<IpAddr>) {
+        let addresses = if addresses.is_empty() { self.cached(host) } else { addresses };
+        self.0
+            .lock()
+            .insert(host.to_owned(), Name { addresses, resolved: Some(Instant::now()), lookup: None });
+    }
+
+    /// Makes the next survey resolve the name of a server again, because it may have moved.
+    pub(super) fn expire(&self, host: &str) {
+        if let Some(name) = self.0.lock().get_mut(host) {
+            name.resolved = None;
         }
     }
+
+    pub(super) fn cached(&self, host: &str) -> Vec<IpAddr> {
+        match host.parse() {
+            Ok(address) => vec![address],
+            Err(_) => self.0.lock().get(host).map(|name| name.addresses.clone()).unwrap_or_default(),
+        }
+    }
+}
+
+/// Returns the addresses of a host, those of IPv4 first.
+async fn look_up(host: String) -> Vec<IpAddr> {
+    let found = tokio::net::lookup_host((host, 0)).await;
+    let mut addresses: Vec<_> = found.into_iter().flatten().map(|address| address.ip()).collect();
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
 }
 
 /// Returns true for an address of this machine, without sending a packet. Binding the address would not prove

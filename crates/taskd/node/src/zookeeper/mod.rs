@@ -33,6 +33,7 @@ use proto::ensemble::{EnsembleServer, EnsembleStatus, ServerHealth};
 use proto::level::Feature;
 use proto::status::{CoordinationKind, ServerStatus};
 use quorum::{Member, View};
+use rand::seq::SliceRandom as _;
 use tls::Tls;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -57,11 +58,14 @@ const LOCAL_INTERVAL: Duration = Duration::from_secs(60);
 /// The timeout for requesting the servers on a member's machine.
 const MEMBER_WITHIN: Duration = Duration::from_millis(700);
 
+/// Upper bound on these requests in one survey.
+const MEMBERS_MAX: usize = 64;
+
 /// The state of one term of leadership.
 #[derive(Debug, Default)]
 struct Term {
     latest: Option<EnsembleStatus>,
-    /// The result that the status shows. It omits a failure until a second survey has confirmed it.
+    /// The result that the status shows. It omits a new failure until a second survey has confirmed it.
     confirmed: Option<EnsembleStatus>,
     reported: Reported,
     /// The nodes whose servers are expected to be down, each with the time at which it was last out of service.
@@ -70,7 +74,7 @@ struct Term {
 
 impl Term {
     fn record(&mut self, status: EnsembleStatus) {
-        let is_new_failure = has_failure(&status) && !self.latest.as_ref().is_some_and(has_failure);
+        let is_new_failure = has_failure(&status) && self.latest.as_ref().is_some_and(|it| !has_failure(it));
         if !is_new_failure {
             self.confirmed = Some(status.clone());
         }
@@ -133,7 +137,7 @@ impl Monitor {
     /// Queries the servers in `hosts` with short timeouts, to explain a lost connection.
     pub(crate) async fn states(&self, hosts: &str) -> Vec<ServerStatus> {
         let query = |server: Server| async move {
-            self.0.surveyor.probe.query(&server, &server.host, Word::Srvr, Timeouts::SHORT).await.status
+            self.0.surveyor.probe.query(&server, &[], &server.host, Word::Srvr, Timeouts::SHORT).await.status
         };
         join_all(parse(hosts).into_iter().map(query)).await
     }
@@ -207,7 +211,9 @@ impl Monitor {
         let machines = Box::pin(Machines::of(&view, &surveyor.resolver, &reported)).await;
         let status = Box::pin(surveyor.survey(&|addresses| machines.nodes_at(addresses))).await;
         if state.dispatcher().is_some() {
-            term.lock().record(status.clone());
+            let mut term = term.lock();
+            term.reported = reported;
+            term.record(status.clone());
         }
         Some(status)
     }
@@ -215,11 +221,17 @@ impl Monitor {
     /// Requests the servers on their machines from new members, whose RPC addresses may be in another network.
     async fn query_members(&self, view: &View, peers: &Peers) -> Reported {
         let mut reported = self.0.term.lock().reported.clone();
+        reported.retain(|node, _| {
+            view.members.iter().any(|it| it.node == *node) || view.absent.iter().any(|it| it.node == *node)
+        });
         let is_new = |member: &&Member| {
             Feature::QuorumGuard.is_available_at(member.level)
                 && reported.get(&member.node).is_none_or(|(known, _)| *known != member.incarnation)
         };
-        let new: Vec<_> = view.members.iter().filter(is_new).collect();
+        // The choice is random, so that unreachable members do not hide the others.
+        let mut new: Vec<_> = view.members.iter().filter(is_new).collect();
+        new.shuffle(&mut rand::rng());
+        new.truncate(MEMBERS_MAX);
         let requests = new.iter().map(|member| {
             timeout(MEMBER_WITHIN, async move {
                 if member.node == view.node {
@@ -241,7 +253,6 @@ impl Monitor {
             let addresses = local.iter().filter_map(|address| address.parse().ok()).collect();
             reported.insert(member.node.clone(), (member.incarnation, addresses));
         }
-        self.0.term.lock().reported.clone_from(&reported);
         reported
     }
 }

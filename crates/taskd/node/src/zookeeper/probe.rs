@@ -3,11 +3,13 @@
 //! Queries bypass the TLS tunnel, which turns every failure into a closed loopback connection.
 
 use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use client::net::SharedNetwork;
+use client::net::{Duplex, SharedNetwork};
 use coord::Server;
 use ensemble::{Mode, Silence, Srvr, Word};
+use futures::future::select_ok;
 use proto::status::{ServerState, ServerStatus};
 use tls::Tls;
 use tokio::time::timeout;
@@ -46,10 +48,20 @@ pub(super) struct Probe {
 }
 
 impl Probe {
+    /// Connects to any of the `resolved` addresses, so that a failure of DNS is not one of the server.
+    async fn connect(&self, server: &Server, resolved: &[IpAddr]) -> io::Result<Box<dyn Duplex>> {
+        if resolved.is_empty() {
+            return self.network.connect(&server.to_string()).await;
+        }
+        let connect = |ip: &IpAddr| self.network.connect(&SocketAddr::new(*ip, server.port).to_string());
+        Ok(select_ok(resolved.iter().map(connect)).await?.0)
+    }
+
     /// Sends `word` to `server`, whose certificate must be valid for `name`.
     pub(super) async fn query(
         &self,
         server: &Server,
+        resolved: &[IpAddr],
         name: &str,
         word: Word,
         timeouts: Timeouts,
@@ -58,7 +70,7 @@ impl Probe {
         let mut expires_ms = None;
         let mut tls_error = None;
         let exchange = async {
-            let connected = timeout(timeouts.connect, self.network.connect(&address)).await;
+            let connected = timeout(timeouts.connect, self.connect(server, resolved)).await;
             let stream =
                 connected.map_err(|_| ServerState::NoAnswer)?.map_err(|error| unreachable(&error))?;
             let response = async {

@@ -88,19 +88,23 @@ impl<'a> QuorumGuard<'a> {
     }
 
     async fn out_of_service(self) -> Result<BTreeSet<NodeId>, ApiError> {
-        Ok(self.with_maintenance(self.dispatcher.reboots().await?.active))
+        let nodes = self.with_maintenance(self.dispatcher.reboots().await?.active);
+        nodes.ok_or_else(|| {
+            ApiError::new(ApiErrorKind::NoLeader, "the leader has just been elected; try again")
+        })
     }
 
-    fn with_maintenance(self, mut nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        nodes.extend(self.state.view().and_then(|view| view.maintenance.clone()).unwrap_or_default());
-        nodes
+    /// Adds the nodes in maintenance. Returns `None` if they have not been read yet.
+    fn with_maintenance(self, mut nodes: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+        nodes.extend(self.state.view()?.maintenance.clone()?);
+        Some(nodes)
     }
 
     /// Approves waiting reboots and tracks the machines that are out of service, until the future is dropped.
     pub(super) async fn supervise_reboots(self) -> Infallible {
         loop {
             if let Ok(reboots) = self.dispatcher.reboots().await {
-                self.excuse(self.with_maintenance(reboots.active));
+                self.excuse(self.with_maintenance(reboots.active).unwrap_or_default());
                 for (step, node) in reboots.waiting {
                     // The next iteration repeats a failed check.
                     drop(self.check_reboot(step, node).await);

@@ -129,14 +129,15 @@ impl Surveyor {
 
     async fn query(&self, at: Server, name: &str) -> Row {
         let mut known = self.known.lock().get(&at).cloned().unwrap_or_default();
-        let response = self.probe.query(&at, name, Word::Srvr, Timeouts::LONG).await;
+        let addresses = self.resolver.cached(&at.host);
+        let response = self.probe.query(&at, &addresses, name, Word::Srvr, Timeouts::LONG).await;
         known.expires_ms = response.expires_ms.or(known.expires_ms);
         let mut status = EnsembleServer::default();
         match classify(&response) {
             Ok(mode) => {
                 if known.mode != Some(mode) || known.conf_read.is_none_or(|at| at.elapsed() >= CONF_INTERVAL)
                 {
-                    let conf = self.probe.query(&at, name, Word::Conf, Timeouts::LONG).await;
+                    let conf = self.probe.query(&at, &addresses, name, Word::Conf, Timeouts::LONG).await;
                     known.conf = Conf::parse(&conf.text).or(known.conf);
                     known.conf_read = (conf.status.state == ServerState::Serves).then(Instant::now);
                 }
@@ -145,15 +146,16 @@ impl Surveyor {
                 status.mode = Some(mode.to_string());
             }
             Err((health, problem)) => {
+                self.resolver.expire(name);
                 known.conf_read = None;
-                status.health = health;
+                status.health = if addresses.is_empty() { ServerHealth::Unknown } else { health };
                 status.problem = Some(problem);
             }
         }
         status.address = response.status.address;
         status.votes = known.mode != Some(Mode::Observer);
         status.certificate_expires_ms = known.expires_ms;
-        Row { addresses: self.resolver.resolve(&at.host).await, at, known, status }
+        Row { addresses, at, known, status }
     }
 
     /// Assigns each member to at most one row, which then has its vote. Returns the remaining members.

@@ -1,1 +1,143 @@
-//! Surveys of simulated servers.
+//! Surveys of simulated servers, without sockets.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use client::net::{Acceptor, Duplex, Network};
+use futures::future::BoxFuture;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::JoinSet;
+
+use super::*;
+
+const THREE: &str = "server.1=10.0.0.1:2:3\nserver.2=10.0.0.2:2:3\nserver.3=10.0.0.3:2:3\n";
+const ALL: &str = "10.0.0.1,10.0.0.2,10.0.0.3";
+
+/// Server N has every address that ends with N.
+#[derive(Debug, Default)]
+struct Servers {
+    /// The mode of each server, or `refuses`, `silent` or `forbidden`.
+    modes: Mutex<&'static str>,
+    /// The member list. `conf` is forbidden if it is empty.
+    members: String,
+    tls: Option<Tls>,
+    connections: Mutex<JoinSet<io::Result<()>>>,
+}
+
+impl Network for Servers {
+    fn bind(&self, _: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>> {
+        unreachable!("a survey only connects")
+    }
+
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
+        let id: usize = address.split(['.', ':']).nth(3).unwrap().parse().unwrap();
+        let forbidden = "it is not in the whitelist".to_owned();
+        let srvr = match self.modes.lock().split(' ').nth(id - 1).unwrap() {
+            "refuses" => return Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) }),
+            "silent" => return Box::pin(std::future::pending()),
+            "forbidden" => forbidden.clone(),
+            mode => format!("Zookeeper version: 3.9.4\nZxid: 0x1\nMode: {mode}\n"),
+        };
+        let conf = match self.members.as_str() {
+            "" => forbidden,
+            members => format!("serverId={id}\ntickTime=1000\n{members}"),
+        };
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let tls = self.tls.clone();
+        self.connections.lock().spawn(async move {
+            let mut far: Box<dyn Duplex> = match tls {
+                Some(tls) => Box::new(tls.accept(far).await?),
+                None => Box::new(far),
+            };
+            let is_srvr = far.read_u32().await?.to_be_bytes() == *b"srvr";
+            far.write_all(if is_srvr { srvr } else { conf }.as_bytes()).await?;
+            far.shutdown().await
+        });
+        Box::pin(async { Ok(Box::new(near) as Box<dyn Duplex>) })
+    }
+}
+
+fn summary(status: &EnsembleStatus) -> String {
+    let server = |it: &EnsembleServer| format!("{}{} ", it.health, if it.votes { "" } else { "*" });
+    let tolerated = status.tolerated_failures.map_or("?".to_owned(), |count| count.to_string());
+    status.servers.iter().map(server).collect::<String>() + &tolerated
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_member_counts_once_however_it_is_configured() {
+    let up = "leader follower follower";
+    let failed = "leader follower refuses";
+    let observed = &format!("{THREE}server.4=10.0.0.4:2:3:observer");
+    let four = &format!("{ALL},10.0.0.4");
+    // Each row has the hosts, the member list, the modes in consecutive surveys, and the last result.
+    let rows: &[(&str, &str, &[&str], &str)] = &[
+        (ALL, THREE, &[up], "up up up 1"),
+        (ALL, THREE, &["silent leader follower"], "down up up 0"),
+        (ALL, THREE, &["leader follower forbidden"], "up up unknown ?"),
+        (ALL, "", &[failed], "up up down 0"),
+        (ALL, "", &["leader follower standalone"], "up up down 0"),
+        (four, observed, &["leader follower follower refuses"], "up up up down* 1"),
+        (four, "", &["leader follower refuses observer"], "up up down up* 0"),
+        (four, THREE, &["leader follower follower refuses"], "up up up down* 1"),
+        ("zk.invalid", "", &[failed], "up up down 0"),
+        ("one.invalid", THREE, &[up], "up up up 1"),
+        ("10.0.0.1", THREE, &[up], "up up up 1"),
+        ("10.0.0.1", THREE, &[failed], "up up unknown ?"),
+        ("10.0.0.1", THREE, &[up, failed], "up up down 0"),
+        ("10.0.0.1", "", &[up], "up ?"),
+        ("10.0.0.1", "", &["standalone"], "up 0"),
+        ("10.1.0.1,10.1.0.2,10.1.0.3", THREE, &[failed], "up up down 0"),
+        ("10.0.0.1,10.1.0.1,10.0.0.2,10.0.0.3", THREE, &[failed], "up up down 0"),
+    ];
+    for (hosts, members, surveys, expected) in rows {
+        let servers = Arc::new(Servers { members: (*members).to_owned(), ..Servers::default() });
+        let surveyor = Surveyor::new(Probe { network: servers.clone(), tls: None }, parse(hosts));
+        surveyor.resolver.store("zk.invalid", (1..=3).map(|id| IpAddr::from([10, 0, 0, id])).collect());
+        // The second lookup of this name has failed.
+        surveyor.resolver.store("one.invalid", vec![[10, 0, 0, 1].into()]);
+        surveyor.resolver.store("one.invalid", Vec::new());
+        let mut status = EnsembleStatus::default();
+        for modes in *surveys {
+            *servers.modes.lock() = modes;
+            status = surveyor.survey(&|_| Vec::new()).await;
+        }
+        assert_eq!(summary(&status), *expected, "{hosts}: {surveys:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_expiry_of_a_server_is_known_even_after_it_has_passed() {
+    const DAY_MS: u64 = 86_400_000;
+    let dir = tempfile::tempdir().unwrap();
+    let now_ms = proto::millis(std::time::UNIX_EPOCH.elapsed().unwrap());
+    let ca = certificates::Authority::new(now_ms - 9 * DAY_MS).unwrap();
+    let issue = |days| {
+        let path = dir.path().join("node.pem");
+        let node = certificates::Participant::Node("n1".parse().unwrap());
+        std::fs::write(&path, ca.issue(&node, days, now_ms - 5 * DAY_MS).unwrap().bundle).unwrap();
+        Tls::new(tls::Files::bundle(path).load(tls::NODE_NAME).unwrap())
+    };
+    for (days, health) in [(7, ServerHealth::Up), (2, ServerHealth::Unknown)] {
+        let tls = issue(days);
+        let expires_ms = tls.credentials().unwrap().own().expires_ms();
+        let network =
+            Arc::new(Servers { modes: Mutex::new("standalone"), tls: Some(tls), ..Servers::default() });
+        let surveyor = Surveyor::new(Probe { network, tls: Some(issue(100)) }, parse("10.0.0.1"));
+        let server = surveyor.survey(&|_| Vec::new()).await.servers.remove(0);
+        assert_eq!((server.health, server.certificate_expires_ms), (health, Some(expires_ms)));
+        assert!(server.problem.is_none_or(|problem| problem.contains("expired")));
+    }
+}
+
+#[test]
+fn a_failure_is_shown_once_a_second_survey_confirms_it() {
+    use ServerHealth::{Down, Up};
+    let mut term = Term::default();
+    for (found, shown) in [(Down, Down), (Up, Up), (Down, Up), (Up, Up), (Down, Up), (Down, Down), (Up, Up)] {
+        let mut status = EnsembleStatus::default();
+        status.servers.push(EnsembleServer::default());
+        status.servers[0].health = found;
+        term.record(status);
+        assert_eq!(term.confirmed.as_ref().unwrap().servers[0].health, shown);
+    }
+}

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::configuration::apply;
-use super::machines::{check_vacated, power_on, shut_down};
+use super::machines::{check_vacated, power_on, shut_down, try_second_maintenance};
 use crate::ordinary::day::Day;
 use crate::ordinary::mocks::{self, Calls};
 
@@ -21,10 +21,12 @@ const REBOOT: &str = "systemctl reboot";
 /// The suite's record of a boot.
 const BOOT: &str = "boots";
 /// The other records of each node's update.
-const TURN: [&str; 7] = [
+const TURN: [&str; 9] = [
     "taskd maintenance enter",
     "apt-get update",
+    "taskd maintenance status",
     "unattended-upgrade",
+    "taskd maintenance status",
     REBOOT,
     BOOT,
     "systemctl is-system-running --wait",
@@ -53,6 +55,7 @@ pub(super) fn update_os(day: &mut Day<'_>) -> Result<()> {
         check_vacated(day, node)?;
         shut_down(day, node)?;
         day.expect_healthy(&format!("during the reboot of {name}"))?;
+        try_second_maintenance(day, node)?;
     }
     boot(day, calls, nodes.end - 1)?;
     day.await_run(&run, "succeeded", "")?;

@@ -53,6 +53,7 @@ pub(super) fn maintain(day: &mut Day<'_>) -> Result<()> {
     let node = leading_holder(day)?;
     take_out(day, node)?;
     day.expect_healthy("during the maintenance")?;
+    try_second_maintenance(day, node)?;
     bring_back(day, node)
 }
 
@@ -62,6 +63,7 @@ pub(super) fn reboot(day: &mut Day<'_>) -> Result<()> {
     take_out(day, node)?;
     shut_down(day, node)?;
     day.expect_healthy("during the reboot")?;
+    try_second_maintenance(day, node)?;
     power_on(day, node)?;
     bring_back(day, node)
 }
@@ -72,6 +74,7 @@ pub(super) fn repair(day: &mut Day<'_>) -> Result<()> {
     take_out(day, node)?;
     power_off(day, node)?;
     day.expect_healthy("while the machine is off")?;
+    try_second_maintenance(day, node)?;
 
     // A leader that outlived its follower would log writes that the follower lacks, after which ZooKeeper 3.8.0 can stall for a whole
     // `initLimit` when it returns.
@@ -111,6 +114,19 @@ fn leading_holder(day: &mut Day<'_>) -> Result<usize> {
     day.site.hand_over(node, day.journal)?;
     day.wait(|day| status::check_members(day, &day.status()?))?;
     Ok(node)
+}
+
+/// Checks that no other machine with a ZooKeeper server can be taken out while that of `out` is.
+pub(super) fn try_second_maintenance(day: &Day<'_>, out: usize) -> Result<()> {
+    let servers = day.site.lab.servers.len();
+    if out >= servers {
+        return Ok(());
+    }
+    let name = day.name((out + 1) % servers);
+    let output = day.attempt(&["maintenance", "enter", "--no-wait", &name])?;
+    let is_rejected = !output.status.success() && output.stderr.contains("would lose its quorum");
+    ensure!(is_rejected, "the maintenance of {name} was not rejected: {}{}", output.stdout, output.stderr);
+    Ok(())
 }
 
 /// Checks that a node runs commands.

@@ -4,9 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use nix::sys::signal::Signal;
 
-use super::machines::bring_back;
+use super::machines::{bring_back, power_on, shut_down};
 use crate::ordinary::day::Day;
 
 /// Drains a node without a deadline, which lets its pipeline finish, and then with one, which stops another pipeline.
@@ -51,10 +50,8 @@ pub(super) fn reboot_early(day: &mut Day<'_>) -> Result<()> {
     if !status.contains(&snapshot.run) {
         day.violation(&format!("the maintenance does not wait for run {}: {status}", snapshot.run));
     }
-    // ZooKeeper's server keeps running. The node is still on the failsafe roster, so an election there could interrupt the addresses.
-    day.site.stop(node, Signal::SIGINT, day.journal)?;
-    day.site.lab.nodes[node].change_boot_id()?;
-    day.site.lab.nodes[node].start()?;
+    shut_down(day, node)?;
+    power_on(day, node)?;
     day.await_run(&snapshot.run, "failed", &format!("node {name} rebooted while step mount was in effect"))?;
     snapshot.expect_effects(&STOPPED)?;
     bring_back(day, node)?;

@@ -2,7 +2,7 @@
 
 use proto::config::Workload;
 use proto::job::Job;
-use proto::notify::{DeliveryError, Event, Route};
+use proto::notify::{CertificateExpiry, DeliveryError, Event, Route};
 use proto::task::{Condition, TaskSpec};
 use runs::testing::{call, command, on_all_nodes, step, workload};
 
@@ -148,6 +148,36 @@ fn only_lasting_changes_of_the_cluster_health_are_reported() {
             leader.pass(1_000);
         }
         assert_eq!(deliver(&mut leader).concat(), expected, "{counts:?}");
+        leader.fail_over();
+    }
+}
+
+#[test]
+fn an_expiry_is_reported_once_for_each_reminder_and_only_to_general_targets() {
+    let route = Route { events: [Event::Failed, Event::Recovered].into(), ..Route::default() };
+    let mut leader = Leader::new(subscribed(route));
+    for (days, expected) in [
+        (Some(15), ""),
+        (Some(13), "failed certificate"),
+        (None, ""),
+        (Some(12), ""),
+        (Some(6), "failed certificate"),
+        (Some(9), ""),
+        (Some(1), "failed certificate"),
+        (Some(0), "failed certificate"),
+        (Some(365), "recovered certificate"),
+        (Some(365), ""),
+    ] {
+        let now = leader.cluster.now();
+        let certificate = days.map(|days: u64| CertificateExpiry {
+            subject: "certificate".to_owned(),
+            expires_ms: now.wall_ms + days * 86_400_000,
+            hint: String::new(),
+        });
+        leader.core().observe_certificates(now, certificate.as_slice());
+        leader.pass(1_000);
+        assert_eq!(leader.core().notices().notices_of("other"), []);
+        assert_eq!(deliver(&mut leader).concat(), expected, "{days:?}");
         leader.fail_over();
     }
 }
