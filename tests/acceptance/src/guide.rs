@@ -5,6 +5,7 @@
 //!
 //! - "on each machine", "on n1" or "on n1 and n2" selects the machines. Without such a phrase, the previous selection applies.
 //! - "until" marks a check that the reader repeats until it succeeds.
+//! - "leave it running" marks a command that stays in the foreground during the following steps.
 //! - "with three members" requires that the output reports that many.
 
 use anyhow::{Context, Result, ensure};
@@ -15,6 +16,7 @@ pub(super) struct Step {
     /// Numbers of the machines that run the script, in order.
     pub(super) machines: Vec<u8>,
     pub(super) repeats: bool,
+    pub(super) keeps_running: bool,
     /// Text that the output must contain, possibly empty.
     pub(super) expected: &'static str,
     pub(super) script: String,
@@ -42,7 +44,9 @@ pub(super) fn steps(page: &str, heading: &str, all: &[u8]) -> Result<Vec<Step>> 
             machines = selected(&words, all).or(machines);
             let machines = machines.clone().with_context(|| format!("no machine is named for: {script}"))?;
             let expected = if sentence.contains("with three members") { ", 3 members" } else { "" };
-            steps.push(Step { machines, repeats: words.contains(&"until"), expected, script });
+            let keeps_running = sentence.contains("leave it running");
+            let repeats = !keeps_running && words.contains(&"until");
+            steps.push(Step { machines, repeats, keeps_running, expected, script });
         }
         prose.clear();
     }
@@ -76,6 +80,7 @@ mod tests {
         let step = |machines: &[u8], repeats, script: &str| Step {
             machines: machines.to_vec(),
             repeats,
+            keeps_running: false,
             expected: "",
             script: script.to_owned(),
         };

@@ -3,7 +3,10 @@
 //! [`guide`] describes how a page is read. Every command must succeed. The outcome of each procedure is then checked through JSON
 //! output and exit codes, never through the wording of a message.
 
+mod ensemble;
+mod membership;
 mod operator;
+mod submitter;
 mod workload;
 
 use std::fs;
@@ -16,15 +19,18 @@ use serde_json::Value;
 use tooling::workspace::{Profile, Workspace};
 
 use self::operator::{Operator, eventually, items};
+use self::submitter::with_submissions;
 use self::workload::Workload;
 use crate::guide::{self, Step};
-use crate::machines::Debian;
+use crate::machines::{Debian, Disk};
 use crate::package;
 
 /// Time that the installation guide promises for three machines.
 const PROMISED: Duration = Duration::from_secs(600);
 const ONE: &[u8] = &[1];
 const THREE: &[u8] = &[1, 2, 3];
+const INIT: &str = "taskd cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3";
+const UNITS: &str = "taskd-node taskd-zookeeper";
 /// Exit code of `taskd task show` for an unknown task.
 const NOT_FOUND: i32 = 4;
 
@@ -33,13 +39,11 @@ const NOT_FOUND: i32 = 4;
 struct Procedure(&'static str, &'static str);
 
 const INSTALL_ONE: Procedure = Procedure("install.md", "One machine");
-const SELECT_RELEASE: Procedure = Procedure("install.md", "Select a ZooKeeper release");
 const INSTALL_THREE: Procedure = Procedure("install.md", "Three machines");
 const ADD_NODE: Procedure = Procedure("install.md", "Add a node");
 const CONNECT: Procedure = Procedure("tls.md", "Connect from another machine");
 const RENEW: Procedure = Procedure("tls.md", "Renew certificates");
 const CHANGE_PASSWORD: Procedure = Procedure("zookeeper.md", "Change the password");
-const ZOOKEEPER_TLS: Procedure = Procedure("zookeeper.md", "TLS to ZooKeeper");
 const UPGRADE: Procedure = Procedure("upgrade.md", "Upgrade the nodes");
 const MONITOR: Procedure = Procedure("monitoring.md", "Set up Prometheus");
 const SAVE: Procedure = Procedure("backup.md", "Save a snapshot");
@@ -48,6 +52,9 @@ const RESTORE_ONE: Procedure = Procedure("backup.md", "Restore a single machine"
 const REPLACE: Procedure = Procedure("replace-a-machine.md", "Replace the machine");
 const GROW_PREPARE: Procedure = Procedure("grow-a-cluster.md", "Prepare the machines");
 const GROW_MIGRATE: Procedure = Procedure("grow-a-cluster.md", "Migrate the cluster");
+const OWN_BUNDLES: Procedure = Procedure("own-zookeeper.md", "Configure the nodes");
+const OWN_ENSEMBLE: Procedure = Procedure("own-zookeeper.md", "Create an ensemble");
+const OWN_TLS: Procedure = Procedure("own-zookeeper.md", "TLS to ZooKeeper");
 
 impl Procedure {
     fn steps(self, root: &Path, all: &[u8]) -> Result<Vec<Step>> {
@@ -68,100 +75,138 @@ pub(super) struct Options {
     /// Run only this scenario
     #[arg(long, value_name = "SCENARIO")]
     only: Option<Scenario>,
+    /// Only install three machines and check their security, with the debug binary
+    #[arg(long, conflicts_with = "only")]
+    sample: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Scenario {
-    /// Install three machines, monitor and maintain them, restore a backup, and replace a machine
+    /// Install three machines; monitor, maintain and reboot them; and restore a backup
     Cluster,
-    /// Install one machine, restore a backup, grow to three machines, and add a node
+    /// Install one machine and restore a backup; then grow to three and add a node, with interruptions
     Grow,
+    /// Install three machines and replace each of them, with interruptions
+    Replace,
+    /// Wipe two of three machines, and reuse their join files
+    Wiped,
+    /// Install three machines with Debian's ZooKeeper, and add a node
+    Debian,
 }
 
 pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let debian = Debian::make(workspace)?;
     let dir = workspace.run_dir()?;
-    let package = match &options.taskd {
+    let node = match &options.taskd {
         Some(binary) => package::around(workspace, binary, dir.path())?,
+        None if options.sample => {
+            package::around(workspace, &workspace.build_taskd(Profile::Dev)?, dir.path())?
+        }
         None => package::build(workspace, Profile::from_dev_flag(options.dev), dir.path())?,
     };
-    let begun = Instant::now();
-    for scenario in options.only.as_ref().map_or(Scenario::value_variants(), std::slice::from_ref) {
+    let packages = [node, package::zookeeper(dir.path())];
+    let run = |name: &str, count: u8, scenario: fn(&mut Operator) -> Result<()>| {
         let start = Instant::now();
-        let operator = Operator::boot(&workspace.root, &debian, &package, 4)?;
-        match scenario {
-            Scenario::Cluster => cluster(&operator)?,
-            Scenario::Grow => grow(&operator)?,
-        }
-        println!("scenario {scenario:?} passed in {} s", start.elapsed().as_secs());
+        let mut operator = Operator::boot(&workspace.root, &debian, &packages, count)?;
+        scenario(&mut operator)
+            .inspect_err(|_| (1..=count).for_each(|number| operator.print_log(number)))
+            .with_context(|| format!("scenario {name} failed"))?;
+        println!("scenario {name} passed in {} s", start.elapsed().as_secs());
+        Ok(())
+    };
+    if options.sample {
+        return run("sample", 3, |operator| install(operator));
     }
-    println!("all procedures passed in {} s", begun.elapsed().as_secs());
-    Ok(())
+    let scenarios = options.only.as_ref().map_or(Scenario::value_variants(), std::slice::from_ref);
+    scenarios.iter().try_for_each(|scenario| match scenario {
+        Scenario::Cluster => run("cluster", 3, cluster),
+        Scenario::Grow => run("grow", 4, membership::grow),
+        Scenario::Replace => run("replace", 4, membership::replace),
+        Scenario::Wiped => run("wiped", 3, membership::wiped),
+        Scenario::Debian => run("debian", 4, membership::debian),
+    })
 }
 
-fn cluster(operator: &Operator) -> Result<()> {
+/// Installs three machines, and checks the result.
+fn install(operator: &Operator) -> Result<()> {
     let start = Instant::now();
-    operator.follow(SELECT_RELEASE, THREE)?;
     operator.follow(INSTALL_THREE, THREE)?;
     operator.healthy(THREE)?;
     let took = start.elapsed();
-    recommended_ensemble(operator)?;
+    println!("three machines were healthy after {} s", took.as_secs());
     operator.run(1, "cd /usr/share/doc/taskd-node && ls CHANGELOG.md SECURITY.md guides/install.md && ! test -e internals")?;
-
-    let workload = Workload::submit(operator, "maintenance", THREE)?;
-    for procedure in [CONNECT, MONITOR, RENEW, CHANGE_PASSWORD, UPGRADE] {
-        operator.follow(procedure, THREE)?;
-        operator.healthy(THREE)?;
-    }
-    workload.verify(operator, THREE, &[])?;
-    monitored(operator)?;
-
-    restore(operator, RESTORE_CLUSTER, THREE)?;
-
-    let workload = Workload::submit(operator, "replace", THREE)?;
-    operator.machines.cut_power(3)?;
-    let nodes = &[1, 2, 4];
-    operator.follow(SELECT_RELEASE, &[4])?;
-    operator.follow(REPLACE, nodes)?;
-    operator.healthy(nodes)?;
-    workload.verify(operator, nodes, &[3])?;
-    // The new machine must count towards the quorum, so that the cluster tolerates the next failure.
-    operator.machines.cut_power(2)?;
-    eventually(|| runs_a_task(operator, 4))?;
+    recommended_ensemble(operator)?;
+    ensemble::is_quiet(operator)?;
+    ensemble::is_secure(operator, THREE)?;
+    repeat_init(operator)?;
+    renew(operator)?;
     // Checked last, so that a slow machine does not hide other failures.
     ensure!(took < PROMISED, "the installation took {took:?}, but the guide promises {PROMISED:?}");
     Ok(())
 }
 
-fn grow(operator: &Operator) -> Result<()> {
-    operator.follow(INSTALL_ONE, ONE)?;
-    restore(operator, RESTORE_ONE, ONE)?;
-
-    let workload = Workload::submit(operator, "grow", ONE)?;
-    operator.follow(SELECT_RELEASE, THREE)?;
-    operator.follow(GROW_PREPARE, THREE)?;
-    operator.follow(GROW_MIGRATE, THREE)?;
-    operator.healthy(THREE)?;
-    workload.verify(operator, THREE, ONE)?;
-
-    let nodes = &[1, 2, 3, 4];
-    operator.follow(ADD_NODE, nodes)?;
-    operator.follow(ZOOKEEPER_TLS, THREE)?;
-    operator.healthy(nodes)?;
-    operator.run(1, "taskd db verify")?;
-    nodes.iter().try_for_each(|&number| runs_a_task(operator, number))
+fn cluster(operator: &mut Operator) -> Result<()> {
+    // The package must bring its own runtime.
+    operator.run(1, "apt-get autopurge -y '*-jre-headless' && ! command -v java")?;
+    install(operator)?;
+    let workload = Workload::submit(operator, "maintenance", THREE)?;
+    for procedure in [CONNECT, MONITOR, CHANGE_PASSWORD, UPGRADE] {
+        operator.follow(procedure, THREE)?;
+        operator.healthy(THREE)?;
+    }
+    workload.verify(operator, THREE, &[])?;
+    monitored(operator)?;
+    // The election needs new connections, which use the certificates of the new password.
+    reboot(operator, ensemble::leader(operator, THREE)?)?;
+    restore(operator, RESTORE_CLUSTER, THREE)
 }
 
-/// Checks that doctor has no note on ZooKeeper's release or timing, that the server logs, and that a repeated setup leaves it running.
+/// Checks that doctor has no note on ZooKeeper's release or timing.
 fn recommended_ensemble(operator: &Operator) -> Result<()> {
     let report = operator.json(1, "taskd doctor -o json")?;
     let is_zookeeper = |note: &Value| note["check"].as_str().is_none_or(|it| it.starts_with("ZooKeeper"));
     ensure!(report["notes"].is_array() && !items(&report["notes"]).any(is_zookeeper), "{report:#}");
-    operator.run(1, "test -s /var/log/zookeeper/zookeeper.log")?;
-    let pid = || operator.run(1, "systemctl show --property MainPID zookeeper");
-    let before = pid()?;
-    operator.run(1, "taskd coordination setup --members 10.0.0.1,10.0.0.2,10.0.0.3")?;
-    ensure!(pid()? == before, "repeating the setup restarted ZooKeeper");
+    Ok(())
+}
+
+/// Checks that a repeated `init` keeps the configuration, the running services and the cluster.
+fn repeat_init(operator: &Operator) -> Result<()> {
+    let state = || {
+        let files = "find /etc/taskd /etc/taskd-zookeeper -type f -exec sha256sum {} + | sort";
+        let files = operator.run(1, &format!("{files}; ls /var/lib/taskd-zookeeper"))?;
+        let cluster = operator.healthy(THREE)?["cluster"].take();
+        anyhow::Ok(format!("{files}\n{:?}\n{cluster}", operator.invocations(THREE, UNITS)?))
+    };
+    let before = state()?;
+    operator.show(1, INIT)?;
+    let after = state()?;
+    ensure!(after == before, "a repeated init changed\n{before}\nto\n{after}");
+    Ok(())
+}
+
+/// Checks that one renewal changes the certificate of every ZooKeeper server, without a restart.
+fn renew(operator: &Operator) -> Result<()> {
+    let presented =
+        || THREE.iter().map(|&it| ensemble::certificate(operator, it)).collect::<Result<Vec<_>>>();
+    let old = presented()?;
+    let invocations = operator.invocations(THREE, UNITS)?;
+    operator.follow(RENEW, THREE)?;
+    ensure!(!presented()?.iter().any(|new| old.contains(new)), "a certificate was not renewed");
+    ensure!(operator.invocations(THREE, UNITS)? == invocations, "the renewal restarted a service");
+    operator.healthy(THREE).map(drop)
+}
+
+/// Reboots a machine. Its node must stop before its server, and both must return.
+fn reboot(operator: &mut Operator, number: u8) -> Result<()> {
+    println!("== reboot n{number}");
+    with_submissions(operator, number % 3 + 1, |operator| {
+        operator.machines.reboot(number, Disk::Kept)?;
+        ensemble::leader(operator, THREE)?;
+        operator.healthy(THREE).map(drop)
+    })?;
+    let stops = "grep -Eo '^(Stopped taskd-node|Stopping taskd-zookeeper).service' | tail -n 2";
+    let order = operator.run(number, &format!("journalctl --boot -1 --output cat | {stops}"))?;
+    ensure!(order == "Stopped taskd-node.service\nStopping taskd-zookeeper.service", "wrong order: {order}");
     Ok(())
 }
 
@@ -202,28 +247,36 @@ fn monitored(operator: &Operator) -> Result<()> {
     Ok(())
 }
 
-fn runs_a_task(operator: &Operator, number: u8) -> Result<()> {
-    operator
-        .run(1, &format!("timeout 60 taskd task submit --wait --require node=n{number} -- true"))
-        .map(drop)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Counts the commands before the first check, which must report `HEALTHY` when the suite runs.
+    #[test]
+    fn installation_takes_two_commands_per_machine_and_one_copied_file() {
+        let steps = INSTALL_THREE.steps(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), THREE).unwrap();
+        let mut copies = 0;
+        for number in THREE {
+            let setup = steps.iter().take_while(|step| !step.script.contains("cluster status"));
+            let lines = setup.filter(|step| step.machines.contains(number)).flat_map(|it| it.script.lines());
+            let (copied, commands): (Vec<_>, Vec<_>) =
+                lines.flat_map(|line| line.split([';', '&'])).partition(|it| it.starts_with("scp "));
+            assert_eq!(commands.len(), 2, "n{number}: {commands:?}");
+            copies += copied.len();
+        }
+        assert_eq!(copies, THREE.len() - 1);
+    }
 
     /// Finds a renamed heading or an unplaced step without booting a machine.
     #[test]
     fn every_procedure_can_be_read() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let cluster = [
-            SELECT_RELEASE,
             INSTALL_THREE,
             ADD_NODE,
             CONNECT,
             RENEW,
             CHANGE_PASSWORD,
-            ZOOKEEPER_TLS,
             UPGRADE,
             MONITOR,
             SAVE,
@@ -231,6 +284,9 @@ mod tests {
             REPLACE,
             GROW_PREPARE,
             GROW_MIGRATE,
+            OWN_BUNDLES,
+            OWN_ENSEMBLE,
+            OWN_TLS,
         ];
         for (procedures, all) in [(&[INSTALL_ONE, RESTORE_ONE][..], ONE), (&cluster, THREE)] {
             for procedure in procedures {

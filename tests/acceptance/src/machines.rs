@@ -19,24 +19,18 @@ use tooling::install;
 use tooling::shell;
 use tooling::workspace::Workspace;
 
-use crate::guide;
-
 /// The system's release if this machine runs no Debian itself. Otherwise the two are the same: a program that was built here needs
 /// the C library of here, or a newer one.
 const SUITE: &str = "trixie";
-/// What a fresh server has beyond the smallest Debian.
-const PACKAGES: &str =
-    "systemd,systemd-sysv,dbus,procps,iproute2,sudo,ca-certificates,curl,less,openssh-server,openssh-client";
+/// What a fresh server has beyond the smallest Debian, and Java, which is slow to install on every machine.
+const PACKAGES: &str = "systemd,systemd-sysv,dbus,procps,iproute2,sudo,ca-certificates,curl,less,\
+    openssh-server,openssh-client,default-jre-headless";
 /// Lets root of each machine reach the others by ssh, without a question: all have the same keys, and know them.
 const SSH: &str = "ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519 && \
     cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys && \
     cut -d ' ' -f 1,2 /etc/ssh/ssh_host_ed25519_key.pub | sed 's/^/* /' >/root/.ssh/known_hosts";
 /// What the machines may install.
-const OFFERED: &str = "zookeeperd/unstable prometheus jq python3-venv cron";
-/// The page and the heading of the procedure that adds the package source for ZooKeeper.
-const SOURCE: (&str, &str) = ("docs/guides/install.md", "Select a ZooKeeper release");
-/// Makes APT keep the stored index of that source, which the machines cannot reach.
-const OFFLINE: &str = "APT::Get::List-Cleanup \"false\";\nAcquire::Retries \"0\";\n";
+const OFFERED: &str = "zookeeperd prometheus jq python3-venv cron";
 /// The APT settings that the system inherits from this machine.
 const DATE_SETTINGS: [&str; 2] = ["Acquire::Check-Valid-Until", "Acquire::Check-Date"];
 /// The folder of the offered packages, inside.
@@ -56,7 +50,7 @@ const ENVIRONMENT: [&str; 4] = [
 ];
 
 /// The system that machines begin as.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Debian {
     root: PathBuf,
 }
@@ -68,10 +62,8 @@ impl Debian {
         let dir = workspace.target.join("machines");
         let _lock = install::lock_directory(&dir)?;
         let (root, made) = (dir.join("debian"), dir.join("made"));
-        let steps = guide::steps(&fs::read_to_string(workspace.root.join(SOURCE.0))?, SOURCE.1, &[1])?;
-        let source: String = steps.into_iter().map(|step| step.script + "\n").collect();
         // One that was made otherwise is made anew.
-        let recipe = format!("{}\n{PACKAGES}\n{OFFERED}\n{SSH}\n{source}", suite());
+        let recipe = format!("{}\n{PACKAGES}\n{OFFERED}\n{SSH}", suite());
         if fs::read_to_string(&made).is_ok_and(|made| made == recipe) {
             return Ok(Self { root });
         }
@@ -81,15 +73,12 @@ impl Debian {
         }
         println!("making a Debian below {}", dir.display());
         fs::create_dir_all(&root)?;
-        // The guide's settings select the packages here. They are removed afterward, so that each machine has to add them.
         let offer = format!(
-            "chroot \"$1\" sh -ec \"$ADD_SOURCE\" && chroot \"$1\" apt-get update --quiet --quiet && \
-             chroot \"$1\" apt-get install --quiet --quiet --yes --download-only {OFFERED} && \
-             rm \"$1\"/etc/apt/*.d/zookeeper* && mkdir -p \"$1/{OFFERS}\" && mv \"$1\"/var/cache/apt/archives/*.deb \"$1/{OFFERS}\""
+            "chroot \"$1\" apt-get install --quiet --quiet --yes --download-only {OFFERED} && \
+             mkdir -p \"$1/{OFFERS}\" && mv \"$1\"/var/cache/apt/archives/*.deb \"$1/{OFFERS}\""
         );
         let mut command = Command::new("mmdebstrap");
         command.args(["--quiet", "--variant=minbase", "--format=directory", "--include", PACKAGES]);
-        command.arg("--skip=cleanup/apt/lists").env("ADD_SOURCE", source);
         // A host that installs from a snapshot of the archive has APT settings for the snapshot's old dates.
         let dates = process::run(Command::new("apt-config").arg("dump").args(DATE_SETTINGS), "")?;
         command.args(dates.lines().map(|setting| format!("--aptopt={setting}")));
@@ -103,7 +92,8 @@ impl Debian {
         index.args(["--multiversion", "."]).current_dir(root.join(OFFERS));
         shell::run("dpkg-scanpackages", index.stdout(packages).stderr(Stdio::null()))?;
         fs::write(root.join("etc/apt/sources.list"), format!("deb [trusted=yes] file:/{OFFERS} ./\n"))?;
-        fs::write(root.join("etc/apt/apt.conf.d/offline"), OFFLINE)?;
+        // Like a server in use, a machine has package lists.
+        process::run(Command::new("chroot").arg(&root).args(["apt-get", "update"]), "")?;
         // Each machine gets an id of its own at its first start.
         fs::write(root.join("etc/machine-id"), "")?;
         fs::write(made, recipe)?;
@@ -129,7 +119,16 @@ fn suite() -> String {
 pub(super) struct Machines {
     running: Vec<Machine>,
     // Removed after the machines that use it.
-    _network: Space,
+    network: Space,
+    debian: Debian,
+    count: u8,
+}
+
+/// The state of a machine's files after a reboot.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Disk {
+    Kept,
+    Wiped,
 }
 
 #[derive(Debug)]
@@ -146,10 +145,11 @@ impl Machines {
     pub(super) fn boot(debian: &Debian, count: u8) -> Result<Self> {
         let network = Space::add("machines")?;
         network.batch("link set lo up\nlink add bridge type bridge\nlink set bridge up\n")?;
-        let mut machines = Self { running: Vec::new(), _network: network };
+        let mut machines = Self { running: Vec::new(), network, debian: debian.clone(), count };
         for number in 1..=count {
-            let machine = Machine::start(debian, &machines._network, number, count)?;
-            machines.running.push(machine);
+            let files = debian.root.with_file_name(format!("{}-n{number}", machines.network.name));
+            let container = machines.start(number, &files)?;
+            machines.running.push(Machine { container, init: 0, files });
         }
         for number in 1..=count {
             machines.booted(number)?;
@@ -174,18 +174,27 @@ impl Machines {
             );
             thread::sleep(Duration::from_millis(20));
         };
-        let network = format!("ip addr add 10.0.0.{number}/24 dev host0 && ip link set host0 up");
         let ready = "until systemctl is-system-running --wait 2>/dev/null | grep -E 'running|degraded'; do sleep 0.1; done";
-        for command in [ready, &network] {
-            self.done(number, command, BOOTED_WITHIN)?;
+        self.done(number, ready, BOOTED_WITHIN).map(drop)
+    }
+
+    /// Shuts the machine `number` down, unless it is off, and boots it again.
+    pub(super) fn reboot(&mut self, number: u8, disk: Disk) -> Result<()> {
+        let index = usize::from(number) - 1;
+        self.running[index].power_off()?;
+        let files = &self.running[index].files;
+        if let Disk::Wiped = disk {
+            removal::remove(files)?;
         }
-        Ok(())
+        self.running[index].container = self.start(number, files)?;
+        self.booted(number)
     }
 
     /// Runs lines of a shell on the machine `number`, the first of which is 1, as root.
     pub(super) fn run(&self, number: u8, lines: &str, within: Duration) -> Result<Output> {
+        let init = self.running[usize::from(number) - 1].first_process();
         let mut command = Command::new("nsenter");
-        command.arg("--target").arg(self.running[usize::from(number) - 1].init.to_string());
+        command.arg("--target").arg(init.with_context(|| format!("n{number} is off"))?.to_string());
         command.args(["--all", "env", "--ignore-environment", "--chdir=/root"]).args(ENVIRONMENT);
         // Killing nsenter would leave the shell running, with its output pipes open.
         command.args(["timeout", "--signal=KILL"]).arg(within.as_secs().to_string());
@@ -210,19 +219,26 @@ impl Machines {
         let init = self.running[usize::from(number) - 1].init.to_string();
         Path::new("/proc").join(init).join("root").join(path.trim_start_matches('/'))
     }
-}
 
-impl Machine {
-    fn start(debian: &Debian, network: &Space, number: u8, count: u8) -> Result<Self> {
+    /// Starts the container of the machine `number`, whose changes are stored in `files`.
+    fn start(&self, number: u8, files: &Path) -> Result<Child> {
+        let Self { debian, network, count, .. } = self;
         let name = format!("n{number}");
-        let files = debian.root.with_file_name(format!("{}-{name}", network.name));
         let (upper, root) = (files.join("upper"), files.join("root"));
-        for dir in [&upper.join("etc"), &root, &files.join("work"), &files.join("groups")] {
+        let units = upper.join("etc/systemd/system");
+        let target = units.join("sysinit.target.d");
+        for dir in [&target, &root, &files.join("work"), &files.join("groups")] {
             fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
         }
-        let others: String = (1..=count).map(|n| format!("10.0.0.{n} n{n}\n")).collect();
+        let others: String = (1..=*count).map(|n| format!("10.0.0.{n} n{n}\n")).collect();
         fs::write(upper.join("etc/hosts"), format!("127.0.0.1 localhost\n{others}"))?;
         fs::write(upper.join("etc/hostname"), format!("{name}\n"))?;
+        let address = format!(
+            "[Unit]\nDefaultDependencies=no\nBefore=sysinit.target\n[Service]\nType=oneshot\nRemainAfterExit=yes\n\
+             ExecStart=ip addr add 10.0.0.{number}/24 dev host0\nExecStart=ip link set host0 up\n"
+        );
+        fs::write(units.join("address.service"), address)?;
+        fs::write(target.join("address.conf"), "[Unit]\nWants=address.service\n")?;
         // The copy is mounted where nobody else sees it, and so is gone with the last process there.
         // Without a control group of its own, its systemd would share one with those of other machines, and end their services.
         let boot = "mount -t overlay overlay -o \"lowerdir=$1,upperdir=$2/upper,workdir=$2/work\" \"$2/root\" && \
@@ -233,14 +249,15 @@ impl Machine {
         command
             .arg(format!("--net=/run/netns/{}", network.name))
             .args(["unshare", "--mount", "sh", "-c", boot, "sh"]);
-        command.arg(&debian.root).arg(&files).arg(format!("{}-{name}", network.name)).arg(&name);
+        command.arg(&debian.root).arg(files).arg(format!("{}-{name}", network.name)).arg(&name);
         let log = fs::File::create(files.join("console.txt"))?;
         // Also where this machine's own control groups are of version 1.
         command.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1").stdout(log.try_clone()?).stderr(log);
-        let container = command.spawn().context("failed to start systemd-nspawn")?;
-        Ok(Self { container, init: 0, files })
+        command.spawn().context("failed to start systemd-nspawn")
     }
+}
 
+impl Machine {
     fn log(&self) -> PathBuf {
         self.files.join("console.txt")
     }
@@ -254,20 +271,24 @@ impl Machine {
             fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "systemd")
         })
     }
-}
 
-impl Drop for Machine {
-    fn drop(&mut self) {
-        // systemd-nspawn passes it on as an order to power off.
-        if let Err(error) = process::stop(&mut self.container, Signal::SIGTERM, OFF_WITHIN) {
-            eprintln!("warning: {error:#}");
-        }
+    /// Shuts the machine down, and removes its control groups.
+    fn power_off(&mut self) -> Result<()> {
+        // systemd-nspawn translates the signal into a shutdown.
+        process::stop(&mut self.container, Signal::SIGTERM, OFF_WITHIN)?;
         let groups = "mount -t cgroup2 cgroup2 \"$1/groups\" && find \"$1/groups/$2\" -depth -type d -delete";
         let name = self.files.file_name().unwrap_or_default();
         let mut remove = Command::new("unshare");
         remove.args(["--mount", "sh", "-c", groups, "sh"]).arg(&self.files).arg(name);
-        if !process::succeeds(&mut remove) {
-            eprintln!("warning: failed to remove the control groups of {}", name.display());
+        ensure!(process::succeeds(&mut remove), "failed to remove the control groups of {}", name.display());
+        Ok(())
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if let Err(error) = self.power_off() {
+            eprintln!("warning: {error:#}");
         }
         if let Err(error) = removal::remove(&self.files) {
             eprintln!("warning: failed to remove {}: {error}", self.files.display());

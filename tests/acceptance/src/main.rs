@@ -134,6 +134,7 @@ mod tests {
             "acceptance page --delegation",
             "acceptance encryption",
             "acceptance readme cargo --root /usr/local",
+            "acceptance install --sample",
             "acceptance install --taskd target/debug/taskd --only grow",
         ] {
             assert!(What::try_parse_from(line.split(' ')).is_ok(), "{line}");

@@ -25,7 +25,7 @@ pub(super) const RELEASES: [Release; 5] = [
 /// Begins a line with the end of a check.
 const RESULT: &str = "RESULT ";
 /// Number of checks in `guest.sh`. A script that ends early fails none of them.
-const CHECKS: usize = 45;
+const CHECKS: usize = 53;
 /// Longest that all checks may take; each release takes about two minutes on two busy cores.
 const CHECKED_WITHIN: Duration = Duration::from_secs(1_200);
 
@@ -59,7 +59,8 @@ impl Release {
 
 pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
     let dir = workspace.run_dir()?;
-    let mut packages = vec![("new", build(workspace, profile, dir.path())?)];
+    let node = build(workspace, profile, dir.path())?;
+    let mut packages = vec![("zookeeper", zookeeper(dir.path())), ("new", node)];
     for release in RELEASES {
         packages.push((release.version, release.package(workspace, dir.path())?));
     }
@@ -106,6 +107,11 @@ pub(super) fn around(workspace: &Workspace, binary: &Path, dir: &Path) -> Result
     pack(xtask_package(workspace, dir)?.args(["--only", "deb", "--dev", "--program"]).arg(binary))
 }
 
+/// Returns the path of the package `taskd-zookeeper`, which [`build`] and [`around`] also write to `dir`.
+pub(super) fn zookeeper(dir: &Path) -> PathBuf {
+    dir.join(concat!("taskd-zookeeper_", env!("CARGO_PKG_VERSION"), "-1_all.deb"))
+}
+
 /// Returns `cargo xtask package` with its own output directory, so that concurrent suites keep each other's packages.
 fn xtask_package(workspace: &Workspace, dir: &Path) -> Result<Command> {
     let mut command = workspace.program("xtask")?;
@@ -113,13 +119,13 @@ fn xtask_package(workspace: &Workspace, dir: &Path) -> Result<Command> {
     Ok(command)
 }
 
-/// Runs `cargo xtask package` and returns the path that its last line reports.
+/// Runs `cargo xtask package` and returns the first package that it reports, which is `taskd-node`.
 fn pack(command: &mut Command) -> Result<PathBuf> {
     let output =
         command.stderr(Stdio::inherit()).output().with_context(|| format!("failed to start {command:?}"))?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     print!("{stdout}");
     ensure!(output.status.success(), "cargo xtask package failed ({})", output.status);
-    let made = stdout.lines().last().and_then(|line| line.strip_prefix("made ")?.split_once("; to install"));
+    let made = stdout.lines().find_map(|line| line.strip_prefix("made ")?.split_once("; to install"));
     made.map(|(path, _)| PathBuf::from(path)).context("cargo xtask package did not report a package")
 }

@@ -181,7 +181,10 @@ fn deb(
     let mut command = Command::new(install::DEB.ensure(workspace)?);
     command.args(["--quiet", "--no-build", "--no-strip"]);
     // cargo deb was built without optimisation, and would take minutes for what xz does in seconds.
-    command.arg("--compress-system").args(release.is_trial.then_some("--fast"));
+    command.arg("--compress-system");
+    if release.is_trial {
+        command.args(["--fast", "--compress-type", "gzip"]);
+    }
     command.arg("--manifest-path").arg(stage.join("Cargo.toml"));
     command.arg("--output").arg(folder).env("CARGO_TARGET_DIR", stage.join("target"));
     shell::run("cargo deb", command.current_dir(stage))?;

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use tooling::shell;
 
 use super::Procedure;
 use crate::guide::Step;
-use crate::machines::{Debian, Machines};
+use crate::machines::{Debian, Disk, Machines};
 
 /// Timeout of one step. Installing Java and ZooKeeper took 90 s on two busy cores.
 const STEP_WITHIN: Duration = Duration::from_secs(400);
@@ -23,42 +24,93 @@ const RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Operator {
     root: PathBuf,
+    packages: Vec<PathBuf>,
     pub(super) machines: Machines,
 }
 
 impl Operator {
-    /// Boots `count` machines that have `package` in root's home directory. `root` is the root of the source tree.
-    pub(super) fn boot(root: &Path, debian: &Debian, package: &Path, count: u8) -> Result<Self> {
+    /// Boots `count` machines that have `packages` in root's home directory. `root` is the source tree.
+    pub(super) fn boot(root: &Path, debian: &Debian, packages: &[PathBuf], count: u8) -> Result<Self> {
         let machines = Machines::boot(debian, count)?;
-        let name = package.file_name().context("the package path has no file name")?;
-        for number in 1..=count {
-            fs::copy(package, machines.file(number, "root").join(name))
-                .with_context(|| format!("failed to copy {}", package.display()))?;
-        }
-        Ok(Self { root: root.to_owned(), machines })
+        let operator = Self { root: root.to_owned(), packages: packages.to_vec(), machines };
+        (1..=count).try_for_each(|number| operator.copy_packages(number))?;
+        Ok(operator)
     }
 
-    /// Runs a procedure as written. Every command must succeed. `all` are the machines that "each machine" refers to.
+    fn copy_packages(&self, number: u8) -> Result<()> {
+        for package in &self.packages {
+            let name = package.file_name().context("the package path has no file name")?;
+            fs::copy(package, self.machines.file(number, "root").join(name))
+                .with_context(|| format!("failed to copy {}", package.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Cuts a machine's power, and boots a fresh one with the same name and address.
+    pub(super) fn wipe(&mut self, number: u8) -> Result<()> {
+        self.machines.cut_power(number)?;
+        self.machines.reboot(number, Disk::Wiped)?;
+        self.copy_packages(number)
+    }
+
+    /// Has every later setup command on these machines killed and repeated at each of its steps.
+    pub(super) fn interrupt_setup(&self, numbers: &[u8]) -> Result<()> {
+        for &number in numbers {
+            fs::write(self.machines.file(number, "usr/local/bin/taskd"), include_str!("interrupt.sh"))?;
+            self.run(number, "chmod 755 /usr/local/bin/taskd")?;
+        }
+        Ok(())
+    }
+
+    /// Runs a procedure as written. Every command must succeed. "Each machine" refers to `all`.
     pub(super) fn follow(&self, procedure: Procedure, all: &[u8]) -> Result<()> {
         let Procedure(page, heading) = procedure;
         println!("== {page}: {heading}");
-        for Step { machines, repeats, expected, script } in procedure.steps(&self.root, all)? {
-            for number in machines {
-                let start = Instant::now();
-                println!("n{number} $ {}", script.replace('\n', "\n     "));
-                let script = format!("exec 2>&1; set -e -o pipefail\n{script}");
-                let run = || {
-                    let output = self.machines.done(number, &script, STEP_WITHIN)?;
-                    ensure!(output.contains(expected), "expected {expected:?} in the output: {output}");
-                    Ok(output)
-                };
-                let output = if repeats { eventually(run) } else { run() };
-                let output = output.inspect_err(|_| self.print_log(number));
-                let output = output.with_context(|| format!("{page}: {heading}"))?;
-                println!("{output}({:.1} s)", start.elapsed().as_secs_f32());
+        let steps = procedure.steps(&self.root, all)?;
+        let followed = thread::scope(|scope| {
+            let mut running = None;
+            let mut is_input_pending = false;
+            for step in &steps {
+                // The reader lets a running command finish before verifying its result.
+                if step.repeats || step.keeps_running {
+                    running.take().map_or(Ok(()), shell::join)?;
+                }
+                if step.keeps_running {
+                    running = Some(scope.spawn(|| self.step(step, false)));
+                } else {
+                    self.step(step, step.repeats || is_input_pending)?;
+                }
+                // The next step uses the files that the running command is about to write.
+                is_input_pending = step.keeps_running;
             }
-        }
-        Ok(())
+            running.map_or(Ok(()), shell::join)
+        });
+        followed.with_context(|| format!("{page}: {heading}"))
+    }
+
+    fn step(&self, step: &Step, repeats: bool) -> Result<()> {
+        let Step { machines, expected, script, .. } = step;
+        machines.iter().try_for_each(|&number| {
+            let run = || {
+                ensure!(self.show(number, script)?.contains(expected), "expected {expected:?} in the output");
+                Ok(())
+            };
+            if repeats { eventually(run) } else { run() }
+        })
+    }
+
+    /// Runs commands that must all succeed, and prints and returns their output.
+    pub(super) fn show(&self, number: u8, script: &str) -> Result<String> {
+        let start = Instant::now();
+        println!("n{number} $ {}", script.replace('\n', "\n     "));
+        let output = self.run(number, &format!("exec 2>&1; set -e -o pipefail\n{script}"))?;
+        println!("{output}\n({:.1} s)", start.elapsed().as_secs_f32());
+        Ok(output)
+    }
+
+    /// Runs a command, and returns whether it succeeded.
+    pub(super) fn succeeds(&self, number: u8, command: &str) -> Result<bool> {
+        Ok(self.machines.run(number, command, STEP_WITHIN)?.status.success())
     }
 
     /// Runs a command that must succeed, and returns its trimmed output.
@@ -85,11 +137,25 @@ impl Operator {
         })
     }
 
-    fn print_log(&self, number: u8) {
-        let log = self.run(
-            number,
-            "journalctl --no-pager --lines 40 --unit taskd-node --unit zookeeper --unit prometheus",
-        );
+    /// Runs a task on a node, by way of n1.
+    pub(super) fn runs_a_task(&self, number: u8) -> Result<()> {
+        self.run(1, &format!("timeout 60 taskd task submit --wait --require node=n{number} -- true"))
+            .map(drop)
+    }
+
+    /// Returns the invocation IDs of `units` on each machine, which change with every restart.
+    pub(super) fn invocations(&self, numbers: &[u8], units: &str) -> Result<Vec<String>> {
+        numbers
+            .iter()
+            .map(|&number| self.run(number, &format!("systemctl show -P InvocationID {units}")))
+            .collect()
+    }
+
+    /// Prints the end of each service's log on a machine.
+    pub(super) fn print_log(&self, number: u8) {
+        let units = "taskd-node '*zookeeper*' prometheus";
+        let log =
+            self.run(number, &format!("for unit in {units}; do journalctl -q -n 30 -u \"$unit\"; done; :"));
         eprintln!("log of n{number}:\n{}", log.unwrap_or_else(|error| format!("{error:#}")));
     }
 }

@@ -1,4 +1,5 @@
-# Runs on a booted Debian, as root, with new.deb and a VERSION.deb of each release in this directory, and prints how each check ended:
+# Runs on a booted Debian, as root, with new.deb, zookeeper.deb and a VERSION.deb of each release in this
+# directory, and prints how each check ended:
 #   RESULT ok|FAILED name: what was seen
 export DEBIAN_FRONTEND=noninteractive
 
@@ -61,6 +62,42 @@ soon pgrep -f '^sleep 987654'
 result 'a purge ends tasks' "$(apt purge -y taskd-node; pgrep -af 'taskd|sleep 987654' || echo 'no process')" '^no process$'
 everything >/tmp/after
 result 'a purge leaves nothing' "$(diff /tmp/before /tmp/after && echo nothing)" '^nothing$'
+
+# The ZooKeeper package, with a standalone server and without taskd-node. The installation suite tests ensembles.
+apt install -y --no-install-recommends zookeeperd >/dev/null
+mode() { timeout 5 bash -c "exec 3<>/dev/tcp/127.0.0.1/$1; echo srvr >&3; cat <&3" | grep '^Mode'; }
+server_pid() { systemctl show -P MainPID taskd-zookeeper; }
+soon mode 2181
+everything >/tmp/before
+result 'installing ZooKeeper starts nothing' \
+  "$(install zookeeper; systemctl is-active taskd-zookeeper; systemctl is-enabled taskd-zookeeper)" \
+  '^inactive$' '^disabled$'
+result 'the jars have licenses and source versions' \
+  "$(cd /usr/share/doc/taskd-zookeeper && cat sources && ls licenses/*/copyright)" \
+  'source: zookeeper [0-9]' 'libnetty-java/copyright'
+mkdir /etc/taskd-zookeeper
+printf '%s\n' dataDir=/var/lib/taskd-zookeeper clientPort=2182 admin.enableServer=false >/etc/taskd-zookeeper/zoo.cfg
+systemctl --quiet enable --now taskd-zookeeper
+soon mode 2182
+pid=$(server_pid)
+result "the server runs next to Debian's, and loads none of its jars" \
+  "$(echo $(mode 2181) $(mode 2182); stat -c %U "/proc/$pid"; ls -l "/proc/$pid/fd" | grep -c /usr/share/java/)" \
+  'standalone.*standalone' '^taskd-zookeeper$' '^0$'
+result 'an upgrade leaves the server running' "$(apt install -y --reinstall ./zookeeper.deb; server_pid; mode 2182)" \
+  'taskd cluster update' "^$pid\$" standalone
+systemctl kill taskd-zookeeper
+restarted() { [ "$(server_pid)" != "$pid" ] && mode 2182; }
+result 'a server that exits is restarted' "$(soon restarted && echo yes)" '^yes$'
+result 'a removal stops the server and keeps its data' \
+  "$(apt remove -y taskd-zookeeper; pgrep -u taskd-zookeeper || echo 'no process'; ls /var/lib/taskd-zookeeper)" \
+  '^no process$' '^version-2$'
+data=/var/lib/taskd-zookeeper/version-2
+mount --bind $data $data
+result 'a purge keeps mounted data' "$(apt purge -y taskd-zookeeper; ls $data)" 'was not deleted' '^snapshot'
+umount $data
+{ install zookeeper; apt purge -y taskd-zookeeper; } >/dev/null
+result 'a purge of ZooKeeper leaves nothing' "$(everything | diff /tmp/before - && echo nothing)" '^nothing$'
+systemctl stop zookeeper
 
 # round_trip VERSION USER: upgrades from a release whose daemon runs as USER, and downgrades again. One task starts under each
 # version. Both write to their working directory, so switching between the units' users must preserve its owner.
