@@ -44,6 +44,7 @@ const ADD_NODE: Procedure = Procedure("install.md", "Add a node");
 const CONNECT: Procedure = Procedure("tls.md", "Connect from another machine");
 const RENEW: Procedure = Procedure("tls.md", "Renew certificates");
 const CHANGE_PASSWORD: Procedure = Procedure("zookeeper.md", "Change the password");
+const UPDATE_SERVER: Procedure = Procedure("zookeeper.md", "Update a server");
 const UPGRADE: Procedure = Procedure("upgrade.md", "Upgrade the nodes");
 const MONITOR: Procedure = Procedure("monitoring.md", "Set up Prometheus");
 const SAVE: Procedure = Procedure("backup.md", "Save a snapshot");
@@ -158,6 +159,7 @@ fn cluster(operator: &mut Operator) -> Result<()> {
     monitored(operator)?;
     // The election needs new connections, which use the certificates of the new password.
     reboot(operator, ensemble::leader(operator, THREE)?)?;
+    upgrade_server(operator)?;
     restore(operator, RESTORE_CLUSTER, THREE)
 }
 
@@ -193,6 +195,21 @@ fn renew(operator: &Operator) -> Result<()> {
     operator.follow(RENEW, THREE)?;
     ensure!(!presented()?.iter().any(|new| old.contains(new)), "a certificate was not renewed");
     ensure!(operator.invocations(THREE, UNITS)? == invocations, "the renewal restarted a service");
+    operator.healthy(THREE).map(drop)
+}
+
+/// Reinstalls ZooKeeper on n1. Only `cluster update` may restart it, and it must not restart the other servers.
+fn upgrade_server(operator: &Operator) -> Result<()> {
+    let invocations = || operator.invocations(THREE, "taskd-zookeeper");
+    let before = invocations()?;
+    operator.run(1, "apt-get install -y --reinstall ./taskd-zookeeper_*.deb")?;
+    ensure!(invocations()? == before, "the package restarted the server");
+    operator.follow(UPDATE_SERVER, THREE)?;
+    let after = invocations()?;
+    ensure!(
+        after[0] != before[0] && after[1..] == before[1..],
+        "expected a restart on n1: {before:?} {after:?}"
+    );
     operator.healthy(THREE).map(drop)
 }
 
@@ -277,6 +294,7 @@ mod tests {
             CONNECT,
             RENEW,
             CHANGE_PASSWORD,
+            UPDATE_SERVER,
             UPGRADE,
             MONITOR,
             SAVE,

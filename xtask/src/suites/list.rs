@@ -93,7 +93,7 @@ pub(super) const SUITES: &[Suite] = &[
         "systemd unit and task-wide resource limits"),
     suite("package", 7, 15, Production, "acceptance package",
         "Package upgrade and downgrade with running tasks, and purge"),
-    suite("install", 12, 90, Production, "acceptance install",
+    suite("install", 20, 90, Production, "acceptance install",
         "Installation guide, executed on three clean machines"),
     suite("readme-deb", 2, 60, Production, "acceptance readme deb",
         "README examples, with the Debian package"),
