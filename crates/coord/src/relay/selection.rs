@@ -33,6 +33,7 @@ pub(crate) struct Candidate {
     name: Server,
     server: Arc<ObservedServer>,
     is_local: bool,
+    is_tunneled: bool,
     /// Number of recent connect requests, including that of the current connection. A server that responds
     /// to `srvr` but stalls sessions thus loses its rank.
     penalty: AtomicU32,
@@ -41,7 +42,13 @@ pub(crate) struct Candidate {
 impl Candidate {
     /// Creates a candidate for the server `name`, which this process reaches at `address`.
     pub(crate) fn new(name: Server, address: &Server, is_local: bool, observations: &Observations) -> Self {
-        Self { name, server: observations.of(address), is_local, penalty: AtomicU32::new(0) }
+        Self {
+            is_tunneled: name != *address,
+            name,
+            server: observations.of(address),
+            is_local,
+            penalty: AtomicU32::new(0),
+        }
     }
 
     /// Retries until the server responds to `request`.
@@ -50,15 +57,16 @@ impl Candidate {
         loop {
             let observation = self.server.observe().await;
             let permit = match observation.readiness {
-                Readiness::Unavailable => {
-                    sleep_until(observation.expires).await;
-                    continue;
-                }
                 Readiness::Serving => turn.acquire().await.ok(),
-                // The tunnel reports a dead server in the same way, so this request must block no other.
-                Readiness::Unknown => {
+                // A proxy may report a dead server in the same way, so this request must block no other.
+                Readiness::Unknown if !self.is_tunneled => {
                     drop(turn.acquire().await);
                     None
+                }
+                // The tunnel closes the connection if it cannot reach the server.
+                Readiness::Unknown | Readiness::Unavailable => {
+                    sleep_until(observation.expires).await;
+                    continue;
                 }
             };
             self.penalty.fetch_add(1, Relaxed);

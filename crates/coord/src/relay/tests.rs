@@ -21,8 +21,9 @@ enum Mode {
     RejectsSessions,
     StallsSessions,
     RejectsQueries,
-    /// Like the tunnel's port for a dead server.
+    /// Like a proxy to a dead server.
     RejectsQueriesAndStalls,
+    DeadBehindTunnel,
 }
 
 #[derive(Debug)]
@@ -49,6 +50,7 @@ async fn respond(mut stream: TcpStream, index: u8, state: Arc<Mutex<State>>) -> 
         (Mode::Hung, _) | (Mode::StallsSessions | Mode::RejectsQueriesAndStalls, false) => pending().await,
         (Mode::RejectsQueries | Mode::RejectsQueriesAndStalls, true) => Ok(()),
         (Mode::NoQuorum | Mode::RejectsSessions, false) => Ok(()),
+        (Mode::DeadBehindTunnel, _) => Ok(()),
         (Mode::NoQuorum, true) => {
             stream.write_all(b"This ZooKeeper instance is not currently serving requests\n").await
         }
@@ -72,7 +74,8 @@ impl Lab {
         for (index, &mode) in (0..).zip(modes) {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address: Server = listener.local_addr().unwrap().to_string().parse().unwrap();
-            candidates.push(Candidate::new(address.clone(), &address, index == 0, &Observations::default()));
+            let name = if mode == Mode::DeadBehindTunnel { "zk".parse().unwrap() } else { address.clone() };
+            candidates.push(Candidate::new(name, &address, index == 0, &Observations::default()));
             let state = Arc::new(Mutex::new(State { mode, queries: 0, requests: 0 }));
             servers.push(Arc::clone(&state));
             tasks.spawn(async move {
@@ -138,7 +141,7 @@ async fn failed_servers_do_not_block_a_working_one() {
 
 #[tokio::test]
 async fn one_connection_waits_for_the_end_of_an_election() {
-    let lab = Lab::start(&[Mode::NoQuorum, Mode::Hung, Mode::NoQuorum], BRIEF).await;
+    let lab = Lab::start(&[Mode::NoQuorum, Mode::Hung, Mode::DeadBehindTunnel], BRIEF).await;
     let mut stream = lab.request().await;
     lab.until(2, |state| state.queries >= 3).await;
     assert!(lab.servers.iter().all(|server| server.lock().requests == 0));
