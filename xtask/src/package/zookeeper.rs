@@ -21,6 +21,7 @@ fn files(workspace: &Workspace, jars: &ZooKeeperJars) -> Vec<(PathBuf, String)> 
     let mut files = vec![
         (jars.lib(), format!("usr/share/{NAME}/lib")),
         (etc.join("simplelogger.properties"), format!("usr/share/{NAME}/conf/simplelogger.properties")),
+        (etc.join("watchdog"), format!("usr/share/{NAME}/watchdog")),
         (etc.join("sysusers.conf"), format!("usr/lib/sysusers.d/{NAME}.conf")),
         (etc.join("copyright"), format!("{doc}/copyright")),
         (jars.sources(), format!("{doc}/sources")),
@@ -70,6 +71,7 @@ Architecture: all
 Maintainer: {maintainer}
 Installed-Size: {size_kib}
 Depends: default-jre-headless (>= 2:1.{java}) | openjdk-{java}-jre-headless | java{java}-runtime-headless
+Recommends: iproute2
 Enhances: taskd-node
 Section: admin
 Priority: optional
@@ -78,4 +80,52 @@ Description: Apache ZooKeeper {zookeeper} for a taskd cluster
  `taskd cluster init` and `taskd cluster join` configure and start it.
 "
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+
+    use harness::cluster::RunDir;
+
+    use super::*;
+
+    /// Runs the watchdog as user 7 with scripted output of `ss`. The server exits after four polls.
+    const SCRIPT: &str = r#"
+        printf 'tickTime=1000\nsyncLimit=2\n' >zoo.cfg
+        : >polls
+        id() { echo 7; }
+        ss() { printf %s "$SOCKETS"; }
+        sleep() { echo >>polls; }
+        set -- timeout 30 sh -c 'while [ "$(wc -l <polls)" -lt 4 ]; do sleep 0.05; done' zoo.cfg
+        . "$0"
+    "#;
+
+    #[test]
+    fn watchdog_kills_only_a_server_that_is_blocked_on_its_leader() {
+        let to_leader = |backlog: u32, silent_ms: u32, uid: u32| {
+            format!("0 {backlog} 10.0.0.1:40000 10.0.0.2:2888 uid:{uid} cubic lastrcv:{silent_ms}\n")
+        };
+        let stuck = to_leader(90_000, 3_500, 7);
+        for (sockets, is_killed) in [
+            (stuck.clone(), true),
+            (String::new(), false),
+            (to_leader(90_000, 2_500, 7), false),
+            (to_leader(100, 30_000, 7), false),
+            (to_leader(90_000, 3_500, 8), false),
+            (stuck.clone() + &to_leader(0, 100, 7), false),
+            (stuck + "0 0 10.0.0.1:2888 10.0.0.3:40000 uid:7\n", false),
+        ] {
+            let dir = RunDir::create(&std::env::temp_dir()).unwrap();
+            let mut shell = Command::new("sh");
+            shell.args(["-c", SCRIPT, concat!(env!("CARGO_MANIFEST_DIR"), "/../etc/zookeeper/watchdog")]);
+            let status = shell.env("SOCKETS", &sockets).current_dir(dir.path()).status().unwrap();
+            process::kill_below(dir.path());
+            assert_eq!(
+                (status.signal(), status.success()),
+                (is_killed.then_some(9), !is_killed),
+                "{sockets}"
+            );
+        }
+    }
 }
