@@ -114,16 +114,15 @@ pub(super) fn wiped(operator: &mut Operator) -> Result<()> {
     }
     no_quorum(operator)?;
 
-    for is_survivor_on in [true, false] {
+    for is_survivor_on in [false, true] {
         println!("== wipe n2 and n3, and join while n1 is {}", if is_survivor_on { "on" } else { "off" });
-        for number in [2, 3] {
-            operator.wipe(number)?;
-            prepare(operator, number)?;
-        }
-        if is_survivor_on {
-            // After a reboot without a quorum, n1 most resembles a machine that has just run `init`.
-            operator.machines.reboot(1, Disk::Kept)?;
-        } else {
+        operator.wipe(2)?;
+        operator.wipe(3)?;
+        // After a reboot without a quorum, n1 most resembles a machine that has just run `init`.
+        operator.machines.reboot(1, Disk::Kept)?;
+        prepare(operator, 2)?;
+        prepare(operator, 3)?;
+        if !is_survivor_on {
             operator.machines.cut_power(1)?;
         }
         join(operator, 2)?;
@@ -131,7 +130,7 @@ pub(super) fn wiped(operator: &mut Operator) -> Result<()> {
         no_quorum(operator)?;
         for number in [2, 3] {
             eventually(|| operator.run(number, "systemctl show -P ExecMainStatus join | grep -x 1"))?;
-            operator.show(number, "journalctl --output cat --unit join | grep '^error'")?;
+            operator.show(number, "journalctl --output cat --unit join")?;
         }
     }
     Ok(())
