@@ -104,6 +104,14 @@ impl ClientRuntime {
         self.routes.get_or_init(|| parsed.collect());
     }
 
+    /// Returns a connect string for a message, with the real servers in place of the TLS tunnel's ports.
+    pub(crate) fn describe(&self, hosts: &str) -> String {
+        match self.routes.get().filter(|routes| !routes.is_empty()) {
+            Some(routes) => routes.iter().map(|(_, server)| server.to_string()).collect::<Vec<_>>().join(","),
+            None => hosts.to_owned(),
+        }
+    }
+
     pub(crate) fn direct_writer(&self) -> Option<Arc<dyn DirectWriter>> {
         self.direct_writer.get().cloned()
     }

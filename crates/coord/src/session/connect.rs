@@ -23,7 +23,7 @@ pub(super) struct Opened {
 
 pub(super) async fn open(options: &Options, runtime: &ClientRuntime) -> Result<Opened, ConnectError> {
     options.check()?;
-    let hosts = options.hosts.clone();
+    let hosts = runtime.describe(&options.hosts);
     let ensemble = options.hosts.parse::<Hosts>().map_err(InvalidOptions::Hosts)?;
     let begun = Instant::now();
     // A slow name lookup may leave too little time for a session. The next attempt then starts with the names known.
@@ -78,7 +78,11 @@ pub(super) async fn open(options: &Options, runtime: &ClientRuntime) -> Result<O
 
 /// Determines whether the cluster is open to all clients, before the session creates any node. Dropping the client, which closes
 /// the session, is left to the caller.
-pub(super) async fn learn_access(options: &Options, client: &zk::Client) -> Result<(), ConnectError> {
+pub(super) async fn learn_access(
+    options: &Options,
+    runtime: &ClientRuntime,
+    client: &zk::Client,
+) -> Result<(), ConnectError> {
     let path = Layout::of(options).cluster();
     let found = tokio::time::timeout(options.call_deadline, client.get_acl(&path)).await;
     match found.map(Access::of_cluster) {
@@ -87,7 +91,7 @@ pub(super) async fn learn_access(options: &Options, client: &zk::Client) -> Resu
             Ok(())
         }
         Ok(Err(_)) | Err(_) => Err(ConnectError::Unreachable {
-            hosts: options.hosts.clone(),
+            hosts: runtime.describe(&options.hosts),
             within: options.call_deadline,
             closes: false,
         }),

@@ -62,7 +62,7 @@ impl Session {
     ) -> Result<Session, ConnectError> {
         let opened = connect::open(options, &runtime).await?;
         if options.auth.is_some() {
-            connect::learn_access(options, &opened.client).await?;
+            connect::learn_access(options, &runtime, &opened.client).await?;
         }
         let closing = CancellationToken::new();
         let mut tasks = JoinSet::new();

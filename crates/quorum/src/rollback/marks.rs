@@ -154,6 +154,19 @@ impl Marks {
         self.persist(token.epoch).await
     }
 
+    /// Returns the cluster that this node has last been a member of, even before it has reached ZooKeeper.
+    /// Returns `None` if there is no readable mark.
+    pub async fn last_cluster(&self) -> Option<ClusterId> {
+        if let Some(mark) = self.state.lock().mark {
+            return Some(mark.cluster);
+        }
+        let read = async {
+            let mut file = Arc::clone(&self.file).lock_owned().await;
+            blocking(move || file.as_mut().map_or(Ok(None), MarkFile::load)).await
+        };
+        timeout(DISK_WITHIN, read).await.ok()?.ok()?.map(|mark| mark.cluster)
+    }
+
     pub(crate) fn status(&self) -> watch::Receiver<Status> {
         self.status.subscribe()
     }
@@ -435,5 +448,17 @@ mod tests {
         assert_eq!(resumes(&incident, first, 110), Some(at(130)), "the wait counts from the detection");
         assert_eq!(resumes(&incident, Blockade { created: 2, ..first }, 120), Some(at(150)));
         assert_eq!(resumes(&incident, Blockade { created: 2, connection: 2, ..first }, 125), Some(at(155)));
+    }
+
+    #[tokio::test]
+    async fn the_last_cluster_is_known_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = || Marks::new(dir.path().join("mark"), Duration::ZERO, Duration::ZERO);
+        let cluster = ClusterId::from_u128(7);
+        let marks = start();
+        assert_eq!(marks.last_cluster().await, None);
+        marks.load(cluster, Instant::default()).await.unwrap();
+        assert!(marks.flush().await);
+        assert_eq!(start().last_cluster().await, Some(cluster));
     }
 }

@@ -203,7 +203,7 @@ fn in_session<T>(
         if let Some(tunnel) = &tunnel {
             options.hosts = tunnel.hosts();
         }
-        let session = connect(&options).await?;
+        let session = connect(&options, tunnel.as_ref()).await?;
         let done = action(&session.link(), &options).await;
         // The result is valid even if the session is not closed in time.
         drop(session.close(CLOSE_WITHIN).await);
@@ -213,10 +213,11 @@ fn in_session<T>(
     done
 }
 
-async fn connect(options: &coord::Options) -> Result<Session, Failure> {
+async fn connect(options: &coord::Options, tunnel: Option<&Tunnel>) -> Result<Session, Failure> {
     let threads = ClientRuntime::start().map_err(|error| {
         Failure::new(Exit::Failure, format!("cannot start the ZooKeeper client: {error}"))
     })?;
+    threads.set_routes(&tunnel.map(tunnel::routes).unwrap_or_default());
     let deadline = Instant::now() + CONNECT_WITHIN;
     loop {
         match Session::connect(options, Arc::clone(&threads), BootClock::shared()).await {

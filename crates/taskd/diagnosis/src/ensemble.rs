@@ -31,6 +31,11 @@ fn describe(server: &EnsembleServer) -> String {
     format!("{} {}", name(server), server.problem.as_deref().unwrap_or("cannot be queried"))
 }
 
+/// Returns true if the server runs with an outdated member list, with which it may fail the next election.
+fn is_outdated(server: &EnsembleServer) -> bool {
+    server.health == ServerHealth::Up && server.problem.is_some()
+}
+
 /// Evaluates switching off the machine of `node`. The servers of the nodes that are `out` count as down, and
 /// unknown servers as up.
 pub fn quorum_impact(ensemble: &EnsembleStatus, node: &NodeId, out: &BTreeSet<NodeId>) -> QuorumImpact {
@@ -53,7 +58,7 @@ pub fn quorum_impact(ensemble: &EnsembleStatus, node: &NodeId, out: &BTreeSet<No
     for server in &others {
         if server.nodes.iter().any(|other| out.contains(other)) {
             missing.push(format!("{} is in maintenance or rebooting", name(server)));
-        } else if server.health == ServerHealth::Down {
+        } else if server.health == ServerHealth::Down || is_outdated(server) {
             missing.push(describe(server));
         } else if server.health != ServerHealth::Up {
             let server = describe(server);
@@ -84,12 +89,26 @@ fn failure(ensemble: &EnsembleStatus, server: &EnsembleServer) -> String {
     format!("ZooKeeper server {}{redundancy}", describe(server))
 }
 
-/// Reports the servers that are down, except those in maintenance.
+/// Reports the servers that are outdated, or are down without being in maintenance.
 pub(crate) fn findings(ensemble: &EnsembleStatus) -> impl Iterator<Item = Finding> {
-    let failed = ensemble.servers.iter().filter(|it| it.health == ServerHealth::Down && !it.in_maintenance);
+    let failed = ensemble
+        .servers
+        .iter()
+        .filter(|it| is_outdated(it) || (it.health == ServerHealth::Down && !it.in_maintenance));
     failed.map(|server| {
-        let hint =
-            format!("start ZooKeeper at {}; if it is running, check its log and its network", server.address);
+        let address = &server.address;
+        let hint = if is_outdated(server) {
+            format!(
+                "on the machine of {address}, run sudo taskd cluster update with the current list of servers"
+            )
+        } else if server.nodes.is_empty() {
+            format!(
+                "start ZooKeeper at {address}; if its machine is new or was replaced, complete the steps in \
+                 docs/guides/install.md or replace-a-machine.md instead"
+            )
+        } else {
+            format!("start ZooKeeper at {address}; if it is running, check its log and its network")
+        };
         Finding::new(failure(ensemble, server), hint)
     })
 }
@@ -109,7 +128,8 @@ pub(crate) fn notes(ensemble: &EnsembleStatus) -> impl Iterator<Item = String> {
 mod tests {
     use super::*;
 
-    /// Parses one letter for each server: up, down, unknown, in maintenance, observer, or on n0's machine too.
+    /// Parses one letter for each server: up, down, unknown, outdated (`!`), in maintenance, observer, or on
+    /// n0's machine too.
     fn impact_of_n0(letters: &str) -> QuorumImpact {
         let mut ensemble = EnsembleStatus::default();
         let mut out = BTreeSet::new();
@@ -118,6 +138,7 @@ mod tests {
             out.extend((letter == 'm').then(|| node.clone()));
             let mut server = EnsembleServer::default();
             server.nodes.push(node);
+            server.problem = (letter == '!').then(String::new);
             server.votes = letter != 'o';
             server.health = match letter {
                 'd' => ServerHealth::Down,
@@ -134,7 +155,7 @@ mod tests {
         for (rows, is_rejected, warnings) in [
             ("uuu duu muu uuumu ouud", false, 0),
             ("uu? u uu u00", false, 1),
-            ("uud uum dum uudo uuud uuumd u0u", true, 0),
+            ("uud uu! uum dum uudo uuud uuumd u0u", true, 0),
             ("u?d", true, 1),
         ] {
             for letters in rows.split(' ') {

@@ -275,6 +275,7 @@ impl Resources {
             audit: self.audit.audit(),
             archive: archive.clone(),
             failsafe: failsafe.clone(),
+            marks: Arc::clone(&marks),
             machine: status::Machine::default(),
             stalls: prober.stalls.subscribe(),
             progress: prober.progress.clone(),

@@ -87,7 +87,7 @@ waits until the other servers form a quorum. Tasks keep running.")]
 
 #[derive(Debug, Args)]
 pub(crate) struct Wait {
-    /// Maximum duration of each wait for other machines or for running tasks
+    /// Maximum duration of each wait for other machines or for running tasks. The initial checks fail within a minute
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
     pub(crate) timeout: Duration,
 }

@@ -180,7 +180,8 @@ fn hint_for(servers: &[Server], down: &Server) -> String {
     let stopped = servers.iter().find(|server| server.srvr == Err(Silence::NotListening));
     match stopped.or_else(|| down.srvr.is_err().then_some(down)) {
         Some(stopped) if is_managed(servers) => format!(
-            "on {}, run sudo systemctl start taskd-zookeeper and check journalctl -u taskd-zookeeper",
+            "on {}, run sudo systemctl start taskd-zookeeper and check journalctl -u taskd-zookeeper. If that \
+             machine is new, run taskd cluster join there instead; if it was replaced, {UPDATE} with the new list",
             host_and_port(&stopped.address).0
         ),
         None if is_managed(servers) => format!(

@@ -115,6 +115,7 @@ pub(crate) struct Reporter {
     pub(crate) audit: Audit,
     pub(crate) archive: Option<archive::Handle>,
     pub(crate) failsafe: failsafe::Handle,
+    pub(crate) marks: Arc<quorum::Marks>,
     pub(crate) machine: Machine,
     /// The failures that this node experiences as the leader.
     pub(crate) stalls: watch::Receiver<Stalls>,
@@ -145,6 +146,10 @@ impl Reporter {
         input.archives.insert(input.node.clone(), self.archive.as_ref().map(archive::Handle::status));
         input.notification_problems = self.target_problems.borrow().clone();
         let mut status = frame(&self.identity, &published, now);
+        if scope == Scope::Local && status.cluster.is_none() {
+            // A joining machine must distinguish a new cluster from one that has lost its quorum.
+            status.cluster = self.marks.last_cluster().await;
+        }
         status.coordination.local_servers = self.zookeeper.local_servers();
         input.service.ensemble = self.zookeeper.status().map(Box::new);
         let access = self.gate.status();

@@ -22,12 +22,17 @@ pub(super) const SERVERS_MAX: usize = 16;
 /// The interval at which the member list of a running server is read again.
 const CONF_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The setting that identifies a server of `taskd cluster init`. Such servers must have identical member lists,
+/// whereas others may use different names for one machine.
+const MANAGED: &str = "dataDir=/var/lib/taskd-zookeeper/";
+
 /// The latest facts from a server, which are still needed while it is down.
 #[derive(Clone, Debug, Default)]
 struct Known {
     mode: Option<Mode>,
     conf: Option<Conf>,
     conf_read: Option<Instant>,
+    is_managed: bool,
     expires_ms: Option<u64>,
 }
 
@@ -85,6 +90,7 @@ impl Surveyor {
             let others = join_all(queries).await;
             rows.extend(others);
         }
+        mark_outdated(&mut rows);
         let mut known = BTreeMap::new();
         known.extend(rows.iter().map(|row| (row.at.clone(), row.known.clone())));
         *self.known.lock() = known;
@@ -138,6 +144,7 @@ impl Surveyor {
                 if known.mode != Some(mode) || known.conf_read.is_none_or(|at| at.elapsed() >= CONF_INTERVAL)
                 {
                     let conf = self.probe.query(&at, &addresses, name, Word::Conf, Timeouts::LONG).await;
+                    known.is_managed |= conf.text.contains(MANAGED);
                     known.conf = Conf::parse(&conf.text).or(known.conf);
                     known.conf_read = (conf.status.state == ServerState::Serves).then(Instant::now);
                 }
@@ -224,6 +231,25 @@ impl Evidence {
     }
 }
 
+/// Reports the servers that list another running member at a wrong address, and so cannot follow that member.
+fn mark_outdated(rows: &mut [Row]) {
+    let is_comparable = |row: &Row| row.is_up() && row.known.is_managed;
+    let host_of = |row: &Row, id: u8| {
+        let (_, peer) = row.known.conf.as_ref()?.peers.iter().find(|(other, _)| *other == id)?;
+        Some(peer.host.clone())
+    };
+    let running = rows.iter().filter(|row| is_comparable(row));
+    let actual: Vec<_> = running.filter_map(|row| Some((row.id()?, host_of(row, row.id()?)?))).collect();
+    for row in rows.iter_mut().filter(|row| is_comparable(row)) {
+        for (id, host) in &actual {
+            if let Some(listed) = host_of(row, *id).filter(|listed| listed != host) {
+                row.status.problem = Some(format!("lists {listed} as a server instead of {host}"));
+                row.known.conf_read = None;
+            }
+        }
+    }
+}
+
 /// Returns the mode of a server that is up, or else its health and the cause.
 fn classify(response: &Response) -> Result<Mode, (ServerHealth, String)> {
     let unknown = |problem: &str| Err((ServerHealth::Unknown, problem.to_owned()));
@@ -240,6 +266,7 @@ fn classify(response: &Response) -> Result<Mode, (ServerHealth, String)> {
 fn tolerated_failures(servers: &[EnsembleServer]) -> Option<u32> {
     let voters = || servers.iter().filter(|server| server.votes);
     let count = |health| voters().filter(|server| server.health == health).count();
-    let spare = count(ServerHealth::Up).saturating_sub(voters().count() / 2 + 1);
+    let reliable = voters().filter(|server| server.health == ServerHealth::Up && server.problem.is_none());
+    let spare = reliable.count().saturating_sub(voters().count() / 2 + 1);
     u32::try_from(spare).ok().filter(|_| count(ServerHealth::Unknown) == 0)
 }

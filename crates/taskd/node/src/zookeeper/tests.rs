@@ -20,6 +20,8 @@ struct Servers {
     modes: Mutex<&'static str>,
     /// The member list. `conf` is forbidden if it is empty.
     members: String,
+    /// The server that lists 10.0.0.9 as the third member.
+    outdated: Mutex<usize>,
     tls: Option<Tls>,
     connections: Mutex<JoinSet<io::Result<()>>>,
 }
@@ -42,6 +44,7 @@ impl Network for Servers {
             "" => forbidden,
             members => format!("serverId={id}\ntickTime=1000\n{members}"),
         };
+        let conf = if id == *self.outdated.lock() { conf.replace("10.0.0.3", "10.0.0.9") } else { conf };
         let (near, far) = tokio::io::duplex(1 << 16);
         let tls = self.tls.clone();
         self.connections.lock().spawn(async move {
@@ -126,6 +129,22 @@ async fn the_expiry_of_a_server_is_known_even_after_it_has_passed() {
         let server = surveyor.survey(&|_| Vec::new()).await.servers.remove(0);
         assert_eq!((server.health, server.certificate_expires_ms), (health, Some(expires_ms)));
         assert!(server.problem.is_none_or(|problem| problem.contains("expired")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outdated_member_list_counts_only_on_managed_servers() {
+    for (package, expected) in [("taskd-zookeeper", "up up up 0"), ("zookeeper", "up up up 1")] {
+        let servers = Arc::new(Servers {
+            modes: Mutex::new("leader follower follower"),
+            members: format!("dataDir=/var/lib/{package}/version-2\n{THREE}"),
+            outdated: Mutex::new(2),
+            ..Servers::default()
+        });
+        let surveyor = Surveyor::new(Probe { network: servers.clone(), tls: None }, parse(ALL));
+        assert_eq!(summary(&surveyor.survey(&|_| Vec::new()).await), expected);
+        *servers.outdated.lock() = 0;
+        assert_eq!(summary(&surveyor.survey(&|_| Vec::new()).await), "up up up 1");
     }
 }
 

@@ -37,6 +37,12 @@ pub(super) fn decide(survey: &Survey<'_>, own: usize, founder: Option<usize>) ->
              permanently lost, see /usr/share/doc/taskd-node/guides/backup.md"
         ))
     })?;
+    Ok(Admission::Synchronize { predecessor: compare_lists(survey, own)? })
+}
+
+/// Fails if a serving server disagrees with the list about any entry but `own`. Returns its host for that entry,
+/// if it differs.
+pub(super) fn compare_lists(survey: &Survey<'_>, own: usize) -> Result<Option<String>, Error> {
     let wanted = survey.servers.members().hosts();
     let mut predecessor = None;
     for index in survey.others(own).filter(|index| survey.is_serving(*index)) {
@@ -46,8 +52,8 @@ pub(super) fn decide(survey: &Survey<'_>, own: usize, founder: Option<usize>) ->
             running.ok_or_else(|| Error::Failed(format!("{name} did not report its server list")))?;
         if running.len() != wanted.len() || survey.others(own).any(|other| running[other] != wanted[other]) {
             return Err(Error::Failed(format!(
-                "{name} uses the servers {}, not {}: complete the previous replacement with `taskd cluster \
-                 update`, and then create a new join file with `taskd cluster invite`",
+                "{name} uses the servers {}, not {}. If that list is current, use the newest join file. \
+                 Otherwise, first complete `taskd cluster join` or `update` on {name}",
                 running.join(","),
                 wanted.join(",")
             )));
@@ -56,7 +62,7 @@ pub(super) fn decide(survey: &Survey<'_>, own: usize, founder: Option<usize>) ->
             predecessor = Some(running[own].clone());
         }
     }
-    Ok(Admission::Synchronize { predecessor })
+    Ok(predecessor)
 }
 
 #[cfg(test)]

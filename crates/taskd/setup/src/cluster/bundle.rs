@@ -12,6 +12,9 @@ use crate::{Error, files, process};
 
 const CA_FILE: &str = "/etc/taskd/ca/ca.pem";
 
+/// The directory in which `taskd cert` records the certificates that it has issued.
+const ISSUED: &str = "/etc/taskd/ca/issued";
+
 /// The private directory to which `taskd cert node` writes a bundle for this process.
 const OUTGOING: &str = "/etc/taskd/ca/outgoing";
 
@@ -40,7 +43,14 @@ pub(super) fn require_ca() -> Result<(), Error> {
 
 /// Returns true if the CA has issued a certificate for `name`.
 pub(super) fn is_issued(name: &NodeId) -> bool {
-    Path::new(&format!("/etc/taskd/ca/issued/{name}.pem")).exists()
+    ["pem", "replaced"].iter().any(|suffix| Path::new(&format!("{ISSUED}/{name}.{suffix}")).exists())
+}
+
+/// Records that a node was replaced, so that a renewal of the CA does not require a new bundle for it.
+pub(super) fn mark_replaced(name: &NodeId) -> Result<(), Error> {
+    let record = Path::new(ISSUED).join(format!("{name}.pem"));
+    let renamed = std::fs::rename(&record, record.with_extension("replaced"));
+    atomic_file::if_exists(renamed).map(drop).map_err(files::cannot("rename", &record))
 }
 
 /// Issues a new bundle for the node `name`.

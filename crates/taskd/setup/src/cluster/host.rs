@@ -13,7 +13,7 @@ use crate::{Error, files, process};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The duration of a wait before its reason is reported, and the minimum interval between two reports.
-const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The timeout for an external command. It covers a node that drains its tasks, and a restore of a full log.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);

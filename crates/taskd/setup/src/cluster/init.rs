@@ -71,7 +71,7 @@ pub async fn init(machines: Vec<Machine>, options: Options) -> Result<Outcome, E
         outcome.summary = format!("the cluster is running, and {} is a member", me.name);
     } else {
         outcome.summary = format!(
-            "{} is ready; the cluster starts when {} of its machines are",
+            "{} is ready; the cluster starts when {} of its machines have joined, including this one",
             me.name,
             servers.majority()
         );
@@ -138,6 +138,9 @@ async fn prepare(
 
     host.step("Writing the join files");
     let mut outcome = Outcome::default();
+    if Servers::read()?.is_some_and(|stored| stored != *servers) {
+        outcome.next.push("replace all earlier join files, because the list has changed".to_owned());
+    }
     outcome.next.extend(settings::archive_instruction(&config));
     for machine in servers.machines().iter().filter(|machine| *machine != me) {
         let others = servers.machines().iter().filter(|other| *other != machine);

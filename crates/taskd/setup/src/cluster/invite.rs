@@ -64,6 +64,9 @@ pub async fn invite(machine: Machine, replaces: Option<NodeId>, options: Options
     if let Some(old) = &replaces {
         host.step(&format!("Removing {old} from the cluster"));
         host.wait_up_to(FAILOVER_TIMEOUT, async || remove(&config, old).await).await?;
+        if *old != machine.name {
+            bundle::mark_replaced(old)?;
+        }
     }
 
     host.step("Writing the join file");
@@ -75,6 +78,18 @@ pub async fn invite(machine: Machine, replaces: Option<NodeId>, options: Options
         if servers != stored && servers.members() == stored.members() {
             servers.store()?;
             rename = Some(format!("then run on the other nodes: sudo taskd cluster update {servers}"));
+        }
+    }
+    let mut next = Vec::from_iter(settings::archive_instruction(&config));
+    if let Some(servers) = servers.as_ref().filter(|_| server.is_none()) {
+        let survey = Survey::take(servers, &tls).await;
+        for (index, other) in servers.machines().iter().enumerate().filter(|(it, _)| !survey.is_serving(*it))
+        {
+            let state = survey.describe(index);
+            next.push(format!(
+                "{state}; to replace that server, repeat this command with --replaces {}",
+                other.name
+            ));
         }
     }
     let role = if server.is_some() { "with" } else { "without" };
@@ -89,8 +104,9 @@ pub async fn invite(machine: Machine, replaces: Option<NodeId>, options: Options
         access: config.access.file.as_deref().map(files::read_existing).transpose()?,
         bundle,
     };
-    let next = settings::archive_instruction(&config).into_iter().chain([file.instruction()]).chain(rename);
-    Ok(Outcome { summary, files: vec![file.write()?], next: next.collect() })
+    next.push(file.instruction());
+    next.extend(rename);
+    Ok(Outcome { summary, files: vec![file.write()?], next })
 }
 
 /// Checks that a bundle from this machine's CA is all that a new node needs.

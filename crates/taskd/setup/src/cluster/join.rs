@@ -19,7 +19,7 @@ use crate::files::{self, Planned, Scratch};
 use crate::node_file::{ACCESS, BUNDLE};
 
 /// The time for which a failed check of the cluster is repeated. It covers an election or a restart.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Configures and starts this machine's node, and its server if the join file at `path` lists one.
 ///
@@ -47,7 +47,7 @@ pub async fn join(path: &Path, options: Options) -> Result<Outcome, Error> {
     let mut next = Vec::new();
     if let Some(own) = own {
         host.step("Starting ZooKeeper, and waiting for its quorum");
-        host.start(server::NAME, server::disk()? != Disk::Used && server::is_stale()).await?;
+        host.start(server::NAME, !has_joined && server::is_stale()).await?;
         next.extend(await_server(&host, own).await?);
     }
     if !has_joined {
@@ -170,6 +170,11 @@ async fn await_server(host: &Host, own: usize) -> Result<Option<String>, Error> 
             survey.require_serving(own).map(|()| survey)
         })
         .await?;
+    // A founder reports its list only now that it has a quorum.
+    host.wait_up_to(CHECK_TIMEOUT, async || {
+        admission::compare_lists(&Survey::take(&servers, &tls).await, own)
+    })
+    .await?;
     let is_outdated =
         |index: &usize| survey.running_list(*index).is_some_and(|list| list != servers.members().hosts());
     // With the leader last, there is only one election, and all voters know each other by then.

@@ -51,7 +51,7 @@ pub(super) async fn call<T>(
     client.close().await;
     result.map_err(|error| match error {
         CallError::Unreachable(_) => Error::Failed(format!("the local node is not responding on {address}")),
-        error => Error::of(error),
+        error => Error::Failed(error.to_string()),
     })
 }
 

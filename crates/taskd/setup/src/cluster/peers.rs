@@ -111,9 +111,9 @@ fn classify(status: &ClusterStatus, hosts: &str) -> State {
     let theirs = &status.coordination.hosts;
     if !parse(theirs).iter().any(|server| ours.contains(server)) {
         State::Absent(format!("{} uses the coordination service {theirs}", status.answered_by))
-    } else if status.cluster.is_some() {
+    } else if status.level.is_some() {
         State::Member
-    } else if status.failsafe.as_ref().is_some_and(|failsafe| !failsafe.roster.is_empty()) {
+    } else if status.cluster.is_some() {
         State::Disconnected
     } else {
         State::New

@@ -29,10 +29,12 @@ impl Machine {
     pub(super) async fn require_local(&self) -> Result<(), Error> {
         if machine::local(std::slice::from_ref(&self.host)).await?.is_empty() {
             return Err(Error::Usage(format!(
-                "this machine is not {} at {}: its addresses are {}",
+                "this machine is not {} at {}: its addresses are {}. If {} is a typo, correct it in the command \
+                 that specified it",
                 self.name,
                 self.host,
-                machine::describe_addresses()
+                machine::describe_addresses(),
+                self.host
             )));
         }
         Ok(())

@@ -88,10 +88,11 @@ impl<'a> Survey<'a> {
     /// Describes why the server at `index` is not serving.
     pub(super) fn describe(&self, index: usize) -> String {
         let Machine { name, host } = &self.servers.machines()[index];
+        let server = if name.as_str() == host { host.clone() } else { format!("{name} ({host})") };
         match &self.responses[index].srvr {
-            Ok(_) => format!("{name} ({host}) has no quorum"),
-            Err(Silence::NotListening) => format!("{name} ({host}) is not running ZooKeeper"),
-            Err(cause) => format!("{name} ({host}) does not respond on port {} ({cause})", PORTS.client),
+            Ok(_) => format!("{server} has no quorum"),
+            Err(Silence::NotListening) => format!("{server} is not running ZooKeeper"),
+            Err(cause) => format!("{server} does not respond on port {} ({cause})", PORTS.client),
         }
     }
 

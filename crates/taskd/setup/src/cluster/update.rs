@@ -72,7 +72,20 @@ pub async fn update(machines: Vec<Machine>, options: Options) -> Result<Outcome,
     }
     host.start(node::NAME, restart).await?;
     node::await_member(&host, &config).await?;
-    Ok(Outcome { summary: format!("{name} is up to date, with the servers {servers}"), ..Outcome::default() })
+    let survey = Survey::take(&servers, &tls).await;
+    let silent = (0..servers.machines().len()).filter(|index| survey.responses[*index].srvr.is_err());
+    let next = silent.map(|index| {
+        format!(
+            "{}; if it was replaced, repeat this command with the list in {} on the new machine",
+            survey.describe(index),
+            super::servers::FILE
+        )
+    });
+    Ok(Outcome {
+        summary: format!("{name} uses the servers {servers}"),
+        files: Vec::new(),
+        next: next.collect(),
+    })
 }
 
 /// Returns the index of the server whose address changes. At most one may change.
