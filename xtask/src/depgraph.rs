@@ -154,7 +154,10 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "the diagnosis is without IO: the node passes it plain data"
             } else if ["node-config", "tunnel"].contains(&from) && COMPONENTS.contains(&to) {
                 "the doctor uses this crate without building the node's components"
-            } else if to == "node-config" && !["cli", "doctor", "node", "setup", "tunnel"].contains(&from) && !proof {
+            } else if to == "node-config"
+                && !["cli", "doctor", "node", "setup", "tunnel"].contains(&from)
+                && !proof
+            {
                 "components get their own options from the node, not its configuration"
             } else if to == "cli" && from != "taskd" {
                 "the command line belongs to the program"
