@@ -20,6 +20,7 @@ const PARSERS: &[(&str, &str)] = &[
     ("proto/src/message.rs", "messages in released wire types"),
     ("runner/src/loss.rs", "outcomes that shims of earlier releases record"),
     ("taskd/diagnosis/src/message.rs", "the status of other nodes"),
+    ("taskd/setup/src/cluster/migration.rs", "the stored reason of its own pause"),
     ("vip/src/holder/note.rs", "the reports of other nodes"),
     ("vip/src/placement/reason.rs", "stored reasons for assignments"),
     // Keys and formats that contain a space.
