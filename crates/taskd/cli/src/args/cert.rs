@@ -114,9 +114,6 @@ pub(crate) struct CaArgs {
 /// Flags of commands that make bundles.
 #[derive(Debug, Args)]
 pub(crate) struct MakeArgs {
-    /// Certificate lifetime in days [default: as long as the CA for a node, 365 for a client]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=DAYS_MAX))]
-    pub(crate) days: Option<u32>,
     /// Issue a new key and certificate even if the current ones are not due for renewal
     #[arg(long)]
     pub(crate) new: bool,
@@ -132,6 +129,9 @@ pub(crate) struct NodeCertArgs {
     /// Directory to write NODE.pem to [default: the current directory]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(crate) out: Option<PathBuf>,
+    /// Certificate lifetime in days [default: as long as the CA]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=DAYS_MAX))]
+    pub(crate) days: Option<u32>,
     #[command(flatten)]
     pub(crate) make: MakeArgs,
 }
@@ -144,6 +144,9 @@ pub(crate) struct ClientCertArgs {
     /// Directory to write NAME.pem to [default: the current directory; without NAME, the bundle is ~/.config/taskd/client.pem]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(crate) out: Option<PathBuf>,
+    /// Certificate lifetime in days
+    #[arg(long, value_name = "N", default_value_t = 365, value_parser = value_parser!(u32).range(1..=DAYS_MAX))]
+    pub(crate) days: u32,
     #[command(flatten)]
     pub(crate) make: MakeArgs,
 }

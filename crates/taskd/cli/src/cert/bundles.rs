@@ -13,8 +13,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{self, Output, now_ms};
 
-/// The default lifetime of a client certificate.
-const CLIENT_DAYS: u32 = 365;
+/// The remaining lifetime of the CA below which the output suggests renewing it.
+const RENEW_WITHIN_MS: u64 = 365 * 86_400_000;
 
 /// A bundle to issue, and its destination path.
 #[derive(Debug)]
@@ -46,12 +46,13 @@ pub(crate) fn nodes(output: Output, args: &NodeCertArgs) -> Result<Exit, Failure
     ids.sort();
     ids.dedup();
     let requests = ids.into_iter().map(|id| order(Participant::Node(id), args.out.as_deref())).collect();
-    let done = fill(output, requests, &args.make)?;
+    // The CA's own expiry limits the lifetime.
+    let done = fill(output, requests, args.days.unwrap_or(u32::MAX), &args.make)?;
     if let Some(Done { order, .. }) = done.first().filter(|_| !output.is_json()) {
         let (path, id) = (order.path.display(), order.to.name());
         output::eprint_line(&format!(
             "Copy each bundle to its node, for example: scp {path} root@{id}:/etc/taskd/node.pem\n\
-             Then set its path in /etc/taskd/taskd.toml on that node: [tls] cert = \"/etc/taskd/node.pem\""
+             For a new node, set its path in /etc/taskd/taskd.toml: [tls] cert = \"/etc/taskd/node.pem\""
         ));
     }
     Ok(Exit::Ok)
@@ -64,7 +65,7 @@ pub(crate) fn client(output: Output, args: &ClientCertArgs) -> Result<Exit, Fail
         (None, None) => Order { to: own_name()?, path: own_bundle() },
     };
     let is_own = args.client.is_none() && args.out.is_none();
-    let done = fill(output, vec![order], &args.make)?;
+    let done = fill(output, vec![order], args.days, &args.make)?;
     if let Some(Done { order, .. }) = done.first().filter(|_| !output.is_json()) {
         let name = order.to.name();
         let place = match is_own {
@@ -98,7 +99,7 @@ fn own_name() -> Result<Participant, Failure> {
 }
 
 /// Issues the bundles that are missing or outdated. Writes nothing if any destination contains an unrelated file.
-fn fill(output: Output, requests: Vec<Order>, make: &MakeArgs) -> Result<Vec<Done>, Failure> {
+fn fill(output: Output, requests: Vec<Order>, days: u32, make: &MakeArgs) -> Result<Vec<Done>, Failure> {
     let folder = CaDirectory::open(make.dir.path.as_deref(), false)?;
     let ca = folder.authority()?.ok_or_else(|| no_authority(folder.path()))?;
     let issued = folder.issued()?;
@@ -108,7 +109,7 @@ fn fill(output: Output, requests: Vec<Order>, make: &MakeArgs) -> Result<Vec<Don
     for (order, place) in requests.into_iter().zip(places) {
         let facts = match &place {
             Place::Good(facts) => facts.clone(),
-            Place::Empty | Place::Earlier => write(&order, &folder, &ca, make.days)?,
+            Place::Empty | Place::Earlier => write(&order, &folder, &ca, days)?,
         };
         done.push(Done { order, facts, place });
     }
@@ -145,12 +146,7 @@ fn look(order: &Order, ca: &Authority, issued: &[Issued], new: bool) -> Result<P
     }
 }
 
-fn write(order: &Order, folder: &CaDirectory, ca: &Authority, days: Option<u32>) -> Result<Facts, Failure> {
-    let days = days.unwrap_or(match order.to {
-        // The CA's own expiry limits the lifetime.
-        Participant::Node(_) => u32::MAX,
-        Participant::Client(_) => CLIENT_DAYS,
-    });
+fn write(order: &Order, folder: &CaDirectory, ca: &Authority, days: u32) -> Result<Facts, Failure> {
     let issued = ca.issue(&order.to, days, now_ms()).map_err(|error| match error {
         MakeError::Ended(_) => {
             Failure::new(Exit::Failure, format!("{error}; renew it with taskd cert ca --renew"))
@@ -182,9 +178,7 @@ fn describe(Done { order, facts, place }: &Done, ca: &Authority) -> String {
         Place::Good(_) => " (unchanged; use --new to reissue)",
     };
     let end = match facts.not_after_ms >= ca.certificate().not_after_ms {
-        true if facts.not_after_ms.saturating_sub(now_ms()) > u64::from(CLIENT_DAYS) * 86_400_000 => {
-            " with the CA"
-        }
+        true if facts.not_after_ms.saturating_sub(now_ms()) > RENEW_WITHIN_MS => " with the CA",
         true => " with the CA (to renew the CA, run taskd cert ca --renew)",
         false => "",
     };

@@ -13,6 +13,9 @@ type Facts = BTreeSet<String>;
 /// Recorded by mistake: fragments that line wrapping cut off a description such as `[default: X, or Y]`.
 const NOT_DEFAULTS: [&str; 2] = ["default=or", "default=no"];
 
+/// The one default that was corrected: certificates of 365 days split a cluster when they expired.
+const CORRECTED: [&str; 3] = ["cert node", "--days", "default=365"];
+
 /// Flags by their command, such as `task submit`.
 pub(crate) type Commands = BTreeMap<String, BTreeMap<String, Facts>>;
 
@@ -143,7 +146,9 @@ async fn missed(was: &Commands, program: &Path) -> Vec<String> {
                 }
                 continue;
             };
-            for fact in facts.difference(now) {
+            for fact in
+                facts.difference(now).filter(|fact| [command, flag, fact].map(String::as_str) != CORRECTED)
+            {
                 missed.push(match fact.split_once('=') {
                     None if fact == "VALUE" => format!("the flag {flag} of \"{command}\" takes no value any more"),
                     None => format!("the flag {flag} of \"{command}\" has lost its short form {fact}"),
