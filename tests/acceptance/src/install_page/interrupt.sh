@@ -5,10 +5,11 @@
 
 # Without real-time priority, the command can complete further steps before this script reads a line.
 chrt --fifo --reset-on-fork --pid 1 $$ || echo 'warning: interruptions may be late' >&2
-pipe=$(mktemp -d)/stderr
-mkfifo "$pipe"
 declare -A seen
 while :; do
+  # A child of the killed command may still have the previous pipe open.
+  pipe=$(mktemp -d)/stderr
+  mkfifo "$pipe"
   /usr/bin/taskd "$@" 2>"$pipe" &
   killed=
   while IFS= read -r line; do
