@@ -33,6 +33,15 @@ pub struct ArchiveStatus {
     pub records: u64,
     /// The total size of the indexed files, in bytes.
     pub bytes: u64,
+    /// The value of `archive.retention_bytes`, which limits `bytes` except for the files of predecessors that
+    /// are not adopted. Not set by releases before 0.6.0.
+    pub retention_bytes: Option<u64>,
+    /// The disk space that the files and their directories occupy, in bytes. Not set for a bucket, until the
+    /// leader has measured it, or by releases before 0.6.0.
+    pub disk_bytes: Option<u64>,
+    /// The disk space that the node's index occupies, in bytes. Not set until the index is open, or by
+    /// releases before 0.6.0.
+    pub index_bytes: Option<u64>,
     /// The time at which the oldest indexed task finished, in Unix milliseconds.
     pub oldest_ms: Option<u64>,
     /// The number of files that the node has yet to index.

@@ -125,6 +125,8 @@ features! {
     TokenUsage = 5, "reports of token usage";
     WorkerTolerance = 5, "disconnect tolerances of worker tasks";
 
+    /// Earlier releases would neither read nor delete these files.
+    BulkAuditFiles = 6, "bulk files of audit entries";
     QuorumGuard = 6, "checks of the ZooKeeper quorum before a maintenance";
 }
 
@@ -175,7 +177,7 @@ mod tests {
             LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues,
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
-        (6, &[QuorumGuard]),
+        (6, &[BulkAuditFiles, QuorumGuard]),
     ];
 
     #[test]
