@@ -1,16 +1,22 @@
 //! Metrics by a label whose values come from users.
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 
-use crate::Durations;
+use crate::{Durations, Table};
 
 /// The label value under which all names beyond the limit are counted.
 pub const OTHER: &str = "other";
+
+/// Time without use after which a new name can replace an old one. Daily work keeps its name, also when the
+/// clocks go back, and the last increment of a replaced name has long been scraped.
+const IDLE_AFTER: Duration = Duration::from_secs(26 * 3_600);
 
 /// Metric that exists once for each value of a label.
 pub trait Series: fmt::Debug + Send + Sync + 'static {
@@ -29,61 +35,109 @@ pub trait Series: fmt::Debug + Send + Sync + 'static {
 
 /// Metrics by a label whose values come from users, such as the kind of a task. Cheap to clone: clones share the metrics.
 ///
-/// The first names each get their own metrics, and all others share those of [`OTHER`]. A name is never removed, because a
-/// counter must not decrease.
-#[derive(Clone)]
+/// At the limit, a new name replaces the one that has been idle for longest, whose series then ends. If no name
+/// is idle, the new one shares the metric of [`OTHER`].
+#[derive(Clone, Debug)]
 pub struct ByName<M>(Arc<Inner<M>>);
 
-/// A slot for a name and its metric, which is empty until a name claims it.
-type Place<M> = OnceLock<(Box<str>, M)>;
-
+#[derive(Debug)]
 struct Inner<M> {
     label: &'static str,
-    /// Names in order of first use. Only trailing slots are empty, so that a lock-free search finds the names that another thread
-    /// has added.
-    named: Box<[Place<M>]>,
-    other: M,
+    named: Mutex<BTreeMap<Box<str>, Entry<M>>>,
+    names_max: usize,
+    other: Arc<M>,
     create: fn() -> M,
 }
 
+#[derive(Debug)]
+struct Entry<M> {
+    metric: Arc<M>,
+    used: Instant,
+    is_permanent: bool,
+}
+
+impl<M> Entry<M> {
+    fn is_idle(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.used) >= IDLE_AFTER
+            && !self.is_permanent
+            && Arc::strong_count(&self.metric) == 1
+    }
+}
+
 impl<M: Series> ByName<M> {
-    /// Creates metrics for the label `label`, with the names `known` and up to `more` others. `create` creates one of them.
+    /// Creates metrics for the label `label`, with the permanent names `known` and up to `more` others. `create`
+    /// creates one of them.
     pub fn new(
         label: &'static str,
         known: impl IntoIterator<Item = String>,
         more: usize,
         create: fn() -> M,
     ) -> Self {
-        let known = known.into_iter().filter(|name| name != OTHER);
-        let known = known.map(|name| OnceLock::from((name.into_boxed_str(), create())));
-        let named = known.chain((0..more).map(|_| OnceLock::new())).collect();
-        Self(Arc::new(Inner { label, named, other: create(), create }))
+        let mut named = BTreeMap::new();
+        for name in known.into_iter().filter(|name| name != OTHER) {
+            let entry = Entry { metric: Arc::new(create()), used: Instant::now(), is_permanent: true };
+            named.insert(name.into_boxed_str(), entry);
+        }
+        let names_max = named.len() + more;
+        Self(Arc::new(Inner {
+            label,
+            named: Mutex::new(named),
+            names_max,
+            other: Arc::new(create()),
+            create,
+        }))
     }
 
-    /// Returns the metric for `name`.
-    pub fn of(&self, name: &str) -> &M {
-        let Inner { named, other, create, .. } = &*self.0;
+    /// Returns the metric for `name`. The name is not replaced while the caller holds the result.
+    pub fn of(&self, name: &str) -> Arc<M> {
+        self.of_at(name, Instant::now())
+    }
+
+    /// Returns the usage of the label's values as the table `name`. Idle values count as free.
+    pub fn table(&self, name: &'static str) -> Table {
+        Table { name, entries: self.in_use(Instant::now()), limit: self.0.names_max }
+    }
+
+    fn of_at(&self, name: &str, now: Instant) -> Arc<M> {
+        let Inner { names_max, other, create, .. } = &*self.0;
         // A duplicate series would make the whole scrape invalid.
         if name == OTHER {
-            return other;
+            return Arc::clone(other);
         }
-        let mut entries = named.iter().map(|entry| entry.get_or_init(|| (name.into(), create())));
-        entries.find(|(known, _)| **known == *name).map_or(other, |(_, metric)| metric)
+        let mut named = self.named();
+        if let Some(entry) = named.get_mut(name) {
+            entry.used = now;
+            return Arc::clone(&entry.metric);
+        }
+        if named.len() >= *names_max {
+            let idle = named.iter().filter(|(_, entry)| entry.is_idle(now));
+            let Some(oldest) = idle.min_by_key(|(_, entry)| entry.used).map(|(name, _)| name.clone()) else {
+                return Arc::clone(other);
+            };
+            named.remove(&oldest);
+        }
+        let metric = Arc::new(create());
+        named.insert(name.into(), Entry { metric: Arc::clone(&metric), used: now, is_permanent: false });
+        metric
     }
-}
 
-impl<M: Series> fmt::Debug for ByName<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = self.0.named.iter().filter_map(OnceLock::get);
-        f.debug_map().entries(named.map(|(name, metric)| (name, metric))).finish()
+    fn in_use(&self, now: Instant) -> usize {
+        self.named().values().filter(|entry| !entry.is_idle(now)).count()
+    }
+
+    fn named(&self) -> MutexGuard<'_, BTreeMap<Box<str>, Entry<M>>> {
+        self.0.named.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl<M: Series> EncodeMetric for ByName<M> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        let Inner { label, named, other, .. } = &*self.0;
-        for (name, metric) in named.iter().filter_map(OnceLock::get) {
-            metric.encode_as((label, name), &mut encoder)?;
+        let Inner { label, other, .. } = &*self.0;
+        // Counting must not wait for the text to be formatted.
+        let named: Vec<_> =
+            self.named().iter().map(|(name, entry)| (name.clone(), Arc::clone(&entry.metric))).collect();
+        for (name, metric) in named {
+            metric.encode_as((label, &name), &mut encoder)?;
         }
         if other.is_used() { other.encode_as((label, OTHER), &mut encoder) } else { Ok(()) }
     }
@@ -119,8 +173,6 @@ impl Series for Durations {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use prometheus_client::encoding::prometheus_text;
     use prometheus_client::registry::Registry;
 
@@ -164,6 +216,27 @@ mod tests {
         assert_eq!(bad, [0, 400, 400, 400, 2_800], "{text}");
         assert_eq!(text.matches("kind=\"other\",end=\"good\"").count(), 1, "{text}");
         assert!(text.contains("ended_total{kind=\"exec\",end=\"good\"} 1\n"), "{text}");
+    }
+
+    #[test]
+    fn new_names_replace_only_idle_names() {
+        let kinds = ByName::new("kind", ["exec".to_owned()], 4, Counter::default);
+        let start = Instant::now();
+        let hour = |hours: u64| start + Duration::from_secs(hours * 3_600);
+        let names = || kinds.named().keys().cloned().collect::<Vec<_>>().join(" ");
+        let _held = kinds.of_at("held", hour(0));
+        for (name, at) in [("daily", 0), ("oldest", 1), ("old", 2), ("early", 25), ("daily", 25)] {
+            kinds.of_at(name, hour(at)).inc();
+        }
+        assert_eq!(names(), "daily exec held old oldest");
+        assert_eq!([25, 30].map(|at| kinds.in_use(hour(at))), [5, 3]);
+
+        assert_eq!(kinds.of_at("v2", hour(30)).get(), 0);
+        assert_eq!(names(), "daily exec held old v2");
+        kinds.of_at("v3", hour(30)).inc();
+        kinds.of_at("v4", hour(30)).inc();
+        assert_eq!(names(), "daily exec held v2 v3");
+        assert_eq!(kinds.of(OTHER).get(), 2, "a replacement must not look like an increase");
     }
 
     #[test]

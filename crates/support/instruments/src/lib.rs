@@ -4,7 +4,7 @@
 //! value also counts, but is not exported. The node registers the struct in a [`Registry`], from which scrapes are served.
 //!
 //! **Invariants**
-//! - Counting takes no lock: it is one atomic addition, preceded by a search among a few names if there is a label.
+//! - Counting is one atomic addition. Only the lookup of a name takes a lock, which is never held for encoding.
 //! - The cardinality of every label is bounded. Names beyond the limit count as [`OTHER`].
 
 mod durations;
@@ -15,6 +15,9 @@ pub use by_name::{ByName, OTHER, Series};
 
 mod by_value;
 pub use by_value::{ByValue, Value};
+
+mod table;
+pub use table::Table;
 
 pub use prometheus_client::metrics::counter::Counter;
 pub use prometheus_client::registry::Registry;

@@ -1,5 +1,7 @@
 //! Counters of API calls, by method and result.
 
+use std::sync::Arc;
+
 use instruments::{ByName, ByValue, Registry, Value};
 use proto::api::{ApiError, ApiErrorKind, Method};
 
@@ -42,7 +44,7 @@ impl Default for Requests {
 
 /// A call in progress.
 #[derive(Debug)]
-pub(crate) struct Call(ByValue<CallResult>);
+pub(crate) struct Call(Arc<ByValue<CallResult>>);
 
 impl Requests {
     pub(crate) fn register(&self, registry: &mut Registry) {
@@ -51,7 +53,7 @@ impl Requests {
 
     /// Starts tracking a call, which is counted once its result is known.
     pub(crate) fn begin(&self, method: Method) -> Call {
-        Call(self.0.of(method.declaration().name).clone())
+        Call(self.0.of(method.declaration().name))
     }
 }
 
