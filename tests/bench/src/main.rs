@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: benchmarks of taskd, and of other programs on the same workloads.
 //!
-//! - [`cluster`] measures a local cluster.
+//! - [`cluster`] measures a local cluster, and [`footprint`] the resources of a single node.
 //! - [`commands`] compares taskd with command runners, [`peers`] with task queues for Node.js and Rust, and
 //!   [`workers`] with those for Python and with a workflow engine.
 //! - [`vip_machines`] compares taskd with keepalived on three machines that also run ZooKeeper.
@@ -23,6 +23,7 @@ mod cluster;
 mod commands;
 mod companion;
 mod cpu;
+mod footprint;
 mod install;
 mod nodes;
 mod owned;
@@ -102,6 +103,8 @@ enum What {
     },
     /// The leader's memory and the log's size for each waiting worker task, and the number of tasks that fit
     Capacity(capacity::Options),
+    /// The memory of a single node after many tasks and workflows, and its idle cost, compared with 0.5.0
+    Footprint(footprint::Options),
     /// Requests that a leader change costs the coordination service, with more and more nodes (of one process)
     Scale {
         /// Numbers of nodes, one measurement each
@@ -164,6 +167,7 @@ fn run(what: &What) -> Result<()> {
         What::Search(options) => history::search::run(workspace, options),
         What::Recovery { cluster, tasks, rounds } => recovery::run(workspace, cluster, *tasks, *rounds),
         What::Capacity(options) => capacity::run(workspace, options),
+        What::Footprint(options) => footprint::run(workspace, options),
         What::Scale { sizes } => scale::run(workspace, sizes),
         What::Nodes(options) => nodes::run(workspace, options),
         What::Payloads(options) => payloads::run(workspace, options),
@@ -196,6 +200,7 @@ mod tests {
             "bench failover --rounds 1",
             "bench recovery --tasks 1000",
             "bench capacity --tasks 1000 --rounds 1 --taskd taskd --baseline taskd-0.3.0",
+            "bench footprint --only tasks,idle --tasks 1000 --seconds 5 --taskd taskd --baseline old",
             "bench nodes --sizes 10,30,60,100",
             "bench scale --sizes 3,5",
             "bench commands --rounds 2 --only true,bulk --peers xargs --taskd taskd",

@@ -5,6 +5,7 @@
 //! | [`cluster`] | the cluster fixture of every suite: nodes and their coordination service |
 //! | [`process`], [`Daemon`], [`Interrupt`] | other programs with deadlines, Ctrl-C, waiting for a condition |
 //! | [`zookeeper`], [`client`] | Debian's ZooKeeper; taskd's command line and its JSON |
+//! | [`http`], [`worker`] | a client of the HTTP API, and a worker without an SDK |
 //! | [`s3`] | S3 servers on loopback, and a client that is independent of taskd |
 //! | [`namespace`], [`Network`], [`Disk`], [`WallClock`] | machines of their own, and faults in them |
 //! | [`trace`], [`usage`], [`stats`], [`progress`] | what tasks saw, what processes cost, and how figures are shown |
@@ -57,6 +58,8 @@ pub mod cluster;
 mod daemon;
 pub use daemon::Daemon;
 
+pub mod http;
+
 mod interrupt;
 pub use interrupt::{Interrupt, Interrupted, POLL, report};
 
@@ -77,6 +80,7 @@ pub mod s3;
 pub mod stats;
 pub mod trace;
 pub mod usage;
+pub mod worker;
 
 pub mod zookeeper;
 pub use zookeeper::missing;

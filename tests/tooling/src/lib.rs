@@ -6,12 +6,14 @@
 //! | [`install`] | cargo subcommands, and packages of Debian, npm, PyPI and conda-forge |
 //! | [`sdk`] | builds the TypeScript SDK, and installs the tools of the Python SDK |
 //! | [`checkout`] | identifies the source tree, and installs its commit with `cargo install --git` |
+//! | [`released`] | unpacks the binaries of earlier releases |
 //! | [`shell`] | runs commands with their output visible |
 //! | [`local`] | builds taskd and starts a cluster on loopback, as specified on the command line |
 
 pub mod checkout;
 pub mod install;
 pub mod local;
+pub mod released;
 pub mod sdk;
 pub mod shell;
 pub mod workspace;

@@ -10,13 +10,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use harness::cluster::{Choice, Cluster, Kind, Node};
-use harness::{Interrupt, free_ports, usage};
+use harness::{Interrupt, free_ports, http, usage};
 use serde_json::Value;
 use tooling::local::Plan;
 use tooling::workspace::{Profile, Workspace};
 
 use super::requests::status;
-use super::visitors;
 use crate::table::{self, Bound, Goal};
 
 /// The name of each kind of task, and the length of its second argument. The first one is a number.
@@ -149,7 +148,7 @@ pub(super) fn submit(node: &Node, numbers: &[u32], text_bytes: usize) -> Result<
         )
     });
     let body = format!(r#"{{"tasks":[{}]}}"#, Vec::from_iter(documents).join(","));
-    visitors::call(node.http(), "/v1/tasks", Some(&body)).map(drop)
+    http::post(node.http(), "/v1/tasks", &body).map(drop)
 }
 
 /// Waits until the resident memory of a process has settled, and returns it.

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::cluster::{Cluster, Node};
-use harness::process;
+use harness::{http, process};
 use serde_json::Value;
-
-use super::visitors;
 
 /// The time limit of one command.
 const COMMAND_WITHIN: Duration = Duration::from_secs(600);
@@ -23,7 +21,7 @@ pub(super) fn taskd(cluster: &Cluster, args: &[&str]) -> Result<String> {
 }
 
 pub(crate) fn status(node: &Node) -> Result<Value> {
-    Ok(serde_json::from_slice(&visitors::get(node.http(), "/v1/status")?)?)
+    Ok(serde_json::from_str(&http::get(node.http(), "/v1/status")?)?)
 }
 
 /// Returns whether the node that reported `status` has indexed this number of records, and no task waits for the archive.

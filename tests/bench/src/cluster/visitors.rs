@@ -1,13 +1,13 @@
 //! What visits a node's HTTP server in daily use: a Prometheus, and a person who has left the page open.
 
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use harness::Interrupt;
+use anyhow::{Context, Result, bail};
+use harness::{Interrupt, http};
 use tooling::install;
 use tooling::workspace::Workspace;
 
@@ -16,8 +16,6 @@ const SCRAPE: Duration = Duration::from_secs(15);
 /// How often the page reads its lists again although nothing changes, and the lists.
 const REFRESH: Duration = Duration::from_secs(10);
 const LISTS: [&str; 4] = ["vips", "nodes", "schedules", "tasks?state=failed,dead&limit=100"];
-
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// A page that somebody has open.
 #[derive(Debug)]
@@ -33,7 +31,7 @@ impl Page {
     pub(super) fn open(workspace: &Workspace, node: &str) -> Result<Self> {
         if let Err(error) = install::browser() {
             println!("its requests stand for the page, as there is no browser: {error}");
-            let events = request(node, "/v1/events", None)?;
+            let events = http::send(node, "GET", "/v1/events", "")?;
             events.set_nonblocking(true)?;
             return Ok(Self::Requests { node: node.to_owned(), events, due: Instant::now() });
         }
@@ -65,7 +63,7 @@ impl Page {
         }
         if Instant::now() >= *due {
             *due += REFRESH;
-            LISTS.iter().try_for_each(|list| get(node, &format!("/v1/{list}")).map(drop))?;
+            LISTS.iter().try_for_each(|list| http::get(node, &format!("/v1/{list}")).map(drop))?;
         }
         Ok(())
     }
@@ -87,7 +85,7 @@ pub(super) fn visit(page: &mut Page, nodes: &[&str], window: Duration, interrupt
     while begun.elapsed() < window {
         if Instant::now() >= due {
             due += SCRAPE;
-            nodes.iter().try_for_each(|node| get(node, "/metrics").map(drop))?;
+            nodes.iter().try_for_each(|node| http::get(node, "/metrics").map(drop))?;
         }
         page.go_on()?;
         interrupt.sleep(Duration::from_millis(500))?;
@@ -99,32 +97,4 @@ fn watch(tests: &Path, node: &str) -> Result<Child> {
     let mut command = Command::new("node");
     command.current_dir(tests).arg("watch.mjs").env("TASKD_PAGE", format!("http://{node}/"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("failed to start Node.js")
-}
-
-/// Sends a POST request if there is a JSON body, and otherwise a GET request.
-fn request(node: &str, path: &str, body: Option<&str>) -> Result<TcpStream> {
-    let mut stream = TcpStream::connect(node).with_context(|| format!("failed to reach {node}"))?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    stream.set_write_timeout(Some(ANSWER_WITHIN))?;
-    let (method, rest) = body.map_or(("GET", "\r\n".to_owned()), |body| {
-        ("POST", format!("Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
-    });
-    write!(stream, "{method} {path} HTTP/1.1\r\nHost: {node}\r\nConnection: close\r\n{rest}")?;
-    Ok(stream)
-}
-
-/// Returns the body of the successful response to a GET request.
-pub(super) fn get(node: &str, path: &str) -> Result<Vec<u8>> {
-    call(node, path, None)
-}
-
-/// Returns the body of the successful response to a [`request`].
-pub(super) fn call(node: &str, path: &str, body: Option<&str>) -> Result<Vec<u8>> {
-    let mut answer = Vec::new();
-    request(node, path, body)?.read_to_end(&mut answer).with_context(|| format!("no answer to {path}"))?;
-    let line = String::from_utf8_lossy(answer.split(|byte| *byte == b'\r').next().unwrap_or_default());
-    ensure!(line.starts_with("HTTP/1.1 2"), "{node} answered {line:?} to {path}");
-    let head =
-        answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").context("the response has no body")?;
-    Ok(answer.split_off(head + 4))
 }

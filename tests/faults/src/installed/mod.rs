@@ -3,11 +3,9 @@
 pub(crate) mod credentials;
 pub(crate) mod journal;
 
-use std::fs::{self, File, Permissions};
+use std::fs;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +15,7 @@ use checkers::history::Timing;
 use harness::cluster::{Host, Kind, NodeConfig, Settings};
 use harness::{Client, Interrupt, process};
 use nix::sys::signal::Signal;
+use tooling::released;
 
 use self::credentials::Credentials;
 use self::journal::Journal;
@@ -94,7 +93,10 @@ impl Site {
         let mut servers = prepare_service(&net, dir, &ground.servers, program, Kind::ZooKeeper, settings)?;
         servers.spawn()?;
         fs::create_dir_all(dir.join("programs"))?;
-        let first = old_release.map_or_else(|| Ok(program.taskd.clone()), |packed| unpack(packed, dir))?;
+        let first = old_release.map_or_else(
+            || Ok(program.taskd.clone()),
+            |packed| released::unpack(packed, &dir.join("programs")),
+        )?;
         fs::hard_link(&first, dir.join(COMMAND_LINE))?;
         let credentials = Credentials::create(dir, &dir.join(COMMAND_LINE), &ground, kinds)?;
         servers.start(interrupt)?;
@@ -347,17 +349,4 @@ fn configure(config: &mut NodeConfig, credentials: &Credentials) {
     config.set_quoted("exec.user", "nobody");
     config.set_quoted("tasks.on_stop", "leave");
     config.set_quoted("vip.backend", "netlink");
-}
-
-/// Unpacks a released binary below `dir`, and returns its path.
-fn unpack(packed: &Path, dir: &Path) -> Result<PathBuf> {
-    let program = dir.join("programs/released");
-    let status = Command::new("xz")
-        .args(["-dc", "--format=lzma"])
-        .arg(packed)
-        .stdout(File::create(&program)?)
-        .status();
-    ensure!(status.context("failed to run xz")?.success(), "failed to unpack {}", packed.display());
-    fs::set_permissions(&program, Permissions::from_mode(0o755))?;
-    Ok(program)
 }

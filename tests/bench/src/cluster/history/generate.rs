@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::cluster::{Cluster, STOP_WITHIN};
-use harness::{Interrupt, process};
+use harness::{Interrupt, http, process};
 use serde_json::{Value, json};
 use tooling::shell;
 
-use super::{WITHIN, visitors};
+use super::WITHIN;
 use crate::cluster::requests::{has_archived, status, taskd};
 
 /// The time between two records. Five million records span 17 days.
@@ -179,7 +179,7 @@ pub(super) fn fill(cluster: &mut Cluster, archive: &Path, records: u64, mix: Mix
 /// Submits the template of worker tasks, and runs it as a worker.
 fn run_worker_task(node: &str) -> Result<()> {
     let post = |path: &str, body: &Value| -> Result<Value> {
-        Ok(serde_json::from_slice(&visitors::call(node, path, Some(&body.to_string()))?)?)
+        Ok(serde_json::from_str(&http::post(node, path, &body.to_string())?)?)
     };
     let payload = json!({ "args": [NAME, 1999], "kwargs": { "currency": "EUR" } });
     post("/v1/tasks", &json!({ "kind": WORKER_KIND, "worker": true, "retries": 5, "payload": payload }))?;

@@ -16,7 +16,6 @@ use tooling::local::{ClusterArgs, Plan};
 use tooling::workspace::{Profile, Workspace};
 
 use super::tasks::SLOTS;
-use super::visitors;
 
 /// The deadline of every wait, of which rebuilding the larger index is the longest.
 const WITHIN: Duration = Duration::from_secs(1_800);

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use harness::cluster::Cluster;
-use harness::{stats, usage};
+use harness::{http, stats, usage};
 use serde_json::Value;
 
 use super::generate::{self, History, JOBS, Mix, WORD_RECORDS, WORDS};
-use super::{Comparison, Target, WITHIN, use_archive, visitors};
+use super::{Comparison, Target, WITHIN, use_archive};
 use crate::cluster::requests::{has_archived, status};
 
 const TIME_RATIO_MAX: f64 = 2.0;
@@ -98,9 +98,9 @@ fn request(node: &str, history: History, query: Query, random: u64) -> Result<Du
     let mut took = Duration::ZERO;
     let mut get = |path: &str| -> Result<Value> {
         let begun = Instant::now();
-        let body = visitors::get(node, path)?;
+        let body = http::get(node, path)?;
         took += begun.elapsed();
-        Ok(serde_json::from_slice(&body)?)
+        Ok(serde_json::from_str(&body)?)
     };
     // A time in the later part of the history, so that a full page precedes it.
     let until_ms = history.finished_ms(history.records - random % (history.records * 4 / 10));

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use harness::cluster::{Choice, Cluster, Kind};
-use harness::{Interrupt, free_ports, stats};
+use harness::{Interrupt, free_ports, http, stats};
 use serde_json::{Value, json};
 use tooling::local::Plan;
 use tooling::shell;
 use tooling::workspace::{Profile, Workspace};
 
 use super::generate::{self, History, Mix};
-use super::{queries, use_archive, visitors};
+use super::{queries, use_archive};
 use crate::cluster::capacity;
 use crate::table::{self, Bound, Goal};
 
@@ -109,7 +109,7 @@ fn fill(cluster: &mut Cluster, options: &Options) -> Result<History> {
     println!("indexed them in {}", stats::human(queries::rebuild(cluster, options.records)?));
     let (node, begun) = (&cluster.nodes[0], Instant::now());
     let oldest = json!({ "kind": "shop.charge", "worker": true, "payload": { "args": [0, NEEDLE] } });
-    visitors::call(node.http(), "/v1/tasks", Some(&oldest.to_string()))?;
+    http::post(node.http(), "/v1/tasks", &oldest.to_string())?;
     for numbers in Vec::from_iter(1..options.tasks).chunks(capacity::BATCH_TASKS) {
         cluster.interrupt.check()?;
         capacity::submit(node, numbers, ARGUMENT_BYTES)?;
@@ -123,7 +123,7 @@ fn search(node: &str, query: &str) -> Result<Duration> {
     let (begun, mut found, mut cursor) = (Instant::now(), 0, String::new());
     loop {
         let page: Value =
-            serde_json::from_slice(&visitors::get(node, &format!("/v1/tasks?{query}&limit=50{cursor}"))?)?;
+            serde_json::from_str(&http::get(node, &format!("/v1/tasks?{query}&limit=50{cursor}"))?)?;
         ensure!(page["warnings"].is_null(), "the search with {query} has warnings: {}", page["warnings"]);
         found += page["tasks"].as_array().context("a page has no tasks")?.len();
         let Some(next) = page["next"].as_str() else { break };
@@ -152,7 +152,7 @@ fn while_searching(node: &str, query: &str, measure: impl FnOnce() -> Result<f64
 /// Returns the median time from the submission of a no-op task until its result is known.
 fn latency_ms(node: &str, probes: u32, interrupt: &Interrupt) -> Result<f64> {
     let post = |path: &str, body: Value| -> Result<Value> {
-        Ok(serde_json::from_slice(&visitors::call(node, path, Some(&body.to_string()))?)?)
+        Ok(serde_json::from_str(&http::post(node, path, &body.to_string())?)?)
     };
     let mut times = Vec::new();
     for _ in 0..probes {
