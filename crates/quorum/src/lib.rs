@@ -80,6 +80,7 @@ mod known;
 mod leave;
 pub use leave::Report;
 mod priority;
+mod probes;
 mod protection;
 pub use protection::{ProtectError, protect, unprotect};
 mod reports;

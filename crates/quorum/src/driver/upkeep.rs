@@ -9,6 +9,7 @@ use tokio::time::Instant as Timer;
 use super::{Driver, Listed, TaskResult};
 use crate::calls::Calls;
 use crate::join;
+use crate::probes::PRUNE_PERIOD;
 
 /// Minimum interval at which the members are read in the absence of events. Up to a third of it is added as jitter.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(60);
@@ -98,6 +99,9 @@ impl Driver {
                 self.members = Arc::new(members);
                 self.check_tls(tls_updates);
                 self.protect_data(leads.filter(|_| complete));
+                if leads.is_some() && complete {
+                    self.prune_probes_if_due();
+                }
                 if !listed {
                     self.audit();
                 }
@@ -108,6 +112,19 @@ impl Driver {
                 self.members_due = self.members_due.min(Timer::now() + Duration::from_secs(1));
             }
         }
+    }
+
+    fn prune_probes_if_due(&mut self) {
+        let Some(calls) = self.calls().filter(|_| self.prune_due <= Timer::now()) else { return };
+        self.prune_due = Timer::now() + PRUNE_PERIOD;
+        let members = self.members.values().map(|member| member.node.clone());
+        let known = members.chain(self.absent.iter().map(|absent| absent.node.clone())).collect();
+        self.spawn("probe znode removal", async move {
+            if let Ok(Err(error)) = tokio::time::timeout(PRUNE_PERIOD, calls.prune_probes(&known)).await {
+                tracing::debug!(%error, "cannot read the probe znodes");
+            }
+            TaskResult::Nothing
+        });
     }
 
     /// Starts an audit, which checks that this session owns exactly the expected ephemeral znodes.

@@ -15,6 +15,8 @@ mod lone;
 #[cfg(test)]
 mod node;
 #[cfg(test)]
+mod probes;
+#[cfg(test)]
 mod rollback;
 #[cfg(test)]
 mod sweep;
