@@ -3,7 +3,10 @@
 //! The task's ID follows from the schedule, the node and the boot. Once the task has been handed to the log, an entry records the
 //! boot, so that the task is not created again after it has been purged.
 
+mod horizon;
+
 use placement::{BackfillUsage, Need};
+use proto::level::Feature;
 use proto::placement::NODE_LABEL;
 use proto::runner::Boot;
 use proto::schedule::{Tick, TickEnd};
@@ -20,10 +23,11 @@ const BOOTS_MAX: usize = 1_000;
 impl Schedules {
     /// Creates the tasks for boots that `@reboot` schedules have not handled.
     pub fn run_boot_schedules(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
+        self.compact_boots(engine, now, room);
         let schedules = self.loaded.iter().filter(|(_, loaded)| loaded.ticks.is_reboot());
         let schedules = schedules.filter_map(|(key, _)| engine.db().schedule_at(*key));
         let due: Vec<_> =
-            schedules.flat_map(|schedule| new_boots(engine, schedule)).take(BOOTS_MAX).collect();
+            schedules.flat_map(|schedule| new_boots(engine, now, schedule)).take(BOOTS_MAX).collect();
         let mut backfills = BackfillUsage::default();
         for (key, node, boot) in due {
             let Some(schedule) = engine.db().schedule_at(key) else { continue };
@@ -49,6 +53,18 @@ impl Schedules {
             }
         }
     }
+
+    fn compact_boots(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
+        if now.at < self.next_boot_pass || !engine.has_feature(Feature::CompactBoots) {
+            return;
+        }
+        self.next_boot_pass = now.at + horizon::PASS_INTERVAL;
+        for (key, _) in self.loaded.iter().filter(|(_, loaded)| loaded.ticks.is_reboot()) {
+            if let Some(schedule) = engine.db().schedule_at(*key).map(|schedule| schedule.id) {
+                horizon::advance(engine, now, schedule, room);
+            }
+        }
+    }
 }
 
 fn entry_name(schedule: ScheduleId, node: &NodeId) -> String {
@@ -56,13 +72,16 @@ fn entry_name(schedule: ScheduleId, node: &NodeId) -> String {
 }
 
 /// Returns the matching nodes that have booted since the schedule was added, and for which it has not run.
-fn new_boots(engine: &Engine, schedule: &Schedule) -> Vec<(u128, NodeId, Boot)> {
+fn new_boots(engine: &Engine, now: Now, schedule: &Schedule) -> Vec<(u128, NodeId, Boot)> {
     let need = Need::of(&schedule.spec.task);
     let nodes = engine.fleet().iter().filter(|(_, runner)| runner.member.is_some() && runner.suits(&need));
     let boots = nodes.filter_map(|(node, runner)| Some((node, runner.capacity.boot?)));
     let is_new = |(node, boot): &(&NodeId, Boot)| {
         boot.at_ms > schedule.created_ms
-            && engine.db().entry::<Incarnation>(Owner::Boots, &entry_name(schedule.id, node)) != Some(boot.id)
+            && match engine.db().entry::<Incarnation>(Owner::Boots, &entry_name(schedule.id, node)) {
+                Some(handled) => handled != boot.id,
+                None => boot.at_ms > horizon::horizon_ms(engine.db(), now, schedule.id),
+            }
     };
     boots.filter(is_new).map(|(node, boot)| (schedule.key(), node.clone(), boot)).collect()
 }

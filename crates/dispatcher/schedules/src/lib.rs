@@ -59,6 +59,8 @@ pub struct Schedules {
     timers: BTreeSet<(Instant, u128)>,
     stalls: Box<Stalls>,
     backfills: Box<Backfills>,
+    /// The next time at which the recorded boots are compacted.
+    next_boot_pass: Instant,
     /// Wall-clock time and monotonic time when the timers were last set. If they drift apart, the wall clock has been changed.
     wall: Now,
 }

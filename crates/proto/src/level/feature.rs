@@ -127,6 +127,8 @@ features! {
 
     /// Earlier releases would neither read nor delete these files.
     BulkAuditFiles = 6, "bulk files of audit entries";
+    /// Earlier releases would run a `@reboot` schedule again on a node whose record was deleted.
+    CompactBoots = 6, "compaction of the recorded boots";
     QuorumGuard = 6, "checks of the ZooKeeper quorum before a maintenance";
 }
 
@@ -177,7 +179,7 @@ mod tests {
             LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues,
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
-        (6, &[BulkAuditFiles, QuorumGuard]),
+        (6, &[BulkAuditFiles, CompactBoots, QuorumGuard]),
     ];
 
     #[test]
