@@ -10,7 +10,7 @@ use proto::vip::Drained;
 use super::{DOCUMENT_BYTES_MAX, ReadError, Store, StoreError, document};
 
 /// Upper bound on the nodes that are drained at the same time, including names that no node has.
-pub const DRAINED_MAX: usize = 64;
+pub const DRAINED_MAX: usize = 1_000;
 
 impl Store {
     /// Returns the nodes that operators have drained, so that they hold no service.

@@ -96,7 +96,10 @@ impl Engine {
         if self.db.settings().drains().len() >= SETTINGS_MAX && self.db.settings().drain(node).is_none() {
             return Err(ApiError::new(
                 ApiErrorKind::Full,
-                format!("the limit of {SETTINGS_MAX} drained nodes has been reached"),
+                format!(
+                    "the limit of {SETTINGS_MAX} drained nodes has been reached; run taskd node undrain \
+                     NODE for those that will not return"
+                ),
             ));
         }
         let deadline_ms = deadline_in_ms.map(|ms| now.wall_ms.saturating_add(ms));

@@ -70,9 +70,10 @@ async fn two_who_drain_at_once_both_do() {
     assert!(n2.store.undrain(&node("a")).await.unwrap());
     assert!(!n1.store.undrain(&node("a")).await.unwrap());
     assert_eq!(n1.store.drained().await.unwrap().len(), 5);
-    for more in 5..DRAINED_MAX {
-        assert!(n1.store.drain(&node(&format!("x{more}")), why("disks")).await.unwrap());
-    }
+    let mut drained = n1.store.drained().await.unwrap();
+    drained.extend((6..DRAINED_MAX).map(|more| (node(&format!("x{more:060}")), why(&"x".repeat(100)))));
+    n1.set(layout().drained(), &serde_json::to_vec(&drained).unwrap()).await;
+    assert!(n1.store.drain(&node("last"), why("disks")).await.unwrap());
     let refused = n1.store.drain(&node("a"), why("disks")).await.unwrap_err();
     assert!(matches!(refused, StoreError::TooMany { max: DRAINED_MAX, .. }), "{refused}");
     assert!(n1.store.undrain(&node("b")).await.unwrap());
