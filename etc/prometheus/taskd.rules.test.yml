@@ -528,3 +528,24 @@ tests:
         runbook: docs/guides/monitoring.md#taskdarchivebacklog
   - {eval_time: 17m, alertname: TaskdArchiveFails, exp_alerts: []}
   - {eval_time: 17m, alertname: TaskdArchiveBacklog, exp_alerts: []}
+
+# The drains approach their limit and are then cleaned up. Tables that are full in normal operation raise no alert.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_table_entries{job="taskd",instance="n1",table="drains"}', values: '90x20 10x5'}
+  - {series: 'taskd_table_limit{job="taskd",instance="n1",table="drains"}', values: '100x26'}
+  - {series: 'taskd_table_entries{job="taskd",instance="n1",table="retained_tasks"}', values: '100x26'}
+  - {series: 'taskd_table_limit{job="taskd",instance="n1",table="retained_tasks"}', values: '100x26'}
+  - {series: 'taskd_table_entries{job="taskd",instance="n1",table="kind_labels"}', values: '100x26'}
+  - {series: 'taskd_table_limit{job="taskd",instance="n1",table="kind_labels"}', values: '100x26'}
+  alert_rule_test:
+  - {eval_time: 14m, alertname: TaskdTableFills, exp_alerts: []}
+  - eval_time: 16m
+    alertname: TaskdTableFills
+    exp_alerts:
+    - exp_labels: {job: taskd, table: drains, severity: warning}
+      exp_annotations:
+        summary: The table drains of cluster taskd is 90% full
+        description: A full table rejects, delays or omits new entries. Remove those that are no longer needed.
+        runbook: docs/guides/monitoring.md#taskdtablefills
+  - {eval_time: 22m, alertname: TaskdTableFills, exp_alerts: []}

@@ -168,6 +168,15 @@ groups:
       description: New tasks are rejected when the log is full. Tasks that were already accepted continue.
       runbook: docs/guides/monitoring.md#taskdlogfills
 
+  - alert: TaskdTableFills
+    expr: max by (job, table) (taskd_table_entries{table!~"retained_.*|.*_labels"} / taskd_table_limit) > 0.8
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: The table {{ $labels.table }} of cluster {{ $labels.job }} is {{ $value | humanizePercentage }} full
+      description: A full table rejects, delays or omits new entries. Remove those that are no longer needed.
+      runbook: docs/guides/monitoring.md#taskdtablefills
+
   - alert: TaskdTasksFail
     expr: >-
       sum by (job, kind) (rate(taskd_tasks_ended_total{state=~"failed|dead|lost"}[15m]))

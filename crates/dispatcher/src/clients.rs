@@ -88,6 +88,11 @@ impl Clients {
         Ok(client)
     }
 
+    /// Drops the clients of nodes that have left. Otherwise only a failed call drops a client.
+    pub(crate) fn retain(&self, is_member: impl Fn(&NodeId) -> bool) {
+        self.up.lock().retain(|node, _| is_member(node));
+    }
+
     /// Drops a node's client after a failure. The next call obtains one again, which may use the same connection.
     pub(crate) fn drop_client(&self, node: &NodeId) {
         let dropped = self.up.lock().remove(node);

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
-use instruments::{ByName, ByValue, Counter, Durations, Registry, Value};
+use instruments::{ByName, ByValue, Counter, Durations, Registry, Table, Value};
 use proto::task::TaskState;
 use task_engine::Rejection;
 use task_store::{Tally, TickTally};
 
-/// Number of task kinds that are counted separately, besides those that this node runs.
-const KINDS_MAX: usize = 32;
+/// Number of task kinds that are counted separately, besides those that this node runs. Each has up to 24
+/// series.
+const KINDS_MAX: usize = 200;
 
 /// Number of schedules whose ticks are counted separately. Those of further schedules are counted together.
 pub(crate) const SCHEDULES_MAX: usize = 500;
@@ -119,6 +120,11 @@ impl Metrics {
         let help = "Number of schedule ticks by outcome: the task succeeded, the task failed, or the tick was \
              skipped";
         registry.register("schedule_ticks", help, self.ticks.clone());
+    }
+
+    /// Returns the usage of the labels whose values come from users.
+    pub fn tables(&self) -> [Table; 2] {
+        [self.ended.table("kind_labels"), self.ticks.table("schedule_labels")]
     }
 
     pub(crate) fn count_rejected(&self, reason: Rejection, tasks: usize) {

@@ -1,5 +1,7 @@
 //! The delivery counters.
 
+use std::sync::Arc;
+
 use instruments::{ByName, Counter, Registry};
 use proto::notify::TARGETS_MAX;
 
@@ -28,10 +30,9 @@ impl Metrics {
         registry.register("notify_dropped", help, self.dropped.clone());
     }
 
-    /// Creates the series of a target, so that its first event appears as an increase.
-    pub(crate) fn add_target(&self, target: &str) {
-        for counter in [&self.sent, &self.failures, &self.dropped] {
-            counter.of(target);
-        }
+    /// Creates the series of a target, so that its first event appears as an increase. They are not replaced
+    /// while the caller holds the result.
+    pub(crate) fn add_target(&self, target: &str) -> [Arc<Counter>; 3] {
+        [&self.sent, &self.failures, &self.dropped].map(|counter| counter.of(target))
     }
 }

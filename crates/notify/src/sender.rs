@@ -51,6 +51,7 @@ pub(crate) struct Sender {
     outbox: Outbox,
     status: watch::Sender<Status>,
     warnings: LogLimiter,
+    _series: [Arc<instruments::Counter>; 3],
 }
 
 impl Sender {
@@ -60,9 +61,17 @@ impl Sender {
         target: Arc<Target>,
         status: watch::Sender<Status>,
     ) -> Self {
-        options.metrics.add_target(&name);
+        let series = options.metrics.add_target(&name);
         let outbox = Outbox::new(&target);
-        Self { options, name, target, outbox, status, warnings: LogLimiter::new(LOG_INTERVAL) }
+        Self {
+            options,
+            name,
+            target,
+            outbox,
+            status,
+            warnings: LogLimiter::new(LOG_INTERVAL),
+            _series: series,
+        }
     }
 
     /// Delivers notices whenever `pending` is above zero, until its sender is dropped. `reached` ends the delays after failures.

@@ -13,7 +13,7 @@ use crate::readers::{Read, Readers};
 
 /// Upper bound on the outcomes that no leader has acknowledged. At the limit the runner starts no new attempts, so that memory
 /// stays bounded while there is no leader.
-pub(crate) const UNACKNOWLEDGED_MAX: usize = 16_384;
+pub const UNACKNOWLEDGED_MAX: usize = 16_384;
 /// Upper bound on the results and tails that no leader has acknowledged, in bytes. At the limit the runner starts no new attempts,
 /// so only the attempts that are already running can exceed it.
 const RETURNED_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -92,7 +92,7 @@ mod workspaces;
 pub use error::BootFailure;
 pub use handle::{Handle, OutputCalls, Status};
 pub use incarnations::disown_attempts;
-pub use ledger::Retention;
+pub use ledger::{Retention, UNACKNOWLEDGED_MAX};
 pub use link::{LeaderLink, LinkError};
 pub use metrics::Metrics;
 pub use options::{ExitPolicy, InvalidOptions, Options, PidNamespace, ShimProgram};

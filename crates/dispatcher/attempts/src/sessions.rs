@@ -11,7 +11,7 @@ use proto::{AttemptId, Incarnation, NodeId};
 use sha2::{Digest, Sha256};
 
 /// Upper bound on the sessions, including those that ended within the last lease.
-const SESSIONS_MAX: usize = 20_000;
+pub const SESSIONS_MAX: usize = 20_000;
 
 /// Upper bound on the sessions of one caller and on the kinds in them, so that one application cannot lock out the others.
 const PER_CALLER_MAX: Usage = Usage { sessions: SESSIONS_MAX / 2, kinds: 500_000 };

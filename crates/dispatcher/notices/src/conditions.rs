@@ -37,7 +37,7 @@ const ATTEMPTS_MIN: u64 = 5;
 const IDLE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// Upper bound on the tracked conditions of kinds, because submitters choose the kinds. Their entries occupy about 2 MiB.
-pub(crate) const TRACKED_MAX: usize = 8_192;
+pub const TRACKED_MAX: usize = 8_192;
 
 /// Time for which the status reports that a condition could not be tracked.
 const UNTRACKED_FOR: Duration = Duration::from_secs(3_600);
@@ -206,6 +206,11 @@ impl Conditions {
 }
 
 impl Notices {
+    /// Returns the number of conditions that count against [`TRACKED_MAX`].
+    pub fn tracked_conditions(&self) -> usize {
+        self.conditions.trackers.len()
+    }
+
     /// Counts the attempts of one turn toward the failure rates of their kinds.
     pub fn count_attempts(&mut self, tally: &Tally) {
         for (target, route) in self.routes.iter().filter(|(_, route)| route.failing_after_ms.is_some()) {

@@ -35,8 +35,10 @@ use self::deadlines::Deadlines;
 use self::outbox::Outbox;
 use self::suspensions::Suspensions;
 
+pub use self::conditions::TRACKED_MAX as CONDITIONS_MAX;
 pub use self::failures::{Failure, FailureLog, HookError};
 pub use self::hooks::Hooks;
+pub use self::outbox::TOTAL_MAX as PENDING_MAX;
 pub use self::unmatched::unmatched;
 
 /// The leader's in-memory state of notifications.

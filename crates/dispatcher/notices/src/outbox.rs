@@ -14,7 +14,7 @@ const TARGET_MAX: usize = 256;
 
 /// Number of waiting notices of all targets from which further events are merged. Notices can use the log's reserve, so they are
 /// limited to about 16 MiB.
-const TOTAL_MAX: usize = 4_096;
+pub const TOTAL_MAX: usize = 4_096;
 
 /// Number of notices above both limits for sources that have none with the same event waiting, so that the failures of one kind do
 /// not hide those of another.

@@ -116,6 +116,11 @@ pub struct Rates {
 }
 
 impl Rates {
+    /// Returns the number of keys with a start within their period.
+    pub const fn keys_len(&self) -> usize {
+        self.keys.total()
+    }
+
     /// Returns how long a task with this key and rate has to wait, or `None` if it may start now.
     pub fn delay(&self, account: Account, key: &str, rate: Rate, now: Instant) -> Option<Delay> {
         let (until_ns, has_too_many_keys) = match self.windows.get(key) {

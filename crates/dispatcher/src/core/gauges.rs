@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use instruments::OTHER;
+use instruments::{OTHER, Table};
 use proto::NodeId;
 use proto::operate::NodeState;
 use proto::runner::NodeFault;
@@ -43,6 +43,8 @@ pub struct Gauges {
     pub since_success: Vec<(Option<String>, u64)>,
     /// The first 500 schedules whose runs do not start, each with the cause.
     pub stalled_schedules: Vec<(String, StallCause)>,
+    /// The usage of the bounded tables.
+    pub tables: Vec<Table>,
 }
 
 /// A node in [`Gauges`].
@@ -106,6 +108,7 @@ impl Core {
             tasks: TaskState::ALL.into_iter().map(|state| (state, count(state))).collect(),
             queue_oldest: self.queue_oldest(now),
             log,
+            tables: self.tables(),
             nodes: nodes.collect(),
             workers: self.workers(now, false),
             paused: self.db().settings().paused().is_some(),
@@ -116,6 +119,18 @@ impl Core {
                 .map(|(schedule, cause)| (schedule.name().to_string(), cause))
                 .collect(),
         }
+    }
+
+    pub(super) fn tables(&self) -> Vec<Table> {
+        let conditions = self.notices.tracked_conditions();
+        let pending = self.notices.pending_notices().values().sum::<u64>() as usize;
+        let mut tables = self.engine.tables();
+        tables.extend(self.outboxes.tables());
+        tables.extend([
+            Table { name: "notify_conditions", entries: conditions, limit: notices::CONDITIONS_MAX },
+            Table { name: "notify_events", entries: pending, limit: notices::PENDING_MAX },
+        ]);
+        tables
     }
 
     /// Returns the waiting time of the oldest task that lacks a slot or a suitable node.

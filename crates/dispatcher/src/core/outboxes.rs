@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use attempts::{Worker, millis};
 use clock::Instant;
+use instruments::Table;
 use ordered::OrderByKey as _;
 use proto::NodeId;
 use proto::api::{ApiError, ApiErrorKind};
@@ -203,6 +204,19 @@ impl Outboxes {
         let outbox =
             |(key, record): (&str, _)| (key.to_owned(), Outbox { record, is_stored: true, seen: now.at });
         Self { recorded: engine.db().entries(Owner::Outboxes).map(outbox).collect(), ..Self::default() }
+    }
+
+    /// Returns the usage of all records, and of those of the authenticated caller that has the most.
+    pub(super) fn tables(&self) -> [Table; 2] {
+        let mut by_caller = BTreeMap::<&str, usize>::new();
+        for caller in self.recorded.values().filter_map(|outbox| outbox.record.principal.as_deref()) {
+            *by_caller.entry(caller).or_default() += 1;
+        }
+        let most = by_caller.into_values().max().unwrap_or(0);
+        [
+            Table { name: "outboxes", entries: self.recorded.len(), limit: RECORDS_MAX },
+            Table { name: "outboxes_per_caller", entries: most, limit: RECORDS_PER_CALLER_MAX },
+        ]
     }
 
     /// Reviews the records if the interval has passed.

@@ -358,6 +358,8 @@ impl Driver {
             (name.clone(), service.on_node(&self.options.node))
         };
         let services = config.services.iter().map(on_this_node).collect_map();
+        // New services must not replace the series of existing ones.
+        self.services.keys().for_each(|service| self.options.metrics.know(service));
         for (service, definition) in &services {
             match self.services.get_mut(service) {
                 Some(local) => {

@@ -260,10 +260,19 @@ impl Database {
         self.aliases.full_log_max = (1..log.live_bytes).contains(&log.budget_bytes).then_some(count);
     }
 
+    /// Returns the number of aliases, including the overhead of their pages.
+    pub const fn aliases_len(&self) -> usize {
+        self.aliases.by_age.weight() as usize
+    }
+
+    /// Returns the current limit on [`aliases_len`](Self::aliases_len).
+    pub fn aliases_max(&self, retention: &Retention) -> usize {
+        (retention.state_count / STATES_PER_ALIAS).min(self.aliases.full_log_max.unwrap_or(usize::MAX))
+    }
+
     /// Deletes at most `limit` pages that exceed the limit of aliases, and some old pages whose tasks are no longer known.
     pub(super) fn expire_aliases(&mut self, retention: &Retention, now_ms: u64, limit: usize) {
-        let max =
-            (retention.state_count / STATES_PER_ALIAS).min(self.aliases.full_log_max.unwrap_or(usize::MAX));
+        let max = self.aliases_max(retention);
         for _ in 0..limit {
             let Some((_, number)) = self.aliases.by_age.surplus(max, 0) else { break };
             self.delete_page(number);

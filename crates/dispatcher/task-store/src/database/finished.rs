@@ -125,6 +125,14 @@ impl Finished {
         task.finished_ms.and_then(|at| self.all.get(&(at, task.id))).map_or(0, |entry| entry.bytes)
     }
 
+    pub(super) const fn others_len(&self) -> usize {
+        self.others.weight() as usize
+    }
+
+    pub(super) const fn failures_len(&self) -> usize {
+        self.failures.weight() as usize
+    }
+
     pub(super) const fn unarchived_bytes(&self) -> u64 {
         self.unarchived_bytes
     }

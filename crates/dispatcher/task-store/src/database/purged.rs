@@ -72,6 +72,11 @@ impl Purged {
         self.stored_next = self.stored_next.max(term.0 << 32);
     }
 
+    /// Returns the number of states that count against the limit.
+    pub(super) const fn counted_len(&self) -> usize {
+        self.by_age.weight() as usize
+    }
+
     pub(super) fn set_durable(&mut self, durable: bool) {
         if self.durable != durable {
             (self.durable, self.open) = (durable, BTreeMap::new());

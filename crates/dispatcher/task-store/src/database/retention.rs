@@ -93,6 +93,26 @@ impl Database {
         self.purged.set_durable(store);
     }
 
+    /// Returns the number of tasks that count against [`Retention::count`].
+    pub const fn retained_tasks_len(&self) -> usize {
+        self.finished.others_len()
+    }
+
+    /// Returns the number of tasks that count against [`Retention::failed_count`].
+    pub const fn retained_failures_len(&self) -> usize {
+        self.finished.failures_len()
+    }
+
+    /// Returns the number of keys that count against [`Retention::idempotency_count`].
+    pub const fn retained_keys_len(&self) -> usize {
+        self.kept_by_end.weight() as usize
+    }
+
+    /// Returns the number of final states that count against [`Retention::state_count`].
+    pub const fn retained_states_len(&self) -> usize {
+        self.purged.counted_len()
+    }
+
     /// Returns the number of bytes that finished tasks occupy in the log, including large payloads.
     pub fn finished_bytes(&self) -> u64 {
         self.finished.bytes()

@@ -130,6 +130,14 @@ impl Database {
         Some(all.filter(|id| !self.get(*id).is_some_and(|task| is_join(&task.spec))).collect())
     }
 
+    /// The value of [`inputs_len`](Self::inputs_len) up to which no task is rejected.
+    pub const INPUTS_LIMIT: usize = RETAINED_MAX;
+
+    /// Returns the number of dependencies of all unfinished worker tasks.
+    pub const fn inputs_len(&self) -> usize {
+        self.worker_tasks.retained.total()
+    }
+
     /// Returns true if another worker task of this kind with dependencies can be accepted.
     pub fn has_room_for_inputs(&self, kind: &str) -> bool {
         self.worker_tasks.retained.admits(Account::named(kind), 1, RETAINED_MAX)

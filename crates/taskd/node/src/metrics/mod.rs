@@ -10,12 +10,14 @@
 //! | `workers` | The gauges of external workers |
 //! | `archive` | The gauges of the archive |
 //! | `ensemble` | The gauges of the ZooKeeper servers |
+//! | `tables` | The gauges of the bounded tables |
 //! | `connections` | Open connections, by listener |
 
 mod archive;
 mod connections;
 mod ensemble;
 mod snapshot;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod workers;
@@ -87,6 +89,7 @@ pub(crate) struct Metrics(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     sources: Sources,
+    counters: Counters,
     /// Counters that every node exports.
     node: Registry,
     /// Counters that only the leader exports, so that a sum over all nodes excludes former leaders.
@@ -108,7 +111,7 @@ impl Metrics {
         node.register("log_lines_dropped", help, counters.log_lines_dropped.clone());
         counters.dispatcher.register(&mut leader);
         counters.notify.register(&mut leader);
-        Self(Arc::new(Inner { sources, node, leader }))
+        Self(Arc::new(Inner { sources, counters: counters.clone(), node, leader }))
     }
 
     /// Returns all metrics in the Prometheus text format. If this node leads and its dispatcher does not respond within a second,
@@ -117,8 +120,8 @@ impl Metrics {
     /// # Cancel safety
     /// Cancel safe.
     pub(crate) async fn text(&self) -> String {
-        let Inner { sources, node, leader } = &*self.0;
-        let snapshot = Snapshot::take(sources).await;
+        let Inner { sources, counters, node, leader } = &*self.0;
+        let snapshot = Snapshot::take(sources, counters).await;
         let leads = snapshot.dispatches;
         let mut gauges = Registry::with_prefix(PREFIX);
         gauges.register_collector(Box::new(snapshot));

@@ -19,7 +19,7 @@ use proto::vip::LocalPhase;
 use quorum::Role;
 use vip::impact::Fleet;
 
-use super::{ListenerKind, Sources, archive, ensemble, workers};
+use super::{Counters, ListenerKind, Sources, archive, ensemble, tables, workers};
 use crate::guard::Mode;
 use crate::node_state::NodeState;
 
@@ -76,7 +76,7 @@ pub(super) fn number(value: u64) -> f64 {
 
 impl Snapshot {
     /// Reads the node's state, and queries its dispatcher if it has one.
-    pub(super) async fn take(sources: &Sources) -> Self {
+    pub(super) async fn take(sources: &Sources, counters: &Counters) -> Self {
         let published = sources.node_state.snapshot();
         let dispatcher = published.dispatcher.as_ref().map(|(_, handle)| handle.clone());
         let (led, notices, sample) = match &dispatcher {
@@ -91,6 +91,7 @@ impl Snapshot {
         };
         let stalled_schedules = led.as_ref().map(|led| led.stalled_schedules.clone());
         let mut gauges = of_node(sources, &published);
+        gauges.extend(tables::gauges(sources, counters, &published, led.as_ref()));
         gauges.extend(
             sources.archive.iter().flat_map(|it| archive::gauges(&it.status(), dispatcher.is_some())),
         );

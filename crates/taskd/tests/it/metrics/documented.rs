@@ -15,6 +15,7 @@ const RULES: &str = "etc/prometheus/taskd.rules.yml";
 const TESTS: &str = "etc/prometheus/taskd.rules.test.yml";
 const DASHBOARD: &str = "etc/grafana/taskd.json";
 const DOCS: &str = "docs/reference/metrics.md";
+const LIMITS: &str = "docs/reference/limits.md";
 const RUNBOOKS: &str = "docs/guides/monitoring.md";
 
 /// The prefix of every metric's name.
@@ -39,6 +40,19 @@ async fn rules_dashboard_and_docs_match_the_exported_metrics() {
     problems.extend(undocumented(&text, &docs));
     problems.extend(without_runbook(&rules, &runbooks));
     assert!(problems.is_empty(), "{problems:#?}");
+
+    let limits = read(LIMITS);
+    let section = limits.split("\n#").find(|it| it.starts_with("## Monitored tables")).unwrap();
+    let names = |text: &str, prefix: &str| -> BTreeSet<String> {
+        let rows = text.lines().filter_map(|line| line.strip_prefix(prefix)?.split(['"', '`']).next());
+        rows.map(str::to_owned).collect()
+    };
+    assert_eq!(names(&text, "taskd_table_limit{table=\""), names(section, "| `"));
+    for (table, expected) in [("schedules", 1.0), ("retained_tasks", 1.0), ("unfinished_tasks", 0.0)] {
+        let series = format!("taskd_table_entries{{table=\"{table}\"}} ");
+        let entries = text.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok());
+        assert_eq!(entries, Some(expected), "{table}");
+    }
 
     promtool(&["check", "metrics"], &text);
 }

@@ -276,3 +276,18 @@ fn a_local_name_continues_an_outbox_only_on_its_machine_or_if_the_relay_has_seen
         assert_eq!((lags(&leader).len(), problems(&leader).len()), (outboxes, outboxes - 1), "{case}");
     }
 }
+
+#[test]
+fn tables_show_that_sessions_expire_and_outboxes_remain() {
+    let mut leader = Leader::with(|settings| settings.levels = levels(level::FIFTH));
+    let entries = |leader: &Leader| {
+        let tables = leader.core.tables();
+        ["worker_sessions", "outboxes"].map(|name| tables.iter().find(|it| it.name == name).unwrap().entries)
+    };
+    run_for(&mut leader, 2, &mut [&mut relay("r1", "db", Some("1")), &mut relay("r2", "db", Some("1"))]);
+    assert_eq!(entries(&leader), [2, 1]);
+    run_for(&mut leader, 120, &mut []);
+    assert_eq!(entries(&leader), [0, 1]);
+    leader.core.remove_outbox(leader.now(), "db").unwrap();
+    assert_eq!(entries(&leader), [0, 0]);
+}
