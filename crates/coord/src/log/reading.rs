@@ -95,6 +95,18 @@ impl Entry {
     }
 }
 
+impl Segment {
+    /// Encodes the segment, so that a restore can append it to a copy of the log.
+    pub fn encode(&self) -> Bytes {
+        let Self { epoch, writer, sequence, oldest, .. } = *self;
+        let mut encoder = codec::Encoder::new(0);
+        for entry in &self.entries {
+            encoder.push(entry.key, entry.revision, entry.body.as_deref());
+        }
+        encoder.finish(codec::Header { epoch, writer, sequence, oldest })
+    }
+}
+
 impl RawSegment {
     /// Decodes the segment.
     ///

@@ -1,12 +1,16 @@
 //! Records of the task log in readable form, without a running dispatcher.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coord::log::BodyRef;
+use coord::log::reading::Entry;
+use proto::job::Job;
+use proto::schedule::Origin;
 use proto::task::TaskState;
 use serde::{Serialize, Serializer};
 
-use crate::record::{self, Record, Unreadable};
+use crate::record::{self, Owner, Record, Schedule, ScheduleProgress, Unreadable};
 
 /// A decoded record of the task log, for inspection. It is serialized with the same field names as in the log.
 #[derive(Debug)]
@@ -45,6 +49,36 @@ impl Inspected {
         }
     }
 
+    /// Returns the schedule, if the record is one.
+    pub fn schedule(&self) -> Option<&Schedule> {
+        let Record::Schedule(schedule) = &self.0 else { return None };
+        Some(schedule)
+    }
+
+    /// Returns the schedule and the tick, if the record is the task of a regular tick.
+    pub fn tick(&self) -> Option<&Origin> {
+        let Record::Task(task) = &self.0 else { return None };
+        task.regular_origin().filter(|origin| !origin.triggered)
+    }
+
+    /// Returns the job definitions in `records` by name. The records must be in the order of their keys.
+    pub fn jobs(records: &mut dyn Iterator<Item = &Self>) -> BTreeMap<String, Job> {
+        let mut values = BTreeMap::<_, Vec<u8>>::new();
+        for record in records {
+            if let Record::Entry(part) = &record.0
+                && part.owner == Owner::Jobs
+            {
+                values.entry((part.first, &part.name)).or_default().extend(&part.data);
+            }
+        }
+        let mut jobs = BTreeMap::new();
+        // A later version replaces an earlier one. Incomplete versions and other values do not decode.
+        for ((_, name), value) in values {
+            jobs.extend(msgpack::from_slice(&value).ok().map(|job| (name.clone(), job)));
+        }
+        jobs
+    }
+
     /// Returns the longest time for which any runner may run attempts without leader contact, or `None` if the record does not
     /// contain it.
     pub fn fence(&self) -> Option<Duration> {
@@ -67,6 +101,14 @@ impl Inspected {
             Record::Task(task) => task.bodies().cloned().collect(),
             _ => Vec::new(),
         }
+    }
+}
+
+impl Schedule {
+    /// Returns the log record that sets the schedule's progress, for a log that has no leader.
+    pub fn record_with(&self, progress: ScheduleProgress) -> Entry {
+        let next = Self { revision: self.revision.saturating_add(1), progress, ..self.clone() };
+        Entry { key: next.key(), revision: next.revision, body: Some(record::encode_schedule(&next)) }
     }
 }
 

@@ -2,6 +2,8 @@
 
 mod embedded;
 mod file;
+mod missed;
+mod report;
 mod restore;
 
 use std::collections::BTreeSet;
@@ -18,6 +20,7 @@ use serde_json::{Value, json};
 
 use self::embedded::{Purpose, on_store};
 use self::file::{Copy, FORMAT, Header, Snapshot};
+use self::report::Report;
 use self::restore::Over;
 use super::args::{SnapshotArgs, SnapshotCommand};
 use super::db::survey::{Found, Survey};
@@ -67,22 +70,35 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
             // An embedded node's data directory now contains the cluster, and must not be emptied.
             let next = match config.coordination.embedded {
                 true => "start the node",
-                false => "start the nodes with empty data directories",
+                false => "move each node's old data directory aside, and start the nodes",
             };
             let default_archive =
                 config.coordination.embedded.then(|| config.node.data_dir.join(embedded::ARCHIVE));
+            let mut missed = Vec::new();
+            let appended = || {
+                missed = missed::find(&survey, output::now_ms());
+                if restore.skip_missed { missed::skip(&survey, &missed) } else { Vec::new() }
+            };
             let restored = on_store(config, Purpose::Restore, async |link, layout| {
-                restore::restore(link, layout, &snapshot, over).await
+                restore::restore(link, layout, &snapshot, over, appended).await
             })?;
+            let report = Report::new(&snapshot, &survey, &missed, restore.skip_missed);
             let old = snapshot.header.cluster;
             output.either(
                 || {
                     json!({
                         "cluster": restored.cluster, "restored_from": old,
                         "epoch": restored.epoch, "nodes": restored.nodes,
+                        "skipped": restore.skip_missed, "schedules": report.json(), "notes": report.notes,
                     })
                 },
-                || format!("restored cluster {old} with the new ID {}; {next}", restored.cluster),
+                || {
+                    format!(
+                        "restored cluster {old} with the new ID {}; {next}{}",
+                        restored.cluster,
+                        report.text()
+                    )
+                },
             )?;
             if !output.is_json() {
                 explain_archive(old, default_archive.as_deref());
@@ -180,10 +196,7 @@ async fn tasks(link: &Link, layout: &Layout, nodes: &mut Vec<Copy>) -> Result<u6
         let mark = if found.log.begun { b"taskd log 1".to_vec() } else { Vec::new() };
         nodes.push(Copy { path: "tasks".to_owned(), data: mark });
         let segments = found.log.segments.into_iter();
-        nodes.extend(segments.map(|segment| Copy {
-            path: format!("tasks/log-{:010}", segment.sequence),
-            data: segment.bytes.to_vec(),
-        }));
+        nodes.extend(segments.map(|segment| Copy::segment(segment.sequence, &segment.bytes)));
         nodes.push(Copy { path: "tasks/bodies".to_owned(), data: Vec::new() });
         nodes.extend(parts);
         return Ok(found.epoch.unwrap_or(0));

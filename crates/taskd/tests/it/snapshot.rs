@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use crate::support::{Cluster, Ran, SOON, run};
+use crate::support::{Cluster, Ran, SOON, free_addresses, run};
 use harness::until;
 use serde_json::Value;
 
@@ -205,6 +205,61 @@ async fn a_stopped_embedded_node_is_saved_and_restored_without_a_separate_keeper
     cluster.nodes[0].spawn();
     assert_eq!(cluster.healthy(1).await["cluster"], restored["cluster"]);
     assert_eq!(cluster.task(&task).await["state"], "scheduled");
+}
+
+#[tokio::test]
+async fn restore_skips_missed_runs_and_prints_working_backfills() {
+    let keeper = format!("{:?}", free_addresses(1)[0]);
+    let mut cluster = Cluster::embedded(|config| {
+        config.set("coordination.embedded_listen", &keeper);
+    });
+    cluster.nodes[0].spawn();
+    cluster.healthy(1).await;
+    let config = cluster.dir.path().join("cluster.toml");
+    let text = r#"
+        job.release.step.approve = { signal = "go", self_approval = false }
+        schedule.all = { cron = "@every 1s", misfire = "all", kind = "noop" }
+        schedule.gated = { cron = "@every 1s", job = "release" }
+        schedule.paused = { cron = "@every 1s", kind = "noop", paused = true }
+    "#;
+    std::fs::write(&config, text).unwrap();
+    let applied = cluster.cli(&["config", "apply", config.to_str().unwrap()]).await;
+    assert_eq!(applied.code, 0, "{applied:?}");
+    let file = cluster.dir.path().join("snapshot");
+    let file = file.to_str().unwrap();
+    done(&cluster, &["snapshot", "save", file]).await;
+    cluster.nodes[0].stop().await;
+    std::fs::rename(&cluster.nodes[0].data_dir, cluster.dir.path().join("old")).unwrap();
+
+    // A tick is due by then, because a restore waits a second for the node's keeper.
+    let plain = beside(&cluster, &["snapshot", "restore", file]).await;
+    assert!(plain.stdout.contains("will catch up") && plain.stdout.contains("\nall "), "{plain:?}");
+    assert!(!plain.stdout.contains("backfill") && !plain.stdout.contains("paused"), "{plain:?}");
+    let restored =
+        done(&cluster, &["snapshot", "restore", file, "--force", "--stopped", "--skip-missed"]).await;
+    assert_eq!(restored["schedules"][1]["commands"], serde_json::json!([]), "{restored:#}");
+    assert!(restored["notes"].to_string().contains("taskd job run release"), "{restored:#}");
+
+    cluster.nodes[0].spawn();
+    cluster.healthy(1).await;
+    let missed = &restored["schedules"][0];
+    let skipped_ms = missed["first_ms"].as_u64().unwrap()..=missed["last_ms"].as_u64().unwrap();
+    let command: Vec<_> = missed["commands"][0].as_str().unwrap().split(' ').skip(1).collect();
+    let started = cluster.cli(&command).await;
+    assert_eq!(started.code, 0, "{started:?}");
+    until("the backfill finishes", SOON, async || {
+        let schedule = cluster.cli(&["schedule", "show", "all", "-o", "json"]).await.json();
+        (schedule["backfill"]["succeeded"] == missed["runs"]).then_some(())
+    })
+    .await;
+    let dump = beside(&cluster, &["db", "dump", "--live"]).await;
+    let mut ticks_ms: Vec<_> = (dump.stdout.lines())
+        .map(|line| serde_json::from_str::<Value>(line).unwrap()["record"]["spec"]["origin"].clone())
+        .filter(|origin| origin["schedule"] == "all")
+        .filter_map(|origin| origin["tick_ms"].as_u64().filter(|tick| skipped_ms.contains(tick)))
+        .collect();
+    ticks_ms.sort_unstable();
+    assert_eq!(ticks_ms, Vec::from_iter(skipped_ms.step_by(1_000)), "only the backfill runs these ticks");
 }
 
 #[tokio::test]

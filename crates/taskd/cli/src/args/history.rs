@@ -260,7 +260,7 @@ pub(crate) struct DumpArgs {
 Examples:
   sudo taskd snapshot save /backup/taskd-monday --config /etc/taskd/taskd.toml
   sudo taskd snapshot inspect /backup/taskd-monday
-  sudo taskd snapshot restore /backup/taskd-monday --config /etc/taskd/taskd.toml
+  sudo taskd snapshot restore /backup/taskd-monday --skip-missed
 
 `save` works at any time and does not require a leader or a running node. The
 file contains every payload, so it is readable only by its owner.
@@ -271,6 +271,10 @@ valid in it. Move each node's data directory aside and start the node with an
 empty one; a node with its old data directory cannot join. Tasks that were
 running when the snapshot was saved are treated as lost: they run again after
 the fence expires, or finish as lost if submitted with --on-lost fail.
+
+Schedules catch up on the runs that were due since the snapshot, according to
+their misfire policies, even if the old cluster has completed them. `restore`
+lists these schedules. With --skip-missed, they continue with their next run.
 
 Stop the old cluster before you restore, or both clusters may run the same
 tasks. If a daemon was killed, its tasks keep running until they are fenced
@@ -289,7 +293,9 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   save, inspect  {\"file\", \"bytes\", \"format\", \"saved_ms\", \"by\", \"root\",
                   \"cluster\", \"epoch\", \"nodes\", \"segments\", \"bodies\",
                   \"tasks\": {STATE: COUNT…}, \"records\": {KIND: COUNT…}}
-  restore        {\"cluster\", \"restored_from\", \"epoch\", \"nodes\"}")]
+  restore        {\"cluster\", \"restored_from\", \"epoch\", \"nodes\", \"skipped\",
+                  \"schedules\": [{\"name\", \"misfire\", \"first_ms\", \"last_ms\",
+                  \"runs\", \"truncated\", \"commands\"}…], \"notes\"}")]
 pub(crate) struct SnapshotArgs {
     #[command(flatten)]
     pub(crate) store: StoreArgs,
@@ -325,6 +331,10 @@ pub(crate) struct RestoreArgs {
     /// With --force, skip the wait. Use only if every node has been stopped and none of its tasks is still running
     #[arg(long, requires = "force")]
     pub(crate) stopped: bool,
+    /// Skip the scheduled runs that were due between the snapshot and now, which the old cluster may have
+    /// completed, and print the backfill commands that start them
+    #[arg(long)]
+    pub(crate) skip_missed: bool,
 }
 
 /// Parses a point in time, or a duration before now, into milliseconds since 1970.

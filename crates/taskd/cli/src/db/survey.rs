@@ -212,7 +212,8 @@ impl Survey {
         self.keys.values().filter(|newest| newest.record.is_none()).count()
     }
 
-    fn live(&self) -> impl Iterator<Item = &Inspected> {
+    /// Returns the readable live records in the order of their keys.
+    pub(crate) fn live(&self) -> impl Iterator<Item = &Inspected> {
         self.keys.values().filter_map(|newest| newest.record.as_ref()?.as_ref().ok())
     }
 

@@ -59,6 +59,13 @@ pub(super) struct Copy {
     pub(super) data: Vec<u8>,
 }
 
+impl Copy {
+    /// Returns the node of the task log's segment with this number.
+    pub(super) fn segment(sequence: u64, bytes: &[u8]) -> Self {
+        Self { path: format!("tasks/log-{sequence:010}"), data: bytes.to_vec() }
+    }
+}
+
 /// The contents of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Snapshot {

@@ -12,7 +12,7 @@ use proto::ClusterId;
 use quorum::{FEATURE_LEVEL, FORMAT};
 use serde_json::Value;
 
-use super::file::Snapshot;
+use super::file::{Copy, Snapshot};
 use crate::db::survey::Survey;
 use crate::db::{self, unread};
 use crate::exit::Exit;
@@ -54,11 +54,13 @@ pub(super) struct Over {
     pub(super) fence: Duration,
 }
 
+/// Creates the cluster. `appended` is called after any wait, and returns nodes to add to the snapshot's.
 pub(super) async fn restore(
     link: &Link,
     layout: &Layout,
     snapshot: &Snapshot,
     over: Over,
+    appended: impl FnOnce() -> Vec<Copy>,
 ) -> Result<Restored, Failure> {
     let root = layout.root();
     // Build the new cluster record first, so that an unsupported snapshot changes nothing.
@@ -71,8 +73,8 @@ pub(super) async fn restore(
         reject_running_nodes(link, layout).await?;
         if !over.replaces {
             let message = format!(
-                "{root} is not empty (it contains {}): restore into another root, or add --force to \
-                 delete its contents first",
+                "{root} is not empty (it contains {}): restore into another root, or save its cluster with \
+                 `taskd snapshot save` and add --force to delete it",
                 there.join(", ")
             );
             return Err(Failure::new(Exit::Failure, message));
@@ -92,7 +94,7 @@ pub(super) async fn restore(
     raise_epoch(link, layout, epoch).await?;
     let mut batch = Batch::default();
     let mut nodes = 1;
-    for node in &snapshot.nodes {
+    for node in snapshot.nodes.iter().chain(&appended()) {
         match node.path.as_str() {
             "cluster" | "epoch" => {}
             // The znode's data marks the log as initialized. It may be written only after the first segment.
@@ -285,7 +287,7 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::file::{Copy, Header};
+    use crate::snapshot::file::Header;
 
     #[test]
     fn a_cluster_keeps_its_level_and_one_beyond_this_release_is_refused() {
