@@ -450,8 +450,8 @@ fn exhausted() -> Advice {
 fn wiped(path: &str) -> Advice {
     Advice::with_semicolon(
         &format!("{path} no longer exists: the ensemble was wiped"),
-        "restore its latest data, or, to continue without that data, stop taskd on every node \
-         and restart it with an empty data directory",
+        "restore its latest data, or, to continue without that data, stop taskd on every node, \
+         move its data directory aside and restart it",
     )
 }
 

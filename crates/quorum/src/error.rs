@@ -167,8 +167,8 @@ impl JoinError {
             ),
             Self::Foreign { expected, found, path } => Advice::new(
                 &format!("this node belongs to cluster {expected}, but {path} belongs to cluster {found}"),
-                "check the coordination hosts and root; to move the node to that cluster, wipe \
-                 its data directory; if the ensemble was replaced by mistake, restore it",
+                "check the coordination hosts and root; to join that cluster, stop the node and \
+                 move its data directory aside; if the ensemble was replaced by mistake, restore it",
             ),
             Self::Wiped { expected, path } => Advice::new(
                 &format!(
@@ -176,7 +176,7 @@ impl JoinError {
                      servers ({path} does not exist)"
                 ),
                 "restore the servers' data, or correct coordination.hosts or coordination.root; \
-                 to discard a test cluster, stop every node, empty its data directory and \
+                 to create an empty cluster, stop every node, move its data directory aside and \
                  restart it",
             ),
             Self::Format { found, path } => Advice::new(

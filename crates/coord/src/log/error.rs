@@ -21,8 +21,9 @@ pub enum OpenError {
     SessionEnded,
     /// The stored log is corrupt. The message describes the damage and how to recover.
     #[error(
-        "the task log at {path} is corrupt: {why}; nothing was changed. Restore the ensemble from a \
-         backup, or, to discard all tasks, stop every node and delete {path}"
+        "the task log at {path} is corrupt: {why}; nothing was changed. Save the readable records with \
+         `taskd db dump`, and keep a copy of the coordination service's data. Then restore a backup, or, to \
+         continue without any tasks, stop every node and delete {path}"
     )]
     Corrupt {
         /// Path of the log.

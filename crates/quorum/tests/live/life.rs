@@ -98,7 +98,7 @@ async fn a_foreign_or_wiped_cluster_is_refused_with_the_remedy() {
         assert!(view.last_error.as_ref().is_some_and(|trouble| trouble.contains(remedy)));
         source
     };
-    let error = refuse("/taskd", Some(7), "wipe its data directory").await;
+    let error = refuse("/taskd", Some(7), "move its data directory aside").await;
     assert!(matches!(error, JoinError::Foreign { found, .. } if Some(found) == cluster), "{error}");
     let error = refuse("/elsewhere", None, "restore the servers' data").await;
     assert!(matches!(error, JoinError::Wiped { expected, .. } if Some(expected) == cluster), "{error}");

@@ -264,7 +264,7 @@ async fn a_node_of_another_cluster_is_turned_away() {
 
     // The node's cluster no longer exists, as after a wiped ensemble.
     let mut moved = at_root("n1", "wiped", &moved_address, "/elsewhere");
-    refuses_to_join(&mut moved, &["/elsewhere", "does not exist", "empty its data directory"]).await;
+    refuses_to_join(&mut moved, &["/elsewhere", "does not exist", "data directory aside"]).await;
 
     let mut other = at_root("n2", "other", &other_address, "/other");
     other.spawn();
@@ -273,7 +273,7 @@ async fn a_node_of_another_cluster_is_turned_away() {
     })
     .await;
     let mut moved = at_root("n1", "foreign", &moved_address, "/other");
-    refuses_to_join(&mut moved, &["/other", "belongs to cluster", "wipe its data directory"]).await;
+    refuses_to_join(&mut moved, &["/other", "belongs to cluster", "data directory aside"]).await;
     let status = other.status().await.unwrap();
     assert_eq!(status["members"].as_array().unwrap().len(), 1, "{status:#}");
     assert_eq!(other.stop().await.0.code(), Some(0));

@@ -45,7 +45,10 @@ pub enum OpenError {
     },
 
     /// A file does not exist, although other files show that it must have existed.
-    #[error("{} is missing: {problem}; restore the file, or restore the whole data directory from a backup", path.display())]
+    #[error(
+        "{} is missing: {problem}; restore the file, or move the data directory aside and restore a backup",
+        path.display()
+    )]
     Missing {
         /// The missing file.
         path: PathBuf,
@@ -83,7 +86,8 @@ impl OpenError {
 
     /// Creates the error for damage that only a backup can repair.
     pub(super) fn damaged(path: &Path, offset: u64, problem: impl Into<String>) -> Self {
-        let hint = "restore the data directory from a backup (and check the disk)".to_owned();
+        let hint =
+            "first copy the data directory elsewhere and check the disk, then restore a backup".to_owned();
         Self::Damaged { path: path.to_owned(), offset, problem: problem.into(), hint }
     }
 }

@@ -141,20 +141,20 @@ pub(super) fn check_data_is_retained(
         }
         plan.members.can_follow(&present).map_err(|error| {
             let hosts: Vec<_> = present.iter().map(|(_, host)| host.clone()).collect();
-            let erase = format!("`sudo systemctl stop zookeeper; sudo rm -r {}`", data.display());
+            let reset = format!("`sudo systemctl stop zookeeper; sudo mv -T --backup=numbered {0} {0}.old`", data.display());
             let message = if id == plan.id && agreeing > responses.len() / 2 {
                 format!(
                     "this server has data from the ensemble {}, so nothing was changed. {agreeing} other members are serving with \
-                     the requested list and have the current data. To resynchronize this server from them, run {erase}, and repeat \
+                     the requested list and have the current data. To resynchronize this server from them, run {reset}, and repeat \
                      this command with --replace",
                     hosts.join(",")
                 )
             } else {
-                // Erasing this machine's data does not help if another server reports the conflict.
+                // Moving this machine's data does not help if another server reports the conflict.
                 let place = if id == plan.id { "this machine" } else { "every member" };
                 format!(
                     "the ensemble {} already has data, so nothing was changed: {error}\nIf these are the same machines under \
-                     different names, first update the names in {} on each of them. To discard the data, run {erase} on {place}, \
+                     different names, first update the names in {} on each of them. To set the data aside, run {reset} on {place}, \
                      and repeat this command with --replace",
                     hosts.join(","),
                     effective.join("zoo.cfg").display()
