@@ -21,7 +21,7 @@ use crate::attempt::plain_outcome;
 use crate::blocking::blocking;
 use crate::cgroup::Parent;
 use crate::error::BootFailure;
-use crate::incarnations::Incarnations;
+use crate::incarnations::{Incarnations, remove_unfinished};
 use crate::ledger::Ledger;
 use crate::leftovers::{self, Leftover};
 use crate::limits::Limits;
@@ -220,14 +220,9 @@ fn begin(store: &Store, machine_id: &str, incarnation: Incarnation) -> io::Resul
     let old = if_exists(store::read(&store.incarnations()))?;
     let (incarnations, ours) = Incarnations::begin(old, machine_id, incarnation);
     if !ours {
-        tracing::warn!(
-            "the data directory was copied from another machine; removing that machine's attempts"
-        );
-        for attempt in store.list()? {
-            // The scan must not find it, so a removal in place cannot be left to the background.
-            store.purge(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
-        }
-        Workspaces::discard_all(store)?;
+        // A moved disk has the only copy of its outcomes, output and workspaces, so these remain.
+        tracing::warn!("the data directory comes from another machine; removing its unfinished attempts");
+        remove_unfinished(store)?;
     }
     // Persist this before anything runs: the next daemon must know which incarnation left the processes that it terminates.
     store::write_durably(&store.incarnations(), &incarnations)?;

@@ -68,16 +68,23 @@ pub fn disown_attempts(data_dir: &Path) -> io::Result<()> {
         OpenError::InUse => io::ErrorKind::ResourceBusy.into(),
         OpenError::Io(error) => error,
     })?;
-    for attempt in store.list()? {
-        if !store::is_intact(store.root(), attempt) || store.outcome(attempt)?.is_none() {
-            store.purge(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
-        }
-    }
+    remove_unfinished(&store)?;
     let Some(copied) = store::read_whole::<Incarnations>(&store.incarnations())? else { return Ok(()) };
     store::write_durably(
         &store.incarnations(),
         &Incarnations { history: Vec::new(), ended: Vec::new(), ..copied },
     )
+}
+
+/// Removes the attempts that have no outcome, and may thus be running on another machine. Blocking.
+pub(crate) fn remove_unfinished(store: &Store) -> io::Result<()> {
+    for attempt in store.list()? {
+        if !store::is_intact(store.root(), attempt) || store.outcome(attempt)?.is_none() {
+            // The scan must not find it, so a removal in place cannot be left to the background.
+            store.purge(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -94,19 +94,6 @@ impl Workspaces {
         Ok(Self { root, trash, retained_bytes_max, known: Mutex::new(known) })
     }
 
-    /// Removes all workspaces, because they are copies from another machine and may be outdated. Blocking.
-    pub(crate) fn discard_all(store: &Store) -> io::Result<()> {
-        for entry in fs::read_dir(store.root().join(WORKSPACES))? {
-            let entry = entry?;
-            let name = entry.file_name();
-            store
-                .trash()
-                .discard_workspace(&name.to_string_lossy())
-                .or_else(|_| removal::remove(entry.path()))?;
-        }
-        Ok(())
-    }
-
     /// Returns the path and the limit with which an attempt uses a workspace.
     pub(crate) fn dir(&self, workspace: &Workspace) -> WorkspaceDir {
         WorkspaceDir {

@@ -109,7 +109,7 @@ async fn a_boot_cancelled_at_any_moment_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_copied_directory_claims_nothing_of_the_other_machine() {
+async fn a_copied_directory_reports_outcomes_but_no_terminated_incarnations() {
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
     link.with(|leader| leader.acknowledges = false);
     let node = Node::boot(options(dir.path(), &link, 1), &link).await;
@@ -121,7 +121,7 @@ async fn a_copied_directory_claims_nothing_of_the_other_machine() {
     options.machine_id = "another".to_owned();
     let node = Node::boot(options, &elsewhere).await;
     assert!(elsewhere.with(|leader| leader.beats.iter().all(|beat| beat.ended_incarnations.is_empty())));
-    assert_eq!(node.handle.status().borrow().unacknowledged, 0);
+    elsewhere.end_of(attempt(1)).await;
     node.stop().await;
 }
 

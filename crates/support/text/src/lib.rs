@@ -19,7 +19,7 @@ mod time;
 
 pub use duration::parse_duration;
 pub use encoding::{Decoded, Encoding, NotText, decode};
-pub use escape::{escape, is_hidden, toml_string};
+pub use escape::{escape, is_hidden, shell_word, toml_string};
 pub use file::{Unreadable, read_utf8, utf8};
 pub use hints::toml_hint;
 pub use home::{NoHome, from_home};

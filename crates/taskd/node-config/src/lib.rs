@@ -23,9 +23,11 @@
 //! | `check` | [`Config::check`]: ranges, and conditions on several keys |
 //! | `overflow` | rejects durations that would overflow in `check` |
 //! | `keys`, `applied` | the keys that a reload applies; the record of the settings in effect, for `taskd doctor` |
+//! | `adoption` | the hint for a data directory of another machine |
 //! | `error` | [`Problem`] and [`ConfigError`] |
 
 mod access;
+mod adoption;
 mod applied;
 mod archive;
 mod check;
@@ -51,6 +53,7 @@ mod vip;
 mod withheld;
 
 pub use self::access::Access;
+pub use self::adoption::adoption_hint;
 pub use self::applied::{Accepted, Applied, Change};
 pub use self::archive::Archive;
 pub use self::check::exposed_ports;

@@ -292,11 +292,17 @@ impl Builder {
         let auth = config.coordination.auth().map_err(|problem| StartError::Config(vec![problem]))?;
         let encryption = Encryption::new(Arc::clone(&network), &config)
             .map_err(|problem| StartError::Config(vec![problem]))?;
-        let data_dir = open_data_dir(&config.node.data_dir).await.map_err(StartError::DataDir)?;
-        Owner::check(data_dir.path(), &encryption.network()).await.map_err(|copied| StartError::System {
-            action: "claim the data directory",
-            source: std::io::Error::other(copied),
-        })?;
+        let data_dir = open_data_dir(&config.node.data_dir).await;
+        // A running original takes precedence, because the other error explains how to adopt the directory.
+        if matches!(data_dir, Ok(_) | Err(DataDirError::OtherMachine { .. })) {
+            Owner::check(&config.node.data_dir, &encryption.network()).await.map_err(|copied| {
+                StartError::System {
+                    action: "claim the data directory",
+                    source: std::io::Error::other(copied),
+                }
+            })?;
+        }
+        let data_dir = data_dir.map_err(StartError::DataDir)?;
         // Free space before the first write that needs it. The embedded keeper starts concurrently with the runner.
         runner::make_room(data_dir.path().to_owned()).await;
         data_dir.settle_access(&mut config.access).map_err(StartError::DataDir)?;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <data_dir>/lock           held (flock) while the daemon runs; the kernel releases it when the process exits
-//!            machine-id     the machine that the directory belongs to
+//!            machine-id     the machine that the directory belongs to; deleted to adopt a moved disk
 //!            owner.json     the last node that used the directory, for detecting a copy of a running node's directory
 //!            identity.json  the znodes that the node's ZooKeeper session owned, fsynced before their creation
 //!            mark           the newest epoch and log position that the node has seen, by which it detects a rollback
@@ -66,10 +66,10 @@ pub enum DataDirError {
         /// The lock file.
         path: PathBuf,
     },
-    /// The directory was copied from another machine.
+    /// The directory was moved or copied from another machine.
     #[error(
-        "{path} belongs to another machine, so the disk appears to be a copy. Start with an empty \
-         --data-dir, and never run two nodes with the same ID"
+        "{} belongs to another machine, so the disk was moved or cloned; {}",
+        path.parent().unwrap_or(path).display(), node_config::adoption_hint(path)
     )]
     OtherMachine {
         /// The file that contains the other machine's ID.

@@ -39,8 +39,8 @@ pub(crate) struct Owner {
 /// Error for a copied data directory whose original is in use by a running node.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} is a copy of the data directory of a running node ({} at {}, using {}). Start with an empty \
-     --data-dir and a unique --node-id, or stop that node first to replace it",
+    "{} is a copy of the data directory of a running node ({} at {}, using {}). Give this node a \
+     separate --data-dir and a unique --node-id, or stop that node first to replace it",
     copy.display(), owner.daemon.node, owner.daemon.address, owner.directory.display()
 )]
 pub(crate) struct Copied {
@@ -49,8 +49,7 @@ pub(crate) struct Copied {
 }
 
 impl Owner {
-    /// Fails if the data directory at `path` is a copy, and the node that uses the original is still running. The directory must
-    /// be locked.
+    /// Fails if the data directory at `path` is a copy, and the node that uses the original is still running.
     ///
     /// If the record is unreadable or its address does not respond, the node counts as not running, so that restarted and
     /// restored nodes can start.

@@ -38,6 +38,7 @@ mod jobs;
 mod library;
 mod maintenance;
 mod metrics;
+mod moved_disk;
 mod node_faults;
 mod nodes;
 mod notify;

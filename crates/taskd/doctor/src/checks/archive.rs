@@ -8,7 +8,6 @@ use node_config::Config;
 use proto::archive::ArchiveStatus;
 use proto::status::ClusterStatus;
 
-use super::permissions::quoted;
 use crate::facts::archive::{Archive, Bucket, Directory, KEY_VARIABLES};
 use crate::facts::permissions::{Entry, Resolved};
 use crate::facts::unit::Unit;
@@ -95,7 +94,8 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
             "archive-corrupt",
             "the archive has corrupt files",
             "their records are missing from the history",
-            "restore the files from a backup and restart the nodes, or delete the files; taskd archive status lists them",
+            "restore the files from a backup and restart the nodes, or move them out of the archive; \
+             taskd archive status lists them",
         ));
     }
     report
@@ -172,10 +172,17 @@ fn unwritable(found: &Directory, user: Option<(u32, &str)>) -> Option<Finding> {
     let lacks =
         |entry: &Entry, bits: u32| entry.mode & bits & if entry.owner == uid { 0o700 } else { 0o077 } == 0;
     let (closed, hint) = match parents.iter().find(|parent| parent.is_dir && lacks(parent, 0o111)) {
-        Some(parent) => (parent, format!("run chmod a+x {}", quoted(&parent.path.to_string_lossy()))),
-        None if lacks(nearest, 0o222) || lacks(nearest, 0o111) => {
-            (nearest, format!("run install -d -m 700 -o {} {}", quoted(name), quoted(&shown.to_string())))
+        Some(parent) => {
+            (parent, format!("run chmod a+x {}", text::shell_word(&parent.path.to_string_lossy())))
         }
+        None if lacks(nearest, 0o222) || lacks(nearest, 0o111) => (
+            nearest,
+            format!(
+                "run install -d -m 700 -o {} {}",
+                text::shell_word(name),
+                text::shell_word(&shown.to_string())
+            ),
+        ),
         None => return None,
     };
     finding(

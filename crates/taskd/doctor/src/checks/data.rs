@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use coord::log::LogOptions;
 
-use super::permissions::quoted;
 use crate::facts::directory::Directory;
 use crate::facts::volume::{Keeps, Volume};
 use crate::report::{Finding, Report};
@@ -127,18 +126,14 @@ pub(crate) fn speed(directory: &Path, median: Duration) -> Report {
 pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report {
     const CHECK: &str = "data directory";
     let path = found.path.display();
-    let argument = quoted(&path.to_string());
+    let argument = text::shell_word(&path.to_string());
     let mut findings = Vec::new();
     if found.copied == Some(true) {
         findings.push(Finding::error(
             "data-copied",
-            format!(
-                "the data directory {path} was created on another machine; the disk may have been cloned"
-            ),
-            "the node cannot start, because it would terminate the original node's tasks",
-            format!(
-                "run mv {argument} {argument}.old to start with an empty directory, and give the node a unique ID"
-            ),
+            format!("the data directory {path} belongs to another machine; the disk was moved or cloned"),
+            "the node cannot start, because the original node may still be running",
+            node_config::adoption_hint(&found.path.join("machine-id")),
         ));
     }
     if let Some((id, name)) = user.filter(|(id, _)| *id != 0 && *id != found.owner && found.mode & 0o022 == 0)
@@ -150,7 +145,7 @@ pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report 
                 found.owner
             ),
             "the node cannot start",
-            format!("run chown -R {}: {argument}", quoted(name)),
+            format!("run chown -R {}: {argument}", text::shell_word(name)),
         ));
     }
     let mut report = Report::of(CHECK, findings, format!("{path} belongs to this node"));

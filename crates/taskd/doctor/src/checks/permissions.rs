@@ -70,7 +70,7 @@ fn add<T: PartialEq>(list: &mut Vec<T>, item: T) {
 
 fn finding(fault: Fault, paths: &[&Path], nouns: &[String]) -> Finding {
     let listed: Vec<_> = paths.iter().take(LISTED_MAX).map(|path| path.display().to_string()).collect();
-    let arguments: Vec<_> = listed.iter().map(|path| quoted(path)).collect();
+    let arguments: Vec<_> = listed.iter().map(|path| text::shell_word(path)).collect();
     let mut hint = fault.hint.replacen("{}", &arguments.join(" "), 1);
     let subject = match paths.len().saturating_sub(LISTED_MAX) {
         0 => text::and(&listed),
@@ -86,12 +86,6 @@ fn finding(fault: Fault, paths: &[&Path], nouns: &[String]) -> Finding {
         consequence: fault.impact.replacen("{}", &text::and(nouns), 1),
         remedy: hint,
     }
-}
-
-/// Quotes a path or a user name for a shell. Hints are run as root, and other users may have chosen the name.
-pub(super) fn quoted(path: &str) -> String {
-    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+@".contains(c));
-    if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
 /// Returns the finding ID for a confidential file that others can read, the consequence, and the step that must follow `chmod`.
@@ -197,7 +191,7 @@ impl Checker<'_> {
             "file-owner",
             format!("owned by {owner}, but the node runs as {name}"),
             format!("user {owner} can modify {{}}"),
-            format!("run chown {} {{}}", quoted(new_owner)),
+            format!("run chown {} {{}}", text::shell_word(new_owner)),
         ))
     }
 
@@ -297,7 +291,7 @@ impl Checker<'_> {
             severity: Severity::Error,
             state: format!("not accessible to the node's user {name} (mode {:o})", entry.mode),
             impact: "the node cannot read {}".to_owned(),
-            hint: format!("run chown {} {{}}", quoted(name)),
+            hint: format!("run chown {} {{}}", text::shell_word(name)),
         })
     }
 

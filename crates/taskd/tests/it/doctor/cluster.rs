@@ -106,7 +106,7 @@ async fn a_sound_cluster_has_no_findings_and_each_fault_has_one() {
     let own = fs::read_to_string(&id);
     fs::write(&id, "0123456789abcdef0123456789abcdef").unwrap();
     if fs::read_to_string("/etc/machine-id").is_ok_and(|id| !id.trim().is_empty()) {
-        finds(&[("data-copied", "mv ")], doctor);
+        finds(&[("data-copied", "adopt the directory")], doctor);
     }
     own.map_or_else(|_| fs::remove_file(&id), |own| fs::write(&id, own)).unwrap();
 
