@@ -11,11 +11,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::context::{Context, POLL_INTERVAL, SOURCE_TIMEOUT};
 use crate::health::Activity;
-use crate::layout::{DAY_MS, FileName};
+use crate::layout::{DAY_MS, FileName, Stream};
 use crate::lineage::Lineage;
 use crate::manifest::{self, Manifest};
 use crate::store::Error;
 
+/// The ratio of the size limit to the share of it that bulk files keep. Without a share, an archive that
+/// other files have filled would delete each new bulk file immediately.
+const BULK_SHARE_DIVISOR: u64 = 4;
 /// The maximum number of files that one pass deletes.
 const PASS_FILES_MAX: usize = 256;
 /// The number of files that could not be deleted after which the cleaner returns to the first of them.
@@ -135,20 +138,39 @@ impl Cleaner {
         let mut doomed: Vec<_> = oldest.iter().filter(|(name, _)| name.at_ms < before_ms).cloned().collect();
         // Unlike the age of a file, the total size is only known from a complete index.
         if doomed.is_empty() && index.is_complete() {
-            let excess = query(index.bytes(owned.clone())).await?.saturating_sub(options.retention_bytes);
-            // Newer files are not deleted in place of those that cannot be.
-            let excess = excess.saturating_sub(self.skipped.values().map(|(size, _)| size).sum());
-            if excess > 0 {
-                let bulk = self.oldest(context, lineage, true).await?;
-                let oldest = if bulk.is_empty() { oldest } else { bulk };
-                // An index that has begun a rebuild in the meantime may lack bulk files.
-                doomed = covering(oldest, if index.is_complete() { excess } else { 0 });
-                let ends = doomed.iter().filter(|(name, _)| name.is_bulk).map(|(name, _)| name.at_ms + 1);
-                self.unrecorded_ms = self.unrecorded_ms.max(ends.max());
-            }
+            doomed = self.select_for_size(context, lineage, oldest).await?;
+            let bulk = doomed.iter().filter(|(name, _)| name.is_bulk && name.stream != Stream::Audit);
+            self.unrecorded_ms = self.unrecorded_ms.max(bulk.map(|(name, _)| name.at_ms + 1).max());
         }
         doomed.retain(|(name, _)| owned.contains(&name.cluster));
         Ok(doomed)
+    }
+
+    /// Returns the next files that exceed the size limit: bulk files beyond their share, or else the first of
+    /// `oldest`. Those include bulk files, so a record never outlasts the one that replaces it.
+    async fn select_for_size(
+        &self,
+        context: &Context,
+        lineage: &Lineage,
+        oldest: Vec<Candidate>,
+    ) -> Result<Vec<Candidate>, Error> {
+        let limit = context.options.retention_bytes;
+        let sizes = query(context.index.sizes(lineage.owned())).await?;
+        let mut excess = sizes.bytes.saturating_sub(limit);
+        let mut bulk_excess = sizes.bulk_bytes.saturating_sub(limit / BULK_SHARE_DIVISOR);
+        // Newer files are not deleted in place of those that cannot be.
+        for (name, (size, _)) in &self.skipped {
+            excess = excess.saturating_sub(*size);
+            if name.is_bulk {
+                bulk_excess = bulk_excess.saturating_sub(*size);
+            }
+        }
+        let doomed = match excess.min(bulk_excess) {
+            0 => covering(oldest, excess),
+            bytes => covering(self.oldest(context, lineage, true).await?, bytes),
+        };
+        // An index that has begun a rebuild in the meantime may lack files.
+        Ok(if context.index.is_complete() { doomed } else { Vec::new() })
     }
 
     async fn oldest(

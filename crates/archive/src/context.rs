@@ -52,6 +52,8 @@ pub(crate) struct Context {
     /// The dispatcher's backlog, while this node leads.
     pub(crate) backlog: watch::Sender<Option<Backlog>>,
     pub(crate) backlog_outputs: AtomicU64,
+    /// The last measurement of the archive's directory, in bytes.
+    pub(crate) disk_bytes: lifecycle::Mutex<Option<u64>>,
     /// The time in the name of this node's latest gap file, in Unix milliseconds.
     pub(crate) gap_ms: lifecycle::Mutex<u64>,
     pub(crate) flushes: watch::Sender<Flushes>,
@@ -88,6 +90,7 @@ impl Context {
             cursor_file: Blocking::new(1),
             backlog: watch::Sender::new(None),
             backlog_outputs: AtomicU64::new(0),
+            disk_bytes: lifecycle::Mutex::default(),
             gap_ms: lifecycle::Mutex::default(),
             flushes: watch::Sender::new(Flushes::default()),
             flush_requested: Notify::new(),
@@ -198,6 +201,8 @@ impl Context {
         let mut status = ArchiveStatus::default();
         status.url = self.options.location.to_string();
         status.backlog_outputs = self.backlog_outputs.load(Ordering::Relaxed);
+        status.retention_bytes = Some(self.options.retention_bytes);
+        status.disk_bytes = *self.disk_bytes.lock();
         self.health.report(&mut status);
         self.index.report(&mut status);
         if let Some(lineage) = self.current_lineage() {

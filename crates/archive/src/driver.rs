@@ -16,9 +16,9 @@ use crate::cleaner::Cleaner;
 use crate::context::Context;
 use crate::handle::{Call, Handle};
 use crate::health::Activity;
-use crate::manifest;
 use crate::options::Options;
 use crate::upload::{AuditUploader, OutputUploader, tasks};
+use crate::{disk_use, manifest};
 
 /// The maximum number of calls that run at a time.
 const CALLS_MAX: usize = 16;
@@ -101,6 +101,7 @@ async fn work(
         output.run(context).boxed_local(),
         audit.run(context).boxed_local(),
         cleaner.run(context).boxed_local(),
+        disk_use::follow(context).boxed_local(),
         context.index.follow().boxed_local(),
         serve(&context.options, calls).boxed_local(),
     ];
@@ -132,7 +133,7 @@ async fn serve(options: &Options, mut calls: mpsc::Receiver<Call>) {
         tokio::select! {
             Some(call) = calls.recv(), if running.len() < CALLS_MAX => drop(running.spawn(call)),
             Some(_) = running.join_next() => {}
-            () = sleep(HEARTBEAT_INTERVAL) => {}
+            () = sleep(options.clock.now().until_tick(HEARTBEAT_INTERVAL)) => {}
         }
     }
 }

@@ -25,6 +25,11 @@ pub(crate) enum Stream {
 impl Stream {
     pub(crate) const ALL: [Self; 4] = [Self::Tasks, Self::Output, Self::Audit, Self::Gaps];
 
+    /// Returns the stream whose directory is `name`.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|stream| stream.as_str() == name)
+    }
+
     /// Returns the name of the stream's directory.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
@@ -75,7 +80,7 @@ impl FileName {
         let (at_ms, writer) = stem.split_once('-')?;
         let name = Self {
             cluster: cluster.parse().ok()?,
-            stream: Stream::ALL.into_iter().find(|known| known.as_str() == stream)?,
+            stream: Stream::parse(stream)?,
             at_ms: at_ms.parse().ok()?,
             writer: match writer.strip_prefix("epoch_") {
                 Some(epoch) => Writer::Leader(Epoch(epoch.parse().ok()?)),
@@ -86,8 +91,7 @@ impl FileName {
         let is_written = matches!(
             (name.stream, &name.writer, is_bulk),
             (Stream::Tasks, Writer::Leader(_), _)
-                | (Stream::Output, Writer::Node(_), _)
-                | (Stream::Audit, Writer::Node(_), false)
+                | (Stream::Output | Stream::Audit, Writer::Node(_), _)
                 | (Stream::Gaps, _, false)
         );
         (is_written && name.to_string() == path).then_some(name)
@@ -167,7 +171,8 @@ mod tests {
             ("tasks/2024-01-01/1704067200000-copy.jsonl.gz", false),
             ("tasks/2024-01-01/1704067200000-epoch_7.jsonl.gz#1", false),
             ("tasks/2024-01-01/1704067200000-epoch_7.jsonl.gz/inner", false),
-            ("audit/2024-01-01/1704067200000-n1.bulk.jsonl.gz", false),
+            ("audit/2024-01-01/1704067200000-n1.bulk.jsonl.gz", true),
+            ("gaps/2024-01-01/1704067200000-n1.bulk.jsonl.gz", false),
             ("gaps/1970-01-01/5-n1.jsonl.gz", false),
             ("notes/2024-01-01/1704067200000-n1.jsonl.gz", false),
             ("cluster.json", false),

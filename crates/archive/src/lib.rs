@@ -23,13 +23,14 @@
 //! | `manifest`, `lineage` | `cluster.json`: the archive's ID, predecessors and adoption |
 //! | `identity` | The check that the storage contains the cluster's archive |
 //! | `upload` | The loops that upload tasks, output and audit entries |
-//! | `cleaner` | The age and size limits |
+//! | `cleaner`, `disk_use` | The age and size limits, and the measurement of the disk space |
 //! | `index`, `query` | The local index and the queries that use it |
 //! | `context`, `health`, `metrics`, `blocking` | Shared state, errors and backoff, counters, and threads for file operations |
 
 mod blocking;
 mod cleaner;
 mod context;
+mod disk_use;
 mod driver;
 mod format;
 mod handle;

@@ -13,6 +13,7 @@ use lifecycle::Progress;
 use proto::api::ApiError;
 use proto::archive::{ArchiveStatus, Backlog, Batch, BatchId, Gap, Identity, OutputBacklog, OutputPiece};
 use proto::audit::AuditEntry;
+use proto::level::Feature;
 use proto::{AttemptId, ClusterId, NodeId, TaskId};
 
 use crate::location::Location;
@@ -54,6 +55,9 @@ pub struct Options {
 pub trait Sources: Debug + Send + Sync + 'static {
     /// Returns the ID of the cluster, or `None` if the node has not joined it yet.
     fn cluster(&self) -> Option<ClusterId>;
+
+    /// Returns `true` if the cluster is known to have reached the level of `feature`.
+    fn is_available(&self, feature: Feature) -> bool;
 
     /// Returns the finished tasks that wait to be archived.
     fn archive_backlog(&self) -> BoxFuture<'_, Result<Backlog, ApiError>>;

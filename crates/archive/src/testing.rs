@@ -13,6 +13,7 @@ use proto::archive::{
     ArchiveStatus, Backlog, Batch, BatchId, FinishedTask, Gap, Identity, OutputBacklog, OutputPiece,
 };
 use proto::audit::AuditEntry;
+use proto::level::Feature;
 use proto::task::TaskState;
 use proto::{AttemptId, ClusterId, Epoch, TaskId};
 use serde_json::json;
@@ -58,6 +59,8 @@ pub(crate) fn task_file(cluster: ClusterId, at_ms: u64, is_bulk: bool) -> FileNa
 pub(crate) struct Supply {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) is_follower: bool,
+    /// Whether the cluster still has the feature level of release 0.5.
+    pub(crate) is_upgrading: bool,
     pub(crate) predecessors: Vec<ClusterId>,
     pub(crate) identities: Vec<Identity>,
     pub(crate) has_archived: bool,
@@ -103,6 +106,10 @@ impl Fake {
 impl Sources for Fake {
     fn cluster(&self) -> Option<ClusterId> {
         self.supply().cluster
+    }
+
+    fn is_available(&self, feature: Feature) -> bool {
+        !self.supply().is_upgrading || feature.is_available_at(proto::level::FIFTH)
     }
 
     fn archive_backlog(&self) -> BoxFuture<'_, Result<Backlog, ApiError>> {

@@ -3,6 +3,7 @@
 mod bucket;
 mod identity;
 mod objects;
+mod space;
 
 use std::fs;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -96,6 +97,9 @@ async fn a_running_archive_answers_queries_and_uploads_the_rest_when_it_stops() 
     let _ = handle.trends(TrendQuery::default()).await;
     until("the batch is confirmed", || fixture.fake.supply().batch.is_none()).await;
     until("the batch is indexed", || handle.status().records == 2 && handle.status().gaps == [GAP]).await;
+    until("the disk use is known", || handle.status().disk_bytes.is_some()).await;
+    assert!(handle.status().index_bytes > Some(0));
+    assert_eq!(handle.status().retention_bytes, Some(u64::MAX));
     let deadline = Instant::now() + Duration::from_secs(60);
     let found = loop {
         // A query fails if the index takes several seconds to catch up.

@@ -8,7 +8,8 @@ use proto::ClusterId;
 use proto::archive::Gap;
 use rusqlite::{Connection, Row, params};
 
-use super::database::{exists, int, parsed, select, uint};
+use super::database::{exists, int, select, uint};
+use super::names::{self, NAME};
 use super::{Error, Index};
 use crate::layout::{CLOCK_SKEW_MS, DAY_MS, FileName, Stream};
 
@@ -29,16 +30,19 @@ pub(super) struct Summary {
 impl Summary {
     pub(super) fn read(db: &Connection) -> rusqlite::Result<Self> {
         let totals =
-            select(db, "SELECT records, bytes FROM totals", &[], |row| Ok((uint(row, 0)?, uint(row, 1)?)))?;
+            select(db, "SELECT records, bytes FROM clusters", &[], |row| Ok((uint(row, 0)?, uint(row, 1)?)))?;
         let oldest = "SELECT oldest_ms FROM files WHERE oldest_ms IS NOT NULL ORDER BY oldest_ms LIMIT 1";
-        let corrupt =
-            "SELECT path FROM files INDEXED BY corrupt_files WHERE is_corrupt ORDER BY at_ms DESC LIMIT ?1";
+        let corrupt = format!(
+            "SELECT {NAME} FROM files INDEXED BY corrupt_files WHERE is_corrupt ORDER BY at_ms DESC LIMIT ?1"
+        );
         let gaps = "SELECT tasks, outputs, from_ms, until_ms, audit_entries FROM distinct_gaps ORDER BY until_ms DESC LIMIT ?1";
         Ok(Self {
             records: totals.iter().map(|(records, _)| records).sum(),
             bytes: totals.iter().map(|(_, bytes)| bytes).sum(),
             oldest_ms: select(db, oldest, &[], |row| uint(row, 0))?.pop(),
-            corrupt_files: select(db, corrupt, params![LISTED_MAX], |row| row.get(0))?,
+            corrupt_files: select(db, &corrupt, params![LISTED_MAX], |row| {
+                Ok(names::read(row, 0)?.to_string())
+            })?,
             gaps: select(db, gaps, params![LISTED_MAX], gap)?.into_iter().rev().collect(),
             has_unresolved: exists(db, "SELECT 1 FROM unresolved", &[])?,
         })
@@ -52,16 +56,28 @@ pub(super) struct Known {
     pub(super) is_corrupt: bool,
 }
 
+/// The total sizes of files.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sizes {
+    pub(crate) bytes: u64,
+    /// The part of `bytes` that is in bulk files.
+    pub(crate) bulk_bytes: u64,
+}
+
 impl Index {
-    /// Returns the total size of the files of `clusters`, in bytes.
-    pub(crate) async fn bytes(&self, clusters: Vec<ClusterId>) -> Result<u64, Error> {
+    /// Returns the total sizes of the files of `clusters`.
+    pub(crate) async fn sizes(&self, clusters: Vec<ClusterId>) -> Result<Sizes, Error> {
+        let sql = "SELECT bytes, bulk_bytes FROM clusters WHERE name = ?1";
         self.read(move |db| {
-            let mut sizes = Vec::new();
+            let mut sizes = Sizes::default();
             for cluster in clusters {
-                let sql = "SELECT bytes FROM totals WHERE cluster = ?1";
-                sizes.extend(select(db, sql, params![cluster.to_string()], |row| uint(row, 0))?);
+                let read = |row: &Row<'_>| Ok((uint(row, 0)?, uint(row, 1)?));
+                for (bytes, bulk_bytes) in select(db, sql, params![cluster.to_string()], read)? {
+                    sizes.bytes += bytes;
+                    sizes.bulk_bytes += bulk_bytes;
+                }
             }
-            Ok(sizes.iter().sum())
+            Ok(sizes)
         })
         .await
     }
@@ -73,15 +89,17 @@ impl Index {
         bulk_only: bool,
         limit: usize,
     ) -> Result<Vec<(FileName, u64)>, Error> {
-        let sql = "SELECT path, size FROM files WHERE cluster = ?1 AND is_bulk = ?2 ORDER BY at_ms LIMIT ?3";
+        let sql = format!(
+            "SELECT size, {NAME} FROM files
+            WHERE cluster = (SELECT id FROM clusters WHERE name = ?1) AND is_bulk = ?2
+            ORDER BY at_ms LIMIT ?3"
+        );
         self.read(move |db| {
             let mut files = Vec::new();
             for cluster in clusters {
                 for is_bulk in [true, false].into_iter().filter(|is_bulk| *is_bulk || !bulk_only) {
                     let values = params![cluster.to_string(), is_bulk, int(limit as u64)];
-                    files.extend(select(db, sql, values, |row| {
-                        Ok((parsed(row, 0, FileName::parse)?, uint(row, 1)?))
-                    })?);
+                    files.extend(select(db, &sql, values, |row| Ok((names::read(row, 1)?, uint(row, 0)?)))?);
                 }
             }
             files.order_by_key(|(name, _)| name.at_ms);
@@ -100,11 +118,13 @@ impl Index {
 
     /// Returns the files that report gaps in the audit log within `period`.
     pub(crate) async fn audit_gaps(&self, period: Range<u64>) -> Result<Vec<FileName>, Error> {
-        let sql = "SELECT path FROM gaps JOIN files ON files.id = gaps.file
-            WHERE audit_entries > 0 AND until_ms >= ?1 AND from_ms < ?2 ORDER BY until_ms DESC LIMIT ?3";
+        let sql = format!(
+            "SELECT {NAME} FROM gaps JOIN files ON files.id = gaps.file
+            WHERE audit_entries > 0 AND until_ms >= ?1 AND from_ms < ?2 ORDER BY until_ms DESC LIMIT ?3"
+        );
         self.read(move |db| {
-            select(db, sql, params![int(period.start), int(period.end), LISTED_MAX], |row| {
-                parsed(row, 0, FileName::parse)
+            select(db, &sql, params![int(period.start), int(period.end), LISTED_MAX], |row| {
+                names::read(row, 0)
             })
         })
         .await
@@ -112,22 +132,23 @@ impl Index {
 
     /// Returns the newest corrupt or unreadable files of `stream` that may contain records from `since_ms` on.
     pub(crate) async fn skipped_files(&self, stream: Stream, since_ms: u64) -> Result<Vec<FileName>, Error> {
-        let sql = "SELECT path FROM files INDEXED BY corrupt_files
-            WHERE is_corrupt AND at_ms >= ?1 AND instr(path, ?2) ORDER BY at_ms DESC LIMIT ?3";
-        let (since_ms, directory) =
-            (int(since_ms.saturating_sub(CLOCK_SKEW_MS)), format!("/{}/", stream.as_str()));
+        let sql = format!(
+            "SELECT {NAME} FROM files INDEXED BY corrupt_files
+            WHERE is_corrupt AND at_ms >= ?1 AND stream = ?2 ORDER BY at_ms DESC LIMIT ?3"
+        );
+        let since_ms = int(since_ms.saturating_sub(CLOCK_SKEW_MS));
         self.read(move |db| {
-            select(db, sql, params![since_ms, directory, LISTED_MAX], |row| parsed(row, 0, FileName::parse))
+            select(db, &sql, params![since_ms, stream.as_str(), LISTED_MAX], |row| names::read(row, 0))
         })
         .await
     }
 
     /// Returns the indexed files whose names have a time in `period`.
     pub(super) async fn known(&self, period: Range<u64>) -> Result<HashMap<FileName, Known>, Error> {
-        let sql = "SELECT path, size, is_corrupt FROM files WHERE at_ms >= ?1 AND at_ms < ?2";
+        let sql = format!("SELECT size, is_corrupt, {NAME} FROM files WHERE at_ms >= ?1 AND at_ms < ?2");
         self.read(move |db| {
-            let files = select(db, sql, params![int(period.start), int(period.end)], |row| {
-                Ok((parsed(row, 0, FileName::parse)?, Known { size: uint(row, 1)?, is_corrupt: row.get(2)? }))
+            let files = select(db, &sql, params![int(period.start), int(period.end)], |row| {
+                Ok((names::read(row, 2)?, Known { size: uint(row, 0)?, is_corrupt: row.get(1)? }))
             })?;
             Ok(files.into_iter().collect())
         })

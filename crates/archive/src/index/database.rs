@@ -14,18 +14,19 @@ use super::error::{Error, is_damage};
 use crate::store;
 
 /// The version of the tables, terms and tallies. An index with another version is discarded.
-const SCHEMA_VERSION: i64 = 4;
+const SCHEMA_VERSION: i64 = 5;
 
 /// The number of reads that can run at the same time.
 pub(super) const READERS: usize = 2;
 
 const FILE: &str = "index.sqlite";
 
-/// Limits the page cache to 2 MiB, and the size that the log keeps after a checkpoint to 8 MiB. A power failure can undo the last
-/// transactions, whose files are then indexed again.
+/// Limits the page cache to 2 MiB, and the log to about 1 MiB. The file shrinks only at a checkpoint. A power
+/// failure can undo the last transactions, whose files are then indexed again.
 const SETTINGS: &str = "
     PRAGMA cache_size = -2048;
-    PRAGMA journal_size_limit = 8388608;
+    PRAGMA journal_size_limit = 1048576;
+    PRAGMA wal_autocheckpoint = 200;
     PRAGMA synchronous = NORMAL;
     PRAGMA temp_store = MEMORY;
     PRAGMA foreign_keys = ON;";
@@ -206,10 +207,20 @@ pub(super) fn uint(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
 
 /// Parses a text column. A failure means that the database is damaged.
 pub(super) fn parsed<T>(row: &Row<'_>, column: usize, parse: fn(&str) -> Option<T>) -> rusqlite::Result<T> {
-    let value = row.get_ref(column)?.as_str().ok().and_then(parse);
-    value.ok_or_else(|| {
-        rusqlite::Error::FromSqlConversionFailure(column, Type::Text, "invalid contents".into())
-    })
+    row.get_ref(column)?.as_str().ok().and_then(parse).ok_or_else(|| invalid(column, Type::Text))
+}
+
+/// Decodes a binary column. A failure means that the database is damaged.
+pub(super) fn decoded<T>(
+    row: &Row<'_>,
+    column: usize,
+    decode: fn(&[u8]) -> Option<T>,
+) -> rusqlite::Result<T> {
+    row.get_ref(column)?.as_blob().ok().and_then(decode).ok_or_else(|| invalid(column, Type::Blob))
+}
+
+fn invalid(column: usize, expected: Type) -> rusqlite::Error {
+    rusqlite::Error::FromSqlConversionFailure(column, expected, "invalid contents".into())
 }
 
 /// Runs a query, and returns all of its rows.

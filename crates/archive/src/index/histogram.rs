@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use super::varint;
 
 /// The ratio between the bounds of a bucket. The error of 1% leaves room for rounding to whole milliseconds.
 const BUCKET_RATIO: f64 = 1.02;
 
 /// The number of durations in each bucket. The counts are signed, because a histogram can also be a difference.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Histogram(BTreeMap<u16, i64>);
 
 impl Histogram {
@@ -25,6 +25,27 @@ impl Histogram {
                 self.0.remove(bucket);
             }
         }
+    }
+
+    /// Appends the number of buckets, and then each bucket's distance from the previous one and its count.
+    pub(super) fn write(&self, bytes: &mut Vec<u8>) {
+        varint::write(bytes, self.0.len() as i64);
+        let mut previous = 0;
+        for (bucket, count) in &self.0 {
+            varint::write(bytes, i64::from(bucket - previous));
+            varint::write(bytes, *count);
+            previous = *bucket;
+        }
+    }
+
+    pub(super) fn read(bytes: &mut &[u8]) -> Option<Self> {
+        let mut histogram = Self::default();
+        let mut bucket = 0_u16;
+        for _ in 0..varint::read(bytes)? {
+            bucket = bucket.checked_add(varint::read(bytes)?.try_into().ok()?)?;
+            histogram.0.insert(bucket, varint::read(bytes)?);
+        }
+        Some(histogram)
     }
 
     /// Returns a percentile by the nearest-rank method, in milliseconds.

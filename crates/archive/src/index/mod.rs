@@ -11,8 +11,8 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `rows`, `terms`, `tally`, `histogram` | The data that is derived from records; no I/O |
-//! | `database`, `update`, `rollups` | The SQLite file, and changes to its tables |
+//! | `rows`, `terms`, `tally`, `histogram`, `varint` | The data that is derived from records; no I/O |
+//! | `database`, `names`, `update`, `rollups` | The SQLite file, and changes to its tables |
 //! | `search`, `catalog`, `series` | Queries for blocks, files and trends |
 //! | `blocks`, `revisions` | Reading records from the storage; tasks with several records |
 //! | `state`, `follow`, `load`, `unreadable`, `background` | Synchronization with the storage |
@@ -25,6 +25,7 @@ mod error;
 mod follow;
 mod histogram;
 mod load;
+mod names;
 mod revisions;
 mod rollups;
 mod rows;
@@ -35,6 +36,7 @@ mod tally;
 mod terms;
 mod unreadable;
 mod update;
+mod varint;
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -59,7 +61,7 @@ pub(crate) use self::tally::{FUNCTION_PREFIX, HOUR, MINUTE_MS};
 pub(crate) use self::terms::Expression;
 use self::update::Contents;
 use crate::layout::FileName;
-use crate::store::Store;
+use crate::store::{self, Store};
 
 /// The settings of an [`Index`].
 #[derive(Debug)]
@@ -141,6 +143,7 @@ impl Index {
         let Summary { records, bytes, oldest_ms, corrupt_files, gaps, .. } = &state.summary;
         (status.records, status.bytes, status.oldest_ms) = (*records, *bytes, *oldest_ms);
         (status.corrupt_files, status.gaps) = (corrupt_files.clone(), gaps.clone());
+        status.index_bytes = state.disk_bytes;
         status.unindexed_files = state.new_files.saturating_add(state.old_files);
         let unreadable = state.unreadable.values().next().map(|file| &file.error);
         if let Some(error) = state.error().or(unreadable).filter(|_| status.error.is_none()) {
@@ -206,7 +209,11 @@ impl Shared {
         };
         self.database.write(write, |db| {
             let summary = Summary::read(db)?;
-            self.state.send_modify(|state| state.summary = summary);
+            let disk_bytes = store::directory_bytes(&self.options.directory).ok();
+            self.state.send_modify(|state| {
+                state.summary = summary;
+                state.disk_bytes = disk_bytes;
+            });
             Ok(())
         })
     }

@@ -7,7 +7,7 @@
 use proto::TaskId;
 use rusqlite::{Connection, Result, Row, params};
 
-use super::database::{blob, execute, exists, int, parsed, select};
+use super::database::{blob, decoded, execute, exists, int, select};
 use super::tally::Tallies;
 use super::{Error, Index, Record, Version, rollups};
 
@@ -74,7 +74,7 @@ pub(super) fn mark_unresolved(db: &Connection, task: TaskId) -> Result<()> {
 pub(super) fn release(db: &Connection, file: i64, change: &mut Tallies) -> Result<()> {
     let sql = "DELETE FROM replaced WHERE file = ?1 OR winner = ?1 RETURNING task, tallies, winner = ?1";
     let released = select(db, sql, params![file], |row| {
-        Ok((task(row, 0)?, parsed(row, 1, Tallies::decode)?, row.get::<_, bool>(2)?))
+        Ok((task(row, 0)?, decoded(row, 1, Tallies::decode)?, row.get::<_, bool>(2)?))
     })?;
     for (task, tallies, was_winner) in released {
         change.add(tallies);
@@ -103,7 +103,7 @@ fn settle(
         return Ok(());
     }
     let sql = "DELETE FROM replaced WHERE task = ?1 RETURNING tallies";
-    for tallies in select(db, sql, params![blob(task)], |row| parsed(row, 0, Tallies::decode))? {
+    for tallies in select(db, sql, params![blob(task)], |row| decoded(row, 0, Tallies::decode))? {
         change.add(tallies);
     }
     // Records with different submission times belong to different tasks that have used the same ID.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rusqlite::{Connection, Result, params};
 
-use super::database::{execute, int, parsed, select, uint};
+use super::database::{decoded, execute, int, select, uint};
 use super::tally::{HOUR, MINUTE_MS, Tallies, Tally};
 
 /// The time for which the rollups of minutes are retained, in minutes. It spans a weekend, and bounds the rows of a name to 4,400.
@@ -30,7 +30,7 @@ pub(super) fn apply(db: &Connection, change: &Tallies) -> Result<()> {
 
 fn add(db: &Connection, (width, by, name, start): (i64, u8, &str, i64), change: &Tally) -> Result<()> {
     let sql = "SELECT tally FROM rollups WHERE width = ?1 AND grouping = ?2 AND name = ?3 AND start = ?4";
-    let stored = select(db, sql, params![width, by, name, start], |row| parsed(row, 0, Tally::decode))?;
+    let stored = select(db, sql, params![width, by, name, start], |row| decoded(row, 0, Tally::decode))?;
     let mut tally = stored.into_iter().next().unwrap_or_default();
     tally.add(change);
     if tally.is_empty() {

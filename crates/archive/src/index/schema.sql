@@ -3,25 +3,34 @@
 -- The archive and the cluster that the index belongs to.
 CREATE TABLE identity (name TEXT NOT NULL);
 
+-- The totals of each cluster's files.
+CREATE TABLE clusters (
+    id INTEGER PRIMARY KEY,
+    name TEXT NOT NULL,
+    records INTEGER NOT NULL,
+    bytes INTEGER NOT NULL,
+    bulk_bytes INTEGER NOT NULL
+);
+
 CREATE TABLE files (
     id INTEGER PRIMARY KEY AUTOINCREMENT,
-    path TEXT NOT NULL UNIQUE,
-    cluster TEXT NOT NULL,
-    at_ms INTEGER NOT NULL,
-    size INTEGER NOT NULL,
+    cluster INTEGER NOT NULL,
     is_bulk INTEGER NOT NULL,
+    at_ms INTEGER NOT NULL,
+    stream TEXT NOT NULL,
+    -- The epoch of a leader or the name of a node. The column has no type, so a numeric name remains text.
+    writer NOT NULL,
+    size INTEGER NOT NULL,
     is_corrupt INTEGER NOT NULL,
     records INTEGER NOT NULL,
     oldest_ms INTEGER,
     -- The file's share of the rollups, which is subtracted when the file is removed.
-    tallies TEXT NOT NULL
+    tallies BLOB NOT NULL
 );
 CREATE INDEX files_by_time ON files (at_ms);
-CREATE INDEX files_by_cluster ON files (cluster, is_bulk, at_ms);
+CREATE UNIQUE INDEX files_by_name ON files (cluster, is_bulk, at_ms, stream, writer);
 CREATE INDEX files_by_oldest ON files (oldest_ms) WHERE oldest_ms IS NOT NULL;
 CREATE INDEX corrupt_files ON files (at_ms) WHERE is_corrupt;
-
-CREATE TABLE totals (cluster TEXT PRIMARY KEY, records INTEGER NOT NULL, bytes INTEGER NOT NULL) WITHOUT ROWID;
 
 -- The records of one block that lie within one minute. The upper bits of the ID are the time of the last record.
 CREATE TABLE spans (
@@ -73,7 +82,7 @@ CREATE TABLE replaced (
     revision INTEGER NOT NULL,
     file INTEGER NOT NULL,
     winner INTEGER NOT NULL,
-    tallies TEXT NOT NULL
+    tallies BLOB NOT NULL
 );
 CREATE INDEX replaced_by_task ON replaced (task);
 CREATE INDEX replaced_by_file ON replaced (file);
@@ -85,7 +94,7 @@ CREATE TABLE rollups (
     grouping INTEGER NOT NULL,
     name TEXT NOT NULL,
     start INTEGER NOT NULL,
-    tally TEXT NOT NULL,
+    tally BLOB NOT NULL,
     PRIMARY KEY (width, grouping, name, start)
 ) WITHOUT ROWID;
 

@@ -6,11 +6,11 @@ use proto::task::Attempt;
 use proto::{AttemptId, NodeId};
 use rusqlite::{Connection, Row, params};
 
-use super::database::{blob, int, parsed, select, uint};
+use super::database::{blob, int, select, uint};
+use super::names::{self, NAME};
 use super::rows::{SPAN_MS_MAX, TIME_MS_MAX};
 use super::update::SEQUENCE_BITS;
 use super::{Block, Error, Expression, Index};
-use crate::layout::FileName;
 
 /// The difference between the clocks of a node and the leader up to which output is attributed to an attempt.
 const SKEW_MS_MAX: u64 = 5_000;
@@ -110,11 +110,11 @@ impl Index {
             let sql = format!("SELECT max(stop), max(is_last) FROM pieces WHERE {OWN} GROUP BY task");
             let extent = select(db, &sql, &values[..6], |row| Ok((uint(row, 0)?, row.get::<_, bool>(1)?)))?.pop();
             let sql = format!(
-                "SELECT file, path, spans.start, spans.stop, pieces.start, pieces.stop
+                "SELECT pieces.start, pieces.stop, file, spans.start, spans.stop, {NAME}
                 FROM pieces CROSS JOIN spans ON spans.id = span CROSS JOIN files ON files.id = file
                 WHERE {OWN} AND pieces.stop > ?7 AND pieces.stop > pieces.start ORDER BY pieces.start LIMIT ?8"
             );
-            let next = select(db, &sql, values, |row| Ok((uint(row, 4)?..uint(row, 5)?, block(row)?)))?;
+            let next = select(db, &sql, values, |row| Ok((uint(row, 0)?..uint(row, 1)?, block(row, 2)?)))?;
             Ok(Pieces { next, end: extent.map(|(end, _)| end), has_last: extent.is_some_and(|(_, has_last)| has_last) })
         })
         .await
@@ -131,12 +131,13 @@ pub(super) fn candidates(
     let first_id = |ms: u64| if ms > TIME_MS_MAX { i64::MAX } else { int(ms << SEQUENCE_BITS) };
     // A span that ends after the period can begin within it.
     let end = first_id(period.end.saturating_add(SPAN_MS_MAX)).min(after.unwrap_or(i64::MAX));
-    let sql = "
-        SELECT file, path, start, stop, spans.id
+    let sql = format!(
+        "SELECT spans.id, file, start, stop, {NAME}
         FROM terms CROSS JOIN spans ON spans.id = terms.rowid CROSS JOIN files ON files.id = file
         WHERE terms MATCH ?1 AND terms.rowid >= ?2 AND terms.rowid < ?3
             AND first_ms < ?4 AND submitted_max_ms >= ?5 AND submitted_min_ms < ?6
-        ORDER BY terms.rowid DESC LIMIT ?7";
+        ORDER BY terms.rowid DESC LIMIT ?7"
+    );
     let values = params![
         expression.as_str(),
         first_id(period.start),
@@ -146,14 +147,14 @@ pub(super) fn candidates(
         int(submitted.end),
         int(limit as u64)
     ];
-    select(db, sql, values, |row| Ok(Candidate { span: row.get(4)?, block: block(row)? }))
+    select(db, &sql, values, |row| Ok(Candidate { span: row.get(0)?, block: block(row, 1)? }))
 }
 
-/// Reads a block from the first four columns.
-fn block(row: &Row<'_>) -> rusqlite::Result<Block> {
+/// Reads a block's file, start, stop and [`NAME`], beginning at the column `first`.
+fn block(row: &Row<'_>, first: usize) -> rusqlite::Result<Block> {
     Ok(Block {
-        file: row.get(0)?,
-        name: parsed(row, 1, FileName::parse)?,
-        range: uint(row, 2)?..uint(row, 3)?,
+        file: row.get(first)?,
+        range: uint(row, first + 1)?..uint(row, first + 2)?,
+        name: names::read(row, first + 3)?,
     })
 }

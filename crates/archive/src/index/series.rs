@@ -6,7 +6,7 @@ use std::ops::Range;
 use proto::archive::{AllKinds, Grouping, SERIES_MAX, Series};
 use rusqlite::{Connection, Result, params};
 
-use super::database::{int, parsed, select, uint};
+use super::database::{decoded, int, select, uint};
 use super::rollups;
 use super::tally::{ALL_KINDS, HOUR, MINUTE_MS, Tally};
 use super::{Error, Index};
@@ -146,7 +146,7 @@ fn scan(
     let mut rows =
         statement.query(params![int(width), by as u8, name, int(period.start), int(period.end)])?;
     while let Some(row) = rows.next()? {
-        visit(uint(row, 0)?, &parsed(row, 1, Tally::decode)?);
+        visit(uint(row, 0)?, &decoded(row, 1, Tally::decode)?);
     }
     Ok(())
 }

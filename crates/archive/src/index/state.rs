@@ -44,6 +44,8 @@ pub(super) struct State {
     pub(super) old_files: u64,
     pub(super) unreadable: HashMap<FileName, Unreadable>,
     pub(super) summary: Summary,
+    /// The disk space of the index after its last change, in bytes.
+    pub(super) disk_bytes: Option<u64>,
 }
 
 impl State {

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use proto::archive::{Figures, Grouping};
 use proto::job;
 use proto::task::{TaskState, TaskView};
-use serde::{Deserialize, Serialize};
 
-use super::Version;
 use super::histogram::Histogram;
+use super::{Version, varint};
 use crate::format::Columns;
 
 /// The unit of time in tallies and rollups.
@@ -18,27 +17,18 @@ pub(crate) const MINUTE_MS: u64 = 60_000;
 pub(crate) const HOUR: u64 = 60;
 
 /// The tasks of one job, schedule or kind in one period. The counts are signed, because a tally can also be a difference.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
-    #[serde(rename = "s")]
     succeeded: i64,
-    #[serde(rename = "f")]
     failed: i64,
-    #[serde(rename = "c")]
     cancelled: i64,
     /// The number of tasks whose usage is known.
-    #[serde(rename = "n")]
     commands: i64,
-    #[serde(rename = "t")]
     cpu_ms: i64,
     /// A maximum cannot be subtracted, so it remains until the rollup of its period is empty.
-    #[serde(rename = "m")]
     peak_memory_bytes: u64,
     /// The durations of the successful tasks.
-    #[serde(rename = "d")]
     durations: Histogram,
-    #[serde(rename = "w")]
     waits: Histogram,
 }
 
@@ -68,13 +58,34 @@ impl Tally {
         }
     }
 
-    pub(super) fn encode(&self) -> String {
-        // Numbers can always be serialized.
-        serde_json::to_string(self).unwrap_or_default()
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let peak_memory_bytes = self.peak_memory_bytes.cast_signed();
+        for number in
+            [self.succeeded, self.failed, self.cancelled, self.commands, self.cpu_ms, peak_memory_bytes]
+        {
+            varint::write(&mut bytes, number);
+        }
+        self.durations.write(&mut bytes);
+        self.waits.write(&mut bytes);
+        bytes
     }
 
-    pub(super) fn decode(text: &str) -> Option<Self> {
-        serde_json::from_str(text).ok()
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        Self::read(&mut bytes).filter(|_| bytes.is_empty())
+    }
+
+    fn read(bytes: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            succeeded: varint::read(bytes)?,
+            failed: varint::read(bytes)?,
+            cancelled: varint::read(bytes)?,
+            commands: varint::read(bytes)?,
+            cpu_ms: varint::read(bytes)?,
+            peak_memory_bytes: varint::read(bytes)?.cast_unsigned(),
+            durations: Histogram::read(bytes)?,
+            waits: Histogram::read(bytes)?,
+        })
     }
 
     fn count(&mut self, task: &TaskView) {
@@ -161,13 +172,31 @@ impl Tallies {
         self.0.iter()
     }
 
-    pub(super) fn encode(&self) -> String {
-        // Numbers and strings can always be serialized.
-        serde_json::to_string(&self.iter().collect::<Vec<_>>()).unwrap_or_default()
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for ((by, name, minute), tally) in &self.0 {
+            for number in [*by as i64, minute.cast_signed(), name.len() as i64] {
+                varint::write(&mut bytes, number);
+            }
+            bytes.extend(name.as_bytes());
+            bytes.extend(tally.encode());
+        }
+        bytes
     }
 
-    pub(super) fn decode(text: &str) -> Option<Self> {
-        serde_json::from_str::<Vec<_>>(text).ok().map(|tallies| Self(tallies.into_iter().collect()))
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut tallies = Self::default();
+        while !bytes.is_empty() {
+            let code = varint::read(&mut bytes)?;
+            let by = [Grouping::Job, Grouping::Schedule, Grouping::Kind]
+                .into_iter()
+                .find(|by| *by as i64 == code)?;
+            let minute = varint::read(&mut bytes)?.cast_unsigned();
+            let length = usize::try_from(varint::read(&mut bytes)?).ok()?;
+            let name = str::from_utf8(bytes.split_off(..length)?).ok()?;
+            tallies.0.insert((by, name.to_owned(), minute), Tally::read(&mut bytes)?);
+        }
+        Some(tallies)
     }
 }
 
@@ -213,6 +242,29 @@ mod tests {
             task.steps.steps =
                 steps.iter().map(|&(at_ms, state, until_ms)| Step { at_ms, state, until_ms }).collect();
             assert_eq!(queue_wait_ms(&task), Some(expected), "{steps:?}");
+        }
+    }
+
+    #[test]
+    fn tallies_are_decoded_unless_they_are_truncated() {
+        let mut tally = Tally {
+            succeeded: 127,
+            failed: 128,
+            cancelled: -1,
+            commands: 3,
+            cpu_ms: i64::MIN,
+            peak_memory_bytes: 1 << 40,
+            ..Tally::default()
+        };
+        for ms in [0, 9, 9, u64::MAX] {
+            tally.durations.count(ms);
+        }
+        tally.waits.count(5);
+        for by in [Grouping::Job, Grouping::Schedule, Grouping::Kind] {
+            let tallies = Tallies([((by, "café".to_owned(), 30_000_000), tally.clone())].into());
+            let bytes = tallies.encode();
+            assert_eq!(Tallies::decode(&bytes).unwrap().0, tallies.0);
+            assert!((1..bytes.len()).all(|length| Tallies::decode(&bytes[..length]).is_none()));
         }
     }
 

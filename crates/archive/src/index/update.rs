@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 
+use ordered::OrderByKey as _;
 use proto::TaskId;
 use rusqlite::{Connection, Result, params};
 
-use super::database::{blob, execute, exists, int, parsed, select, uint};
+use super::database::{blob, decoded, execute, exists, int, select, uint};
+use super::names::Key;
 use super::rows::{Rows, Span};
 use super::tally::Tallies;
 use super::{revisions, rollups};
@@ -25,11 +27,14 @@ pub(super) struct Contents {
 }
 
 /// Adds files, and replaces those that the index already has.
-pub(super) fn insert(db: &Connection, files: Vec<Contents>) -> Result<()> {
+pub(super) fn insert(db: &Connection, mut files: Vec<Contents>) -> Result<()> {
+    // SQLite leaves its pages half empty if keys arrive in descending order.
+    files.order_by_key(|file| file.name.at_ms);
     let (mut change, mut documents) = (Tallies::default(), Vec::new());
     for file in files {
-        remove_file(db, &file.name, &mut change)?;
-        insert_file(db, file, &mut change, &mut documents)?;
+        let key = Key::of(db, &file.name)?;
+        remove_file(db, &key, &mut change)?;
+        insert_file(db, &key, file, &mut change, &mut documents)?;
     }
     // FTS5 starts a new segment whenever a row ID is lower than the previous one.
     documents.sort_unstable_by_key(|(id, _)| *id);
@@ -43,13 +48,14 @@ pub(super) fn insert(db: &Connection, files: Vec<Contents>) -> Result<()> {
 pub(super) fn remove(db: &Connection, files: &[FileName]) -> Result<()> {
     let mut change = Tallies::default();
     for file in files {
-        remove_file(db, file, &mut change)?;
+        remove_file(db, &Key::of(db, file)?, &mut change)?;
     }
     rollups::apply(db, &change)
 }
 
 fn insert_file(
     db: &Connection,
+    key: &Key,
     mut contents: Contents,
     change: &mut Tallies,
     documents: &mut Vec<(i64, String)>,
@@ -62,17 +68,17 @@ fn insert_file(
         || contents.blocks.iter().flat_map(|(_, rows)| &rows.spans).filter(|span| !span.tasks.is_empty());
     let records: i64 = spans().map(|span| span.tasks.len() as i64).sum();
     let oldest_ms = spans().map(|span| int(span.first_ms)).min();
-    let (name, size) = (&contents.name, int(contents.size));
-    let cluster = name.cluster.to_string();
+    let size = int(contents.size);
     execute(
         db,
-        "INSERT INTO files VALUES (NULL, ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)",
+        "INSERT INTO files VALUES (NULL, ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
         params![
-            name.to_string(),
-            cluster,
-            int(name.at_ms),
+            key.cluster,
+            key.is_bulk,
+            key.at_ms,
+            key.stream,
+            key.writer,
             size,
-            name.is_bulk,
             contents.is_corrupt,
             records,
             oldest_ms,
@@ -80,7 +86,7 @@ fn insert_file(
         ],
     )?;
     let file = db.last_insert_rowid();
-    add_to_totals(db, &cluster, records, size)?;
+    add_to_totals(db, key, records, size)?;
     change.add(tallies);
 
     for (range, rows) in contents.blocks {
@@ -153,11 +159,13 @@ fn mark_revised(db: &Connection, tasks: &[(TaskId, u64)]) -> Result<()> {
     Ok(())
 }
 
-fn remove_file(db: &Connection, name: &FileName, change: &mut Tallies) -> Result<()> {
-    let sql = "SELECT id, records, size, tallies FROM files WHERE path = ?1";
-    let found = select(db, sql, params![name.to_string()], |row| {
-        Ok((row.get::<_, i64>(0)?, uint(row, 1)?, uint(row, 2)?, parsed(row, 3, Tallies::decode)?))
-    })?;
+fn remove_file(db: &Connection, key: &Key, change: &mut Tallies) -> Result<()> {
+    let sql = "SELECT id, records, size, tallies FROM files
+        WHERE cluster = ?1 AND is_bulk = ?2 AND at_ms = ?3 AND stream = ?4 AND writer = ?5";
+    let found =
+        select(db, sql, params![key.cluster, key.is_bulk, key.at_ms, key.stream, key.writer], |row| {
+            Ok((row.get::<_, i64>(0)?, uint(row, 1)?, uint(row, 2)?, decoded(row, 3, Tallies::decode)?))
+        })?;
     for (file, records, size, tallies) in found {
         revisions::release(db, file, change)?;
         change.subtract(tallies);
@@ -167,13 +175,13 @@ fn remove_file(db: &Connection, name: &FileName, change: &mut Tallies) -> Result
             execute(db, "DELETE FROM terms WHERE rowid = ?1", params![span])?;
         }
         execute(db, "DELETE FROM files WHERE id = ?1", params![file])?;
-        add_to_totals(db, &name.cluster.to_string(), -int(records), -int(size))?;
+        add_to_totals(db, key, -int(records), -int(size))?;
     }
     Ok(())
 }
 
-fn add_to_totals(db: &Connection, cluster: &str, records: i64, bytes: i64) -> Result<()> {
-    let sql = "INSERT INTO totals VALUES (?1, ?2, ?3)
-        ON CONFLICT (cluster) DO UPDATE SET records = records + ?2, bytes = bytes + ?3";
-    execute(db, sql, params![cluster, records, bytes]).map(drop)
+fn add_to_totals(db: &Connection, key: &Key, records: i64, bytes: i64) -> Result<()> {
+    let sql = "UPDATE clusters SET records = records + ?2, bytes = bytes + ?3, bulk_bytes = bulk_bytes + ?4
+        WHERE id = ?1";
+    execute(db, sql, params![key.cluster, records, bytes, if key.is_bulk { bytes } else { 0 }]).map(drop)
 }

@@ -15,6 +15,7 @@ use object_store::local::LocalFileSystem;
 use proto::ClusterId;
 
 use super::error::{Error, Kind};
+use super::usage::Meter;
 use super::{Access, MANIFEST_BYTES_MAX, Stored, push_bounded};
 use crate::blocking::Blocking;
 use crate::layout::{self, DAY_MS, FileName, Stream};
@@ -30,11 +31,12 @@ pub(super) struct Directory {
     /// The manifest and the ID in it, which show that the volume is mounted.
     required: Mutex<Option<(PathBuf, String)>>,
     blocking: Blocking,
+    meter: Arc<tokio::sync::Mutex<Meter>>,
 }
 
 impl Directory {
     pub(super) fn new(root: PathBuf) -> Self {
-        Self { root, required: Mutex::default(), blocking: Blocking::new(THREADS_MAX) }
+        Self { root, required: Mutex::default(), blocking: Blocking::new(THREADS_MAX), meter: Arc::default() }
     }
 
     pub(super) fn require(&self, path: String, id: &str) {
@@ -123,6 +125,12 @@ impl Directory {
             Ok(())
         })
         .await
+    }
+
+    pub(super) async fn disk_bytes(&self, clusters: Vec<ClusterId>) -> Result<u64, Error> {
+        // The thread holds the lock, so measurements that time out occupy only one thread.
+        let mut meter = Arc::clone(&self.meter).lock_owned().await;
+        self.run(Access::Data, move |root| Ok(meter.measure(root, &clusters)?)).await
     }
 
     /// Runs `work` with the root directory, unless the volume has disappeared.

@@ -7,6 +7,7 @@ mod http;
 mod s3;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ pub(crate) use self::directory::check_space;
 pub(crate) use self::error::Error;
 use self::error::Kind;
 use self::s3::S3;
+pub(crate) use self::usage::directory_bytes;
 use crate::format::FILE_BYTES_MAX;
 use crate::layout::{self, DAY_MS, FileName, Stream};
 use crate::location::{Location, Place};
@@ -253,6 +255,12 @@ impl Store {
     pub(crate) async fn sweep(&self, cluster: ClusterId, before_ms: u64) -> Result<(), Error> {
         let Backend::Directory(directory) = &*self.0 else { return Ok(()) };
         self.run("clean up", &cluster.to_string(), READ_TIMEOUT, directory.sweep(cluster, before_ms)).await
+    }
+
+    /// Returns the disk space that `clusters` occupy in a directory, in bytes, or `None` for a bucket.
+    pub(crate) async fn disk_bytes(&self, clusters: Vec<ClusterId>) -> Result<Option<u64>, Error> {
+        let Backend::Directory(directory) = &*self.0 else { return Ok(None) };
+        self.run("measure", "the archive", READ_TIMEOUT, directory.disk_bytes(clusters)).await.map(Some)
     }
 
     /// Returns the sorted names of the directories in `parent`.

@@ -74,7 +74,8 @@ async fn a_record_is_skipped_only_if_the_storage_accepts_others() {
         offer(&fixture);
         fixture.fake.supply().pieces =
             vec![piece(1, 1, b"a", true), piece(2, 103, b"b", true), piece(3, 3, b"c", true)];
-        fixture.fake.supply().audit = [1, 103, 3].map(audit_entry).to_vec();
+        fixture.fake.supply().audit =
+            vec![audit_entry(1), super::space::submission(103), super::space::submission(3)];
         let context = open(&fixture).await;
         let (mut output, mut audit) = (OutputUploader::default(), AuditUploader::default());
         // A quota leaves room only for tiny files.
@@ -98,6 +99,7 @@ async fn a_record_is_skipped_only_if_the_storage_accepts_others() {
         assert_eq!(bucket.column("gaps", "outputs"), [0, 1]);
         assert_eq!(fixture.fake.supply().confirmed_output.len(), 3);
         assert_eq!(bucket.column("audit", "at_ms"), [1, 3]);
+        assert_eq!(bucket.column("n1.bulk", "at_ms"), [3], "the parts of a bulk file are bulk files");
         let test = Box::pin(async {
             assert!(context.status().gaps.iter().any(|gap| (gap.audit_entries, gap.from_ms) == (1, 103)));
             for (since_ms, missing) in [(103, 1), (104, 0)] {

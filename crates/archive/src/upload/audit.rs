@@ -7,7 +7,8 @@ use std::{fs, io};
 
 use atomic_file::AtomicFile;
 use proto::ClusterId;
-use proto::audit::AuditEntry;
+use proto::audit::{AuditAnswer, AuditEntry};
+use proto::level::Feature;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -44,6 +45,18 @@ struct Pending {
     cluster: ClusterId,
     /// The cursor after the file's last entry.
     end: String,
+    /// Whether successful submissions go to a separate bulk file. A repeated upload must divide the entries
+    /// in the same way, even if the feature level has changed.
+    #[serde(default)]
+    has_bulk_file: bool,
+}
+
+impl Pending {
+    fn is_bulk(&self, entry: &AuditEntry) -> bool {
+        // A batch with some rejected tasks is also done, but has a message.
+        let is_successful = entry.answer == AuditAnswer::Done && entry.message.is_none();
+        self.has_bulk_file && entry.call == "submit" && is_successful
+    }
 }
 
 /// The state of the audit uploads.
@@ -99,19 +112,24 @@ impl AuditUploader {
                 return Ok(false);
             }
             at_ms = next_time(context, at_ms);
-            let pending = Pending { cluster, end };
+            let has_bulk_file = sources.is_available(Feature::BulkAuditFiles);
+            let pending = Pending { cluster, end, has_bulk_file };
             self.save(context, Position { cursor, at_ms, pending: Some(pending.clone()) }).await?;
             (entries, pending)
         };
         let is_more = is_resumed || entries.len() >= FULL_ENTRIES;
         if self.parts.stream().is_none() {
             self.part_ms = at_ms;
-            write(context, [pending.cluster, cluster], at_ms, entries, &mut self.parts).await?;
+            for rejected in write(context, &pending, cluster, at_ms, entries).await? {
+                self.parts.add(rejected);
+            }
         }
-        while let Some(stream) = self.parts.stream() {
+        while let Some(rows) = self.parts.peek() {
             self.part_ms = next_time(context, self.part_ms);
             at_ms = self.part_ms;
-            let name = node_file(context, cluster, stream, at_ms, false);
+            let is_bulk =
+                matches!(rows, Rows::Audit(entries) if entries.iter().all(|it| pending.is_bulk(it)));
+            let name = node_file(context, cluster, rows.stream(), at_ms, is_bulk);
             if let Some(Step::Skipped(Rows::Audit(entries))) =
                 Box::pin(self.parts.step(context, name)).await?
                 && let Some(entry) = entries.first()
@@ -139,28 +157,33 @@ impl AuditUploader {
     }
 }
 
-/// Stores the entries under the current cluster ID, unless they were stored under the ID at the time of the first attempt. Adds them
-/// to `parts` if the file is rejected.
+/// Stores the entries under the current cluster ID, unless they were stored under the ID at the time of the
+/// first attempt. Returns the rows of the files that the storage rejects.
 async fn write(
     context: &Context,
-    [first, current]: [ClusterId; 2],
+    pending: &Pending,
+    current: ClusterId,
     at_ms: u64,
     entries: Vec<AuditEntry>,
-    parts: &mut Parts,
-) -> Result<(), Error> {
-    let name = node_file(context, first, Stream::Audit, at_ms, false);
-    if entries.is_empty() || (first != current && context.store.exists(&name).await?) {
-        return Ok(());
-    }
-    let name = FileName { cluster: current, ..name };
-    let mut upload = Upload::encode(context, name, Rows::Audit(entries)).await?;
-    match upload.store(context).await {
-        Err(error) if error.is_rejected() => {
-            parts.add(decode(context, Stream::Audit, upload.bytes).await?);
-            Ok(())
+) -> Result<Vec<Rows>, Error> {
+    let (bulk, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| pending.is_bulk(entry));
+    let mut rejected = Vec::new();
+    for (is_bulk, entries) in [(true, bulk), (false, others)] {
+        let name = node_file(context, pending.cluster, Stream::Audit, at_ms, is_bulk);
+        if entries.is_empty() || (pending.cluster != current && context.store.exists(&name).await?) {
+            continue;
         }
-        stored => stored.map(drop),
+        let name = FileName { cluster: current, ..name };
+        let mut upload = Upload::encode(context, name, Rows::Audit(entries)).await?;
+        match upload.store(context).await {
+            Ok(_) => {}
+            Err(error) if error.is_rejected() => {
+                rejected.push(decode(context, Stream::Audit, upload.bytes).await?);
+            }
+            Err(error) => return Err(error),
+        }
     }
+    Ok(rejected)
 }
 
 async fn read<T>(reading: impl Future<Output = io::Result<T>>) -> Result<T, Error> {

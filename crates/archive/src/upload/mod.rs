@@ -2,6 +2,7 @@
 
 mod audit;
 mod output;
+mod pace;
 mod parts;
 pub(crate) mod tasks;
 

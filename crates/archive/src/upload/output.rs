@@ -7,9 +7,10 @@ use proto::archive::{Gap, OutputBacklog};
 use proto::{AttemptId, ClusterId};
 use tokio::time::{Instant, sleep};
 
+use super::pace::Pace;
 use super::parts::{Parts, Step};
 use super::{Upload, decode, next_time, node_file, within};
-use crate::context::{Context, POLL_INTERVAL};
+use crate::context::Context;
 use crate::format::{self, OutputRow, Rows};
 use crate::health::Activity;
 use crate::layout::Stream;
@@ -43,10 +44,11 @@ impl OutputUploader {
     /// Uploads output whenever it is due. Never returns.
     pub(crate) async fn run(&mut self, context: &Context) {
         let (mut flushed, mut is_more) = (Instant::now(), false);
+        let mut pace = Pace::default();
         loop {
             let backlog = poll(context).await;
             let is_due = is_more || backlog.is_urgent || flushed.elapsed() >= context.options.flush_interval;
-            let mut pause = POLL_INTERVAL;
+            let mut pause = pace.pause(&context.options, backlog.attempts == 0);
             if let Some(cluster) = context.cluster().filter(|_| is_due) {
                 match self.flush(context, cluster).await {
                     Ok(is_full) => {

@@ -40,8 +40,13 @@ impl Parts {
         self.0.extend([second, rows].into_iter().filter(|half| half.len() > 0));
     }
 
+    /// Returns the rows of the next part.
+    pub(super) fn peek(&self) -> Option<&Rows> {
+        self.0.last()
+    }
+
     pub(super) fn stream(&self) -> Option<Stream> {
-        self.0.last().map(Rows::stream)
+        self.peek().map(Rows::stream)
     }
 
     /// Tries to store the next part under `name`. Returns `None` if there is none. A failure or cancellation keeps the part.

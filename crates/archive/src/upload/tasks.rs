@@ -8,6 +8,7 @@ use proto::archive::Batch;
 use proto::{ClusterId, TaskId};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::pace::Pace;
 use super::parts::{Parts, Step};
 use super::{Upload, decode};
 use crate::context::{Context, POLL_INTERVAL, call_dispatcher};
@@ -19,10 +20,13 @@ use crate::store::{Error, Put};
 
 /// Keeps the backlog current, even while an upload hangs. Never returns.
 pub(crate) async fn poll(context: &Context) {
+    let mut pace = Pace::default();
     loop {
         // The errors concern the node's role, which the status shows elsewhere.
         let _ = context.poll_backlog().await;
-        sleep(POLL_INTERVAL).await;
+        // A follower does not slow down, because the poll also detects that it has become the leader.
+        let is_empty = context.backlog.borrow().as_ref().is_some_and(|it| it.tasks == 0 && it.gap.is_none());
+        sleep(pace.pause(&context.options, is_empty)).await;
     }
 }
 

@@ -15,6 +15,7 @@ use proto::api::{ApiError, ApiErrorKind, Via};
 use proto::archive::{ArchiveStatus, Backlog, Batch, BatchId, Gap, Identity, OutputBacklog, OutputPiece};
 use proto::audit::AuditEntry;
 use proto::hello::Service;
+use proto::level::Feature;
 use proto::{AttemptId, ClusterId, NodeId, TaskId};
 use runner::OutputCalls as _;
 
@@ -89,6 +90,10 @@ impl Sources {
 impl archive::Sources for Sources {
     fn cluster(&self) -> Option<ClusterId> {
         self.node_state.view()?.cluster
+    }
+
+    fn is_available(&self, feature: Feature) -> bool {
+        self.node_state.view().is_some_and(|view| feature.is_available_at(view.level))
     }
 
     fn archive_backlog(&self) -> BoxFuture<'_, Result<Backlog, ApiError>> {

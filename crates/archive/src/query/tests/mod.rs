@@ -125,6 +125,8 @@ impl Fixture {
     fn status(&self) -> ArchiveStatus {
         let mut status = ArchiveStatus::default();
         self.index.report(&mut status);
+        // Unlike the other fields, the disk use depends on the order of the changes.
+        status.index_bytes = None;
         status
     }
 }

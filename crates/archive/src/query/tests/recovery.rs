@@ -39,7 +39,7 @@ async fn the_index_follows_the_files_of_other_nodes() {
     // The paused clock skips to the periodic reconciliation.
     tokio::time::sleep(Duration::from_secs(31 * 60)).await;
     assert_eq!((node.status().records, node.status().oldest_ms), (4, Some(NOW_MS)));
-    assert_eq!(node.index.bytes(vec![predecessor, CLUSTER]).await.unwrap(), node.status().bytes);
+    assert_eq!(node.index.sizes(vec![predecessor, CLUSTER]).await.unwrap().bytes, node.status().bytes);
 }
 
 #[tokio::test(start_paused = true)]
@@ -56,7 +56,7 @@ async fn a_deleted_or_damaged_index_is_rebuilt() {
         None,
         Some("PRAGMA user_version = 99; DROP TABLE spans"),
         Some("UPDATE identity SET name = 'another archive'; DELETE FROM spans"),
-        Some("UPDATE files SET path = 'damaged'"),
+        Some("UPDATE files SET stream = 'damaged'"),
     ];
     for change in changes {
         let root = node.stop().await;
