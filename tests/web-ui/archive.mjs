@@ -23,7 +23,8 @@ export function archived() {
   const dice = random(11);
   const archive = Array.from({ length: 1_400 }, (_, at) => archivedTask(dice, 2 + at / 2));
   Object.assign(archive.at(-1).spec, { name: "oldest", kind: EVIL });
-  return { ...scene, archive, status: () => ({ ...scene.status(), archive: { url: "s3://history/taskd", oldest_ms: archive.at(-1).finished_ms } }) };
+  const sizes = { bytes: 45 * 2 ** 20, retention_bytes: 2 ** 30, disk_bytes: null, index_bytes: 20 * 2 ** 20 };
+  return { ...scene, archive, status: () => ({ ...scene.status(), archive: { url: "s3://history/taskd", ...sizes, oldest_ms: archive.at(-1).finished_ms } }) };
 }
 
 /** Returns the finished tasks of a period, last finished first. */

@@ -113,6 +113,12 @@ test("a purged task is found by date, its output is searched, and its trend is d
   assert.deepEqual([page.wrong, page.consoleErrors], [[], []]);
 });
 
+test("the trends show the size, the limit and the disk use of the archive", { skip: real }, async () => {
+  const page = await browser.page(`${browser.at("archived")}#trends`);
+  const text = await page.getByText("Archive size").innerText();
+  assert.match(text, /45\S* MiB of 1\S* GiB\. Disk use: 20\S* MiB for the index/);
+});
+
 test("the history follows empty pages, and asks before it searches much further", { skip: real }, async () => {
   const page = await browser.page(`${browser.at("archived")}#tasks?history=1&q=oldest`);
   await page.getByRole("button", { name: "Search further" }).click();

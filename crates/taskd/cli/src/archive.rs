@@ -68,6 +68,9 @@ async fn adopt(
 /// Formats the archive's line in `taskd cluster status`.
 pub(super) fn summary(archive: &ArchiveStatus) -> String {
     let mut text = format!("{}, {}", archive.url, size(archive));
+    if let Some(total) = disk_total(archive) {
+        text.push_str(&format!(" ({} on disk)", bytes(total)));
+    }
     if archive.backlog_tasks > 0 {
         text.push_str(&format!(", {} in the backlog", output::tasks(archive.backlog_tasks)));
     }
@@ -81,6 +84,17 @@ fn size(archive: &ArchiveStatus) -> String {
     format!("{} in {}", counted(archive.records, "record"), bytes(archive.bytes))
 }
 
+/// Returns the disk space of a directory and of the index together, in bytes.
+fn disk_total(archive: &ArchiveStatus) -> Option<u64> {
+    Some(archive.disk_bytes?.saturating_add(archive.index_bytes.unwrap_or(0)))
+}
+
+fn disk_use(archive: &ArchiveStatus) -> Option<String> {
+    let files = archive.disk_bytes.map(|size| format!("{} for the files", bytes(size)));
+    let index = archive.index_bytes.map(|size| format!("{} for the index on each node", bytes(size)));
+    files.into_iter().chain(index).reduce(|files, index| format!("{files}, {index}"))
+}
+
 fn describe(archive: &ArchiveStatus) -> String {
     let state = match (&archive.error, archive.failing_since_ms) {
         (Some(error), Some(ms)) => format!("failing for {}: {error}", ago(ms)),
@@ -92,6 +106,8 @@ fn describe(archive: &ArchiveStatus) -> String {
         (None, _) => "ok".to_owned(),
     };
     let mut rows = vec![("url", archive.url.clone()), ("state", state), ("size", size(archive))];
+    rows.extend(archive.retention_bytes.map(|limit| ("size limit", bytes(limit))));
+    rows.extend(disk_use(archive).map(|text| ("disk use", text)));
     rows.extend(archive.oldest_ms.map(|ms| ("oldest task", date_in_seconds(ms))));
     let backlog = format!(
         "{} ({} of {}), {}",
@@ -135,7 +151,8 @@ fn advice(status: &ClusterStatus, archive: &ArchiveStatus) -> String {
     }
     if !archive.corrupt_files.is_empty() {
         text.push_str(
-            "\nhint: restore the corrupt files from a backup and restart the nodes, or delete the files",
+            "\nhint: restore the corrupt files from a backup and restart the nodes, or move the files out \
+             of the archive",
         );
     }
     for Predecessor { cluster, .. } in archive.predecessors.iter().filter(|earlier| !earlier.is_adopted) {
@@ -195,6 +212,19 @@ mod tests {
     use proto::ClusterId;
 
     use super::*;
+
+    #[test]
+    fn the_status_shows_the_disk_use_beside_the_limit() {
+        let mut archive = ArchiveStatus::default();
+        archive.retention_bytes = Some(1 << 30);
+        archive.index_bytes = Some(2 << 20);
+        let text = describe(&archive);
+        assert!(text.contains("size limit  1.0 GiB\ndisk use    2.0 MiB for the index"), "{text}");
+        assert!(!summary(&archive).contains("on disk"));
+        archive.disk_bytes = Some(9 << 20);
+        assert!(describe(&archive).contains("9.0 MiB for the files, 2.0 MiB for the index"));
+        assert!(summary(&archive).ends_with("(11.0 MiB on disk)"));
+    }
 
     #[test]
     fn the_status_shows_every_problem() {

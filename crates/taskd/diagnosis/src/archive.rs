@@ -188,7 +188,8 @@ fn corruption(input: &StatusInput) -> Option<Finding> {
     };
     let hint = Suggestion::typed("taskd archive status", |status| {
         format!(
-            "restore the corrupt files from a backup and restart the nodes, or delete the files; {status} lists them"
+            "restore the corrupt files from a backup and restart the nodes, or move the files out \
+             of the archive; {status} lists them"
         )
     });
     Some(Finding::new(message, hint))

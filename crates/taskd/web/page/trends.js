@@ -76,7 +76,21 @@ export function trends() {
     ${name ? html`<header><h1 tabindex="-1"><small>${name.includes("/") ? "Function" : GROUPINGS.get(by)} trend</small> ${named(name)}</h1> ${links(by, name, response)}</header>` : html`<h1 class="unseen">Trends</h1>`}
     ${periodControls()}
     ${content(response, name)}
+    ${name ? nothing : archiveSize()}
   </article>`;
+}
+
+/** Shows the archive's size, limit and disk use. An older leader reports no limit, and a bucket has no disk.
+ * @type {() => Html} */
+function archiveSize() {
+  const archive = s.status?.archive;
+  if (!archive?.retention_bytes) return nothing;
+  const uses = [
+    archive.disk_bytes && `${bytes(archive.disk_bytes)} for the files`,
+    archive.index_bytes && `${bytes(archive.index_bytes)} for the index on each node`,
+  ].filter(Boolean);
+  return html`<p class="dim">Archive size: ${bytes(archive.bytes)} of ${bytes(archive.retention_bytes)}.
+    ${uses.length > 0 ? `Disk use: ${uses.join(", ")}.` : nothing}</p>`;
 }
 
 /** @type {() => Html} */

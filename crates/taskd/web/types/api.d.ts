@@ -272,6 +272,14 @@ interface BulkDone {
   next?: string;
 }
 
+interface ArchiveStatus {
+  bytes: number;
+  oldest_ms?: number | null;
+  retention_bytes?: number | null;
+  disk_bytes?: number | null;
+  index_bytes?: number | null;
+}
+
 /** Sends one page of a bulk retry that includes the archive, with additional fields. */
 type BulkPage = (cursor: string | undefined, fields: object) => Promise<BulkDone>;
 

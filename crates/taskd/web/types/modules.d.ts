@@ -207,7 +207,7 @@ type LoadedTrends = { key: string } & (
 declare module "*/store.js" {
   export const s: {
     me: { who: string; role: string } | null;
-    status: { level?: number | null; archive?: { oldest_ms?: number | null } | null; maintenance?: string[]; coordination?: { ensemble?: EnsembleStatus } } | null;
+    status: { level?: number | null; archive?: ArchiveStatus | null; maintenance?: string[]; coordination?: { ensemble?: EnsembleStatus } } | null;
     known: Partial<Record<string, number>>;
     view: string;
     filter: Record<string, string>;

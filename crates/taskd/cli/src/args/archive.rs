@@ -31,6 +31,7 @@ no archive is configured. See docs/guides/history.md.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"url\", \"id\", \"error\": text or null, \"failing_since_ms\", \"records\", \"bytes\",
+   \"retention_bytes\", \"disk_bytes\", \"index_bytes\" (each null if unknown),
    \"oldest_ms\", \"unindexed_files\", \"corrupt_files\": [NAME…], \"backlog_tasks\",
    \"backlog_bytes\", \"backlog_bytes_max\", \"backlog_outputs\",
    \"gaps\": [{\"tasks\", \"outputs\", \"audit_entries\" (if any), \"from_ms\",

@@ -14,6 +14,11 @@ pub(super) fn gauges(status: &ArchiveStatus, is_leader: bool) -> Vec<Gauge> {
             "Number of attempts on this node whose output has yet to be archived",
             status.backlog_outputs,
         ),
+        one(
+            "archive_index_bytes",
+            "Disk space that this node's index of the archive occupies",
+            status.index_bytes.map(number),
+        ),
     ];
     if is_leader {
         let gaps = || status.gaps.iter().filter(|gap| gap.tasks > 0);
@@ -44,6 +49,16 @@ pub(super) fn gauges(status: &ArchiveStatus, is_leader: bool) -> Vec<Gauge> {
                 gaps().map(|gap| gap.until_ms / 1_000).max().unwrap_or(0),
             ),
             gauge("archive_size_bytes", "Size of the files in the archive", status.bytes),
+            one(
+                "archive_size_limit_bytes",
+                "Size of the files beyond which the archive deletes some",
+                status.retention_bytes.map(number),
+            ),
+            one(
+                "archive_disk_bytes",
+                "Disk space that the archive's files and directories occupy",
+                status.disk_bytes.map(number),
+            ),
             gauge(
                 "archive_corrupt_files",
                 "Number of corrupt files in the archive, up to 20",
