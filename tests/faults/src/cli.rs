@@ -73,8 +73,9 @@ pub(crate) struct Options {
     /// Switch something on with `--parts network,tasks,jobs,progress,failsafe` in every node, as in `plant:early-unlock`; the run has to fail then
     #[arg(long, value_name = "SPEC")]
     pub(crate) failpoints: Option<String>,
-    /// Inject only these kinds, with `--parts vips` scenarios, or with `--parts ordinary` operations; an unknown name lists them. With `--parts progress`, patterns
-    /// of case names, as in `leader-*/mtu`
+    /// Inject only these kinds, with `--parts vips` scenarios, with `--parts ordinary` operations, or with
+    /// `--parts years` layouts; an unknown name lists them. With `--parts progress`, patterns of case names,
+    /// as in `leader-*/mtu`
     #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
     pub(crate) only: Vec<String>,
     /// Clusters at a time [default: 2; with `--parts progress` up to 32 and with `--parts failsafe` up to 16, while the CPUs have
@@ -99,10 +100,10 @@ pub(crate) struct Options {
     /// Short for `--parts planted`: which test finds which planted bug, and in how many seconds
     #[arg(long, conflicts_with = "parts")]
     pub(crate) planted: bool,
-    /// Test this binary instead of building one. Except for `--parts soak,ordinary,resets`, it must be built with `--features failpoints/enabled`
+    /// Test this binary instead of building one. Except for `--parts soak,ordinary,resets,years`, it must be built with `--features failpoints/enabled`
     #[arg(long, value_name = "FILE")]
     pub(crate) taskd: Option<PathBuf>,
-    /// With `--parts progress,ordinary`: run only the sample for CI, which for `progress` has a fence of 15 s
+    /// With `--parts progress,ordinary,years`: run only the sample for CI, which for `progress` has a fence of 15 s
     #[arg(long, requires = "parts")]
     pub(crate) sample: bool,
     /// With `--parts progress,failsafe`: run with each related planted bug, and fail unless each is detected
@@ -151,6 +152,8 @@ pub(crate) enum Part {
     Model,
     /// Planted bugs, each of which has to be found
     Planted,
+    /// Three simulated years of a single node and a TLS cluster, which exceed every retention limit twice
+    Years,
     /// An upgrade from 0.5.0, then all workloads together under random faults, while resource usage has to level off
     Soak,
 }
@@ -196,8 +199,9 @@ mod tests {
             "faults --dev --faults 40 --only node-cut,pair --keep-logs logs",
             "faults --parts model,planted",
             "faults --parts outage --outage 40",
-            "faults --dev --parts ordinary,resets --sample",
+            "faults --dev --parts ordinary,resets,years --sample",
             "faults --parts ordinary --only typo,repair",
+            "faults --parts years --sample --only single --taskd taskd",
             "faults --parts soak --minutes 3 --seed 2 --taskd taskd",
             "faults --dev --parts failsafe --runs 8 --each-bug",
             "faults --parts jobs --runs 500 --retention 10",

@@ -23,6 +23,7 @@ mod act;
 pub mod archive;
 mod batch;
 pub mod failsafe;
+mod files;
 mod installed;
 mod kind;
 mod lab;
@@ -42,6 +43,7 @@ pub mod tasks;
 mod time;
 pub mod vips;
 mod watch;
+pub mod years;
 
 use std::collections::VecDeque;
 use std::fs;

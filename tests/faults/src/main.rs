@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use clap::Parser as _;
-use faults::{Interrupted, archive, failsafe, ordinary, planted, progress, soak, tasks, vips};
+use faults::{Interrupted, archive, failsafe, ordinary, planted, progress, soak, tasks, vips, years};
 use harness::cluster::Kind;
 use tooling::workspace::{Profile, Workspace};
 use tooling::{install, shell};
@@ -59,6 +59,7 @@ fn run_parts(workspace: &Workspace, options: &Options) -> Result<()> {
             Part::Ordinary => ordinary_days(workspace, options),
             Part::Model => model(workspace, options),
             Part::Planted => planted::run(workspace),
+            Part::Years => simulated_years(workspace, options),
             Part::Soak => soak(workspace, options),
         };
         if let Err(error) = done {
@@ -159,6 +160,17 @@ fn ordinary_days(workspace: &Workspace, options: &Options) -> Result<()> {
         let results = ordinary::run(workspace, &options)?;
         report(results.table(), results.violations())
     })
+}
+
+fn simulated_years(workspace: &Workspace, options: &Options) -> Result<()> {
+    let options = years::Options {
+        only: options.only()?,
+        taskd: options.production_taskd(workspace)?,
+        sample: options.sample,
+        keep_logs: options.keep_logs.clone(),
+    };
+    let results = years::run(workspace, &options)?;
+    report(results.table(), results.violations())
 }
 
 fn resets(workspace: &Workspace, options: &Options) -> Result<()> {

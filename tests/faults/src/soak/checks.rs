@@ -10,8 +10,9 @@ use checkers::tasks::{self, Evidence, Rule, ScheduleView, View, facts};
 use harness::lock;
 
 use super::applications;
-use super::history::{Record, children};
+use super::history::Record;
 use super::loads::{Loads, PRINTER};
+use crate::files::children;
 use crate::installed::journal::Journal;
 use crate::tasks::pipelines::check as jobs;
 use crate::vips::ground::VIPS;

@@ -1,7 +1,7 @@
 //! Reads the archive's files before its limits delete them, and checks that each task is archived exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,6 +11,7 @@ use checkers::tasks::{Attempt, Origin, Spec, View};
 use harness::Client;
 use serde::Deserialize;
 
+use crate::files::children;
 use crate::installed::journal::Journal;
 use crate::tasks::pipelines::query;
 
@@ -150,11 +151,6 @@ impl History {
         }
         Ok(())
     }
-}
-
-/// Returns the entries of a directory, or none if it cannot be read.
-pub(super) fn children(dir: &Path) -> Vec<PathBuf> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
 /// Returns the text of a gzip file, or `None` if it has been deleted.

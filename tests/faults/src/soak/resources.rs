@@ -1,6 +1,6 @@
 //! Samples the resource usage of the nodes, ZooKeeper and the archive, and appends it to `samples.csv`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,14 +8,13 @@ use std::time::Duration;
 use anyhow::Result;
 use harness::usage::{self, Stat};
 
-use super::history::children;
 use super::leaders::{exchange, figure};
 use super::levels::{Levels, Tolerance};
 use super::site::STEADY;
+use crate::files::{MIB, children, size_mib};
 use crate::lab::{PEOPLE, ZOOKEEPER_PORT};
 use crate::vips::ground::Ground;
 
-const MIB: f64 = 1024.0 * 1024.0;
 const ZOOKEEPER_WITHIN: Duration = Duration::from_secs(1);
 
 const MEMORY: Tolerance = Tolerance { share: 0.1, amount: 4.0 };
@@ -103,12 +102,4 @@ impl Resources {
             })
         })
     }
-}
-
-/// Returns the size of a tree. Each entry counts as at least 4 KiB, as on a disk, so that leaked empty files are noticed.
-fn size_mib(path: &Path) -> f64 {
-    let Ok(metadata) = fs::symlink_metadata(path) else { return 0.0 };
-    let below =
-        if metadata.is_dir() { children(path).iter().map(|child| size_mib(child)).sum() } else { 0.0 };
-    metadata.len().max(4096) as f64 / MIB + below
 }
