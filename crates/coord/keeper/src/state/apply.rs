@@ -1,6 +1,7 @@
 //! Application of edits to the tree, for new writes and for transactions replayed from the log.
 
-use super::node::{self, Owner};
+use super::data::Data;
+use super::node::Owner;
 use super::slab::Slot;
 use super::tree::{NewData, NewNode, Undo};
 use super::{Change, ChangeKind, Edit, NodeKind, Session, State, Txn, TxnBody, path};
@@ -78,7 +79,7 @@ impl State {
         match edit {
             Edit::Create { path, data, acl, kind, parent_cversion } => {
                 let new = NewNode {
-                    data: node::own(data.as_ref()),
+                    data: data.as_deref().map(Data::new),
                     acl: acl.clone(),
                     owner: match kind {
                         NodeKind::Persistent => Owner::NONE,
@@ -93,7 +94,7 @@ impl State {
             }
             Edit::Delete { path } => self.tree.delete(at, path, zxid),
             Edit::SetData { data, version, .. } => {
-                let data = node::own(data.as_ref());
+                let data = data.as_deref().map(Data::new);
                 self.tree.set_data(at, NewData { data, version: *version, zxid, time_ms })
             }
             Edit::SetAcl { acl, version, .. } => self.tree.set_acl(at, acl, *version),

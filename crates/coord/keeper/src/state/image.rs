@@ -13,11 +13,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
 use super::binary::{ReadError, Reader, Writer};
+use super::data::Data;
 use super::node::{Node, Owner};
 use super::slab::{Slab, Slot};
 use super::tree::{ROOT, Tree};
@@ -188,7 +188,7 @@ fn write_node<'a>(
     out: &mut Writer<impl Write>,
 ) -> io::Result<()> {
     out.string(name)?;
-    out.nullable(node.data.as_deref())?;
+    out.nullable(node.bytes().as_deref())?;
     if let Some(number) = acls.get(&node.acl) {
         out.unsigned(*number)?;
     } else {
@@ -262,7 +262,7 @@ fn read_node(
     input: &mut Reader<impl Read>,
 ) -> Result<(String, Node, u64), ReadError> {
     let name = input.string()?;
-    let data = input.nullable()?.map(Arc::from);
+    let data = input.nullable()?.as_deref().map(Data::new);
     let acl = match input.unsigned()? {
         0 => {
             let acl = input.acl()?;

@@ -29,6 +29,7 @@ mod binary;
 mod children;
 mod codec;
 mod containers;
+mod data;
 mod image;
 mod multi;
 mod node;
@@ -84,7 +85,7 @@ impl State {
         let open = AclList::from(Acl::open());
         let everyone_reads =
             Acl { perms: Perms::READ, scheme: "world".to_owned(), id: Some("anyone".to_owned()) };
-        let node = || node::Node::new(Some(std::sync::Arc::default()), open.clone(), node::Owner::NONE, 0, 0);
+        let node = || node::Node::new(Some(data::Data::new(&[])), open.clone(), node::Owner::NONE, 0, 0);
         let mut tree = tree::Tree::with_root(node());
         let zookeeper = tree.add(tree::ROOT, "/zookeeper", node());
         tree.add(zookeeper, "/zookeeper/quota", node());

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::AclList;
 use super::children::Children;
+use super::data::Data;
 use crate::wire::Stat;
 
 /// Owner of a znode: a session (ephemeral), its children (container), or none (persistent).
@@ -40,7 +41,7 @@ impl Owner {
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     /// Data of the znode. `None` means null, which is not the same as empty data.
-    pub(super) data: Option<Arc<[u8]>>,
+    pub(super) data: Option<Data>,
     pub(super) acl: AclList,
     /// Children of the znode; `None` instead of an empty map, which would take memory in every leaf.
     pub(super) children: Option<Arc<Children>>,
@@ -59,7 +60,7 @@ pub(super) struct Node {
 
 impl Node {
     /// Returns a new znode.
-    pub(super) fn new(data: Option<Arc<[u8]>>, acl: AclList, owner: Owner, zxid: i64, time_ms: i64) -> Self {
+    pub(super) fn new(data: Option<Data>, acl: AclList, owner: Owner, zxid: i64, time_ms: i64) -> Self {
         Self {
             data,
             acl,
@@ -106,24 +107,11 @@ impl Node {
 
     /// Returns the length of the data; 0 for null.
     pub(super) fn data_len(&self) -> usize {
-        self.data.as_ref().map_or(0, |data| data.len())
+        self.data.as_ref().map_or(0, Data::len)
     }
 
     /// Returns the data for a reply.
     pub(super) fn bytes(&self) -> Option<Bytes> {
-        // Largest data that is copied, one page. A reply shares the memory of larger data.
-        const COPIED_MAX: usize = 4096;
-        self.data.as_ref().map(|data| {
-            if data.len() <= COPIED_MAX {
-                Bytes::copy_from_slice(data)
-            } else {
-                Bytes::from_owner(data.clone())
-            }
-        })
+        self.data.as_ref().map(Data::to_bytes)
     }
-}
-
-/// Copies data from a request, so that the znode does not keep the memory of the whole frame.
-pub(super) fn own(data: Option<&Bytes>) -> Option<Arc<[u8]>> {
-    data.map(|data| if data.is_empty() { Arc::default() } else { Arc::from(&data[..]) })
 }

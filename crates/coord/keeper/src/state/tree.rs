@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::acl::AclTable;
+use super::data::Data;
 use super::node::{Node, Owner};
 use super::slab::{Slab, Slot};
 use super::{AclList, path};
@@ -36,7 +37,7 @@ pub(super) enum Undo {
 /// Content of a znode to create.
 #[derive(Debug)]
 pub(super) struct NewNode {
-    pub(super) data: Option<Arc<[u8]>>,
+    pub(super) data: Option<Data>,
     pub(super) acl: AclList,
     pub(super) owner: Owner,
     pub(super) parent_cversion: i32,
@@ -47,7 +48,7 @@ pub(super) struct NewNode {
 /// Data of a znode, and the fields that change with it. Describes a new value, or the old value when a write is undone.
 #[derive(Debug)]
 pub(super) struct NewData {
-    pub(super) data: Option<Arc<[u8]>>,
+    pub(super) data: Option<Data>,
     pub(super) version: i32,
     pub(super) zxid: i64,
     pub(super) time_ms: i64,
