@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clock::SharedClock;
+use clock::{SharedClock, VerifiedSetting};
 use election::{HoldDown, Settings};
 use lifecycle::StallDetector;
 use proto::{ClusterId, Incarnation, NodeId};
@@ -44,6 +44,8 @@ pub struct Options {
     /// Largest permitted difference between the clocks of this node and the ZooKeeper servers. If it is larger, the
     /// node leads only if no other can.
     pub clock_offset_max: Duration,
+    /// Receives each setting of the wall clock that is within `clock_offset_max`.
+    pub verified_clock: VerifiedSetting,
     /// Timeout for opening the first session, and separately for joining the cluster.
     pub join_deadline: Duration,
     /// Clock for all timers and leases.
@@ -97,6 +99,7 @@ impl Options {
             serve_deadline: Duration::from_secs(10),
             hold_down: HoldDown { first: Duration::from_secs(5), max: Duration::from_secs(60) },
             clock_offset_max: Duration::from_secs(10),
+            verified_clock: VerifiedSetting::default(),
             join_deadline: Duration::from_secs(30),
             clock,
             rng_seed,

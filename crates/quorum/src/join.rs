@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Options;
 use crate::error::{ConnectFailure, JoinError, JoinFailure};
 use crate::identity::{Identity, MembershipId};
-use crate::offset::{Compared, Setting, between};
+use crate::offset::{Compared, between, setting_of};
 use crate::protection::{fingerprint, is_opened};
 use crate::record::{
     ClusterRecord, ClusterSeen, FEATURE_LEVEL, FORMAT, FORMAT_WITHOUT_LEVELS, MemberRecord, encode,
@@ -447,7 +447,7 @@ pub(crate) async fn create_member(
     };
     let read_back = ReadBack::OwnSequential { dir: dir.clone(), prefix };
     let write = Write { ops: vec![create], read_back, undo: Undo::DeleteOwn };
-    let (setting, sent) = (Setting::of(&options.clock), options.clock.wall());
+    let (setting, sent) = (setting_of(&options.clock), options.clock.wall());
     let results = link.write(write, options.coord.call_deadline).await.map_err(|source| {
         JoinError::Write { what: format!("create the member znode under {dir}"), source }
     })?;

@@ -11,7 +11,7 @@ use std::future::Future;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
-use clock::{SharedClock, WallMs};
+use clock::{Setting, SharedClock, VerifiedSetting, WallMs};
 use election::Generation;
 use tokio::time::sleep;
 
@@ -32,9 +32,6 @@ const RETRY: Duration = Duration::from_secs(2);
 /// Interval of the check for a step of this node's wall clock. The check compares two local clocks, so it is cheap.
 const STEP_PERIOD: Duration = Duration::from_secs(1);
 
-/// Smallest step of this node's clock, in milliseconds, that triggers an immediate comparison with the ZooKeeper servers.
-const STEP_MS_MIN: u64 = 1_000;
-
 /// Comparison of this node's clock with that of a ZooKeeper server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Compared {
@@ -44,15 +41,9 @@ pub(crate) struct Compared {
     pub(crate) setting: Setting,
 }
 
-/// Milliseconds by which this node's wall clock is ahead of its boot clock. Changes only when the wall clock is set.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Setting(i64);
-
-impl Setting {
-    pub(crate) fn of(clock: &SharedClock) -> Self {
-        let boot_ms = i64::try_from(clock.now().as_nanos() / 1_000_000).unwrap_or(i64::MAX);
-        Self(i64::try_from(clock.wall().0).unwrap_or(i64::MAX).saturating_sub(boot_ms))
-    }
+/// Returns the current setting of a wall clock.
+pub(crate) fn setting_of(clock: &SharedClock) -> Setting {
+    Setting::new(clock.now(), clock.wall())
 }
 
 /// Returns by how many milliseconds this node's clock is ahead of the server's; negative if it is behind. `stamped_ms`
@@ -110,7 +101,7 @@ pub(crate) async fn follow(
 ) {
     let clock = &calls.options.clock;
     let (calls, observations) = (&calls, &observations);
-    repeat(clock, calls.options.clock_offset_max, known, || async move {
+    repeat(clock, calls.options.clock_offset_max, &calls.options.verified_clock, known, || async move {
         let sent = clock.wall();
         match calls.link.server_time_ms(&calls.layout.probe(&calls.options.node)).await {
             Ok(stamped_ms) => {
@@ -132,15 +123,20 @@ pub(crate) async fn follow(
 async fn repeat<F: Future<Output = ControlFlow<(), Option<i64>>>>(
     clock: &SharedClock,
     max: Duration,
+    verified: &VerifiedSetting,
     mut known: Option<Compared>,
     mut compare: impl FnMut() -> F,
 ) {
     loop {
         if let Some(Compared { ahead_ms, setting }) = known {
-            let is_right = Duration::from_millis(ahead_ms.unsigned_abs()) <= max / 2;
+            let offset = Duration::from_millis(ahead_ms.unsigned_abs());
+            if offset <= max {
+                verified.set(setting);
+            }
+            let is_right = offset <= max / 2;
             until_set(clock, setting, if is_right { PERIOD } else { PERIOD_OFF }).await;
         }
-        let setting = Setting::of(clock);
+        let setting = setting_of(clock);
         let Continue(ahead_ms) = compare().await else { return };
         known = ahead_ms.map(|ahead_ms| Compared { ahead_ms, setting });
         if known.is_none() {
@@ -153,8 +149,8 @@ async fn repeat<F: Future<Output = ControlFlow<(), Option<i64>>>>(
 async fn until_set(clock: &SharedClock, setting: Setting, period: Duration) {
     let start = clock.now();
     while clock.now().since(start) < period {
-        sleep(STEP_PERIOD).await;
-        if Setting::of(clock).0.abs_diff(setting.0) >= STEP_MS_MIN {
+        sleep(clock.now().until_tick(STEP_PERIOD)).await;
+        if setting_of(clock).differs_from(setting) {
             return;
         }
     }
@@ -190,20 +186,22 @@ mod tests {
         // The clock's step during a comparison, the measured offset, and the time until the next comparison.
         let rows = [
             (0, Some(0), PERIOD),
-            (STEP_MS_MIN - 100, Some(0), PERIOD),
+            (900, Some(0), PERIOD),
             (3_600_000, Some(0), STEP_PERIOD),
             (0, Some(3_600_000), PERIOD_OFF),
             (0, None, RETRY),
         ];
         for (step_ms, found, expected) in rows {
             let mut compared = Vec::new();
-            repeat(&clock, Duration::from_secs(10), None, || {
+            let (verified, setting) = (VerifiedSetting::default(), setting_of(&clock));
+            repeat(&clock, Duration::from_secs(10), &verified, None, || {
                 compared.push(clock.now());
                 settable.1.fetch_add(step_ms, Ordering::Relaxed);
                 let next = if compared.len() < 2 { Continue(found) } else { Break(()) };
                 std::future::ready(next)
             })
             .await;
+            assert_eq!(verified.matches(setting), found == Some(0));
             let took = compared[1].since(compared[0]);
             assert!(took >= expected && took < expected + STEP_PERIOD, "{step_ms} {found:?}: {took:?}");
         }

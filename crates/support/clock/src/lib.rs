@@ -9,6 +9,7 @@
 mod alarm;
 mod backoff;
 mod log_limiter;
+mod setting;
 mod token_bucket;
 
 use std::fmt::Debug;
@@ -20,6 +21,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub use alarm::Alarm;
 pub use backoff::{Backoff, Jitter};
 pub use log_limiter::LogLimiter;
+pub use setting::{Setting, VerifiedSetting};
 pub use token_bucket::TokenBucket;
 
 /// A point on one machine's boot-time clock: nanoseconds since its boot, suspend included.
@@ -42,6 +44,13 @@ impl Instant {
     /// Returns the time from `earlier` to `self`; zero if `earlier` is later.
     pub const fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
+    }
+
+    /// Returns the time until the next multiple of `period`, but at least a tenth of `period`. Periodic loops
+    /// that wait for this time share their wake-ups, which account for most of an idle node's CPU time.
+    pub fn until_tick(self, period: Duration) -> Duration {
+        let elapsed = u64::try_from(period.as_nanos()).ok().and_then(|period| self.0.checked_rem(period));
+        (period - Duration::from_nanos(elapsed.unwrap_or(0))).max(period / 10)
     }
 }
 
@@ -151,6 +160,16 @@ impl Clock for TokioClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ticks_fall_on_multiples_of_their_period() {
+        let ms = Duration::from_millis;
+        for (now, period, wait) in
+            [(0, 100, 100), (1_230, 100, 70), (1_230, 500, 270), (99, 100, 10), (5, 0, 0)]
+        {
+            assert_eq!((Instant::default() + ms(now)).until_tick(ms(period)), ms(wait));
+        }
+    }
 
     #[test]
     fn boot_clock_goes_forward() {
