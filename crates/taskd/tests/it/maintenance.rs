@@ -162,6 +162,12 @@ async fn an_exit_can_keep_the_drains_that_preceded_the_maintenance() {
         assert_eq!(status.stderr.contains("taskd vip undrain n2"), has_vip_drain, "{status:?}");
         assert!(!run("maintenance exit n2").await.stderr.contains("undrain"));
     }
+    // The record of the maintenance now matches neither drain.
+    for line in ["vip drain n2", "maintenance enter n2", "node drain n2 --reason fan"] {
+        run(line).await;
+    }
+    let exit = cluster.cli(&["maintenance", "exit", "n2", "--keep-drains"]).await;
+    assert!(exit.code != 0 && exit.stderr.contains("without --keep-drains"), "{exit:?}");
 }
 
 #[tokio::test]

@@ -31,6 +31,8 @@ struct Record {
 pub struct Maintenance {
     /// The time of the drain of virtual IPs that the maintenance has set, in Unix milliseconds.
     pub vip_drain_ms: Option<u64>,
+    /// Whether the node's current drain of tasks is the one that the maintenance has set.
+    pub owns_drain: bool,
     /// Whether the operator has accepted the loss of ZooKeeper's quorum.
     pub is_forced: bool,
 }
@@ -44,8 +46,9 @@ impl Engine {
     /// Returns the properties of a node's maintenance, or `None` if none are recorded.
     pub fn maintenance(&self, node: &NodeId) -> Option<Maintenance> {
         let record = self.maintenance_record(node)?;
-        let is_forced = record.is_forced && self.owns_drain(node, &record);
-        Some(Maintenance { vip_drain_ms: record.vip_drain_ms, is_forced })
+        let owns_drain = self.owns_drain(node, &record);
+        let is_forced = record.is_forced && owns_drain;
+        Some(Maintenance { vip_drain_ms: record.vip_drain_ms, owns_drain, is_forced })
     }
 
     /// Records that a maintenance is about to drain the virtual IPs of `node`, with the time `since_ms`.

@@ -188,17 +188,20 @@ impl ApiServer {
     async fn undo_own_drains(&self, live: &dispatcher::Handle, facts: &Facts<'_>) -> Result<(), ApiError> {
         let node = facts.node;
         let record = live.maintenance(node.clone()).await?;
-        if record.is_none() && self.is_in_maintenance(node) {
+        let own_ms = record.and_then(|record| record.vip_drain_ms);
+        let owns_vip_drain = facts.vips.drained.get(node).is_some_and(|drain| Some(drain.since_ms) == own_ms);
+        // A record that matches no drain may be left over from an earlier maintenance.
+        let is_recorded = owns_vip_drain || record.is_some_and(|record| record.owns_drain);
+        if !is_recorded && self.is_in_maintenance(node) {
             let message = format!(
                 "the earlier drains of {node} are unknown, because a release before 0.6.0 began its \
-                 maintenance; repeat the command without --keep-drains"
+                 maintenance or its drains were replaced; repeat the command without --keep-drains"
             );
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
         let quorum = self.joined_quorum()?;
         quorum.set_maintenance(node.clone(), false).await.map_err(|error| priority_failed(&error))?;
-        let own_ms = record.and_then(|record| record.vip_drain_ms);
-        if facts.vips.drained.get(node).is_some_and(|drain| Some(drain.since_ms) == own_ms) {
+        if owns_vip_drain {
             self.vip_store()?.undrain(node).await.map_err(|error| store_failed(&error))?;
         }
         live.restore_drain(node.clone()).await
