@@ -67,6 +67,8 @@ pub struct Config {
     pub absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
     /// Whether a step that reboots its node waits for a call of `decide_reboot`.
     pub guards_reboots: bool,
+    /// The setting of the wall clock that has passed the comparison with ZooKeeper's.
+    pub verified_clock: clock::VerifiedSetting,
     /// Upper bound on the bytes of one append to the log. If the log's segments are smaller, they set the limit.
     pub append_bytes_max: usize,
     /// The faults that tests inject.

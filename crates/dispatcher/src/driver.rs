@@ -32,7 +32,7 @@ use proto::{AttemptId, FencingToken, NodeId};
 use task_engine::{Effect, Now, Rejection, WorkerSync};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, sleep_until};
+use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use self::batching::Batch;
@@ -58,6 +58,10 @@ pub(crate) const EVENTS_MAX: usize = 4_096;
 
 /// Maximum number of requests that one turn takes from a channel.
 const TURN_MAX: usize = 512;
+
+/// Time after which a turn leaves further requests to the next one. A filtered list can take 15 ms, so a full turn
+/// of them would delay heartbeats, and be mistaken for a hang.
+const TURN_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Upper bound on the number of unfinished commits. When it is reached, no further requests are taken.
 const COMMITS_MAX: usize = 256;
@@ -174,7 +178,7 @@ impl Driver {
         core.engine.measure(parts.log.status(), parts.log.reserve());
         let log_failure = parts.log.failure();
         // Taken from the log as it was read: changes of this term may never commit, and the next term then needs these payloads.
-        let referenced = core.db().iter().flat_map(|task| task.bodies().cloned()).collect();
+        let referenced = core.db().iter_for_recovery().flat_map(|task| task.bodies().cloned()).collect();
         let journal = Journal::new(parts.token.epoch, core.initial_feed());
         Self {
             progress: Progress::new(parts.clock.now()),
@@ -234,7 +238,6 @@ impl Driver {
             Done::BodiesCollected(log.collect_bodies(referenced).await)
         });
         let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut reported, mut taken) = (Vec::with_capacity(TURN_MAX), Vec::with_capacity(TURN_MAX));
         let (stop, drain) = (self.parts.stop.clone(), self.parts.drain.clone());
         let mut members_open = true;
@@ -242,13 +245,15 @@ impl Driver {
         let (mut drained, mut gone) = (false, false);
         loop {
             self.parts.failpoints.hold("dispatcher.run").await;
-            let accepting = self.accepting();
+            let has_leftovers = !taken.is_empty();
+            let accepting = self.accepting() && !has_leftovers;
             let mut ticked = false;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
                 () = drain.cancelled(), if !drained => drained = true,
                 _ = tick.tick() => {
+                    tick.reset_after(self.parts.clock.now().until_tick(TICK));
                     ticked = true;
                     self.tick();
                 }
@@ -261,6 +266,7 @@ impl Driver {
                     members_open = changed.is_ok();
                     let members = self.parts.members.borrow_and_update().clone();
                     let now = self.now();
+                    self.parts.clients.retain(|node| members.iter().any(|member| member.node == *node));
                     self.core.engine.members(now, &members);
                 }
                 changed = self.log_failure.changed(), if failure_open => {
@@ -272,7 +278,7 @@ impl Driver {
                 }
                 count = self.parts.reports.recv_many(&mut reported, TURN_MAX) => gone = count == 0,
                 count = self.parts.events.recv_many(&mut taken, TURN_MAX), if accepting => gone = count == 0,
-                () = std::future::ready(()), if self.behind => {}
+                () = std::future::ready(()), if self.behind || has_leftovers => {}
                 Some(()) = OptionFuture::from(self.rate_timer.map(sleep_until)) => {}
                 Some(()) = OptionFuture::from(self.postponed.deadline().map(sleep_until)) => {}
             }
@@ -284,10 +290,11 @@ impl Driver {
             self.catch_up(&mut reported, &mut taken);
             self.turn();
             // During a long job the next tick or commit is always ready, so its batches would otherwise block the thread as one.
-            if ticked || self.behind {
+            if ticked || self.behind || !taken.is_empty() {
                 tokio::task::yield_now().await;
             }
         }
+        taken.into_iter().for_each(|event| event.reject(not_leading(&self.parts.node)));
         self.finish().await;
     }
 
@@ -302,6 +309,7 @@ impl Driver {
     }
 
     /// Handles all commits, call results, reports and requests that are ready, so that a busy channel cannot starve the others.
+    /// Requests for which the turn has no time remain in `taken`.
     fn catch_up(&mut self, reported: &mut Vec<Event>, taken: &mut Vec<Event>) {
         self.write_limit = self.parts.log.status().limit.filter(|limit| limit.refuses());
         while !self.groups.is_empty()
@@ -324,8 +332,14 @@ impl Driver {
             self.purged_ms = now.wall_ms;
             self.core.purge(now);
         }
-        for event in reported.drain(..).chain(taken.drain(..)) {
+        for event in reported.drain(..) {
             self.event(now, event);
+        }
+        for event in taken.extract_if(.., |_| true) {
+            self.event(now, event);
+            if self.parts.clock.now().since(now.at) >= TURN_TIME_MAX {
+                break;
+            }
         }
         self.resume_syncs(now);
     }

@@ -166,6 +166,7 @@ async fn begin(
         levels: config.levels.clone(),
         absent: config.absent.clone(),
         guards_reboots: config.guards_reboots,
+        verified_clock: config.verified_clock.clone(),
         failpoints: config.failpoints.clone(),
     };
     let now = Now { at: config.clock.now(), wall_ms: config.clock.wall().0 };

@@ -11,6 +11,12 @@ use foldhash::quality::SeedableRandomState;
 /// Number of a key's leading bits that choose its table.
 const TABLE_BITS: u32 = 8;
 
+/// Ratio of a table's capacity to its length above which it is shrunk.
+const SPARSE_RATIO: usize = 4;
+
+/// Length below which a table is not shrunk further, so that small bursts cause no reallocation.
+const SHRUNK_LEN_MIN: usize = 16;
+
 /// A map from the keys of log records to values, with ordered iteration.
 ///
 /// Most keys are random, so a large search tree would incur a cache miss at each level. Instead, the leading bits of a key select
@@ -68,9 +74,13 @@ impl<V> KeyMap<V> {
         before
     }
 
-    /// Removes a key, and returns its value.
+    /// Removes a key, and returns its value. Frees the memory of a table that has become sparse.
     pub fn remove(&mut self, key: u128) -> Option<V> {
-        let removed = self.tables[table(key)].remove(&halves(key));
+        let table = &mut self.tables[table(key)];
+        let removed = table.remove(&halves(key));
+        if table.capacity() > SPARSE_RATIO * table.len().max(SHRUNK_LEN_MIN) {
+            table.shrink_to(2 * table.len());
+        }
         self.len -= usize::from(removed.is_some());
         removed
     }
@@ -113,6 +123,15 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn removed_keys_free_their_memory() {
+        let mut map = KeyMap::default();
+        (0..10_000).for_each(|key| _ = map.insert(key, key));
+        (10..10_000).for_each(|key| assert_eq!(map.remove(key), Some(key)));
+        assert!(map.tables[0].capacity() <= 64);
+        assert!(map.iter().map(|(key, _)| key).eq(0..10));
+    }
 
     proptest! {
         #[test]

@@ -47,7 +47,7 @@ pub struct Hooks {
 impl Hooks {
     /// Finds the failures that earlier leaders have not handled. Each task is a step of `progress`.
     pub fn recover(engine: &Engine, progress: &lifecycle::Progress) -> Self {
-        let due = engine.db().iter().inspect(|_| progress.step()).filter(|task| task.hook_due());
+        let due = engine.db().iter_for_recovery().inspect(|_| progress.step()).filter(|task| task.hook_due());
         Self { due: due.map(Task::id).collect(), ..Self::default() }
     }
 

@@ -72,6 +72,13 @@ impl Waiting {
         self.delayed.get(&task).copied()
     }
 
+    /// Returns the tasks that have a delay or a backoff, in the order in which these end.
+    pub fn delayed(&self) -> impl Iterator<Item = TaskId> {
+        self.timers
+            .iter()
+            .filter_map(|(_, timer)| if let Timer::Due(task) = timer { Some(*task) } else { None })
+    }
+
     /// Sets the time at which a waiting task reaches its queue timeout.
     pub fn set_queue_deadline(&mut self, task: TaskId, at: Instant) {
         self.clear_queue_deadline(task);

@@ -194,10 +194,8 @@ impl Schedules {
                 && origin.schedule == *schedule.name()
                 && origin.tick_ms > now.wall_ms
         };
-        let early = engine
-            .db()
-            .iter_except_backlog()
-            .filter(|task| task.spec.origin.as_deref().is_some_and(is_early));
+        let early =
+            engine.db().iter_scheduled().filter(|task| task.spec.origin.as_deref().is_some_and(is_early));
         for id in early.map(|task| task.id()).collect::<Vec<_>>() {
             engine.annotate(id, Annotation::Triggered);
         }

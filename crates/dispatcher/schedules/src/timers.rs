@@ -23,7 +23,7 @@ impl Schedules {
         }
         // An earlier leader may have written the task of a tick without the schedule's progress. The schedule catches up before
         // any task is assigned, because its tasks may have to wait for each other.
-        for task in engine.db().iter().take_while(|_| engine.db().schedules_len() > 0) {
+        for task in engine.db().iter_for_recovery().take_while(|_| engine.db().schedules_len() > 0) {
             progress.step();
             if let Some((key, tick_ms)) = engine.db().undecided_tick(task)
                 && let Some(loaded) = schedules.loaded.get_mut(&key)

@@ -78,6 +78,7 @@ pub(super) async fn lead_on(
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: 2, members: Vec::new() })).1,
         absent: tokio::sync::watch::channel(Default::default()).1,
         guards_reboots: false,
+        verified_clock: Default::default(),
         append_bytes_max: 2_048,
         clock: Arc::new(clock),
         rng_seed: 1,

@@ -72,3 +72,28 @@ async fn probes_write_once_per_interval() {
     }
     assert_eq!(log.state().appends - before, 4);
 }
+
+/// A clock that advances by 20 ms whenever it is read.
+#[derive(Debug, Default)]
+struct Hurried(clock::ManualClock);
+
+impl Clock for Hurried {
+    fn now(&self) -> clock::Instant {
+        self.0.advance(SECOND / 50);
+        self.0.now()
+    }
+
+    fn wall(&self) -> clock::WallMs {
+        self.0.wall()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_requests_are_spread_over_several_turns_in_their_order() {
+    let term = lead(&MemoryLog::new(), Hurried::default(), 1, &[]).await;
+    let submissions = (1..=20).map(|id| term.handle.submit(vec![task(id, "wait")]));
+    futures::future::try_join_all(submissions).await.unwrap();
+    let tasks = term.handle.list(Default::default()).await.unwrap().tasks;
+    assert!(tasks.iter().rev().map(|it| it.id).eq((1..=20).map(|id| task(id, "wait").id)));
+    assert!(tasks.chunk_by(|one, next| one.submitted_ms == next.submitted_ms).all(|turn| turn.len() <= 5));
+}

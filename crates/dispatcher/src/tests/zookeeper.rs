@@ -63,6 +63,7 @@ pub(super) fn options(hosts: String) -> Options {
         levels: watch::channel(Default::default()).1,
         absent: watch::channel(Default::default()).1,
         guards_reboots: false,
+        verified_clock: Default::default(),
         append_bytes_max: usize::MAX,
         failpoints: failpoints::Failpoints::none(),
         stalls: lifecycle::StallDetector::default(),
@@ -125,7 +126,7 @@ async fn terms_follow_each_other_over_a_real_zookeeper() {
     until(&handle, &runners, large, |_| running(&runners) == 2).await;
 
     let (second, steps) = lead(hosts, claim(&control.link(), &layout).await, &runners).await;
-    assert!(steps > 2 * 1_002, "{steps}: segments, and each task as it is read and as it is restored");
+    assert!(steps > 1_002 + 2, "{steps}: segments, each task as it is read, and the open ones again");
     // The first leader has not detected its replacement yet, but can make no changes.
     let refused = handle.submit(vec![task(3, "noop")]).await.map_err(|error| error.kind);
     assert!(matches!(refused, Err(ApiErrorKind::Unknown | ApiErrorKind::NoLeader)), "{refused:?}");

@@ -6,6 +6,7 @@ mod adoption;
 mod archive;
 mod backpressure;
 mod cancellation;
+mod clock_steps;
 pub(crate) mod control;
 mod dispatch;
 mod fences;
@@ -38,6 +39,7 @@ mod revocations;
 mod run_now;
 mod start_conditions;
 mod starts;
+mod tables;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod timers;
@@ -68,6 +70,7 @@ use rand::rngs::StdRng;
 use task_store::{ArchiveGrace, Database, EventCursor, Retention, Tally, Task, Transition};
 
 use self::backpressure::Backpressure;
+use self::clock_steps::ClockSteps;
 use self::lock_order::LockOrder;
 use self::reboots::RebootGuard;
 use crate::effect::Effect;
@@ -88,6 +91,7 @@ pub struct Engine {
     sessions: Box<Sessions>,
     attempts: Attempts,
     waiting: Waiting,
+    clock_steps: ClockSteps,
     rates: Box<Rates>,
     /// The jobs of the configuration, each with the size of its definition in the log.
     jobs: BTreeMap<JobName, (Job, u64)>,
@@ -142,6 +146,7 @@ impl Engine {
             sessions: Box::default(),
             attempts: Attempts::new(fence),
             waiting: Waiting::default(),
+            clock_steps: ClockSteps::new(now),
             rates: Box::default(),
             jobs: BTreeMap::new(),
             removed_keys: BTreeSet::new(),
@@ -177,7 +182,7 @@ impl Engine {
         let (mut bare, mut rated) = (Vec::new(), Vec::new());
         let (mut scheduled, mut blocked) = (Vec::new(), Vec::new());
         let mut consumers = Vec::new();
-        for task in engine.db.iter() {
+        for task in engine.db.iter_for_recovery() {
             progress.step();
             engine.reboots.observe(task);
             rated.extend(task.rate().map(|_| task.id()));
@@ -214,7 +219,7 @@ impl Engine {
             progress.step();
             engine.db.retain_inputs(id);
         }
-        for id in engine.db.iter().map(Task::id).collect::<Vec<_>>() {
+        for id in engine.db.iter_for_recovery().map(Task::id).collect::<Vec<_>>() {
             progress.step();
             engine.db.charge(id);
         }

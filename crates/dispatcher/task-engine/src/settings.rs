@@ -40,6 +40,8 @@ pub struct Settings {
     pub absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
     /// Whether a step that reboots its node waits for a call of `decide_reboot`.
     pub guards_reboots: bool,
+    /// The setting of the wall clock that has passed the comparison with ZooKeeper's.
+    pub verified_clock: clock::VerifiedSetting,
     /// The injected faults.
     pub failpoints: Failpoints,
 }

@@ -16,6 +16,7 @@ mod leftovers;
 mod listing;
 mod messages;
 mod meta;
+mod packing;
 mod purged;
 mod queries;
 mod retention;
@@ -53,7 +54,7 @@ use self::last_results::LastResults;
 use self::purged::Purged;
 use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
-use self::table::{Table, UNPACKED_MAX, UNRETAINED_MAX};
+use self::table::Table;
 use self::tolerances::Tolerances;
 use self::unarchived::Unarchived;
 use self::unique::UniqueTasks;
@@ -166,30 +167,9 @@ impl Database {
         self.tasks.get(id.as_u128())
     }
 
-    /// Returns all tasks, in the order of their IDs. After the recovery, this can take seconds, because it decodes a large backlog.
+    /// Returns all tasks, in the order of their IDs. This can take seconds, because it decodes all packed tasks.
     pub fn iter(&self) -> impl Iterator<Item = &Task> {
         self.tasks.range(0..=u128::MAX)
-    }
-
-    /// Returns all tasks in the order of their IDs, but may omit waiting worker tasks that are not runs, and have neither a
-    /// schedule nor `warn_after`.
-    pub fn iter_except_backlog(&self) -> impl Iterator<Item = &Task> {
-        self.tasks.unpacked()
-    }
-
-    /// Frees the memory of some waiting tasks that have been read since they were written. Call this periodically.
-    pub fn pack_backlog(&mut self) {
-        if self.has_large_backlog() {
-            self.tasks.sweep();
-        }
-    }
-
-    fn has_large_backlog(&self) -> bool {
-        self.open_len() > UNPACKED_MAX
-    }
-
-    fn retains_records(&self) -> bool {
-        self.open_len() > UNRETAINED_MAX
     }
 
     /// Prepares the database for a new term of leadership. From now on, new records get higher revision numbers than all earlier

@@ -138,7 +138,7 @@ impl Resources {
             ..self.quorum_options(rng_seed, vips_gone.subscribe())
         };
         let dispatchers = Dispatchers {
-            options: self.dispatcher_options(rng_seed, &membership, &failsafe),
+            options: self.dispatcher_options(rng_seed, &membership, &failsafe, quorum.verified_clock.clone()),
             members: membership.members(),
             peers: peers.clone(),
             node_state: node_state.clone(),
@@ -333,6 +333,7 @@ impl Resources {
             progress: progress::Monitor::new(
                 node,
                 unit,
+                self.config.coordination.embedded,
                 Arc::clone(&self.clock),
                 heartbeats,
                 self.failpoints.clone(),

@@ -1,4 +1,5 @@
-//! A node with a wrong clock leads only if no other node can, and every node reports it.
+//! A node with a wrong clock leads only if no other node can, and every node reports it. Delayed work follows a
+//! corrected clock.
 
 use crate::support::{Cluster, SOON};
 use harness::until;
@@ -124,4 +125,19 @@ async fn where_all_clocks_are_off_alike_the_services_is_named_and_somebody_leads
     let other = if leader == "n1" { "n2" } else { "n1" };
     let moved = clocks.0.cli(&["cluster", "handover", "--to", other]).await;
     assert_eq!(moved.code, 0, "{moved:?}");
+}
+
+#[tokio::test]
+async fn a_delayed_task_follows_the_corrected_clock_of_a_single_node() {
+    let Some(library) = harness::faketime_or_skip() else { return };
+    let mut cluster = Cluster::embedded(|_| ());
+    cluster.nodes[0].give_clock(&library);
+    cluster.nodes[0].set_clock(0);
+    cluster.nodes[0].spawn();
+    cluster.healthy(1).await;
+    let due = cluster.submit(&["--kind", "noop", "--delay", "8h"]).await;
+    let later = cluster.submit(&["--kind", "noop", "--delay", "13h"]).await;
+    cluster.nodes[0].set_clock(12 * 3_600);
+    cluster.reaches(&due, &["succeeded"]).await;
+    assert_eq!(cluster.task(&later).await["state"], "scheduled");
 }

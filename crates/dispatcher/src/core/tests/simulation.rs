@@ -141,6 +141,7 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now,
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: setup.level, members: Vec::new() })).1,
         absent: tokio::sync::watch::channel(Default::default()).1,
         guards_reboots: false,
+        verified_clock: Default::default(),
         failpoints: Failpoints::none(),
     };
     Core::recover(

@@ -84,6 +84,7 @@ pub fn settings() -> Settings {
         levels: watch::channel(Default::default()).1,
         absent: watch::channel(Default::default()).1,
         guards_reboots: false,
+        verified_clock: Default::default(),
         failpoints: failpoints::Failpoints::none(),
     }
 }

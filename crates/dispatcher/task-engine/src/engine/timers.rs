@@ -106,6 +106,7 @@ impl Engine {
 
     /// Fires timers, abandons the attempts of silent runners, and reviews the tasks that cannot start.
     pub fn tick(&mut self, now: Now) {
+        self.follow_clock(now);
         self.fire_timers(now);
         self.fleet.tick(now.at);
         self.expire_extensions(now);
@@ -113,7 +114,7 @@ impl Engine {
         self.fail_unplaceable(now);
         self.hook_slots.recheck();
         self.review_holds(now);
-        self.db.pack_backlog();
+        self.db.pack_tasks();
     }
 
     /// Purges expired tasks, and schedules the deletion of their payloads and output.

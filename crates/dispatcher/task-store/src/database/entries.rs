@@ -49,9 +49,10 @@ impl Entries {
 
     pub(super) fn take_new(&mut self) -> impl Iterator<Item = Change> {
         std::mem::take(&mut self.unwritten).into_iter().filter_map(|number| {
-            let part = self.parts.get(&number)?;
-            let body = Some(record::encode_kind(record::ENTRY, part));
-            Some(Change { key: part_key(number), revision: part.revision, body, urgent: true })
+            let part = self.parts.get_mut(&number)?;
+            let body = record::encode_kind(record::ENTRY, part);
+            part.share_data(&body);
+            Some(Change { key: part_key(number), revision: part.revision, body: Some(body), urgent: true })
         })
     }
 
@@ -143,7 +144,8 @@ impl Database {
         let (first, count) = (self.entries.next, bytes.len().div_ceil(PART_BYTES) as u64);
         for data in bytes.chunks(PART_BYTES) {
             let number = self.next_number();
-            let part = Part { revision, owner, name: name.to_owned(), first, count, data: data.to_vec() };
+            let part =
+                Part { revision, owner, name: name.to_owned(), first, count, data: data.to_vec().into() };
             self.entries.parts.insert(number, part);
             self.entries.unwritten.insert(number);
         }

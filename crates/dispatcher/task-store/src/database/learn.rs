@@ -67,9 +67,8 @@ impl Database {
                     }
                     self.index(task);
                     self.weigh(id, bytes);
-                    // The recovery reads every task, so only the leader packs them.
-                    if self.retains_records() {
-                        self.tasks.retain_record(key, &body);
+                    if self.retains_record(id) {
+                        self.tasks.retain_record(key, &body, |summary| !summary.needs_recovery());
                     }
                 }
                 Record::Key(kept) => {
@@ -81,8 +80,9 @@ impl Database {
                         self.purged.load(page, states);
                     }
                 }
-                Record::Entry(part) => {
+                Record::Entry(mut part) => {
                     if let Some(number) = record::part_number(key) {
+                        part.share_data(&body);
                         self.entries.load(number, *part);
                     }
                 }

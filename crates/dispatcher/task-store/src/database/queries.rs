@@ -80,14 +80,16 @@ impl Database {
     /// Returns the most recently finished tasks, oldest first: at most `count` failures and `count` others.
     pub fn last_ended(&self, count: usize) -> Vec<&Task> {
         let (mut failed, mut others) = (0, 0);
-        let newest = self.finished.range(..).rev().take(ENDED_VISITS_MAX).filter_map(|(_, id)| self.get(id));
-        let mut ended: Vec<_> = newest
-            .filter(|task| {
-                let kind = if task.state().is_failure() { &mut failed } else { &mut others };
-                *kind += 1;
-                *kind <= count
-            })
-            .collect();
+        let newest = self.finished.range(..).rev().take(ENDED_VISITS_MAX).filter(|(_, id)| {
+            let is_packed_success =
+                self.tasks.record(id.as_u128()).is_some_and(|(_, it)| !it.needs_recovery());
+            let is_failure =
+                !is_packed_success && self.get(*id).is_some_and(|task| task.state().is_failure());
+            let kind = if is_failure { &mut failed } else { &mut others };
+            *kind += 1;
+            *kind <= count
+        });
+        let mut ended: Vec<_> = newest.filter_map(|(_, id)| self.get(id)).collect();
         ended.reverse();
         ended
     }

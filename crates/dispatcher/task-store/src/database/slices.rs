@@ -67,9 +67,8 @@ impl Database {
         };
         let (mut tasks, mut cost) = (Vec::new(), 0);
         for (position, id) in positions {
-            if let Some(record) = self.tasks.record(id.as_u128()) {
+            if let Some((record, _)) = self.tasks.record(id.as_u128()).filter(|(_, it)| !it.is_run()) {
                 cost += PACKED_COST;
-                // A run is never packed.
                 tasks.extend(selects_run.is_none().then(|| (position, Snapshot::Record(record.clone()))));
             } else if let Some(task) = self.tasks.get(id.as_u128()) {
                 cost += if task.run.is_some() { RUN_COST } else { TASK_COST };
@@ -93,7 +92,7 @@ mod tests {
     use proto::TaskId;
     use proto::task::TaskSpec;
 
-    use super::super::table::UNPACKED_MAX;
+    use super::super::packing::UNPACKED_MAX;
     use super::*;
 
     #[test]
@@ -105,7 +104,7 @@ mod tests {
             db.insert(Task::new(TaskId::from_u128(u128::from(number).reverse_bits()), spec, None, number));
         }
         db.take_changes();
-        let unpacked = db.tasks.unpacked().count();
+        let unpacked = db.tasks.select(|_, _| false).count();
         let filter = ListFilter { since_ms: Some(count - 2_000), ..ListFilter::default() };
         let (mut found, mut from, mut slices) = (Vec::new(), None, 0);
         while slices == 0 || from.is_some() {
@@ -115,6 +114,6 @@ mod tests {
             found.extend(slice.into_tasks(&filter).map(|(_, task)| task.submitted_ms));
         }
         assert_eq!(found, Vec::from_iter((count - 2_000..=count).rev()));
-        assert_eq!((slices, db.tasks.unpacked().count()), (5, unpacked));
+        assert_eq!((slices, db.tasks.select(|_, _| false).count()), (5, unpacked));
     }
 }

@@ -191,7 +191,7 @@ impl Database {
 
     /// Stores the progress that a task's attempt reports. It is not written to the log.
     pub fn note_progress(&mut self, id: TaskId, progress: Progress) {
-        if let Some(task) = self.tasks.get_mut(id.as_u128()) {
+        if let Some(task) = self.tasks.get_for_bookkeeping(id.as_u128()) {
             task.progress = (!progress.is_empty()).then(|| Box::new(progress));
         }
     }

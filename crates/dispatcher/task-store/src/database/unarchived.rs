@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::Database;
 use super::holds::Hold;
 use super::retention::purgeable;
+use super::table::Summary;
 use crate::record::{Account, Owner, Task};
 use crate::shares::Shares;
 
@@ -136,6 +137,11 @@ impl Unarchived {
         true
     }
 
+    /// Returns the number through which tasks are archived.
+    pub(super) const fn archived_through(&self) -> u64 {
+        self.progress.through
+    }
+
     pub(super) fn contains(&self, task: &Task) -> bool {
         self.tasks.contains_key(&(task.archive, task.id))
     }
@@ -217,7 +223,12 @@ impl Database {
         if is_new {
             progress.tracked_since_ms = Some(self.wall_ms);
         }
-        let finished = self.finished.sizes().filter_map(|((at, id), bytes)| Some((self.get(id)?, at, bytes)));
+        let is_archived = |id: TaskId| match self.tasks.record(id.as_u128()) {
+            Some((_, Summary::Finished { archive, .. })) => (1..=progress.through).contains(archive),
+            _ => false,
+        };
+        let finished = self.finished.sizes().filter(|((_, id), _)| !is_archived(*id));
+        let finished = finished.filter_map(|((at, id), bytes)| Some((self.get(id)?, at, bytes)));
         let mut shares = Shares::default();
         let tasks: BTreeMap<_, _> = finished
             .filter(|(task, ..)| task.archive > progress.through || needs_number(task))

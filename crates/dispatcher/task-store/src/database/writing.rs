@@ -48,7 +48,7 @@ impl Database {
         self.save_aliases();
         changes.extend(self.entries.take_new());
         let mut encoder = TaskEncoder::default();
-        let (retains, packs) = (self.retains_records(), self.has_large_backlog());
+        let packs = self.has_large_backlog();
         let (mut first, mut others) = (std::mem::take(&mut self.first), std::mem::take(&mut self.dirty));
         first.retain(|id| others.remove(id));
         for id in first.into_iter().chain(others) {
@@ -63,11 +63,10 @@ impl Database {
                 self.charge(id);
                 if is_final {
                     self.weigh(id, bytes);
-                } else if retains {
-                    self.tasks.retain_record(id.as_u128(), &body);
-                    if packs {
-                        self.tasks.pack(id.as_u128());
-                    }
+                }
+                if self.retains_record(id) {
+                    // A workflow is usually read again in the next turn.
+                    self.tasks.retain_record(id.as_u128(), &body, |it| packs && !is_final && !it.is_run());
                 }
                 changes.push(change(id.as_u128(), revision, Some(body)));
             }

@@ -1,7 +1,8 @@
 //! Records of entries: named values that are too large for a task's record, or that belong to no task.
 
+use bytes::Bytes;
 use proto::TaskId;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Upper half of the keys of all [`Part`] records. The lower half is the number of the part.
 const KEY_PREFIX: u128 = 0x9f1a_15e7_a7e5_0004;
@@ -51,8 +52,25 @@ pub(crate) struct Part {
     /// The number of the entry's parts.
     pub(crate) count: u64,
     /// A section of the entry's value in MessagePack.
-    #[serde(with = "serde_bytes")]
-    pub(crate) data: Vec<u8>,
+    #[serde(serialize_with = "serialize_data", deserialize_with = "deserialize_data")]
+    pub(crate) data: Bytes,
+}
+
+impl Part {
+    /// Makes the data share the memory of the part's record, which the log's index retains.
+    pub(crate) fn share_data(&mut self, record: &Bytes) {
+        if record.ends_with(&self.data) {
+            self.data = record.slice(record.len() - self.data.len()..);
+        }
+    }
+}
+
+fn serialize_data<S: Serializer>(data: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_bytes(data)
+}
+
+fn deserialize_data<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
+    serde_bytes::deserialize::<Vec<u8>, D>(from).map(Bytes::from)
 }
 
 /// Returns the key under which the log stores the part with this number.

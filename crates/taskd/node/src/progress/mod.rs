@@ -29,6 +29,9 @@ const REQUEST_INTERVAL_UNITS: u32 = 2;
 /// The minimum interval between empty commits, in units. Each one adds a small segment to the log.
 const COMMIT_INTERVAL_UNITS: u32 = 5;
 
+/// The same interval with the embedded keeper. No network can fail there, and lease probes test the disk.
+const EMBEDDED_COMMIT_INTERVAL_UNITS: u32 = 60;
+
 /// The time without a response that counts as a stall, in units. By default, this is when the requests of clients time out.
 const STALLED_UNITS: u32 = 10;
 
@@ -53,6 +56,7 @@ pub(crate) struct Sample {
 pub(crate) struct Monitor {
     node: NodeId,
     unit: Duration,
+    commit_interval: Duration,
     clock: SharedClock,
     failpoints: Failpoints,
     heartbeats: Heartbeats,
@@ -63,11 +67,21 @@ impl Monitor {
     pub(crate) fn new(
         node: NodeId,
         unit: Duration,
+        is_embedded: bool,
         clock: SharedClock,
         heartbeats: Heartbeats,
         failpoints: Failpoints,
     ) -> Self {
-        Self { node, unit, clock, failpoints, heartbeats, latest: Arc::default() }
+        let units = if is_embedded { EMBEDDED_COMMIT_INTERVAL_UNITS } else { COMMIT_INTERVAL_UNITS };
+        Self {
+            node,
+            unit,
+            commit_interval: unit * units,
+            clock,
+            failpoints,
+            heartbeats,
+            latest: Arc::default(),
+        }
     }
 
     /// Takes measurements until the future is dropped.
@@ -79,7 +93,7 @@ impl Monitor {
                 tick.tick().await;
                 let term = state.0.borrow().dispatcher.clone();
                 if let Some((epoch, dispatcher)) = term {
-                    dispatcher.probe_log(self.unit * COMMIT_INTERVAL_UNITS);
+                    dispatcher.probe_log(self.commit_interval);
                     self.request(epoch, &dispatcher).await;
                 }
             }

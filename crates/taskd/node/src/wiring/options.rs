@@ -210,6 +210,7 @@ impl Resources {
         rng_seed: u64,
         membership: &MembershipFeed,
         failsafe: &failsafe::Handle,
+        verified_clock: clock::VerifiedSetting,
     ) -> dispatcher::Options {
         let tasks = &self.config.tasks;
         let config = dispatcher::Config {
@@ -242,6 +243,7 @@ impl Resources {
             levels: membership.levels(),
             absent: membership.absent(),
             guards_reboots: !self.config.coordination.embedded,
+            verified_clock,
             payload_inline_max: PAYLOAD_INLINE_MAX,
             append_bytes_max: usize::MAX,
             failpoints: self.failpoints.clone(),

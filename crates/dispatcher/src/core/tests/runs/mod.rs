@@ -4,6 +4,7 @@ mod alerts;
 mod backfills;
 mod cleanup_faults;
 mod cleanups;
+mod clock_steps;
 mod fixture;
 mod gates;
 mod interactions;
