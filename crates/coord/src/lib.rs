@@ -38,6 +38,7 @@ mod standalone;
 pub use protection::{Access, AccessError, Changed, Protection, change_access, open_node};
 
 mod relay;
+pub use relay::is_local;
 mod resolve;
 mod runtime;
 pub use runtime::{ClientRuntime, Host};

@@ -17,7 +17,7 @@ pub struct EnsembleStatus {
     pub tolerated_failures: Option<u32>,
 }
 
-/// One server of a ZooKeeper ensemble.
+/// A server of a ZooKeeper ensemble.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -29,7 +29,8 @@ pub struct EnsembleServer {
     /// The role of a server that is up: `leader`, `follower`, `observer` or `standalone`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
-    /// The reason why the server is down or unknown, as a clause that follows its address.
+    /// The reason why the server is down or unknown, or that it runs with an outdated member list, as a
+    /// clause that follows its address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// Whether the server counts toward the quorum.

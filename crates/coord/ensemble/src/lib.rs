@@ -1,5 +1,5 @@
-//! Configuration of ZooKeeper servers as packaged by Debian: the settings that taskd requires, the servers' files, and their
-//! status reports.
+//! Configuration of the ZooKeeper servers of the package `taskd-zookeeper` or of Debian's: the settings that
+//! taskd requires, the servers' files, and their status reports.
 //!
 //! ```text
 //!  Members, Plan ──▶ plan.zoo_cfg() ─────▶ ZooCfg       zoo.cfg       ZooKeeper's settings

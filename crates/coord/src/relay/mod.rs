@@ -20,7 +20,8 @@ mod selection;
 mod tests;
 
 pub(crate) use readiness::Observations;
-pub(crate) use selection::{Candidate, Selector, is_local};
+pub use selection::is_local;
+pub(crate) use selection::{Candidate, Selector};
 
 use std::convert::Infallible;
 use std::future::pending;

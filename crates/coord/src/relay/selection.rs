@@ -123,7 +123,7 @@ impl Selector {
 }
 
 /// Returns whether `address` belongs to this machine. Sends no packet.
-pub(crate) fn is_local(address: SocketAddr) -> bool {
+pub fn is_local(address: SocketAddr) -> bool {
     // Binding to the address would prove nothing, because load balancers often set `ip_nonlocal_bind`.
     let source = || {
         let any: IpAddr =

@@ -1,7 +1,7 @@
 //! Sessions with the coordination service, for commands that bypass the nodes.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -169,21 +169,11 @@ fn is_default(coordination: &Coordination, listener: &Listener) -> bool {
     }
     // With TLS, the file lists the secure ports.
     let is_listener = |address: SocketAddr| {
-        (coordination.tls || address.port() == Ports::default().client) && is_local(address)
+        (coordination.tls || address.port() == Ports::default().client) && coord::is_local(address)
     };
     *listener == Listener::Member
         && *root == Coordination::default().root
         && servers.split(',').filter_map(|server| server.to_socket_addrs().ok()).flatten().any(is_listener)
-}
-
-/// Returns true if `address` belongs to this machine, which is then also the source of the route to it. Sends no packet.
-fn is_local(address: SocketAddr) -> bool {
-    let source = || -> std::io::Result<SocketAddr> {
-        let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
-        socket.connect(address)?;
-        socket.local_addr()
-    };
-    address.ip().is_loopback() || source().is_ok_and(|source| source.ip() == address.ip())
 }
 
 pub(super) fn runtime() -> Result<Runtime, Failure> {

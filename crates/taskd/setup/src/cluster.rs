@@ -48,7 +48,7 @@ use crate::node_file::BUNDLE;
 /// The result of a command.
 #[derive(Debug, Default, serde::Serialize)]
 pub struct Outcome {
-    /// What the command has achieved, as a sentence without a final period.
+    /// The outcome of the command, as a sentence without a final period.
     pub summary: String,
     /// The join files that the command has written.
     pub files: Vec<PathBuf>,

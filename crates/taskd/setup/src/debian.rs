@@ -48,7 +48,7 @@ pub struct Options {
 pub struct Report {
     /// The members of the ensemble.
     pub members: Members,
-    /// This machine's entry in `members`. A check does not determine it.
+    /// The local machine's entry in `members`. A check does not determine it.
     pub me: Option<String>,
     /// The last response of each member.
     pub responses: Vec<MemberResponse>,

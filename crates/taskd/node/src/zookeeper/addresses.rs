@@ -1,7 +1,7 @@
 //! Resolves host names, and determines which nodes run on the machine of a server.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Shared};
@@ -84,18 +84,6 @@ async fn look_up(host: String) -> Vec<IpAddr> {
     addresses.sort_unstable();
     addresses.dedup();
     addresses
-}
-
-/// Returns true for an address of this machine, without sending a packet. Binding the address would not prove
-/// that, because machines with virtual IPs often set `ip_nonlocal_bind`.
-pub(super) fn is_local(address: IpAddr) -> bool {
-    let any: IpAddr =
-        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect((address, coord::DEFAULT_PORT))?;
-        socket.local_addr()
-    });
-    source.is_ok_and(|source| source.ip() == address)
 }
 
 /// The addresses of servers that each node has reported as those of its machine.

@@ -158,7 +158,10 @@ impl Monitor {
         let Surveyor { configured, resolver, .. } = &self.0.surveyor;
         loop {
             let all = join_all(configured.iter().map(|server| resolver.resolve(&server.host))).await;
-            let local = all.into_iter().flatten().filter(|it| !it.is_loopback() && addresses::is_local(*it));
+            let local = all
+                .into_iter()
+                .flatten()
+                .filter(|it| !it.is_loopback() && coord::is_local((*it, coord::DEFAULT_PORT).into()));
             *self.0.local_servers.lock() = Some(local.map(|address| address.to_string()).collect());
             sleep(LOCAL_INTERVAL).await;
         }

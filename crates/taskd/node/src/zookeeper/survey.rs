@@ -36,7 +36,7 @@ struct Known {
     expires_ms: Option<u64>,
 }
 
-/// One server in a survey.
+/// The result of a survey for one server.
 #[derive(Debug)]
 struct Row {
     at: Server,

@@ -68,7 +68,7 @@ impl Options {
     }
 }
 
-/// This machine, locked against other setup commands.
+/// The local machine, locked against other setup commands.
 #[derive(Debug)]
 pub(super) struct Host {
     options: Options,

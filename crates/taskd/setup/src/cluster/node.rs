@@ -1,4 +1,4 @@
-//! This machine's node, from the package `taskd-node`.
+//! The local node, from the package `taskd-node`.
 
 use client::net::DEFAULT_SOCKET;
 use client::{Addresses, CallError, Client};

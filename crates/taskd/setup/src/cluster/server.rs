@@ -1,4 +1,4 @@
-//! This machine's ZooKeeper server, from the package `taskd-zookeeper`.
+//! The local ZooKeeper server, from the package `taskd-zookeeper`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
