@@ -131,7 +131,7 @@ impl Driver {
                     }
                 },
                 _ = tick.tick(), if !self.slots.is_empty() => self.poll().await,
-                () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
+                () = tokio::time::sleep(self.options.clock.now().until_tick(HEARTBEAT_INTERVAL)) => {}
             }
         }
     }

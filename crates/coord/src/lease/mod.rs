@@ -7,7 +7,7 @@
 //!
 //! A probe is a committed `multi` [check every authority node, set the probe node]. Only a commit proves that the session is
 //! alive: a deposed leader still responds to `sync`, and a partitioned server still serves reads. The checks also detect lost
-//! authority.
+//! authority. The embedded keeper is the exception: it has no replicas, so most of its probes are reads.
 //!
 //! Probes overlap: each is sent on schedule, even if the previous one is still pending. Authority counts from the time of
 //! sending, so a slow response must not delay the next probe.

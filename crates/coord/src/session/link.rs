@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use zookeeper_client as zk;
 
 use super::connect::Opened;
+use super::read_probe;
 use super::state::Monitor;
 use super::{CallError, CallFailure, ChildrenFollower, Ended, Generation, LinkState, Node, NodeFollower};
 use super::{SessionId, Stat};
@@ -70,6 +71,8 @@ struct Shared {
     publish: watch::Sender<LinkState>,
     writes: Submissions,
     direct_writer: Option<Arc<dyn DirectWriter>>,
+    /// The time until which probes may [skip the disk](read_probe).
+    read_probes_until: Mutex<Instant>,
 }
 
 impl fmt::Debug for Link {
@@ -117,6 +120,7 @@ pub(super) fn start(
             publish: publish.clone(),
             writes,
             direct_writer: runtime.direct_writer(),
+            read_probes_until: Mutex::default(),
         }),
         accepts_late_responses: false,
     };
@@ -464,7 +468,8 @@ impl Link {
         self.shared.publish.borrow().ended().unwrap_or(Ended::Closed)
     }
 
-    /// Commits idempotent ops, without waiting for other writes in the queue. Used to renew leases.
+    /// Commits idempotent ops, without waiting for other writes in the queue. Used to renew leases. With the
+    /// embedded keeper, most calls only [read](read_probe).
     ///
     /// Returns the time at which the request was sent. Returns `None` if that does not prove that the session was alive: there
     /// was no connection, or it broke in the meantime.
@@ -481,10 +486,16 @@ impl Link {
             let path = ops.last().map_or("/", Op::path);
             return Ok(client.check_stat(path).await.ok().map(|_| sent));
         }
+        let mut proof = || futures::FutureExt::now_or_never(state.changed()).is_none().then_some(sent);
+        let may_read = self.direct_writer().is_some() && sent < *self.shared.read_probes_until.lock();
+        // If the read fails, the write determines the cause.
+        if may_read && read_probe::checks_succeed(&client, ops).await == Ok(true) {
+            return Ok(proof());
+        }
         match actor::commit(&client, ops, self.acls()).await {
             Ok(_) => {
-                let same = futures::FutureExt::now_or_never(state.changed()).is_none();
-                Ok(same.then_some(sent))
+                *self.shared.read_probes_until.lock() = sent + read_probe::WRITE_INTERVAL;
+                Ok(proof())
             }
             Err(actor::SubmitError::Rejected { op, reason }) => Err(WriteError::Rejected { op, reason }),
             Err(actor::SubmitError::Lost | actor::SubmitError::Unanswered) => Ok(None),

@@ -6,6 +6,7 @@ mod exposure;
 mod follow;
 mod link;
 mod node;
+mod read_probe;
 mod state;
 
 pub use error::{CallError, CallFailure, CloseError, ConnectError};

@@ -1,10 +1,16 @@
 //! The lease is renewed only by committed probes, and expires before the server expires the session.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{SOON, TIMEOUT, ephemeral, layout, present, session};
+use crate::common::{SOON, TIMEOUT, ephemeral, layout, options, present, session, skeleton};
 use clock::{BootClock, Clock, SharedClock};
-use coord::{Lease, LeaseState, LeaseTiming, Link, Op, OpResult, ReadBack, Undo, Write};
+use coord::log::{DirectWriter, Step, SubmitError};
+use coord::{
+    ClientRuntime, Lease, LeaseState, LeaseTiming, Link, Op, OpResult, ReadBack, Session, SessionId, Undo,
+    Write,
+};
+use futures::future::BoxFuture;
 use harness::{Flow, Proxy, until};
 
 fn timing(link: &Link) -> LeaseTiming {
@@ -151,7 +157,7 @@ async fn a_gap_in_the_clock_and_giving_up() {
     let coordinator = harness::coordinator().await;
     let session = session(coordinator.hosts()).await;
     let link = session.link();
-    let clock = std::sync::Arc::new(Jumping::default());
+    let clock = Arc::new(Jumping::default());
     let lease = claim(&link, clock.clone()).await;
     let flag = lease.flag();
     until("a probe has committed", SOON, async || {
@@ -169,5 +175,50 @@ async fn a_gap_in_the_clock_and_giving_up() {
     present(&link, "/test/leader").await;
     assert!(!flag.holds(), "given up is given up");
     lease.stop().await;
+    session.close(SOON).await.unwrap();
+}
+
+/// Marks the server as the embedded keeper.
+#[derive(Debug)]
+struct Embedded;
+
+impl DirectWriter for Embedded {
+    fn commit(&self, _: SessionId, _: Vec<Step>, _: bool) -> BoxFuture<'_, Result<(), SubmitError>> {
+        panic!("a direct write would not extend the session")
+    }
+}
+
+#[tokio::test]
+async fn probes_of_the_embedded_keeper_rarely_write_and_still_detect_a_loss() {
+    let coordinator = harness::coordinator().await;
+    let (runtime, clock) = (ClientRuntime::start().unwrap(), Arc::new(Jumping::default()));
+    runtime.set_direct_writer(Arc::new(Embedded));
+    let session = Session::connect(&options(coordinator.hosts()), runtime, clock.clone()).await.unwrap();
+    let link = session.link();
+    skeleton(&link).await;
+    let lease = claim(&link, clock.clone()).await;
+    let probe = layout().probe(&"n1".parse().unwrap());
+    let writes = async || link.exists(&probe).await.unwrap().map_or(0, |stat| stat.version);
+    let renewed_for_a_term = async || {
+        let end = clock.now() + timing(&link).term();
+        until("the lease is renewed", SOON, async || {
+            (clock.now() > end && lease.flag().holds()).then_some(())
+        })
+        .await;
+    };
+    renewed_for_a_term().await;
+    let before = writes().await;
+    renewed_for_a_term().await;
+    assert_eq!(writes().await, before);
+
+    clock.0.fetch_add(10_000_000_000, std::sync::atomic::Ordering::SeqCst);
+    until("a probe is written", SOON / 2, async || (writes().await > before).then_some(())).await;
+
+    let path = "/test/leader".to_owned();
+    let ops = vec![Op::Delete { path: path.clone(), version: None }];
+    link.write(Write { ops, read_back: ReadBack::Gone { path }, undo: Undo::Keep }, SOON).await.unwrap();
+    let deleted = clock.now();
+    state(&lease, "lost", |state| matches!(state, LeaseState::Lost { .. })).await;
+    assert!(clock.now().since(deleted) < SOON / 2, "detected before the next periodic write");
     session.close(SOON).await.unwrap();
 }

@@ -19,7 +19,6 @@ use proto::status::{ProbeFailure, Stalls};
 use quorum::{Member, Readiness, View};
 use reachability::{ClaimCheck, Monitor, Probe, Role, Target};
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::probes::{CoordinationProbe, MemberProbe};
@@ -74,7 +73,6 @@ impl Prober {
         let (mut monitor, mut check) = (Monitor::new(self.unit), ClaimCheck::new(self.unit));
         let mut work: FuturesUnordered<BoxFuture<'_, Done>> = FuturesUnordered::new();
         let mut turns = tokio::time::interval(self.unit / TURNS_PER_UNIT);
-        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut silent, mut refresh_at) = (Vec::new(), Instant::default());
         let mut logged = Stalls::default();
         loop {
@@ -90,7 +88,7 @@ impl Prober {
                         continue;
                     }
                 }
-                _ = turns.tick() => {}
+                _ = turns.tick() => turns.reset_after(self.clock.now().until_tick(turns.period())),
             }
             let (state, now) = (self.node_state.snapshot(), self.clock.now());
             if state.ending.is_some() {

@@ -56,7 +56,6 @@ use proto::status::CoordinationService;
 use proto::{Epoch, NodeId};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, Id, JoinSet};
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use self::follow::MembershipFeed;
@@ -354,7 +353,6 @@ impl Supervisor {
         self.clean_vips(components.vips);
         self.boot_runner(components.runner);
         let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let (work, stage) = self.stage();
             self.watchdog.turned(&stage);
@@ -377,7 +375,7 @@ impl Supervisor {
                 failure = keeper_failed(&self.keeper), if self.stopping.is_none() => {
                     self.fail(Part::Keeper, &failure);
                 }
-                _ = tick.tick() => {}
+                _ = tick.tick() => tick.reset_after(self.clock.now().until_tick(TICK)),
             }
             self.watchdog.woke();
             self.publish_vips_gone();
