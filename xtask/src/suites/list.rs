@@ -135,7 +135,7 @@ pub(super) const SUITES: &[Suite] = &[
         "Routine operations on a cluster with every kind of work"),
     suite("soak", 48, 50, Production, "faults --parts soak",
         "All features together under faults for 45 minutes, after a rolling upgrade"),
-    suite("years", 12, ALONE, Production, "faults --parts years",
+    suite("years", 15, ALONE, Production, "faults --parts years",
         "A single node and a TLS cluster through three simulated years"),
     suite("bench-footprint", 8, ALONE, Production, "bench footprint",
         "Memory and idle cost of a single node, compared with 0.5.0"),

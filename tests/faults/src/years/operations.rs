@@ -12,6 +12,9 @@ use super::ledger::Ledger;
 use super::retention;
 use super::site::{Site, Stored, WITHIN};
 
+/// The time by which the archive's backlog in the status can lag.
+const BACKLOG_AGE_MAX: Duration = Duration::from_secs(2);
+
 /// Steps the clock back just before work is due, and then forward past that work and later work.
 pub(super) fn correct_clock(site: &mut Site, app: &mut Application) -> Result<()> {
     let start = Instant::now();
@@ -37,6 +40,7 @@ pub(super) fn save(site: &Site, app: &Application) -> Result<Ledger> {
 /// Restores the snapshot after a day of downtime, as the backup guide describes. The work that was `pending`
 /// in it must run again, but no scheduled time may.
 pub(super) fn restore(site: &mut Site, app: &mut Application, pending: Ledger) -> Result<()> {
+    site.cluster.interrupt.sleep(BACKLOG_AGE_MAX)?;
     retention::flush_archive(site)?;
     let status = site.call("GET", "/v1/status", "")?;
     let predecessor = status["cluster"].as_str().context("the status has no cluster ID")?;

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::batches::Series;
 use super::clock::{DAY_S, HOUR_S, MINUTE_S};
 use super::site::Stored::{Archive, Log, Nowhere};
-use super::site::{Site, WITHIN};
+use super::site::{Site, UPLOADS_WITHIN};
 use crate::files::{MIB, children, size_mib};
 
 const PAYLOAD_BYTES: u64 = 16 * 1024;
@@ -79,7 +79,7 @@ fn ensure_archive_is_recent(site: &Site) -> Result<()> {
 /// Waits until the archive has all finished tasks and their output.
 pub(super) fn flush_archive(site: &Site) -> Result<()> {
     site.wait_for_uploads(0)?;
-    site.retry(WITHIN, || {
+    site.retry(UPLOADS_WITHIN, || {
         let archive = &site.get("/v1/status")?["archive"];
         for name in ["backlog_tasks", "backlog_outputs", "unindexed_files"] {
             ensure!(archive[name] == 0, "the archive has {name} = {}", archive[name]);

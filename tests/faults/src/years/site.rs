@@ -14,9 +14,12 @@ use serde_json::Value;
 use super::Layout;
 use super::clock::{Clock, HOUR_S, MINUTE_S};
 use super::limits::Limits;
+use crate::files::children;
 
 /// The deadline of each expected event. The archive needs up to three flush intervals to apply a limit.
 pub(super) const WITHIN: Duration = Duration::from_secs(120);
+/// The deadline for archiving half a gibibyte of output on a busy machine.
+pub(super) const UPLOADS_WITHIN: Duration = Duration::from_secs(600);
 const LOG_INTERVAL: Duration = Duration::from_secs(15);
 /// A leader that still serves this long after the clock has advanced has renewed its lease.
 const RESIGNS_WITHIN: Duration = Duration::from_secs(4);
@@ -181,11 +184,17 @@ impl Site {
 
     /// Waits until at most `max` outputs on n1 have yet to be archived. Its limits would delete further ones.
     pub(super) fn wait_for_uploads(&self, max: u64) -> Result<()> {
-        self.retry(WITHIN, || {
+        self.retry(UPLOADS_WITHIN, || {
             let metrics = http::get(self.cluster.nodes[0].http(), "/metrics")?;
             let backlog =
                 metrics.lines().find_map(|line| line.strip_prefix("taskd_archive_backlog_outputs "));
             let backlog: f64 = backlog.context("n1 reports no backlog")?.parse()?;
+            // The metric is only updated periodically, and the files do not reveal a partial upload.
+            let attempts = children(&self.cluster.data_dir("n1").join("runner/attempts"));
+            let is_new = |dir: &&PathBuf| {
+                !dir.join("archived.json").exists() && dir.join(format!("out.{:020}", 0)).exists()
+            };
+            let backlog = backlog.max(attempts.iter().filter(is_new).count() as f64);
             ensure!(backlog <= max as f64, "n1 has {backlog} outputs to upload");
             Ok(())
         })
