@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use harness::http;
 use harness::worker::End;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::batches::Series;
 use super::clock::{DAY_S, HOUR_S, MINUTE_S};
@@ -27,7 +27,9 @@ pub(super) fn fill(site: &mut Site, scheduled: &str) -> Result<Vec<String>> {
     let command = large_outputs(site)?;
     site.expect("the data that bulk tasks must not evict", || {
         site.ensure_stored("the newest failure", &failure, &[Log])?;
-        let runs = site.get("/v1/tasks?schedule=poll&limit=10")?;
+        // The command follows the cursor past the pages that have only newer tasks.
+        let runs = site.taskd(&["task", "list", "--schedule=poll", "--limit=10", "--output=json"])?;
+        let runs: Value = serde_json::from_str(&runs)?;
         ensure!(runs["tasks"][9].is_object(), "fewer than 10 runs of a schedule are retained");
         site.ensure_stored("the last scheduled run", scheduled, &[Log, Archive])?;
         let trends = site.get("/v1/trends?by=schedule")?.to_string();

@@ -118,7 +118,8 @@ impl Site {
                         self.log(&format!("  waiting: {:.200}", format!("{error:#}")));
                         logged = Instant::now();
                     }
-                    self.cluster.interrupt.sleep(POLL)?;
+                    // Frequent polling would take the CPU from long uploads.
+                    self.cluster.interrupt.sleep(POLL.max(start.elapsed() / 20))?;
                 }
                 result => return result,
             }
