@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use proto::{Incarnation, ScheduleId};
+use proto::{Incarnation, NodeId, ScheduleId};
 use task_engine::{Control, Now};
 use task_store::{Database, Owner};
 
@@ -48,7 +48,7 @@ fn stored_ms(db: &Database, schedule: ScheduleId) -> u64 {
 pub(super) fn advance(engine: &mut Control<'_>, now: Now, schedule: ScheduleId, room: &mut u64) {
     let name = |suffix: &str| format!("{schedule}/{suffix}");
     let former_boot = |db: &Database, node: &str| {
-        let is_former = ![HORIZON, BATCH].contains(&node) && !db.has_entry(Owner::Nodes, node);
+        let is_former = node.parse::<NodeId>().is_ok() && !db.has_entry(Owner::Nodes, node);
         is_former.then(|| db.entry::<Incarnation>(Owner::Boots, &name(node))).flatten()
     };
     let db = engine.db();
