@@ -12,7 +12,7 @@ use foldhash::quality::SeedableRandomState;
 const TABLE_BITS: u32 = 8;
 
 /// Ratio of a table's capacity to its length above which it is shrunk.
-const SPARSE_RATIO: usize = 4;
+const SPARSE_RATIO: usize = 3;
 
 /// Length below which a table is not shrunk further, so that small bursts cause no reallocation.
 const SHRUNK_LEN_MIN: usize = 16;
@@ -46,6 +46,11 @@ const fn halves(key: u128) -> (u64, u64) {
     ((key >> 64) as u64, key as u64)
 }
 
+/// Returns the minimum capacity of a rebuilt table. The headroom amortizes the cost of the next rebuild.
+const fn with_headroom(len: usize) -> usize {
+    len + len / 8 + 1
+}
+
 impl<V> KeyMap<V> {
     /// Number of keys.
     pub const fn len(&self) -> usize {
@@ -69,7 +74,14 @@ impl<V> KeyMap<V> {
 
     /// Sets the value of a key, and returns the previous value.
     pub fn insert(&mut self, key: u128, value: V) -> Option<V> {
-        let before = self.tables[table(key)].insert(halves(key), value);
+        let table = &mut self.tables[table(key)];
+        if table.len() == table.capacity() {
+            // Removed keys leave tombstones, which would make a table of constant length double its size.
+            let empty = HashMap::with_capacity_and_hasher(with_headroom(table.len()), table.hasher().clone());
+            let full = std::mem::replace(table, empty);
+            table.extend(full);
+        }
+        let before = table.insert(halves(key), value);
         self.len += usize::from(before.is_none());
         before
     }
@@ -79,7 +91,7 @@ impl<V> KeyMap<V> {
         let table = &mut self.tables[table(key)];
         let removed = table.remove(&halves(key));
         if table.capacity() > SPARSE_RATIO * table.len().max(SHRUNK_LEN_MIN) {
-            table.shrink_to(2 * table.len());
+            table.shrink_to(with_headroom(table.len()));
         }
         self.len -= usize::from(removed.is_some());
         removed
@@ -131,6 +143,19 @@ mod tests {
         (10..10_000).for_each(|key| assert_eq!(map.remove(key), Some(key)));
         assert!(map.tables[0].capacity() <= 64);
         assert!(map.iter().map(|(key, _)| key).eq(0..10));
+    }
+
+    #[test]
+    fn replacing_keys_does_not_grow_a_table() {
+        let mut map = KeyMap::default();
+        (0..1500).for_each(|key| _ = map.insert(key, key));
+        let capacity = map.tables[0].capacity();
+        for key in 1500..100_000 {
+            map.remove(key - 1500);
+            map.insert(key, key);
+            assert!(map.tables[0].capacity() <= capacity);
+        }
+        assert!(map.iter().map(|(key, _)| key).eq(98_500..100_000));
     }
 
     proptest! {
