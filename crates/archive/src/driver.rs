@@ -133,7 +133,7 @@ async fn serve(options: &Options, mut calls: mpsc::Receiver<Call>) {
         tokio::select! {
             Some(call) = calls.recv(), if running.len() < CALLS_MAX => drop(running.spawn(call)),
             Some(_) = running.join_next() => {}
-            () = sleep(options.clock.now().until_tick(HEARTBEAT_INTERVAL)) => {}
+            () = sleep(clock::until_tick(options.clock.now(), HEARTBEAT_INTERVAL)) => {}
         }
     }
 }

@@ -253,7 +253,7 @@ impl Driver {
                 () = stop.cancelled() => break,
                 () = drain.cancelled(), if !drained => drained = true,
                 _ = tick.tick() => {
-                    tick.reset_after(self.parts.clock.now().until_tick(TICK));
+                    tick.reset_after(clock::until_tick(self.parts.clock.now(), TICK));
                     ticked = true;
                     self.tick();
                 }

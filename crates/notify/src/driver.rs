@@ -131,7 +131,7 @@ impl Driver {
                     }
                 },
                 _ = tick.tick(), if !self.slots.is_empty() => self.poll().await,
-                () = tokio::time::sleep(self.options.clock.now().until_tick(HEARTBEAT_INTERVAL)) => {}
+                () = tokio::time::sleep(clock::until_tick(self.options.clock.now(), HEARTBEAT_INTERVAL)) => {}
             }
         }
     }

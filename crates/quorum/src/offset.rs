@@ -149,7 +149,7 @@ async fn repeat<F: Future<Output = ControlFlow<(), Option<i64>>>>(
 async fn until_set(clock: &SharedClock, setting: Setting, period: Duration) {
     let start = clock.now();
     while clock.now().since(start) < period {
-        sleep(clock.now().until_tick(STEP_PERIOD)).await;
+        sleep(clock::until_tick(clock.now(), STEP_PERIOD)).await;
         if setting_of(clock).differs_from(setting) {
             return;
         }

@@ -20,7 +20,7 @@ impl Pace {
     pub(super) fn pause(&mut self, options: &Options, is_empty: bool) -> Duration {
         self.empty_polls = if is_empty { self.empty_polls.saturating_add(1) } else { 0 };
         if self.empty_polls > IDLE_POLLS && options.flush_interval >= IDLE_INTERVAL {
-            options.clock.now().until_tick(IDLE_INTERVAL)
+            clock::until_tick(options.clock.now(), IDLE_INTERVAL)
         } else {
             POLL_INTERVAL
         }

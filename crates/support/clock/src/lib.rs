@@ -45,13 +45,13 @@ impl Instant {
     pub const fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+}
 
-    /// Returns the time until the next multiple of `period`, but at least a tenth of `period`. Periodic loops
-    /// that wait for this time share their wake-ups, which account for most of an idle node's CPU time.
-    pub fn until_tick(self, period: Duration) -> Duration {
-        let elapsed = u64::try_from(period.as_nanos()).ok().and_then(|period| self.0.checked_rem(period));
-        (period - Duration::from_nanos(elapsed.unwrap_or(0))).max(period / 10)
-    }
+/// Returns the time from `now` until the next multiple of `period`, but at least a tenth of `period`. Periodic
+/// loops that wait for this time share their wake-ups, which account for most of an idle node's CPU time.
+pub fn until_tick(now: Instant, period: Duration) -> Duration {
+    let elapsed = u64::try_from(period.as_nanos()).ok().and_then(|period| now.0.checked_rem(period));
+    (period - Duration::from_nanos(elapsed.unwrap_or(0))).max(period / 10)
 }
 
 impl Add<Duration> for Instant {
@@ -167,7 +167,7 @@ mod tests {
         for (now, period, wait) in
             [(0, 100, 100), (1_230, 100, 70), (1_230, 500, 270), (99, 100, 10), (5, 0, 0)]
         {
-            assert_eq!((Instant::default() + ms(now)).until_tick(ms(period)), ms(wait));
+            assert_eq!(until_tick(Instant::default() + ms(now), ms(period)), ms(wait));
         }
     }
 

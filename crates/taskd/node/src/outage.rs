@@ -39,7 +39,7 @@ impl OutageProbe {
     pub(crate) async fn run(&self) {
         loop {
             self.failsafe.set_disconnected(self.is_waiting());
-            sleep(self.clock.now().until_tick(INTERVAL)).await;
+            sleep(clock::until_tick(self.clock.now(), INTERVAL)).await;
         }
     }
 

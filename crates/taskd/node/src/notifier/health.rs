@@ -23,7 +23,7 @@ pub(super) async fn check_targets(
     dispatcher: &dispatcher::Handle,
 ) -> Infallible {
     loop {
-        tokio::time::sleep(owner.options.clock.now().until_tick(TARGETS_INTERVAL)).await;
+        tokio::time::sleep(clock::until_tick(owner.options.clock.now(), TARGETS_INTERVAL)).await;
         if owner.options.targets.borrow().as_ref().is_none_or(|targets| targets.is_empty()) {
             owner.problems.send_replace(Vec::new());
             continue;
@@ -48,7 +48,7 @@ pub(super) async fn check_cluster(
         let targets = options.targets.borrow().clone().unwrap_or_default();
         let Some(after_ms) = targets.values().filter_map(|target| target.route.degraded_after_ms).min()
         else {
-            tokio::time::sleep(options.clock.now().until_tick(TARGETS_INTERVAL)).await;
+            tokio::time::sleep(clock::until_tick(options.clock.now(), TARGETS_INTERVAL)).await;
             continue;
         };
         tokio::time::sleep(CLUSTER_INTERVAL.min(Duration::from_millis(after_ms))).await;

@@ -56,7 +56,7 @@ impl Tracker {
 pub(super) async fn report(options: &Options, dispatcher: &dispatcher::Handle) -> Infallible {
     let mut trackers = BTreeMap::<ServiceName, Tracker>::new();
     loop {
-        tokio::time::sleep(options.clock.now().until_tick(CHECK_INTERVAL)).await;
+        tokio::time::sleep(clock::until_tick(options.clock.now(), CHECK_INTERVAL)).await;
         // The holders are stored in the task log, which is unnecessary without targets.
         if options.targets.borrow().as_ref().is_none_or(|targets| targets.is_empty()) {
             trackers.clear();

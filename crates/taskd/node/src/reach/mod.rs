@@ -88,7 +88,7 @@ impl Prober {
                         continue;
                     }
                 }
-                _ = turns.tick() => turns.reset_after(self.clock.now().until_tick(turns.period())),
+                _ = turns.tick() => turns.reset_after(clock::until_tick(self.clock.now(), turns.period())),
             }
             let (state, now) = (self.node_state.snapshot(), self.clock.now());
             if state.ending.is_some() {

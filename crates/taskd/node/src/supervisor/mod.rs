@@ -375,7 +375,7 @@ impl Supervisor {
                 failure = keeper_failed(&self.keeper), if self.stopping.is_none() => {
                     self.fail(Part::Keeper, &failure);
                 }
-                _ = tick.tick() => tick.reset_after(self.clock.now().until_tick(TICK)),
+                _ = tick.tick() => tick.reset_after(clock::until_tick(self.clock.now(), TICK)),
             }
             self.watchdog.woke();
             self.publish_vips_gone();
