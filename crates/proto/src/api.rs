@@ -39,13 +39,13 @@ use crate::runner::OutputChunk;
 use crate::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use crate::search::Conditions;
 use crate::status::ClusterStatus;
-use crate::task::TaskView;
+use crate::task::{TaskSpec, TaskView};
 use crate::token::TokenList;
 use crate::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
 use crate::worker::{
-    ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList,
+    ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList, WorkerStart,
 };
-use crate::workflow::{Message, MessageReceipt};
+use crate::workflow::{Message, MessageReceipt, Recipient};
 use crate::{ClusterId, Incarnation, NodeId, TaskId};
 
 // Descriptions that several RPCs share; see `Since::Leader`.
@@ -517,4 +517,20 @@ declare_api! {
         node: NodeId,
         request: ExitRequest,
     ) -> Result<MaintenanceStatus, ApiError>;
+
+    /// Stores a message for the open workflow with the unique key of `task`, and starts `task` if there is
+    /// none. Repeating the call is safe.
+    #[rpc(
+        SendOrStart, need = Submit, since = Cluster(Feature::SendOrStart), leader = Write,
+        audit = on([format!("{:.128}", task.kind)]).detail(format!("topic {:.128}", message.topic))
+    )]
+    async fn send_or_start(via: Via, task: Box<TaskSpec>, message: Message) -> Result<Recipient, ApiError>;
+
+    /// Returns the input that a workflow's next decision would receive now. Fails with
+    /// [`ApiErrorKind::Conflict`] if no decision can follow yet, or any more.
+    #[rpc(
+        Replay, need = OwnTask, since = Leader(6, "show the history of a workflow"), leader = Read,
+        task(id) = Other("replayed"), audit = None, denied = on([id])
+    )]
+    async fn replay(via: Via, id: String) -> Result<Box<WorkerStart>, ApiError>;
 }

@@ -122,7 +122,7 @@ pub enum Hint {
     /// Like [`Self::KillProcesses`], for a node that is not responding.
     KillProcessesOrRelease(NodeId),
 
-    /// Start workers that accept this decision of a suspended workflow.
+    /// Start workers that are new enough for this workflow or decision.
     UpgradeWorkers(TaskId),
     /// Correct the code that fails in this decision of a suspended workflow.
     FixWorkflow(TaskId),
@@ -231,10 +231,11 @@ impl fmt::Display for Hint {
                 write!(f, "{}, and restore the node; {RELEASE} {node}", Self::KillProcesses(node.clone()))
             }
 
-            Self::UpgradeWorkers(decision) => write!(
+            Self::UpgradeWorkers(task) => write!(
                 f,
-                "start workers with the version of the code that began the workflow, or a later one; \
-                 see taskd task show {decision}"
+                "start workers with the version of the code that began the workflow, or a later one; after a \
+                 rollback, give the restored code that version number or cancel the workflow; see taskd task \
+                 show {task}"
             ),
             Self::FixWorkflow(decision) => {
                 write!(f, "correct the code and restart the workers; see taskd task show {decision}")

@@ -343,6 +343,12 @@ pub struct StepOf {
     /// The drained node on which the task may run, because its run has a setup in effect there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub setup_node: Option<NodeId>,
+    /// The versions of the task's workflow and of its ancestors, by kind. Version 1 is omitted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, u32>,
+    /// Whether the payload will be replaced with its preview once the task has succeeded and is archived.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub discards_payload: bool,
 }
 
 /// Returns the position of a plain step's task in the first round of a run. This is a free function because [`StepOf`] is public API.
@@ -363,6 +369,8 @@ pub const fn step_of(run: TaskId, job: Option<JobName>, step: String) -> StepOf 
         reboot_timeout_ms: None,
         boot: None,
         setup_node: None,
+        versions: BTreeMap::new(),
+        discards_payload: false,
     }
 }
 

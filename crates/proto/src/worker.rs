@@ -115,6 +115,10 @@ pub struct SyncRequest {
     /// True if the worker understands the `workflow` field of a start. Otherwise it receives no decisions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub workflows: bool,
+    /// The versions of the workflows that the worker's code defines, by kind. The worker receives no tasks of
+    /// workflows with higher versions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, u32>,
 }
 
 /// The progress and the checkpoint of a running attempt.
@@ -491,6 +495,7 @@ impl SyncRequest {
         let limits = [
             ("slots", self.slots as usize, SLOTS_MAX as usize),
             ("kinds", self.kinds.len(), KINDS_MAX),
+            ("versions", self.versions.len(), KINDS_MAX),
             ("labels", self.labels.len(), 32),
             ("attempts in holding", self.holding.len(), 2 * SLOTS_MAX as usize),
             ("reports", self.reports.len(), ENTRIES_MAX),
@@ -523,6 +528,6 @@ impl SyncRequest {
                     .to_owned(),
             );
         }
-        self.kinds.iter().try_for_each(|kind| crate::operate::check_kind(kind))
+        self.kinds.iter().chain(self.versions.keys()).try_for_each(|kind| crate::operate::check_kind(kind))
     }
 }

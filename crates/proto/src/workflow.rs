@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-pub use self::messages::{MESSAGE_BYTES_MAX, MESSAGES_MAX, Message, MessageReceipt};
+pub use self::messages::{MESSAGE_BYTES_MAX, MESSAGES_MAX, Message, MessageReceipt, Recipient};
 pub use self::status::{WorkflowState, WorkflowStatus};
 use crate::TaskId;
 use crate::gate::Gate;
@@ -64,7 +64,7 @@ pub struct Replay {
     /// The cluster's feature level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<u32>,
-    /// The time of the workflow's submission or latest restart, in Unix milliseconds.
+    /// The time of the workflow's first start or latest restart, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<u64>,
     /// The sequence numbers of the signals that no step has received, by name.
@@ -142,6 +142,9 @@ pub struct Decision {
     /// The new steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<NewStep>,
+    /// Whether the new steps discard large payloads once they have succeeded. Ignored below level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub discards_payloads: bool,
     /// The awaited steps, or the final outcome.
     pub then: Continuation,
     /// The successor, if the workflow restarts instead of waiting. Requires level 5.
@@ -272,6 +275,7 @@ impl Decision {
         Self {
             registers: Registration::default(),
             steps,
+            discards_payloads: false,
             then,
             restart: None,
             is_history_missing: false,

@@ -78,6 +78,12 @@ impl Audited for proto::workflow::MessageReceipt {
     }
 }
 
+impl Audited for proto::workflow::Recipient {
+    fn succeeded(&self) -> Outcome {
+        done(vec![self.run.to_string()], None)
+    }
+}
+
 impl Audited for proto::backfill::BackfillPlan {
     fn succeeded(&self) -> Outcome {
         detailed(format!("{} runs", self.backfill.total))
@@ -175,6 +181,7 @@ impl Audited for proto::vip::VipPage {}
 impl Audited for proto::vip::VipWhy {}
 impl Audited for proto::worker::WaitResponse {}
 impl Audited for proto::worker::WorkerList {}
+impl Audited for Box<proto::worker::WorkerStart> {}
 
 fn done(on: Vec<String>, detail: Option<String>) -> Outcome {
     Outcome { answer: AuditAnswer::Done, message: None, on, detail }

@@ -317,7 +317,8 @@ fn write_out(shared: &Shared, mut commands: Files, mut submissions: Files) {
 
 /// Returns true for the frequent entries: accepted submissions and the starts of worker sessions.
 fn is_submission(entry: &AuditEntry) -> bool {
-    matches!(entry.call.as_str(), "submit" | "worker_sync") && entry.answer != AuditAnswer::Refused
+    matches!(entry.call.as_str(), "submit" | "send_or_start" | "worker_sync")
+        && entry.answer != AuditAnswer::Refused
 }
 
 /// Writes an entry to the process's log. `more` denials were suppressed before this one.

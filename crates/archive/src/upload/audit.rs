@@ -55,7 +55,7 @@ impl Pending {
     fn is_bulk(&self, entry: &AuditEntry) -> bool {
         // A batch with some rejected tasks is also done, but has a message.
         let is_successful = entry.answer == AuditAnswer::Done && entry.message.is_none();
-        self.has_bulk_file && entry.call == "submit" && is_successful
+        self.has_bulk_file && matches!(entry.call.as_str(), "submit" | "send_or_start") && is_successful
     }
 }
 

@@ -6,7 +6,8 @@ pub(crate) mod quarantine;
 pub(crate) mod revocation;
 pub(crate) mod runner;
 mod selection;
-pub(crate) mod workers;
+pub(crate) mod versions;
+mod workers;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +63,8 @@ pub struct Fleet {
     gone_due: bool,
     /// Time before which no node counts as having left the cluster, because a new leader may not know all members yet.
     gone_from: Instant,
+    /// True once all running workers have had time to connect to this leader.
+    knows_workers: bool,
     epoch: Epoch,
     /// Number of grants that this leader has issued. Each grant is used only once.
     grants_given: u32,
@@ -509,6 +512,8 @@ mod tests {
             user: None,
             capabilities: Vec::new(),
             worker: None,
+            versions: Default::default(),
+            accepts_older: false,
         };
         let mut placed = Vec::new();
         while let Some(node) = runners.best(&need("noop", None), None).cloned() {

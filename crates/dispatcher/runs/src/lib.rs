@@ -59,7 +59,7 @@ pub use self::gates::{signal, wake, why_gate};
 pub use self::nodes::{Health, NodeLoss};
 pub use self::reboots::why_reboot;
 pub use self::views::{archived_run, job_list};
-pub use self::workflows::{ExceededLimit, workflow_problems, workflow_status};
+pub use self::workflows::{ExceededLimit, next_replay, workflow_problems, workflow_status};
 pub use self::workspaces::workspace_states;
 
 /// A run's position in the order of submission, and its ID.

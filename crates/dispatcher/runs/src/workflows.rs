@@ -26,8 +26,10 @@ mod messages;
 mod plan;
 mod published;
 mod replay;
+mod restart;
 mod retry;
 mod review;
+mod send_or_start;
 mod signals;
 mod status;
 mod tasks;
@@ -45,6 +47,7 @@ use crate::Position;
 
 pub(crate) use self::events::recover as recover_events;
 pub use self::history::ExceededLimit;
+pub use self::replay::next_replay;
 pub(crate) use self::retry::next_round;
 pub(crate) use self::signals::{is_replaced, read_before_restart, signal_without_gate};
 pub use self::status::workflow_status;

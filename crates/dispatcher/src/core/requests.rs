@@ -10,10 +10,11 @@ use proto::job::{Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::{CertificateExpiry, DeliveryError, TargetState};
 use proto::permit::Permit;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
-use proto::task::TaskView;
-use proto::workflow::{Message, MessageReceipt};
+use proto::task::{TaskSpec, TaskView};
+use proto::worker::SyncResponse;
+use proto::workflow::{Message, MessageReceipt, Recipient};
 use proto::{NodeId, TaskId};
-use task_engine::{Now, Unmet};
+use task_engine::{InStart, Incomplete, Now, Unmet};
 use task_spec::authorize;
 
 use super::Core;
@@ -55,6 +56,20 @@ impl Core {
         message: Message,
     ) -> Result<MessageReceipt, ApiError> {
         self.runs.send_message(&mut self.engine.control(), now, prefix, message)
+    }
+
+    pub(crate) fn send_or_start(
+        &mut self,
+        now: Now,
+        spec: &TaskSpec,
+        message: Message,
+        room: &mut u64,
+    ) -> Result<Recipient, ApiError> {
+        self.runs.send_or_start(&mut self.engine.control(), now, spec, message, room).map(Recipient::from)
+    }
+
+    pub(crate) fn next_replay(&self, prefix: &str) -> Result<Incomplete<SyncResponse, InStart>, ApiError> {
+        runs::next_replay(&self.engine, prefix)
     }
 
     pub(crate) fn wake(&mut self, now: Now, prefix: &str, step: Option<&str>) -> Result<TaskView, ApiError> {

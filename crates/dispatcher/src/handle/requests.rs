@@ -68,6 +68,13 @@ impl Handle {
             Request::SendMessage { id, message, .. } => Response::SendMessage(
                 self.change(move |driver, now| driver.core.send_message(now, &id, message)).await,
             ),
+            Request::SendOrStart { task, message, .. } => Response::SendOrStart(
+                self.change(move |driver, now| {
+                    driver.with_room(|core, room| core.send_or_start(now, &task, message, room))
+                })
+                .await,
+            ),
+            Request::Replay { id, .. } => Response::Replay(self.replay(id).await),
             Request::Wake { id, step, .. } => Response::Wake(
                 self.change(move |driver, now| driver.core.wake(now, &id, step.as_deref())).await,
             ),

@@ -7,7 +7,7 @@ use attempts::WorkerId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WAIT_MS_MAX, WAIT_TASKS_MAX, WaitRequest, WaitResponse,
-    WorkerList,
+    WorkerList, WorkerStart,
 };
 use task_engine::WorkerSync;
 
@@ -72,6 +72,14 @@ impl Handle {
             }));
         }
         Ok(response)
+    }
+
+    /// Returns the start that a workflow's next decision would receive now.
+    pub(super) async fn replay(&self, id: String) -> Result<Box<WorkerStart>, ApiError> {
+        let incomplete = self.query(move |driver, _| driver.core.next_replay(&id)).await?;
+        let (mut response, _) = crate::bodies::read_sync(incomplete, &self.log).await;
+        let message = "the arguments of the workflow cannot be read from the task log; try again";
+        response.starts.pop().map(Box::new).ok_or_else(|| ApiError::new(ApiErrorKind::Unknown, message))
     }
 
     /// Lists the workers and the backlog of worker tasks.

@@ -31,6 +31,7 @@ pub(crate) mod tests;
 mod tolerances;
 mod unarchived;
 mod unique;
+mod unused_payloads;
 mod usage;
 mod worker_tasks;
 mod workflows;
@@ -58,6 +59,7 @@ use self::table::Table;
 use self::tolerances::Tolerances;
 use self::unarchived::Unarchived;
 use self::unique::UniqueTasks;
+use self::unused_payloads::UnusedPayloads;
 use self::usage::Usage;
 use self::worker_tasks::WorkerTasks;
 use self::workflows::Suspended;
@@ -135,6 +137,7 @@ pub struct Database {
     failures: Box<Failures>,
     runs: Box<Runs>,
     suspended: Suspended,
+    unused_payloads: UnusedPayloads,
     last_results: Box<LastResults>,
     entries: Box<Entries>,
     accounts: Box<Accounts>,

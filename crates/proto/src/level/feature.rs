@@ -129,7 +129,12 @@ features! {
     BulkAuditFiles = 6, "bulk files of audit entries";
     /// Earlier releases would run a `@reboot` schedule again on a node whose record was deleted.
     CompactBoots = 6, "compaction of the recorded boots";
+    DiscardedArguments = 6, "steps that discard their arguments";
+    InheritedCleanups = 6, "cleanups of a workflow's predecessor and children";
     QuorumGuard = 6, "checks of the ZooKeeper quorum before a maintenance";
+    SendOrStart = 6, "messages that start a workflow";
+    /// An earlier release would drop the time, so that it would change between replays.
+    WorkflowStartTimes = 6, "recorded start times of workflows";
 }
 
 impl Feature {
@@ -179,7 +184,7 @@ mod tests {
             LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues,
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
-        (6, &[BulkAuditFiles, CompactBoots, QuorumGuard]),
+        (6, &[BulkAuditFiles, CompactBoots, DiscardedArguments, InheritedCleanups, QuorumGuard, SendOrStart, WorkflowStartTimes]),
     ];
 
     #[test]

@@ -61,3 +61,18 @@ pub struct MessageReceipt {
     /// The position of the message among the workflow's events. Later messages have higher numbers.
     pub sequence: u64,
 }
+
+/// The workflow that has accepted a message for a unique key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Recipient {
+    /// The ID of the workflow. If it finishes without reading the message, the next one receives it.
+    pub run: TaskId,
+}
+
+impl From<TaskId> for Recipient {
+    fn from(run: TaskId) -> Self {
+        Self { run }
+    }
+}

@@ -18,6 +18,8 @@ use crate::queue::{Label, Need};
 pub struct Runner {
     /// The availability of a worker; `None` for a node.
     pub(super) seat: Option<Seat>,
+    /// The versions of the workflows that a worker's code defines, by kind.
+    pub(super) versions: BTreeMap<String, u32>,
     /// The runner's address, according to its last heartbeat.
     pub address: String,
     /// Incarnation of the node that is a member of the cluster according to ZooKeeper. An incarnation is one run of the node's
@@ -80,6 +82,7 @@ impl Runner {
             && need.slots <= self.capacity.slots.max(1)
             && self.allows_user(need.user.as_deref())
             && need.capabilities.iter().all(|capability| self.lacks(capability).is_none())
+            && (need.accepts_older || self.missing_version(need).is_none())
     }
 
     /// Returns the runner's labels, sorted, with [`ANY`](crate::queue::ANY) in front.

@@ -49,7 +49,7 @@ impl Fleet {
     fn has_place(&self, node: &NodeId, need: &Need) -> bool {
         #[cfg(any(test, feature = "testing"))]
         self.examined.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        self.list.get(node).is_some_and(|runner| runner.room() >= need.slots && runner.suits(need))
+        self.list.get(node).is_some_and(|runner| runner.room() >= need.slots && self.may_run(runner, need))
             && !self.reserved.contains_key(node)
             && self.kinds.get(&need.kind).is_none_or(|kind| kind.has_room_on(node))
     }
@@ -57,7 +57,7 @@ impl Fleet {
     /// Returns true if the node could be reserved for this task until enough slots are free.
     fn may_gather(&self, node: &NodeId, need: &Need) -> bool {
         need.slots > 1
-            && self.list.get(node).is_some_and(|runner| runner.room() > 0 && runner.suits(need))
+            && self.list.get(node).is_some_and(|runner| runner.room() > 0 && self.may_run(runner, need))
             && !self.reserved.contains_key(node)
     }
 

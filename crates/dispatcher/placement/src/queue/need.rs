@@ -1,5 +1,6 @@
 //! A task's node requirements and its position in the queue.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::placement::Term;
@@ -33,6 +34,10 @@ pub struct Need {
     pub capabilities: Vec<String>,
     /// The [`worker_label`] of the kind, if the task runs on a worker instead of a node.
     pub worker: Option<Label>,
+    /// The minimum versions of the workflows that the worker defines, by kind.
+    pub versions: BTreeMap<String, u32>,
+    /// Whether an older worker may run the task while none with these versions is connected.
+    pub accepts_older: bool,
 }
 
 impl Need {
@@ -46,6 +51,8 @@ impl Need {
             user: None,
             capabilities: Vec::new(),
             worker: Some(worker_label(kind)),
+            versions: BTreeMap::new(),
+            accepts_older: false,
         }
     }
 
@@ -68,7 +75,20 @@ impl Need {
         let user = placement.and_then(|placement| placement.user.clone());
         let capabilities = placement.map_or_else(Vec::new, |placement| placement.abilities.clone());
         let worker = spec.rules().worker.then(|| worker_label(&spec.kind));
-        Self { kind: spec.kind.clone(), labels, terms, slots, user, capabilities, worker }
+        let step = spec.rules().step.as_deref().filter(|of| !of.versions.is_empty());
+        let versions = step.map(|of| of.versions.clone()).unwrap_or_default();
+        let accepts_older = step.is_some_and(|of| of.undoes.is_some());
+        Self {
+            kind: spec.kind.clone(),
+            labels,
+            terms,
+            slots,
+            user,
+            capabilities,
+            worker,
+            versions,
+            accepts_older,
+        }
     }
 }
 

@@ -33,6 +33,8 @@ fn need(kind: &str) -> Need {
         user: None,
         capabilities: Vec::new(),
         worker: None,
+        versions: Default::default(),
+        accepts_older: false,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Executes the actions of workflows.
 
 use proto::TaskId;
+use proto::level::Feature;
 use proto::progress::Progress;
 use proto::task::{TaskSpec, TaskState};
 use task_engine::{Annotation, Applicant, Control, Engine, Now, Shortage};
@@ -9,10 +10,9 @@ use task_store::{Account, Owner, RunRecord, Task, record_bytes};
 use super::ending::Conclusion;
 use super::history::History;
 use super::lanes::{Lane, Stage};
-use super::ledger::REGISTERED;
 use super::plan::{Action, plan};
-use super::signals::{self, deliver_early_signal};
-use super::{Awaited, Obstacle, Workflow, messages, published, views};
+use super::signals::deliver_early_signal;
+use super::{Awaited, Obstacle, Workflow, messages, published, restart, send_or_start, views};
 use crate::steps::create_task;
 use crate::{Position, Runs};
 
@@ -132,7 +132,11 @@ impl Runs {
         if let Some(workflow) = self.workflows.active.get_mut(&id) {
             workflow.slack = history.ledger.steps.len() / EVALUATIONS;
         }
+        let decided_restart = history.record.restarted.filter(|_| history.decision.is_some());
         let History { superseded, .. } = history;
+        if let Some(restarted) = decided_restart {
+            engine.remove_entry(Owner::Task(id), &restart::inherited_entry(restarted.count));
+        }
         causes.into_iter().for_each(|id| engine.annotate(id, Annotation::WriteFirst));
         superseded.into_iter().for_each(|id| engine.discard(id));
         engine.annotate(id, Annotation::Progress(progress));
@@ -193,17 +197,16 @@ impl Runs {
             }
             // A cleanup is always admitted. Its registration already occupies about the same space.
             Action::CleanUp(spec) => all(vec![create(engine, turn, *spec)]),
-            Action::Restart(successor) => {
+            Action::Restart(restart) => {
                 // The decision can be deleted only once it has been written.
                 if let Some(decider) = decider.filter(|id| !engine.db().is_unwritten(*id)) {
-                    signals::carry_over(engine, id, &successor.read_signals);
-                    let names = engine.db().entry_suffixes(Owner::Task(id), REGISTERED);
-                    for name in Vec::from_iter(names.map(|suffix| format!("{REGISTERED}{suffix}"))) {
-                        engine.remove_entry(Owner::Task(id), &name);
-                    }
-                    engine.restart_workflow(id, &successor.payload);
+                    restart.apply(engine, id);
                     engine.discard(decider);
                 }
+                self.again(turn)
+            }
+            Action::Forward => {
+                *turn.work = turn.work.saturating_sub(send_or_start::forward(engine, now, id));
                 self.again(turn)
             }
             Action::AwaitAttempts | Action::Finish(_) => {
@@ -300,15 +303,17 @@ fn create(engine: &mut Control<'_>, turn: &mut Turn<'_>, spec: TaskSpec) -> Task
 }
 
 fn finish(engine: &mut Control<'_>, now: Now, id: TaskId, workflow: Workflow, conclusion: Conclusion) {
-    let Conclusion { state, note, result, error, retry_blocker, .. } = conclusion;
+    let Conclusion { state, note, result, error, retry_blocker, failed_cleanups, .. } = conclusion;
+    let failed_cleanups = failed_cleanups.filter(|_| engine.has_feature(Feature::InheritedCleanups));
     let record = engine.db().get(id).and_then(|run| run.run.as_deref());
-    if let Some(record) = record.filter(|_| retry_blocker.is_some()).cloned() {
-        engine
-            .annotate(id, Annotation::Round(Box::new(RunRecord { retry_refusal: retry_blocker, ..record })));
+    if let Some(last) = record.filter(|it| retry_blocker.is_some() || it.failed_cleanups != failed_cleanups) {
+        let record = RunRecord { retry_refusal: retry_blocker, failed_cleanups, ..last.clone() };
+        engine.annotate(id, Annotation::Round(Box::new(record)));
     }
     engine.annotate(id, if result.is_some() { Annotation::Result(result) } else { Annotation::Error(error) });
     engine.annotate(id, Annotation::Progress(Progress::default()));
     engine.finish_run(now, workflow.claim, state, note.as_deref());
+    send_or_start::retain_keys(engine, now, id);
     // A dependent that is assigned in this turn needs the result.
     engine.annotate(id, Annotation::WriteFirst);
 }

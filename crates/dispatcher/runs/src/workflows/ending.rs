@@ -15,6 +15,9 @@ use crate::finish::step_failure;
 /// Number of pending cleanups that a workflow's note names.
 const CLEANUPS_NAMED: usize = 3;
 
+/// Maximum length of the description of failed cleanups that a parent repeats, in bytes.
+const DESCRIPTION_BYTES_MAX: usize = 600;
+
 /// The reason why a workflow creates no further steps.
 #[derive(Debug)]
 pub(super) enum Ending {
@@ -40,6 +43,8 @@ pub(super) struct Conclusion {
     pub(super) result: Option<String>,
     pub(super) error: Option<TaskError>,
     pub(super) retry_blocker: Option<String>,
+    /// The description of the cleanups that need a retry, including those of descendants.
+    pub(super) failed_cleanups: Option<Box<str>>,
     /// True if the workflow was stopped during a restart, which a retry of its cleanups must not complete.
     pub(super) revokes_restart: bool,
 }
@@ -55,7 +60,10 @@ pub(super) fn ending(engine: &Engine, history: &History<'_>) -> Option<Ending> {
     let is_running = history.run.state() == TaskState::Running;
     match history.continuation() {
         _ if messages::overtaken(history).is_some() => return None,
-        _ if is_running && let Some(successor) = history.successor() => {
+        _ if is_running
+            && let Some(successor) = history.successor()
+            && !history.is_parent_cleaning_up() =>
+        {
             return Some(Ending::Restart(successor.clone()));
         }
         Some(Continuation::Succeed(Some(result))) if result.len() > RESULT_BYTES_MAX => {
@@ -81,7 +89,7 @@ pub(super) fn ending(engine: &Engine, history: &History<'_>) -> Option<Ending> {
     if let Some(decider) = history.decider.filter(|task| task.first_outcome().is_failure()) {
         return engine.error_of_step(decider.id()).map(Ending::Failed);
     }
-    let is_stopped = !is_running || history.record.cleans_up.is_some() || history.has_begun_cleanups();
+    let is_stopped = !is_running || history.has_begun_cleanups();
     is_stopped.then_some(Ending::Stopped)
 }
 
@@ -106,10 +114,15 @@ pub(super) fn conclude(
         Ending::Stopped if run.state() == TaskState::Cancelling => (TaskState::Cancelled, None, None, None),
         Ending::Stopped => (TaskState::Failed, Some("the workflow had been stopped".to_owned()), None, None),
     };
-    if !pending.is_empty() {
+    let of_child = |step: Step<'_>| Some(format!("child {}: {}", step.name, step.failed_cleanups()?));
+    let children: Vec<_> = history.steps().filter_map(of_child).collect();
+    let has_pending = !(pending.is_empty() && children.is_empty());
+    let mut failed_cleanups = None;
+    if has_pending {
         let has_failed = |task: &Task| task.first_outcome().is_failure();
-        let was_requested =
-            record.skips_cleanup && !pending.iter().filter_map(|(_, task)| *task).any(has_failed);
+        let was_requested = record.skips_cleanup
+            && children.is_empty()
+            && !pending.iter().filter_map(|(_, task)| *task).any(has_failed);
         if state == TaskState::Cancelled && !was_requested {
             note = Some("the workflow had been cancelled".to_owned());
         }
@@ -117,15 +130,16 @@ pub(super) fn conclude(
             // Only failures are listed as needing attention.
             state = if was_requested { TaskState::Cancelled } else { TaskState::Failed };
         }
-        let cleanups = cleanup_notes(pending).collect::<Vec<_>>().join("; ");
+        let cleanups = cleanup_notes(children, pending).collect::<Vec<_>>().join("; ");
+        failed_cleanups = (!was_requested).then(|| text::excerpt(&cleanups, DESCRIPTION_BYTES_MAX).into());
         (result, error) = (None, error.filter(|_| state == TaskState::Failed));
         // The application has to tell this from a complete rollback.
         error.iter_mut().for_each(|error| error.message = format!("{cleanups}; {}", error.message));
         note = Some(note.map_or_else(|| cleanups.clone(), |note| format!("{cleanups}; {note}")));
     }
     let retry_blocker =
-        (state != TaskState::Succeeded).then(|| retry::blocker(history, !pending.is_empty())).flatten();
-    Conclusion { state, note, result, error, retry_blocker, revokes_restart }
+        (state != TaskState::Succeeded).then(|| retry::blocker(history, has_pending)).flatten();
+    Conclusion { state, note, result, error, retry_blocker, failed_cleanups, revokes_restart }
 }
 
 fn unread_note(history: &History<'_>) -> Option<String> {
@@ -141,15 +155,17 @@ fn failure_note(history: &History<'_>, error: &TaskError) -> String {
     if summary.is_empty() { "the workflow failed without an error message".to_owned() } else { summary }
 }
 
-fn cleanup_notes(pending: &[(&str, Option<&Task>)]) -> impl Iterator<Item = String> {
-    let named = pending.iter().take(CLEANUPS_NAMED).map(|(name, task)| match task {
+/// Describes the first failed cleanups. `children` are the descriptions of those in child workflows.
+fn cleanup_notes(children: Vec<String>, pending: &[(&str, Option<&Task>)]) -> impl Iterator<Item = String> {
+    let own = pending.iter().map(|(name, task)| match task {
         Some(task) if task.first_outcome().is_failure() => {
             format!("cleanup {name} failed: {}", step_failure(task))
         }
         Some(_) => format!("cleanup {name} was cancelled"),
         None => format!("cleanup {name} was skipped"),
     });
-    let more = pending.len().saturating_sub(CLEANUPS_NAMED);
+    let more = (children.len() + pending.len()).saturating_sub(CLEANUPS_NAMED);
+    let named = children.into_iter().chain(own).take(CLEANUPS_NAMED);
     named.chain((more > 0).then(|| format!("{more} more cleanups are pending")))
 }
 

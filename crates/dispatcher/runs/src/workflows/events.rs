@@ -31,7 +31,7 @@ pub(crate) fn recover(engine: &mut Control<'_>, id: TaskId) {
         .filter(|it| it.sequence > run.history_order() && !received.contains(&it.sequence));
     let names = signals
         .map(|(name, _)| signals::entry_name(name))
-        .chain(delivered.map(|message| message.unread_name()))
+        .chain(delivered.flat_map(|message| [message.unread_name(), message.start_name()]))
         .chain(undelivered.map(|message| message.read_name()));
     for name in names.collect::<Vec<_>>() {
         engine.remove_entry(Owner::Task(id), &name);

@@ -10,9 +10,10 @@ use proto::workflow::{
     Cleanup, Continuation, Decision, HISTORY_BYTES_MAX, Registration, STEPS_MAX, Successor,
 };
 use task_engine::Engine;
-use task_store::{Database, RunRecord, Task};
+use task_store::{Database, Owner, RunRecord, Task};
 
 use super::ledger::{Ledger, Role};
+use super::restart;
 
 /// A step other than a cleanup.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +32,11 @@ impl<'a> Step<'a> {
     /// Returns true if the step had finished when `other` was created.
     pub(super) fn precedes(&self, other: &Task) -> bool {
         self.outcome.is_some() && self.task.outcome_order() < other.order()
+    }
+
+    /// Describes the failed cleanups of a finished child, including those of its descendants.
+    pub(super) fn failed_cleanups(&self) -> Option<&'a str> {
+        self.task.run.as_ref()?.failed_cleanups.as_deref().filter(|_| self.task.state().is_final())
     }
 
     /// Returns the topic if the step receives a message.
@@ -58,6 +64,8 @@ pub(super) struct History<'a> {
     pub(super) decision: Option<Cow<'a, Decision>>,
     /// The tasks of earlier decisions.
     pub(super) superseded: Vec<TaskId>,
+    /// The predecessor's cleanups for failures, until the first decision after a restart is stored.
+    inherited: Vec<Cleanup>,
 }
 
 impl<'a> History<'a> {
@@ -89,7 +97,13 @@ impl<'a> History<'a> {
         }
         let succeeded = decider.filter(|task| task.first_outcome() == TaskState::Succeeded);
         let decision = succeeded.and_then(|task| engine.decision_of(task));
-        Self { db, run, record, ledger, cleanups, decider, decision, superseded }
+        let is_undecided = decision.is_none() && ledger.registrations.is_empty() && ledger.steps.is_empty();
+        let inherited = record
+            .restarted
+            .filter(|_| is_undecided)
+            .and_then(|it| db.entry(Owner::Task(run.id()), &restart::inherited_entry(it.count)))
+            .unwrap_or_default();
+        Self { db, run, record, ledger, cleanups, decider, decision, superseded, inherited }
     }
 
     /// Returns the end of the latest decision, if that has succeeded.
@@ -119,15 +133,42 @@ impl<'a> History<'a> {
         self.ledger.registrations.iter().find_map(|registration| registration.version)
     }
 
+    /// Returns the version of the workflow, or that of its predecessor until it has its own.
+    pub(super) fn version_min(&self) -> Option<u32> {
+        self.version().max(self.record.restarted.and_then(|restarted| restarted.version))
+    }
+
+    /// Returns the [versions](proto::job::StepOf::versions) that the workflow's next tasks require.
+    pub(super) fn required_versions(&self) -> BTreeMap<String, u32> {
+        let mut versions = self.run.step_of().map(|of| of.versions.clone()).unwrap_or_default();
+        if let Some(own) = self.version_min().filter(|version| *version > 1) {
+            let required = versions.entry(self.run.spec.kind.clone()).or_default();
+            *required = own.max(*required);
+        }
+        versions
+    }
+
+    /// Returns true if the workflow is a child whose parent only completes the cleanups of an earlier round.
+    pub(super) fn is_parent_cleaning_up(&self) -> bool {
+        let parent = self.db.run_of(self.run).and_then(|parent| parent.run.as_deref());
+        parent.is_some_and(|record| record.cleans_up.is_some())
+    }
+
     /// Returns the registered cleanups, in the order in which they run.
     pub(super) fn registered_cleanups(&self) -> impl Iterator<Item = &Cleanup> {
-        self.ledger.registrations.iter().flat_map(|registration| &registration.cleanups).rev()
+        self.ledger
+            .registrations
+            .iter()
+            .flat_map(|registration| &registration.cleanups)
+            .rev()
+            .chain(&self.inherited)
     }
 
     /// Returns true if a cleanup has started, and no retry was forced since.
     pub(super) fn has_begun_cleanups(&self) -> bool {
         let from = self.record.forced_round.unwrap_or(0);
-        self.cleanups.values().filter_map(|task| task.step_of()).any(|of| of.round >= from)
+        self.record.cleans_up.is_some()
+            || self.cleanups.values().filter_map(|task| task.step_of()).any(|of| of.round >= from)
     }
 
     /// Returns the step at a position of [`Ledger::steps`].

@@ -5,7 +5,7 @@
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::level::Feature;
-use proto::task::TaskState;
+use proto::task::{TaskSpec, TaskState};
 use proto::workflow::{Continuation, MESSAGES_MAX, Message, MessageReceipt};
 use task_engine::{Control, Engine, Now, invalid};
 use task_store::{Database, Envelope, Owner};
@@ -18,7 +18,7 @@ use super::tasks;
 use crate::Runs;
 
 /// The sender, the time and the value of an unread message.
-type Content = (Option<String>, u64, String);
+pub(super) type Content = (Option<String>, u64, String);
 
 /// A message that a gate has to receive.
 #[derive(Debug)]
@@ -26,6 +26,7 @@ pub(super) struct Delivery {
     gate: TaskId,
     sequence: u64,
     unread_name: String,
+    start_name: String,
     read_name: String,
 }
 
@@ -61,46 +62,67 @@ impl Runs {
         engine.expire_gates(now, id);
         let history =
             self.workflows.cache.history(engine, id).ok_or_else(|| proto::message::task_not_found(id))?;
-        check_acceptance(engine, &history, &message)?;
+        if is_finishing(engine, &history) {
+            let message = format!("workflow {id} is finishing, and receives no further messages");
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
+        }
+        let unread = engine.db().unread_messages(id).count();
+        check_room(engine, &history, &message.topic, unread, Database::entry_bytes(&message.value))?;
+        let receipt = MessageReceipt { run: id, sequence: events::next_sequence(engine, id) };
+        self.store_message(engine, now, receipt, message, None);
+        Ok(receipt)
+    }
 
-        let (sequence, Message { topic, value, key, by }) = (events::next_sequence(engine, id), message);
+    /// Stores an accepted message, and delivers it if it is awaited. `start` is the workflow that it can start.
+    pub(super) fn store_message(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        MessageReceipt { run: id, sequence }: MessageReceipt,
+        Message { topic, value, key, by }: Message,
+        start: Option<&TaskSpec>,
+    ) {
+        let envelope = Envelope { sequence, key: &key, topic: &topic };
         let content: Content = (by, now.wall_ms, value);
-        engine.put_entry(
-            Owner::Task(id),
-            &Envelope { sequence, key: &key, topic: &topic }.unread_name(),
-            &content,
-        );
+        // No surviving prefix of the log has the message without its start.
+        start.into_iter().for_each(|spec| engine.put_entry(Owner::Task(id), &envelope.start_name(), spec));
+        engine.put_entry(Owner::Task(id), &envelope.unread_name(), &content);
         // A timeout must not overtake the message.
         let history =
             self.workflows.cache.history(engine, id).filter(|it| it.run.state() == TaskState::Running);
         if let Some(Action::Deliver(deliveries)) = history.map(|history| plan(engine, &history)) {
             deliver(engine, now, id, deliveries);
         }
-        Ok(MessageReceipt { run: id, sequence })
     }
 }
 
-/// Checks that a workflow that has not finished can still read a message, and has room for it.
-fn check_acceptance(engine: &Engine, history: &History<'_>, message: &Message) -> Result<(), ApiError> {
-    let id = history.run.id();
+/// Returns true if an unfinished workflow will read no further message.
+pub(super) fn is_finishing(engine: &Engine, history: &History<'_>) -> bool {
     let has_started = matches!(history.run.state(), TaskState::Running | TaskState::Cancelling);
-    if (has_started || history.record.cleans_up.is_some())
+    (has_started || history.record.cleans_up.is_some())
         && ending(engine, history).is_some_and(|ending| !matches!(ending, Ending::Restart(_)))
-    {
-        let message = format!("workflow {id} is finishing, and receives no further messages");
-        return Err(ApiError::new(ApiErrorKind::Conflict, message));
-    }
+}
+
+/// Checks that a workflow awaits a topic, or has room for a message of `bytes` besides the `unread` ones.
+pub(super) fn check_room(
+    engine: &Engine,
+    history: &History<'_>,
+    topic: &str,
+    unread: usize,
+    bytes: u64,
+) -> Result<(), ApiError> {
+    let id = history.run.id();
     let has_topic =
-        |id: &TaskId| engine.db().get(*id).and_then(|it| it.gate()?.topic.as_ref()) == Some(&message.topic);
+        |id: &TaskId| engine.db().get(*id).and_then(|it| it.gate()?.topic.as_deref()) == Some(topic);
     if matches!(plan(engine, history), Action::Wait(awaited) if awaited.tasks.iter().any(has_topic)) {
         return Ok(());
     }
-    if engine.db().unread_messages(id).count() >= MESSAGES_MAX {
+    if unread >= MESSAGES_MAX {
         let message =
             format!("workflow {id} has {MESSAGES_MAX} unread messages; nothing was stored. Try again later");
         return Err(ApiError::new(ApiErrorKind::Full, message));
     }
-    engine.check_event_space(history.run, Database::entry_bytes(&message.value))
+    engine.check_event_space(history.run, bytes)
 }
 
 /// Assigns the oldest unread messages to the awaited steps. Unless the workflow needs all of them, only one receives a message.
@@ -119,6 +141,7 @@ pub(super) fn deliveries(history: &History<'_>, awaited: &[Step<'_>], needs_all:
                 gate,
                 sequence,
                 unread_name: message.unread_name(),
+                start_name: message.start_name(),
                 read_name: message.read_name(),
             });
         }
@@ -129,13 +152,14 @@ pub(super) fn deliveries(history: &History<'_>, awaited: &[Step<'_>], needs_all:
 /// Finishes gates with their messages.
 pub(super) fn deliver(engine: &mut Control<'_>, now: Now, id: TaskId, deliveries: Vec<Delivery>) {
     let owner = Owner::Task(id);
-    for Delivery { gate, sequence, unread_name, read_name } in deliveries {
+    for Delivery { gate, sequence, unread_name, start_name, read_name } in deliveries {
         let (by, at_ms, value): Content = engine.db().entry(owner, &unread_name).unwrap_or_default();
         engine.signal_gate(now, gate, proto::gate::received(by, at_ms, sequence), &value);
         // Otherwise a surviving prefix could have a later message at a later gate, but not this one.
         engine.annotate(gate, task_engine::Annotation::WriteFirst);
         engine.put_entry(owner, &read_name, &());
         engine.remove_entry(owner, &unread_name);
+        engine.remove_entry(owner, &start_name);
     }
     let surplus = engine.db().read_messages(id).count().saturating_sub(MESSAGES_MAX);
     for name in Vec::from_iter(engine.db().read_messages(id).take(surplus).map(|message| message.read_name()))

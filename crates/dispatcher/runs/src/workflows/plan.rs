@@ -2,7 +2,7 @@
 
 use proto::TaskId;
 use proto::task::{TaskSpec, TaskState};
-use proto::workflow::{Cleanup, Continuation, Successor};
+use proto::workflow::{Cleanup, Continuation};
 use task_engine::Engine;
 use task_store::{RunRecord, Task};
 
@@ -10,7 +10,8 @@ use super::Awaited;
 use super::ending::{Conclusion, Ending, conclude, ending};
 use super::history::History;
 use super::messages::{self, Delivery};
-use super::tasks;
+use super::restart::Restart;
+use super::{send_or_start, tasks};
 
 #[derive(Debug)]
 pub(super) enum Action {
@@ -32,7 +33,9 @@ pub(super) enum Action {
     /// Waits until the attempts of finished steps have terminated, which a late success can leave behind.
     AwaitAttempts,
     CleanUp(Box<TaskSpec>),
-    Restart(Successor),
+    Restart(Box<Restart>),
+    /// Moves unread messages to the next workflow with the same unique key.
+    Forward,
     Finish(Box<Conclusion>),
 }
 
@@ -42,14 +45,7 @@ pub(super) fn plan(engine: &Engine, history: &History<'_>) -> Action {
     }
     let decide = |seen| Action::Decide(Box::new(tasks::decision(history, seen)));
     let Some(decider) = history.decider else {
-        // In a new round, the only finished tasks without an outcome are the children that it retries.
-        let children = history.open_steps().map(|step| step.task).filter(|task| task.state().is_final());
-        let children: Vec<_> = children.map(Task::id).collect();
-        return if children.is_empty() {
-            decide(None)
-        } else {
-            Action::Resume(children, history.record.round)
-        };
+        return resume_children(history).unwrap_or_else(|| decide(None));
     };
     if let Some(step) = messages::overtaken(history) {
         let mut record = Box::new(history.record.clone());
@@ -83,7 +79,21 @@ pub(super) fn plan(engine: &Engine, history: &History<'_>) -> Action {
     }
 }
 
+/// Returns the action that retries the children of a new round, if there are any.
+fn resume_children(history: &History<'_>) -> Option<Action> {
+    // No other finished task lacks an outcome.
+    let children = history.open_steps().map(|step| step.task).filter(|task| task.state().is_final());
+    let children: Vec<_> = children.map(Task::id).collect();
+    (!children.is_empty()).then_some(Action::Resume(children, history.record.round))
+}
+
 fn wind_down(history: &History<'_>, ending: Ending) -> Action {
+    if history.record.cleans_up.is_some()
+        && history.run.state() == TaskState::Running
+        && let Some(child) = history.open_steps().next()
+    {
+        return resume_children(history).unwrap_or_else(|| wait_for(child.task));
+    }
     let open: Vec<_> = history.tasks().filter(|task| !task.state().is_final()).map(Task::id).collect();
     if !open.is_empty() {
         return Action::Stop(open);
@@ -105,10 +115,19 @@ fn wind_down(history: &History<'_>, ending: Ending) -> Action {
             _ => pending.push((cleanup.name.as_str(), task)),
         }
     }
-    match ending {
-        Ending::Restart(successor) if pending.is_empty() => Action::Restart(successor),
-        ending => Action::Finish(Box::new(conclude(history, ending, &pending))),
+    let is_clean = || pending.is_empty() && history.steps().all(|step| step.failed_cleanups().is_none());
+    let conclusion = match ending {
+        Ending::Restart(successor) if is_clean() => {
+            return Action::Restart(Box::new(Restart::new(history, successor)));
+        }
+        ending => conclude(history, ending, &pending),
+    };
+    if conclusion.state != TaskState::Cancelled
+        && send_or_start::unforwarded(history.db, history.run).next().is_some()
+    {
+        return Action::Forward;
     }
+    Action::Finish(Box::new(conclusion))
 }
 
 /// Returns the cleanups that the outcome of a workflow requires, in the order in which they run.

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use ordered::CollectMap as _;
 use proto::Incarnation;
+use proto::api::{ApiError, ApiErrorKind};
 use proto::level::Feature;
 use proto::task::TaskState;
-use proto::worker::Unavailable;
+use proto::worker::{SyncResponse, Unavailable};
 use proto::workflow::{Replay, ReplayedStep};
-use task_engine::Engine;
+use task_engine::{Engine, InStart, Incomplete, invalid};
 use task_store::{Owner, Task};
 
 use super::cache::Cache;
+use super::ending::ending;
 use super::history::{ExceededLimit, History, Step, sequence};
 use super::ledger::{Generation, Ledger};
 use super::{signals, tasks};
@@ -64,14 +66,46 @@ impl Runs {
         if let Some(problem) = history.exceeded_limit(0) {
             return Some(Err(problem));
         }
-        let replay = changes(engine, &history, task, retained);
+        let replay = changes(engine, &history, tasks::seen_before(task), retained);
         let bytes = bytes(&replay);
         Some(Ok((replay, bytes)))
     }
 }
 
+/// Returns a response with the start that a workflow's next decision would receive now.
+///
+/// # Errors
+/// The task is not a workflow, waits for its inputs, or will make no further decision in its current history.
+pub fn next_replay(engine: &Engine, prefix: &str) -> Result<Incomplete<SyncResponse, InStart>, ApiError> {
+    let run = engine.db().find(prefix)?;
+    let history = run.spec.rules().workflow.then(|| History::load(engine, run)).flatten();
+    let history = history.ok_or_else(|| invalid(format!("task {} is not a workflow", run.id())))?;
+    let will_decide = match run.state() {
+        TaskState::Running => ending(engine, &history).is_none(),
+        TaskState::Scheduled | TaskState::Queued => {
+            history.record.cleans_up.is_none() && history.exceeded_limit(0).is_none()
+        }
+        _ => false,
+    };
+    let conflict = |message| ApiError::new(ApiErrorKind::Conflict, message);
+    if !will_decide {
+        return Err(conflict(format!(
+            "workflow {} waits for a dependency, is finishing or has finished",
+            run.id()
+        )));
+    }
+    let seen =
+        history.decision.as_ref().map_or_else(|| history.decider.and_then(tasks::seen_before), |it| it.seen);
+    let mut input = engine.decision_input(run).map_err(conflict)?;
+    if let Some(start) = input.response.starts.first_mut() {
+        start.step = tasks::decision(&history, seen).rules.and_then(|rules| rules.step);
+        start.workflow = Some(Box::new(changes(engine, &history, seen, None)));
+    }
+    Ok(input)
+}
+
 /// Returns the part of a history that a worker with the cursor `retained` lacks.
-fn changes(engine: &Engine, history: &History<'_>, decider: &Task, retained: Option<String>) -> Replay {
+fn changes(engine: &Engine, history: &History<'_>, seen: Option<u32>, retained: Option<String>) -> Replay {
     let History { run, record, ledger, .. } = history;
     let is_incremental = engine.has_feature(Feature::IncrementalHistories) && Cache::is_long(history);
     let base =
@@ -95,12 +129,12 @@ fn changes(engine: &Engine, history: &History<'_>, decider: &Task, retained: Opt
         cleanups: registrations().flat_map(|it| &it.cleanups).map(|it| it.name.clone()).collect(),
         steps: steps.map(|step| replayed(engine, &step)).collect(),
         level: Some(engine.settings().levels.borrow().cluster),
-        started_ms: Some(record.restarted.map_or(run.submitted_ms, |restarted| restarted.at_ms)),
+        started_ms: record.restarted.map(|it| it.at_ms).or(record.began_ms).or(Some(run.submitted_ms)),
         unread_signals: signals::arrivals(engine.db(), run.id())
             .map(|(name, at)| (name.to_owned(), at))
             .collect_map(),
         unread_messages,
-        seen: tasks::seen_before(decider),
+        seen,
         forced: record.forced_round.is_some(),
         cursor: is_incremental.then(|| Cursor::format(ledger)),
         base,

@@ -18,9 +18,39 @@ use crate::Runs;
 
 /// Returns the reason why a workflow that finishes unsuccessfully can be retried only by force, if there is one.
 pub(super) fn blocker(history: &History<'_>, has_pending_cleanups: bool) -> Option<String> {
-    if history.has_begun_cleanups() {
+    if only_cleans_up(history) {
         return (!has_pending_cleanups).then(|| "its cleanups have run".to_owned());
     }
+    blocker_of_steps(history)
+}
+
+/// Returns true if a retry only completes cleanups: one has started, or repeating the steps would not reach
+/// every child whose cleanup has failed.
+fn only_cleans_up(history: &History<'_>) -> bool {
+    let count = with_failed_cleanups(history.steps()).count();
+    let can_reach_all = || {
+        !history.is_parent_cleaning_up()
+            && blocker_of_steps(history).is_none()
+            && with_failed_cleanups(affected_steps(history)).count() == count
+    };
+    history.has_begun_cleanups() || count > 0 && !can_reach_all()
+}
+
+fn with_failed_cleanups<'a>(steps: impl Iterator<Item = Step<'a>>) -> impl Iterator<Item = Step<'a>> {
+    steps.filter(|step| step.failed_cleanups().is_some())
+}
+
+/// Returns the steps that a retry repeats unless it is forced.
+fn retried_steps<'a>(history: &History<'a>) -> Vec<Step<'a>> {
+    if only_cleans_up(history) {
+        with_failed_cleanups(history.steps()).collect()
+    } else {
+        affected_steps(history).collect()
+    }
+}
+
+/// Returns the reason why the steps can be repeated only by force, if there is one.
+fn blocker_of_steps(history: &History<'_>) -> Option<String> {
     if let Some(step) = failed_step(history).filter(|step| may_be_handled(history, step)) {
         return Some(format!(
             "steps have started since step {} failed, and may have compensated for it",
@@ -79,6 +109,8 @@ fn next_record(last: &RunRecord, steps: &[Step<'_>]) -> RunRecord {
         revived: last.revived.clone(),
         forced_round: last.forced_round,
         restarted: last.restarted,
+        began_ms: last.began_ms,
+        failed_cleanups: last.failed_cleanups.clone(),
         ..RunRecord::default()
     };
     for Step { task, outcome, .. } in steps {
@@ -109,14 +141,13 @@ fn forced_names<'a>(history: &History<'a>) -> BTreeSet<&'a str> {
 pub(crate) fn next_round(engine: &mut Control<'_>, id: TaskId) {
     let Some(history) = engine.db().get(id).and_then(|run| History::load(engine, run)) else { return };
     let last = history.record;
-    let next = match history.has_begun_cleanups() {
-        // Only the forced retry of a parent reopens such a workflow.
-        _ if last.retry_refusal.is_some() => {
-            let names = forced_names(&history);
-            forced_record(last, &Vec::from_iter(history.steps().filter(|step| names.contains(step.name))))
-        }
-        true => RunRecord { cleans_up: last.cleans_up.or(Some(last.round)), ..next_record(last, &[]) },
-        false => next_record(last, &Vec::from_iter(affected_steps(&history))),
+    // Only the forced retry of a parent reopens a workflow that has a blocker.
+    let next = if last.retry_refusal.is_some() {
+        let names = forced_names(&history);
+        forced_record(last, &Vec::from_iter(history.steps().filter(|step| names.contains(step.name))))
+    } else {
+        let cleans_up = only_cleans_up(&history).then(|| last.cleans_up.unwrap_or(last.round));
+        RunRecord { cleans_up, ..next_record(last, &retried_steps(&history)) }
     };
     engine.annotate(id, Annotation::Error(None));
     engine.annotate(id, Annotation::Round(Box::new(next)));
@@ -169,7 +200,7 @@ fn repeated_steps<'a>(
             )));
         }
         engine.check_retry(history.run, Unmet::Reject)?;
-        return Ok(affected_steps(history).filter(|_| !history.has_begun_cleanups()).collect());
+        return Ok(retried_steps(history));
     }
     engine.require(Feature::ForcedRetries)?;
     let mut unblocked = history.run.clone();
@@ -208,7 +239,7 @@ fn steps_from<'a>(history: &History<'a>, name: &str) -> Option<Vec<&'a str>> {
 fn describe(history: &History<'_>, repeated: &[Step<'_>], is_forced: bool) -> ResumePlan {
     let has_run =
         |name: &str| history.cleanups.get(name).is_some_and(|task| task.state() == TaskState::Succeeded);
-    let only_cleans_up = history.has_begun_cleanups() && !is_forced;
+    let only_cleans_up = only_cleans_up(history) && !is_forced;
     let has_succeeded =
         matches!(history.continuation(), Some(Continuation::Succeed(_))) || history.successor().is_some();
     let pending = required_cleanups(history, has_succeeded).filter(|it| only_cleans_up && !has_run(&it.name));

@@ -23,6 +23,9 @@ use crate::Runs;
 /// Maximum length of the cursor that a worker returns, in bytes.
 const CURSOR_BYTES_MAX: usize = 128;
 
+/// The delay after the decision of a worker with older code, in milliseconds. It grows every five attempts.
+const OUTDATED_DELAY_MS: u64 = 1_000;
+
 impl Runs {
     /// Turns the invalid decisions in a worker's request into failed attempts. Call this before the engine handles the request.
     pub fn review_decisions(&mut self, engine: &mut Control<'_>, sync: &mut WorkerSync) {
@@ -59,6 +62,16 @@ fn review(engine: &Engine, history: Option<History<'_>>, task: &Task, end: &mut 
     if end.outcome != WorkerOutcome::Succeeded {
         return;
     }
+    if let Some(Ok(decision)) = end.decided.as_deref_mut() {
+        decision.discards_payloads &= engine.has_feature(Feature::DiscardedArguments);
+        if let Some(error) = history.as_ref().and_then(|history| version_error(history, decision)) {
+            end.outcome = WorkerOutcome::Declined;
+            end.error = Some(error);
+            end.retry_after_ms =
+                Some(BACKOFF_MS_MAX.min(OUTDATED_DELAY_MS * u64::from(1 + end.attempt.number / 5)));
+            return;
+        }
+    }
     let checked = match (end.decided.as_deref(), history) {
         (Some(Ok(decision)), Some(history)) => check(engine, &history, task, decision),
         (Some(Err(problem)), _) => Err(problem.clone()),
@@ -73,6 +86,17 @@ fn review(engine: &Engine, history: Option<History<'_>>, task: &Task, end: &mut 
         (end.outcome, end.error, end.decided) = (WorkerOutcome::Failed, Some(error), None);
         (end.permanent, end.retry_after_ms) = (false, None);
     }
+}
+
+/// Describes a first decision whose version is below the predecessor's. Only a worker that advertises no
+/// versions can have made it.
+fn version_error(history: &History<'_>, decision: &Decision) -> Option<TaskError> {
+    let version = decision.registers.version.filter(|_| history.version().is_none())?;
+    let required = history.version_min().filter(|required| version < *required)?;
+    let mut error = TaskError::default();
+    error.message =
+        format!("{} needs version {required}, but this worker has {version}", history.run.spec.kind);
+    Some(error)
 }
 
 fn check(engine: &Engine, history: &History<'_>, decider: &Task, decision: &Decision) -> Result<(), String> {

@@ -14,6 +14,9 @@ pub(super) const BACKOFF_MS_MAX: u64 = 60_000;
 /// Run timeout of a decision, in milliseconds. A replay only computes, so it takes longer only if it hangs.
 const DECISION_TIMEOUT_MS: u64 = 60_000;
 
+/// Size of the largest payload that a successful step always retains, in bytes.
+const RETAINED_PAYLOAD_BYTES_MAX: usize = 4_096;
+
 /// Maximum length of the default name of a step's task, in bytes.
 const NAME_BYTES_MAX: usize = 200;
 
@@ -53,7 +56,9 @@ pub(super) fn step(history: &History<'_>, NewStep { name, work, digest }: &NewSt
             (gate::task(&gate), Some(Box::new(gate)))
         }
     };
+    let is_large = spec.payload.len() > RETAINED_PAYLOAD_BYTES_MAX;
     let of = adopt(history, &mut spec, name);
+    of.discards_payload = is_large && history.decision.as_ref().is_some_and(|it| it.discards_payloads);
     (of.gate, of.digest) = (gate, *digest);
     spec
 }
@@ -88,5 +93,8 @@ fn adopt<'a>(history: &History<'_>, spec: &'a mut TaskSpec, name: &str) -> &'a m
     }
     let mut of = step_of(history.run.id(), None, name.to_owned());
     (of.round, of.workflow) = (history.record.round, Some(run.kind.as_str().into()));
+    if spec.rules().worker {
+        of.versions = history.required_versions();
+    }
     spec.rules.get_or_insert_default().step.insert(Box::new(of))
 }

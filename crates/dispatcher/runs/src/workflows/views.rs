@@ -114,7 +114,9 @@ pub(crate) fn why(
                 _ if task.is_cleanup() => format!("cleanup {name}"),
                 _ => format!("step {name}"),
             };
-            let hint = why_gate(now, task).and_then(|gate| gate.hint);
+            let is_queued = task.state() == TaskState::Queued && task.run.is_none();
+            let cause = if is_queued { engine.why_outdated(&task.spec) } else { why_gate(now, task) };
+            let hint = cause.and_then(|cause| cause.hint);
             let mut why = why_open_step(task, why_step);
             if task.gate().and_then(proto::gate::event).is_some() {
                 why.extend(other_events(engine, run));

@@ -89,6 +89,11 @@ impl Control<'_> {
         }
     }
 
+    /// Records that the idempotency key of `spec` refers to an existing task.
+    pub fn add_merged_key(&mut self, now: Now, spec: &TaskSpec, id: TaskId) {
+        self.0.db.add_merged_key(spec, id, now.wall_ms);
+    }
+
     /// Stores a named value in the log.
     pub fn put_entry<T: Serialize + ?Sized>(&mut self, owner: Owner, name: &str, value: &T) {
         self.0.db.put_entry(owner, name, value);

@@ -1,4 +1,4 @@
-//! The payloads that entries contain: large ones of a workflow's steps, and that of a restarted workflow.
+//! The large payloads of a workflow's steps, and the payload of a restarted workflow.
 
 use coord::log::BodyRef;
 use proto::TaskId;
@@ -6,6 +6,9 @@ use proto::job::PAYLOAD_BYTES_MAX;
 use task_store::{Owner, Task};
 
 use super::Engine;
+
+/// Upper bound on the payloads that are discarded at once. Each is parsed for its preview.
+const DISCARDS_MAX: usize = 256;
 
 impl Engine {
     /// Moves the payload of a new step to an entry if it is too large for the record.
@@ -24,6 +27,26 @@ impl Engine {
         self.db.put_entry(Owner::Task(id), &entry_name(count), payload);
         if count > 1 {
             self.db.remove_entry(Owner::Task(id), &entry_name(count - 1));
+        }
+    }
+
+    /// Replaces the payloads that successful steps no longer need with their previews.
+    pub(super) fn discard_payloads(&mut self) {
+        let replace = |task: &Task| {
+            let preview = proto::arguments::preview(&task.spec, self.payload_of(task).0.as_bytes());
+            let text = format!("{} ({} bytes discarded)", preview.unwrap_or_default(), task.payload_bytes());
+            (task.id(), restarts(task), text)
+        };
+        for (id, restarts, text) in Vec::from_iter(self.db.unused_payloads().take(DISCARDS_MAX).map(replace))
+        {
+            self.db.remove_entry(Owner::Task(id), &entry_name(0));
+            self.db.remove_entry(Owner::Task(id), &entry_name(restarts));
+            self.db.change(id, |task| {
+                task.spec.payload = text.into_bytes();
+                task.entry_payload_bytes = 0;
+                let step = task.spec.rules.as_mut().and_then(|rules| rules.step.as_mut());
+                step.into_iter().for_each(|of| of.discards_payload = false);
+            });
         }
     }
 

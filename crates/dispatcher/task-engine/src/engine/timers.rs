@@ -125,6 +125,7 @@ impl Engine {
         self.db.store_final_states(self.has_feature(Feature::FinalStates));
         self.db.store_last_results(self.has_feature(Feature::LastResults));
         self.enable_archive();
+        self.discard_payloads();
         self.review_archive_grace(now);
         let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);
         let mut outputs = Vec::new();

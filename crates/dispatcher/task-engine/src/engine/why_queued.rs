@@ -31,7 +31,7 @@ impl Engine {
             return reason;
         }
         if need.worker.is_some() {
-            return self.why_no_worker(now, &need, task);
+            return self.why_outdated(spec).unwrap_or_else(|| self.why_no_worker(now, &need, task));
         }
         let present: Vec<_> = self.fleet.iter().filter(|(_, runner)| runner.member.is_some()).collect();
         if present.is_empty() {
@@ -134,6 +134,17 @@ impl Engine {
             format!("the leader cannot dispatch to the eligible nodes ({nodes})"),
             Hint::CheckNodes,
         ))
+    }
+
+    /// Explains that the workers are too old for a task of a workflow. Returns `None` if one of them is not.
+    pub fn why_outdated(&self, spec: &TaskSpec) -> Option<Explanation> {
+        let need = Need::of(spec);
+        let (workflow, version) = self.fleet.missing_version(&need).filter(|_| !need.accepts_older)?;
+        let reason = format!(
+            "the task requires version {version} of workflow {workflow:?}, but the workers for kind {:?} are older",
+            need.kind
+        );
+        Some(Explanation::new(reason, Hint::UpgradeWorkers(spec.rules().step.as_ref()?.run)))
     }
 
     /// Explains why a task with this need gets no worker. `task` is the queued task, if there is one.

@@ -137,9 +137,10 @@ impl Engine {
             self.check_relay_room(caller, &relay.outbox)?;
         }
         let is_new = known.is_none();
+        let kinds = request.kinds.len().max(request.versions.len());
         // After a leader change, the lease of a session with attempts must be renewed regardless of the limits.
         let used = if is_new { self.attempts.slots_on(&id.name, id.incarnation) } else { 0 };
-        if used == 0 && !self.sessions.has_room(&id.name, principal.as_deref(), request.kinds.len()) {
+        if used == 0 && !self.sessions.has_room(&id.name, principal.as_deref(), kinds) {
             let message =
                 "too many worker sessions, or too many kinds in the sessions of this caller; try again later";
             return Err(ApiError::new(ApiErrorKind::Full, message));
@@ -151,7 +152,7 @@ impl Engine {
             tracing::debug!(target: "dispatcher::workers", worker = %id.name, "worker connected");
             self.sessions.insert(id, principal.clone(), now.at);
         }
-        self.sessions.set_kinds(&id.name, request.kinds.len());
+        self.sessions.set_kinds(&id.name, kinds);
         Ok(())
     }
 
@@ -183,6 +184,7 @@ impl Engine {
             problems,
             relay,
             workflows,
+            versions,
             ..
         } = std::mem::take(&mut sync.request);
         let id = &sync.id.clone();
@@ -196,6 +198,7 @@ impl Engine {
         self.renew_lease(now, id);
         let capacity = Capacity { slots, kinds, labels, ..Capacity::default() };
         self.fleet.offer_worker(&id.name, now.at, capacity);
+        self.fleet.set_versions(&id.name, versions);
         if let Some(host) = sync.principal.as_deref().and_then(proto::worker::host_of) {
             self.share_drain(now, &host, &id.name);
         }
@@ -286,10 +289,12 @@ impl Engine {
 
     /// Marks silent workers as absent, and removes those whose leases have expired.
     pub(super) fn expire_sessions(&mut self, now: Now) {
+        // Silence during this leader's own outage is no evidence of a failure.
+        let knows_workers = self.attempts.fence().serving_for(now.at) > self.worker_silence_max();
+        self.fleet.set_knows_workers(knows_workers);
         for (name, silence) in self.sessions.silent(now.at, self.worker_silence_max()) {
             self.fleet.set_seat(&name, Seat::Absent, now.at);
-            // Silence during this leader's own outage is no evidence of a failure.
-            if self.attempts.fence().serving_for(now.at) > self.worker_silence_max() {
+            if knows_workers {
                 self.requeue_silent_worker(now, &name);
             }
             if silence > self.settings.fence_after && self.attempts.on_node(&name).next().is_none() {

@@ -145,6 +145,7 @@ impl Database {
         self.ages.moved(&task.spec.kind, Ages::key(&task), None);
         self.failures.remove(&task);
         self.suspended.remove(&task);
+        self.unused_payloads.remove(&task);
         if let Some(ids) = self.by_state.get_mut(&task.state()) {
             ids.remove(&task.order);
         }

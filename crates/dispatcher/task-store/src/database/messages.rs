@@ -11,6 +11,9 @@ const UNREAD: &str = "message/";
 /// The name prefix of the keys of read messages. `SEQUENCE/KEY` follows.
 const READ: &str = "read/";
 
+/// The name prefix of the workflows that unread messages can start. `SEQUENCE/KEY` follows.
+const START: &str = "start/";
+
 /// The parts of the name of a message's entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Envelope<'a> {
@@ -32,6 +35,11 @@ impl<'a> Envelope<'a> {
     /// Returns the name of the entry with the content of the unread message.
     pub fn unread_name(&self) -> String {
         format!("{UNREAD}{:020}/{}\n{}", self.sequence, self.key, self.topic)
+    }
+
+    /// Returns the name of the entry with the workflow that the unread message can start.
+    pub fn start_name(&self) -> String {
+        format!("{START}{:020}/{}", self.sequence, self.key)
     }
 
     /// Returns the name of the entry that remains once the message has been read.

@@ -73,6 +73,7 @@ impl Database {
         self.ages.moved(&task.spec.kind, None, Ages::key(&task));
         self.failures.update(&task);
         self.suspended.update(&task);
+        self.unused_payloads.update(&task);
         self.tasks.insert(task.id.as_u128(), task);
     }
 
@@ -148,6 +149,7 @@ impl Database {
         self.ages.moved(&task.spec.kind, age, Ages::key(task));
         self.failures.update(task);
         self.suspended.update(task);
+        self.unused_payloads.update(task);
         if task.unsuccessful_attempts() > unsuccessful {
             *self.tally.failed_attempts.entry(task.spec.kind.clone()).or_default() += 1;
         }

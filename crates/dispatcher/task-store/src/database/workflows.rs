@@ -65,13 +65,14 @@ impl Database {
     }
 
     /// Gives a workflow an empty history. Its steps, which must have finished, become subject to retention.
-    pub fn restart(&mut self, id: TaskId) {
+    pub fn restart(&mut self, id: TaskId, version: Option<u32>) {
         let Some(run) = self.get(id) else { return };
         let steps: Vec<_> = self.steps_of(run).map(Task::id).collect();
         let (order, at_ms) = (self.next_order(0), self.wall_ms());
         self.change(id, |task| {
             let last = task.run.take().unwrap_or_default();
-            let restarted = Some(Restarted { count: last.restarts().saturating_add(1), order, at_ms });
+            let restarted =
+                Some(Restarted { count: last.restarts().saturating_add(1), order, at_ms, version });
             let next = RunRecord {
                 round: last.round,
                 started_ms: last.started_ms,

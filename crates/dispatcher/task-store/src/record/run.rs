@@ -98,6 +98,12 @@ pub struct RunRecord {
     /// The latest restart of a workflow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted: Option<Restarted>,
+    /// The time at which a workflow first started, in Unix milliseconds. Not set below level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub began_ms: Option<u64>,
+    /// The description of the cleanups that had failed in a workflow or its descendants when it last finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_cleanups: Option<Box<str>>,
 }
 
 /// The point at which a workflow has begun its current history.
@@ -109,6 +115,9 @@ pub struct Restarted {
     pub order: u64,
     /// The time, in Unix milliseconds.
     pub at_ms: u64,
+    /// The version of the predecessor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u32>,
 }
 
 impl RunRecord {

@@ -91,6 +91,15 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::ResumeRun { via, id: id.clone(), options: proto::job::Resume::default() }, Operator),
         (ApiRequest::Signal { via, id: id.clone(), signal: proto::gate::Signal::default() }, Operator),
         (ApiRequest::SendMessage { via, id: id.clone(), message: Default::default() }, Operator),
+        (
+            ApiRequest::SendOrStart {
+                via,
+                task: Box::new(proto::task::TaskSpec::new("noop", Vec::new())),
+                message: Default::default(),
+            },
+            Submitter,
+        ),
+        (ApiRequest::Replay { via, id: id.clone() }, Operator),
         (ApiRequest::Wake { via, id: id.clone(), step: None }, Operator),
         (ApiRequest::RunNow { via, id: id.clone() }, Operator),
         (ApiRequest::CancelWaiting { via, id: id.clone() }, Operator),

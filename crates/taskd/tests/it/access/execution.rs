@@ -48,7 +48,7 @@ const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause
 const START_NOTHING: &str = "show list why cancel watch schedule schedules output status handover set_priority vips vip_why \
     config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
     run signal send_message acknowledge notify_targets trends failures adopt_archive set_maintenance maintenance tokens \
-    remove_outbox cancel_waiting preview_cancel run_now search exit_maintenance";
+    remove_outbox cancel_waiting preview_cancel run_now search exit_maintenance replay";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
@@ -376,6 +376,12 @@ async fn check_other_calls(caller: &Raw, address: &str, role: &str, grant: &str)
         "{role}, {grant}: {synced}"
     );
 
+    for (task, can_submit) in tasks(role, grant) {
+        let message = proto::workflow::Message::default();
+        let sent = caller.send("send_or_start", json!({ "task": task, "message": message })).await;
+        assert_eq!(sent["Err"]["code"] != "forbidden", can_submit, "{role}, {grant}: {sent}");
+    }
+
     let names: BTreeSet<_> = FOR_OPERATORS.split(' ').map(|call| format!("Api.{call}")).collect();
     let calls = super::calls::calls(Via::Client, TaskId::from_u128(1)).into_iter().map(|(call, _)| call);
     let denied = refused(DAEMON, address, calls.filter(|call| names.contains(call.name())).collect());
@@ -387,7 +393,9 @@ async fn current_rights_decide_every_request_that_causes_execution() {
     if !crate::support::root_or_skip() {
         return;
     }
-    let listed = [FOR_OPERATORS, START_NOTHING, "worker_sync"].into_iter().flat_map(str::split_whitespace);
+    let listed = [FOR_OPERATORS, START_NOTHING, "worker_sync send_or_start"]
+        .into_iter()
+        .flat_map(str::split_whitespace);
     let listed: BTreeSet<_> = listed.chain(REQUESTS.map(|(call, _)| call)).collect();
     for line in include_str!("../../../../proto/src/api.rs").lines() {
         if let Some((call, _)) = line.trim().strip_prefix("async fn ").and_then(|rest| rest.split_once('(')) {

@@ -26,6 +26,8 @@ struct WireDecision<'a> {
     cleanups: Vec<WireCleanup<'a>>,
     #[serde(default, borrow)]
     steps: Vec<WireStep<'a>>,
+    #[serde(default)]
+    discard_arguments: bool,
     wait: Option<WireWait>,
     outcome: Option<WireOutcome>,
     restart: Option<Successor>,
@@ -104,6 +106,7 @@ fn parse_decision(json: &RawValue) -> Result<Decision, String> {
         values,
         mut cleanups,
         mut steps,
+        discard_arguments,
         wait,
         mut outcome,
         mut restart,
@@ -154,6 +157,7 @@ fn parse_decision(json: &RawValue) -> Result<Decision, String> {
     Ok(Decision {
         registers,
         steps,
+        discards_payloads: discard_arguments,
         then,
         restart,
         is_history_missing: false,

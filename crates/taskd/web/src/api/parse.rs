@@ -208,7 +208,7 @@ fn stored_document(stored: &Fields<'_>) -> ApiResult<Document> {
     Ok(document)
 }
 
-fn fields(json: &RawValue) -> ApiResult<Fields<'_>> {
+pub(super) fn fields(json: &RawValue) -> ApiResult<Fields<'_>> {
     raw::fields(json).map_err(invalid)
 }
 

@@ -1,4 +1,4 @@
-//! The messages and the published values of workflows.
+//! The messages, published values and histories of workflows.
 
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
@@ -7,21 +7,23 @@ use proto::api::{ApiError, call};
 use proto::job::{RunQuery, RunView};
 use proto::task::TaskState;
 use proto::workflow::Message;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use task_spec::raw;
 
 use super::route::routes;
-use super::{JsonResponse, READ_WITHIN, WRITE_WITHIN};
+use super::{JsonResponse, READ_WITHIN, WRITE_WITHIN, parse};
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
-use crate::read::{Unread, read_fields};
+use crate::read::{Named, Unread, read_fields};
 
 routes! {
     post "/v1/tasks/{id}/messages/{topic}" => send, options(SendMessage);
+    post "/v1/messages/{topic}" => send_or_start, tasks(SendOrStart);
     get "/v1/runs/{id}/published/{name}" => published;
+    get "/v1/runs/{id}/replay" => replay;
 }
 
 /// The path of a request that names a task and one of its signals, topics or values.
@@ -76,6 +78,61 @@ async fn send(caller: Caller, path: IdAndName, body: Unread) -> ApiResult<JsonRe
     });
     let message = message.await?;
     Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::send_message(id, message)).await?))
+}
+
+/// A message, and the workflow that it starts if none is open.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct StartingMessage {
+    /// The task document of a workflow with a `unique` key.
+    #[cfg_attr(feature = "schema", schema(value_type = Object))]
+    #[expect(dead_code, reason = "the handler parses the document like a submission")]
+    task: IgnoredAny,
+    /// Value that the workflow receives: any JSON, up to 16 KiB.
+    #[serde(default)]
+    #[expect(dead_code, reason = "the handler takes the value as text, which preserves its digits")]
+    value: Option<Value>,
+    /// Key that makes the request safe to retry, up to 128 bytes.
+    key: Option<String>,
+}
+
+/// Sends a message to the open workflow with a unique key, or else starts one.
+///
+/// If the workflow finishes without reading the message, and was not cancelled, the next one receives it.
+#[cfg_attr(feature = "schema", utoipa::path(
+    post,
+    path = "/v1/messages/{topic}",
+    params(("topic" = String, Path, description = "Topic of the message", example = "items")),
+    request_body(content = StartingMessage, example = json!({
+        "task": {"kind": "shop.cart", "worker": true, "workflow": true, "unique": "customer-7"},
+        "value": {"item": "tea"},
+        "key": "click-17",
+    })),
+    responses((status = 200, description = "The message is stored", body = proto::workflow::Recipient)),
+))]
+async fn send_or_start(caller: Caller, Named(topic): Named<String>, body: Unread) -> ApiResult<JsonResponse> {
+    let request = body.json(move |json| {
+        let (value, StartingMessage { key, .. }) = value_and_fields(json)?;
+        let task = parse::fields(json)?.remove("task").unwrap_or(RawValue::NULL);
+        let task = parse::task(task, None, None).map_err(|problem| problem.within("task"))??;
+        let message = Message { topic, value, key: key.unwrap_or_else(|| draw_id().to_string()), by: None };
+        message.check().map_err(Problem::invalid)?;
+        Ok((Box::new(task.spec), message))
+    });
+    let (task, message) = request.await?;
+    Ok(JsonResponse::new(&caller.call(WRITE_WITHIN, call::send_or_start(task, message)).await?))
+}
+
+/// Returns the arguments and the history of an unfinished workflow, as its next decision would receive them.
+#[cfg_attr(feature = "schema", utoipa::path(
+    get,
+    path = "/v1/runs/{id}/replay",
+    params(("id" = String, Path, description = "ID of the workflow, or a prefix of at least 4 digits")),
+    responses((status = 200, description = "A start without an attempt", body = proto::worker::WorkerStart)),
+))]
+async fn replay(caller: Caller, Named(id): Named<String>) -> ApiResult<JsonResponse> {
+    Ok(JsonResponse::new(&caller.call(READ_WITHIN, call::replay(id)).await?))
 }
 
 /// A published value, and the state of its workflow.

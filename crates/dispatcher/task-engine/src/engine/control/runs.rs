@@ -2,9 +2,10 @@
 
 use clock::Instant;
 use placement::{Now, Timer};
+use proto::level::Feature;
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId};
-use task_store::{TaskEvent, Transition};
+use task_store::{Task, TaskEvent, Transition};
 
 use super::Control;
 
@@ -38,10 +39,16 @@ impl Control<'_> {
             self.0.db.publish(TaskEvent::RunReady(id));
             return false;
         }
+        // A workflow that has made a decision retains the time that it has seen.
+        let is_new = |run: &Task| run.spec.rules().workflow && self.db.steps_of(run).next().is_none();
+        let records_start =
+            self.has_feature(Feature::WorkflowStartTimes) && self.db.get(id).is_some_and(is_new);
         self.0.db.change(id, |task| {
             task.transition(Transition::Start);
             task.not_before_ms = None;
-            task.run.get_or_insert_default().started_ms = Some(now.wall_ms);
+            let record = task.run.get_or_insert_default();
+            record.started_ms = Some(now.wall_ms);
+            record.began_ms = record.began_ms.or(records_start.then_some(now.wall_ms));
         });
         true
     }
@@ -61,9 +68,10 @@ impl Control<'_> {
         RunClaim { id, keys, deadline }
     }
 
-    /// Gives a running workflow whose steps have finished an empty history, and a new payload.
-    pub fn restart_workflow(&mut self, id: TaskId, payload: &str) {
-        self.0.db.restart(id);
+    /// Gives a running workflow whose steps have finished an empty history, and a new payload. `version` is
+    /// that of the history that ends.
+    pub fn restart_workflow(&mut self, id: TaskId, payload: &str, version: Option<u32>) {
+        self.0.db.restart(id, version);
         self.0.replace_payload(id, payload);
     }
 

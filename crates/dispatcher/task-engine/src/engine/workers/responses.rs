@@ -123,6 +123,20 @@ impl Engine {
         Some(prepared.bytes)
     }
 
+    /// Returns a response with one start, which has the payload and the inputs of a workflow, but no attempt.
+    ///
+    /// # Errors
+    /// The inputs exceed a limit.
+    pub fn decision_input(&self, run: &Task) -> Result<Incomplete<SyncResponse, InStart>, String> {
+        let Prepared { start, bodies, .. } =
+            self.prepare(run, AttemptId { task: run.id(), number: 0 }, Vec::new())?;
+        let starts = vec![WorkerStart { token: String::new(), ..start }];
+        Ok(Incomplete {
+            response: SyncResponse { starts, ..SyncResponse::default() },
+            bodies: bodies.into_iter().map(|(input, body)| ((0, input), body)).collect(),
+        })
+    }
+
     /// Builds the start of an attempt.
     ///
     /// # Errors
@@ -138,7 +152,8 @@ impl Engine {
         if let Some(retried) = failed.filter(|failed| !failed.state().is_failure()) {
             return Err(format!("the failed task {} has been retried", retried.id()));
         }
-        let workflow = self.db.run_of(task).filter(|_| task.is_decision());
+        let workflow =
+            if task.is_decision() { self.db.run_of(task) } else { task.run.as_ref().map(|_| task) };
         let source = failed.or(workflow).unwrap_or(task);
         let (payload, body) = self.payload_of(source);
         let mut bodies: Vec<_> = body.iter().map(|body| (None, BodyRef::clone(body))).collect();

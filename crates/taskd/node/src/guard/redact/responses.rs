@@ -188,6 +188,7 @@ whole! {
 // types needs the same check.
 whole! {
     is_for_operators = false;
+    Box<proto::worker::WorkerStart>,
     Vec<Option<bool>>,
     proto::backfill::BackfillPlan,
     proto::bulk::BulkDone,
@@ -196,6 +197,7 @@ whole! {
     proto::worker::SyncResponse,
     proto::worker::WaitResponse,
     proto::workflow::MessageReceipt,
+    proto::workflow::Recipient,
     // `Guard::respond` redacts these, because it has to query the tasks first.
     Vec<proto::api::Submitted>,
     proto::api::Why,

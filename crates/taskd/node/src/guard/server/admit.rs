@@ -118,6 +118,14 @@ where
             ApiRequest::SendMessage { id, message, .. } => {
                 message.by = self.admit_sender(rights, context, id).await?;
             }
+            ApiRequest::SendOrStart { task, message, .. } => {
+                if role < Role::Operator {
+                    authorize::task(&self.permit(rights), task)?;
+                }
+                // A unique key is scoped by its owner, so the message reaches only the caller's workflows.
+                task.owner = owner(&self.connection.caller);
+                message.by = task.owner.clone().map(Into::into);
+            }
             ApiRequest::Why { id, .. } | ApiRequest::Run { id, .. } if role == Role::Denied => {
                 *id = self.visible_task(rights, context, id).await?.id.to_string();
             }

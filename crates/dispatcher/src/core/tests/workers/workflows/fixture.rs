@@ -128,7 +128,7 @@ impl Shop {
 
     pub(super) fn with(change: impl FnOnce(&mut Settings)) -> Self {
         let leader = Leader::with(|settings| {
-            settings.levels = levels(level::FIFTH);
+            settings.levels = levels(level::SIXTH);
             change(settings);
         });
         let mut worker = Worker::new("w", 256);

@@ -9,7 +9,11 @@ mod messages;
 mod on_call;
 mod repairs;
 mod restarts;
+mod send_or_start;
 mod space;
+mod storage;
+mod trees;
+mod versions;
 
 use proto::api::{ApiErrorKind, Submitted};
 use proto::config::{ConfigRevision, Workload};
