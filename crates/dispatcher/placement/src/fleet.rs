@@ -6,8 +6,8 @@ pub(crate) mod quarantine;
 pub(crate) mod revocation;
 pub(crate) mod runner;
 mod selection;
-pub(crate) mod versions;
-mod workers;
+mod versions;
+pub(crate) mod workers;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

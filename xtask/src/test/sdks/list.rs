@@ -29,10 +29,11 @@ pub(super) const SUITES: &[Suite] = &[
         "test_outbox_faults.py test_outbox_differential.py"),
     suite(Rest, Workers, "workflows", "test_workflows.py"),
     suite(Rest, Workers, "workflows under faults, and with snapshots, the archive and hooks",
-        "test_workflow_faults.py test_workflow_operations.py"),
+        "test_workflow_faults.py test_workflow_carts.py test_workflow_operations.py"),
     suite(Rest, Workers, "messages, children, repairs and examples of workflows",
         "test_workflow_messages.py test_workflow_children.py test_workflow_repairs.py \
-         test_workflow_examples.py test_workflow_properties.py test_workflow_traffic.py"),
+         test_workflow_examples.py test_workflow_properties.py test_workflow_traffic.py \
+         test_workflow_deployments.py"),
     suite(Rest, TypeScript, "npm package and quick start", "build/quick-start.js"),
     suite(Short, Python, "core of the Python SDK",
         "tests/test_definitions.py tests/test_json.py tests/test_replay.py tests/test_tasks.py \

@@ -33,6 +33,11 @@ impl Ending {
     pub(super) const fn is_success(&self) -> bool {
         matches!(self, Self::Succeeded(_) | Self::Restart(_))
     }
+
+    /// Returns true if unread messages for the workflow's unique key move on. A cancellation applies to them too.
+    pub(super) const fn forwards_messages(&self, history: &History<'_>) -> bool {
+        !matches!(self, Self::Stopped) || history.record.is_timed_out
+    }
 }
 
 /// The final state of a workflow and its details.
@@ -102,6 +107,9 @@ pub(super) fn conclude(
     let (run, record) = (history.run, history.record);
     let revokes_restart = !ending.is_success() && history.successor().is_some();
     let (mut state, mut note, mut result, mut error) = match ending {
+        Ending::Succeeded(_) if history.is_parent_cleaning_up() => {
+            (TaskState::Failed, Some("its parent has already received its failure".to_owned()), None, None)
+        }
         Ending::Succeeded(result) => (TaskState::Succeeded, unread_note(history), result, None),
         Ending::Restart(_) => {
             (TaskState::Failed, Some("the workflow did not restart".to_owned()), None, None)

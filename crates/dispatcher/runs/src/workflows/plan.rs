@@ -116,18 +116,14 @@ fn wind_down(history: &History<'_>, ending: Ending) -> Action {
         }
     }
     let is_clean = || pending.is_empty() && history.steps().all(|step| step.failed_cleanups().is_none());
-    let conclusion = match ending {
+    let has_messages = || send_or_start::unforwarded(history.db, history.run).next().is_some();
+    match ending {
         Ending::Restart(successor) if is_clean() => {
-            return Action::Restart(Box::new(Restart::new(history, successor)));
+            Action::Restart(Box::new(Restart::new(history, successor)))
         }
-        ending => conclude(history, ending, &pending),
-    };
-    if conclusion.state != TaskState::Cancelled
-        && send_or_start::unforwarded(history.db, history.run).next().is_some()
-    {
-        return Action::Forward;
+        ending if ending.forwards_messages(history) && has_messages() => Action::Forward,
+        ending => Action::Finish(Box::new(conclude(history, ending, &pending))),
     }
-    Action::Finish(Box::new(conclusion))
 }
 
 /// Returns the cleanups that the outcome of a workflow requires, in the order in which they run.

@@ -10,11 +10,12 @@ use proto::TaskId;
 use proto::api::ApiError;
 use proto::job::PAYLOAD_BYTES_MAX;
 use proto::level::Feature;
-use proto::task::{TaskSpec, TaskState};
+use proto::task::TaskSpec;
 use proto::workflow::{Message, MessageReceipt};
 use task_engine::{Control, Engine, Now, invalid};
 use task_store::{Database, Envelope, Owner, Task};
 
+use super::ending::ending;
 use super::events;
 use super::messages::{Content, check_room, is_finishing};
 use crate::Runs;
@@ -53,12 +54,13 @@ impl Runs {
             MessageReceipt { run: id, sequence: events::next_sequence(engine, id) }
         } else {
             let mut left = room.saturating_sub(bytes);
-            engine.admit(&mut left, spec)?;
+            engine.admit_request(&mut left, spec)?;
             *room = left;
             // The message precedes its workflow, which identifies it as the cause of the start.
             let sequence = engine.next_order(0);
             MessageReceipt { run: create_task(engine, now, spec.clone()), sequence }
         };
+        mark_recipient(engine, receipt.run);
         self.store_message(engine, now, receipt, message, Some(spec));
         Ok(receipt.run)
     }
@@ -73,10 +75,9 @@ impl Runs {
         if !is_finishing(engine, &history) {
             return Some(id);
         }
-        if history.run.state() == TaskState::Cancelling && !history.record.is_timed_out {
-            return engine.db().waiting_duplicate(spec).map(Task::id);
-        }
-        next_workflow(engine, now, id).or_else(|| engine.db().waiting_duplicate(spec).map(Task::id))
+        let forwards = ending(engine, &history).is_some_and(|ending| ending.forwards_messages(&history));
+        let next = if forwards { next_workflow(engine, now, id) } else { None };
+        next.or_else(|| engine.db().waiting_duplicate(spec).map(Task::id))
     }
 }
 
@@ -113,6 +114,12 @@ fn alias_of(spec: &TaskSpec, key: &str) -> TaskSpec {
     alias
 }
 
+fn mark_recipient(engine: &mut Control<'_>, id: TaskId) {
+    if !engine.db().is_recipient(id) {
+        engine.put_entry(Owner::Task(id), Database::RECIPIENT_ENTRY, &());
+    }
+}
+
 fn message_keys(db: &Database, id: TaskId) -> impl Iterator<Item = &str> {
     db.unread_messages(id).chain(db.read_messages(id)).map(|message| message.key)
 }
@@ -127,9 +134,7 @@ fn earlier_recipient(engine: &Engine, spec: &TaskSpec, key: &str) -> Option<Task
 /// Retains the keys of a finishing workflow's messages as aliases, so that a repetition starts no workflow.
 pub(super) fn retain_keys(engine: &mut Control<'_>, now: Now, id: TaskId) {
     let db = engine.db();
-    let is_addressable =
-        |run: &&Task| task_store::unique_key(&run.spec).is_some() && engine.has_feature(Feature::SendOrStart);
-    let Some(run) = db.get(id).filter(is_addressable) else { return };
+    let Some(run) = db.get(id).filter(|_| db.is_recipient(id)) else { return };
     for alias in Vec::from_iter(message_keys(db, id).map(|key| alias_of(&run.spec, key))) {
         engine.add_merged_key(now, &alias, id);
     }
@@ -158,6 +163,7 @@ fn next_workflow(engine: &mut Control<'_>, now: Now, id: TaskId) -> Option<TaskI
 /// Moves the oldest messages of a finishing workflow to the next one. Returns their number.
 pub(super) fn forward(engine: &mut Control<'_>, now: Now, id: TaskId) -> usize {
     let Some(next) = next_workflow(engine, now, id) else { return 0 };
+    mark_recipient(engine, next);
     let messages = engine.db().get(id).into_iter().flat_map(|run| unforwarded(engine.db(), run));
     let names: Vec<_> = messages.map(|message| (message.start_name(), message.unread_name())).collect();
     let mut bytes = 0;

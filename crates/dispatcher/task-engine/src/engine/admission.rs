@@ -326,6 +326,12 @@ impl Engine {
         self.check_room(spec).and_then(|()| self.admit_beyond_quota(room, spec))
     }
 
+    /// Like [`admit`](Self::admit), for a task that a client requests, which yields to accepted work.
+    pub fn admit_request(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
+        self.check_unreserved(&spec.kind)?;
+        if self.is_disk_full() { Err(self.log_is_full()) } else { self.admit(room, spec) }
+    }
+
     /// Like [`admit`](Self::admit), but ignores the quota.
     pub fn admit_beyond_quota(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_queue(spec, 1)?;

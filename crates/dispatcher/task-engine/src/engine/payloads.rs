@@ -7,8 +7,8 @@ use task_store::{Owner, Task};
 
 use super::Engine;
 
-/// Upper bound on the payloads that are discarded at once. Each is parsed for its preview.
-const DISCARDS_MAX: usize = 256;
+/// Upper bound on the payloads that are discarded at once, in bytes. Each is parsed for its preview.
+const DISCARDED_BYTES_MAX: u64 = 8 << 20;
 
 impl Engine {
     /// Moves the payload of a new step to an entry if it is too large for the record.
@@ -37,8 +37,12 @@ impl Engine {
             let text = format!("{} ({} bytes discarded)", preview.unwrap_or_default(), task.payload_bytes());
             (task.id(), restarts(task), text)
         };
-        for (id, restarts, text) in Vec::from_iter(self.db.unused_payloads().take(DISCARDS_MAX).map(replace))
-        {
+        let mut bytes = 0;
+        let steps = self.db.unused_payloads().take_while(|task| {
+            bytes += task.payload_bytes();
+            bytes <= DISCARDED_BYTES_MAX
+        });
+        for (id, restarts, text) in Vec::from_iter(steps.map(replace)) {
             self.db.remove_entry(Owner::Task(id), &entry_name(0));
             self.db.remove_entry(Owner::Task(id), &entry_name(restarts));
             self.db.change(id, |task| {

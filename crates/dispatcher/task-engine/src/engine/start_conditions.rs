@@ -178,6 +178,10 @@ impl Engine {
     /// Finishes a task that has waited for a slot longer than its queue timeout allows.
     pub(super) fn expire_queue_wait(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id).filter(|task| task.state() == TaskState::Queued) else { return };
+        // Only a workflow that has started can pass its messages on.
+        if self.db.is_recipient(id) {
+            return;
+        }
         // The scan of unavailable nodes has the same deadline, so both must lead to the same outcome.
         if let Some((reason, _)) = self.unavailability(now, task) {
             return self.abort(now, id, TaskState::Failed, &reason);

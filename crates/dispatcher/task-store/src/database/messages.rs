@@ -49,6 +49,14 @@ impl<'a> Envelope<'a> {
 }
 
 impl Database {
+    /// The name of the empty entry that marks a workflow as a [recipient](Self::is_recipient).
+    pub const RECIPIENT_ENTRY: &str = "recipient";
+
+    /// Returns true if a workflow has accepted a message for its unique key.
+    pub fn is_recipient(&self, id: TaskId) -> bool {
+        self.has_entry(Owner::Task(id), Self::RECIPIENT_ENTRY)
+    }
+
     /// Returns the unread messages of a workflow, oldest first.
     pub fn unread_messages(&self, id: TaskId) -> impl Iterator<Item = Envelope<'_>> {
         self.entry_suffixes(Owner::Task(id), UNREAD).filter_map(Envelope::parse)

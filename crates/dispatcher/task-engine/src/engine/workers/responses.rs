@@ -196,6 +196,9 @@ impl Engine {
         bytes += START_BYTES + checkpoint.as_ref().map_or(0, String::len);
         bytes += body.map_or(payload.len(), |body| body.bytes() as usize);
         let disconnect_tolerance_ms = task.spec.rules().disconnect_tolerance_ms;
+        let mut step = task.spec.rules().step.clone();
+        // An older worker must not decline a cleanup that it has been assigned.
+        step.iter_mut().filter(|of| of.undoes.is_some()).for_each(|of| of.versions.clear());
         let start = WorkerStart {
             attempt,
             kind: task.spec.kind.clone(),
@@ -216,7 +219,7 @@ impl Engine {
             inputs,
             stop_grace_ms: task.spec.rules().stop_grace_ms,
             origin: self.origin_of(task).cloned().map(Box::new),
-            step: task.spec.rules().step.clone(),
+            step,
             workflow: None,
         };
         Ok(Prepared { start, bodies, bytes })

@@ -14,6 +14,7 @@ use super::fixture::{Shop, cleanup, fail, message, receive, run, succeed, workfl
 fn cart(value: &str) -> TaskSpec {
     let mut spec = TaskSpec { payload: value.into(), ..workflow() };
     spec.rules.get_or_insert_default().keys.get_or_insert_default().unique = Some("ada".into());
+    spec.rules.get_or_insert_default().queue_timeout_ms = Some(1_000);
     spec
 }
 
@@ -96,4 +97,18 @@ fn a_cancellation_retains_the_messages_and_their_number_is_limited() {
     shop.cancel(id);
     assert_eq!((shop.task(id).state(), shop.names().as_str()), (TaskState::Cancelled, ""));
     assert_ne!(send(&mut shop, MESSAGES_MAX).unwrap(), id);
+}
+
+#[test]
+fn the_next_workflow_outlasts_its_queue_timeout_and_receives_no_cancelled_message() {
+    let mut shop = Shop::new();
+    let id = send(&mut shop, 0).unwrap();
+    shop.settle();
+    shop.decide(order(shop.replay()));
+    send(&mut shop, 1).unwrap();
+    shop.cancel(id);
+    let next = send(&mut shop, 2).unwrap();
+    shop.pass(5_000);
+    shop.fail("close");
+    assert_eq!((shop.replay().run, shop.view(next).unread_messages["items"]), (next, 1));
 }
