@@ -14,23 +14,25 @@ import {
   type WorkflowOptions,
 } from "./definition.js";
 import { type Defaults, defaultsOf } from "./edition.js";
-import { type AroundHook, execute } from "./execute.js";
+import { type AroundHook, checkReplay, execute } from "./execute.js";
 import type { Flow } from "./flow.js";
 import { Handle, type WaitOptions } from "./handle.js";
 import { Job } from "./job.js";
 import type { Json } from "./json.js";
 import type { Outbox } from "./outbox/outbox.js";
+import type { Outcome } from "./protocol.js";
 import { RUNTIME, type Runtime } from "./runtime.js";
 import { hasTracer } from "./span.js";
 import { documentOf, Group, Step } from "./steps.js";
 import { createTask, type Task } from "./task.js";
 import { TestBackend, type Testing } from "./testing.js";
 import type { Duration } from "./time.js";
+import { versionProblem } from "./versions.js";
 
 /** The settings of an app. */
 export interface AppOptions {
   /** Selects the recommended defaults of a release, which the other options override. */
-  edition?: "0.5" | undefined;
+  edition?: "0.5" | "0.6" | undefined;
   /** `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`; several nodes are separated by commas. The default is `TASKD_URL`. */
   url?: string | undefined;
   /** The bearer token. The default is `TASKD_BEARER`. */
@@ -64,6 +66,8 @@ const SCHEDULE_NAME = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 const SCHEDULE_PAYLOAD_BYTES_MAX = 4096;
 /** The delay of a task whose definition was removed from the files after the worker started. */
 const UNKNOWN_KIND_DELAY_MS = 5000;
+/** The delay of a task that needs newer code, which another worker may already have. */
+const OLD_VERSION_DELAY_MS = 1000;
 
 /** A set of task definitions, and a client that connects on first use. */
 export class App {
@@ -229,7 +233,11 @@ export class App {
     return {
       outbox: this.#outbox,
       describe: () => ({
+        name: this.name,
         kinds: [...this.#definitions.keys()],
+        versions: Object.fromEntries(
+          [...this.#definitions].flatMap(([kind, { version }]) => (version ? [[kind, version]] : [])),
+        ),
         queues: Object.fromEntries(Array.from(this.#definitions, ([kind, { queue }]) => [kind, queue])),
         atMostOnce: [...this.#definitions].flatMap(([kind, { onLost }]) => (onLost === "fail" ? kind : [])),
         captureLogs: this.#options.captureLogs ?? this.#defaults.captureLogs,
@@ -257,15 +265,19 @@ export class App {
         if (errors.length > 0) throw new AggregateError(errors, "a shutdown hook failed");
       },
       current: () => currentAttempt.getStore()?.start,
-      execute: (start, controls) => {
+      execute: (start, controls, stub) => {
+        if (stub) return execute(stub.definition, { ...environment, client: stub.client }, start, controls);
         const definition = this.#definitions.get(start.kind);
-        if (definition) return execute(definition, environment, start, controls);
-        const message = `the app ${this.name} does not define ${start.kind}`;
-        return Promise.resolve({
-          outcome: "declined",
-          retry_after_ms: UNKNOWN_KIND_DELAY_MS,
-          error: { message },
-        });
+        if (!definition)
+          return decline(`the app ${this.name} does not define ${start.kind}`, UNKNOWN_KIND_DELAY_MS);
+        const problem = versionProblem(start, this.#definitions);
+        if (problem) return decline(problem, OLD_VERSION_DELAY_MS);
+        return execute(definition, environment, start, controls);
+      },
+      check: async (start) => {
+        const message = versionProblem(start, this.#definitions);
+        if (message) return { message };
+        return checkReplay(this.#definitions.get(start.kind) as Definition, environment, start);
       },
     };
   }
@@ -301,6 +313,10 @@ export class App {
     const entries = Object.entries(headers).filter(([, value]) => value !== undefined);
     return entries.length > 0 ? Object.fromEntries(entries) : undefined;
   }
+}
+
+function decline(message: string, delayMs: number): Promise<Outcome> {
+  return Promise.resolve({ outcome: "declined", retry_after_ms: delayMs, error: { message } });
 }
 
 /** Returns the options and the handler of a call whose options can be omitted. */

@@ -2,7 +2,8 @@ import type { Codec } from "./codec.js";
 import { RequestError } from "./errors.js";
 import type { Status } from "./handle.js";
 import type { Json } from "./json.js";
-import type { NewRun, Payload, Published, Submission, TaskResult } from "./protocol.js";
+import type { Message } from "./message.js";
+import type { NewRun, Payload, Published, Submission, TaskDocument, TaskResult } from "./protocol.js";
 
 /** The destination of an app's requests: a cluster, or the test mode. */
 export interface Backend {
@@ -23,8 +24,9 @@ export interface Backend {
   cancel(id: string, isStep?: boolean): Promise<void>;
   /** Sends a signal, whose value is JSON text. */
   signal(id: string, name: string, value: string): Promise<void>;
-  /** Sends a message, whose value is JSON text. */
-  send(id: string, topic: string, value: string, key: string): Promise<void>;
+  send(id: string, message: Message): Promise<void>;
+  /** Sends a message to the open workflow with the task's unique key, or starts one. Returns the ID. */
+  sendOrStart(task: TaskDocument, message: Message): Promise<string>;
   /** Reads a published value. With `waits`, it resolves only when the value exists or the workflow has finished. */
   published(id: string, name: string, waits: boolean, signal: AbortSignal): Promise<Published>;
 }

@@ -5,6 +5,7 @@ import { readFileSync } from "node:fs";
 
 import { messageOf } from "./errors.js";
 import { type Invocation, parseArguments, USAGE } from "./worker/arguments.js";
+import { check, UNCHECKED } from "./worker/check.js";
 import { withDevNode } from "./worker/dev.js";
 import { preload } from "./worker/load.js";
 import { setLevel } from "./worker/log.js";
@@ -23,6 +24,14 @@ async function run(invocation: Invocation): Promise<void> {
   if (invocation.command === "outbox") {
     await preload(invocation.imports);
     return print(await runOutboxCommand(invocation.outbox));
+  }
+  if (invocation.command === "check") {
+    let code = UNCHECKED;
+    // An error, or an app that ends the process, must not look like a result.
+    process.on("exit", () => (process.exitCode = code));
+    await preload(invocation.imports);
+    code = await check(invocation.target);
+    return;
   }
   if (process.platform === "win32") throw new Error("workers require Linux or macOS: use WSL or a container");
   setLevel(invocation.level);

@@ -9,15 +9,30 @@ export interface Defaults {
   readonly strictReplay: boolean;
   /** True if each attempt has an OpenTelemetry span. */
   readonly spans: boolean;
+  /** True if the promise of `flow.restart` rejects, so that `finally` blocks run. */
+  readonly unwindOnRestart: boolean;
+  /** True if the cluster deletes the large arguments of a workflow's successful steps. */
+  readonly discardArguments: boolean;
 }
 
+const NO_EDITION: Defaults = {
+  captureLogs: false,
+  strictReplay: false,
+  spans: false,
+  unwindOnRestart: false,
+  discardArguments: false,
+};
+const EDITION_0_5: Defaults = { ...NO_EDITION, captureLogs: true, strictReplay: true, spans: true };
+const EDITION_0_6: Defaults = { ...EDITION_0_5, unwindOnRestart: true, discardArguments: true };
+
 const EDITIONS = new Map<unknown, Defaults>([
-  ["0.5", { captureLogs: true, strictReplay: true, spans: true }],
+  ["0.5", EDITION_0_5],
+  ["0.6", EDITION_0_6],
 ]);
 
 /** @internal */
 export function defaultsOf(edition: unknown): Defaults {
-  if (edition === undefined) return { captureLogs: false, strictReplay: false, spans: false };
+  if (edition === undefined) return NO_EDITION;
   const defaults = EDITIONS.get(edition);
   if (defaults) return defaults;
   const known = Array.from(EDITIONS.keys(), (name) => inspect(name)).join(" or ");

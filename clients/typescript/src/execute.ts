@@ -14,17 +14,15 @@ import {
   type Decision,
   type Outcome,
   type Payload,
+  type RemoteError,
   type Report,
   type Start,
   type StopReason,
 } from "./protocol.js";
-import { Replay } from "./replay/replay.js";
+import { CheckComplete, Replay } from "./replay/replay.js";
 import { captureError, hasSentry, withScope } from "./sentry.js";
 import { AttemptSpan, hasTracer, recordLostSpan } from "./span.js";
 import { withTraceparent } from "./trace.js";
-
-/** The delay of a decision that needs newer code, which another worker may already have. */
-const OLD_VERSION_DELAY_MS = 1000;
 
 export type AroundHook = (context: Context, run: () => Promise<unknown>) => unknown;
 
@@ -63,13 +61,7 @@ export function execute(
   const { kind, handler, retryOn, version } = definition;
   const { codec } = client;
   const replay =
-    version && start.workflow ? new Replay(kind, start.workflow, version, defaults.strictReplay) : undefined;
-  if (start.workflow && (start.workflow.version ?? 1) > (version ?? 0)) {
-    const message = version
-      ? `${kind} needs version ${start.workflow.version}, but this worker has ${version}`
-      : `this version of the app does not define ${kind} as a workflow`;
-    return Promise.resolve({ outcome: "declined", retry_after_ms: OLD_VERSION_DELAY_MS, error: { message } });
-  }
+    version && start.workflow ? new Replay(kind, start.workflow, version, defaults, false) : undefined;
   let payload: Payload, args: unknown[], checkpoint: Json | undefined;
   try {
     if (version && !replay)
@@ -94,13 +86,7 @@ export function execute(
   const { traceparent } = payload;
   let created: Context | undefined;
   const context = (): Context => (created ??= createContext(start, payload, codec, checkpoint, controls));
-  const invoke = replay
-    ? () =>
-        replay.decide(
-          () => handler(new Flow(replay, client, definition), ...args),
-          (result) => encodeResult(result, codec),
-        )
-    : () => handler(...args);
+  const invoke = replay ? () => decide(replay, definition, client, args) : () => handler(...args);
   const call = hooks.length === 0 ? invoke : () => callHooks(hooks, context(), invoke);
   const callInSpan = (): Promise<unknown> => {
     const span = new AttemptSpan(start);
@@ -133,6 +119,40 @@ export function execute(
     traceparent,
     // Each frame makes the errors of the handler more expensive.
     hasSentry() ? () => withScope(start, run) : run,
+  );
+}
+
+/**
+ * Replays a workflow without hooks or other effects. Resolves to the error that would suspend it, if any.
+ *
+ * @internal
+ */
+export async function checkReplay(
+  definition: Definition,
+  { client, defaults }: Environment,
+  start: Start,
+): Promise<RemoteError | undefined> {
+  const { kind, version = 1 } = definition;
+  if (!start.workflow) throw new Error(`the response for ${kind} has no history`);
+  const replay = new Replay(kind, start.workflow, version, defaults, true);
+  try {
+    const payload = parsePayload(start.payload, client.codec);
+    const args = argumentsOf(payload, start, client.codec);
+    const controls = { signal: new AbortController().signal, report: () => undefined };
+    const context = createContext(start, payload, client.codec, undefined, controls);
+    const attempt = { start, traceparent: payload.traceparent, context: () => context };
+    await currentAttempt.run(attempt, () => decide(replay, definition, client, args));
+    return undefined;
+  } catch (error) {
+    return error instanceof CheckComplete ? undefined : describeError(error);
+  }
+}
+
+function decide(replay: Replay, definition: Definition, client: Client, args: unknown[]): Promise<Decision> {
+  const { handler } = definition;
+  return replay.decide(
+    () => handler(new Flow(replay, client, definition), ...args),
+    (result) => encodeResult(result, client.codec),
   );
 }
 

@@ -197,20 +197,19 @@ export class Flow {
 
   /**
    * Ends the function like a return, and calls it again with these arguments and an empty history.
-   * Await or return the promise, which never resolves.
+   * Await or return the promise, which never resolves. With edition 0.6, it rejects so that `finally` blocks
+   * run, and a `catch` must rethrow its error.
    */
   restart(...args: unknown[]): Promise<never> {
     const replay = this.#replay;
     const client = this.#client;
     const definition = this.#definition;
-    return new Promise(() =>
-      replay.attemptWithinLimits(undefined, () => {
-        replay.timeline.requireUpgrade("flow.restart()");
-        const serialized = serializeArguments(definition.kind, args, client.codec);
-        const call = { ...serialized, client, definition, fields: {}, traceparent: undefined, piped: false };
-        replay.restart(documentWithContext(call).payload);
-      }),
-    );
+    return replay.restart(() => {
+      replay.timeline.requireUpgrade("flow.restart()");
+      const serialized = serializeArguments(definition.kind, args, client.codec);
+      const call = { ...serialized, client, definition, fields: {}, traceparent: undefined, piped: false };
+      return this.#document(call).payload;
+    });
   }
 
   /**
@@ -276,13 +275,20 @@ export class Flow {
           `the step ${name} cannot have the option ${option}: add using({ ${option}: undefined })`,
         );
     }
-    const document = documentWithContext(call);
+    const document = this.#document(call);
     if (timeline.isUpgraded || Buffer.byteLength(document.payload) <= OLD_STEP_PAYLOAD_BYTES_MAX)
       return document;
     throw new OverLimit(
       `the payload of the step ${name} exceeds the limit of ${OLD_STEP_PAYLOAD_BYTES_MAX} bytes: ` +
         `pass a reference, or ${UPGRADE_HINT}`,
     );
+  }
+
+  /** Returns the document of a call, with the current trace context and the headers of the submit hooks. */
+  #document(call: Call): TaskDocument {
+    const traceparent = call.traceparent ?? currentTraceparent();
+    const headers = this.#replay.isCheck ? undefined : call.client.headers(call.definition.kind);
+    return documentOf(call, traceparent, undefined, headers);
   }
 
   #members<P extends Pending>(steps: readonly P[]): P[] {
@@ -324,10 +330,4 @@ function singleCall(name: string, step: Step): Call {
   const call = singleTask(step);
   if (!call) throw new TypeError(`the step ${name} must be a single task.step(...)`);
   return call;
-}
-
-/** Returns the document of a call, with the current trace context and the headers of the submit hooks. */
-function documentWithContext(call: Call): TaskDocument {
-  const traceparent = call.traceparent ?? currentTraceparent();
-  return documentOf(call, traceparent, undefined, call.client.headers(call.definition.kind));
 }

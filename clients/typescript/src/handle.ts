@@ -2,8 +2,8 @@ import { type Backend, isFinal } from "./backend.js";
 import { type Codec, decode, decodeResult, encodeValue } from "./codec.js";
 import { checkStepName } from "./definition.js";
 import { RequestError, ResultExpired, TaskdError, TaskFailed } from "./errors.js";
-import { randomId } from "./id.js";
-import { MESSAGE_BYTES_MAX, type Published, type TaskResult, VALUE_BYTES_MAX } from "./protocol.js";
+import { createMessage } from "./message.js";
+import { type Published, type TaskResult, VALUE_BYTES_MAX } from "./protocol.js";
 import { type Duration, milliseconds, startTimer } from "./time.js";
 
 /** Limits on a wait for results. Neither of them cancels the task. */
@@ -104,14 +104,7 @@ export class Handle<R = unknown> {
    * Rejects with `RequestError`, whose status is 429 if too many messages are unread, and 409 if the workflow has finished.
    */
   async send(topic: string, value?: unknown, options: { key?: string | undefined } = {}): Promise<void> {
-    // With a key, the request is safe to repeat.
-    const { key = randomId(), ...unknown } = options;
-    if (typeof options !== "object" || Object.keys(unknown).length > 0)
-      throw new TypeError(`send ${topic}: expected options such as { key: "request-7" }`);
-    checkStepName(topic, "topic");
-    checkStepName(key, "key");
-    const text = encodeValue(value, `the message for ${topic}`, MESSAGE_BYTES_MAX, this.#codec);
-    await this.#backend.send(this.id, topic, text, key);
+    await this.#backend.send(this.id, createMessage(topic, value, options, this.#codec));
   }
 
   /** Waits until a workflow has published `name`, and resolves to the latest value. Rejects with `TaskdError` if it finishes without one. */

@@ -1,3 +1,5 @@
+import { PAYLOAD_BYTES_MAX } from "./protocol.js";
+
 /** A value that can be an argument, a result or a checkpoint. */
 export type Json = null | boolean | number | string | Json[] | { [key: string]: Json };
 
@@ -12,7 +14,12 @@ export class OverLimit extends RangeError {}
 
 export class TooLarge extends OverLimit {
   constructor(name: string, bytesMax: number) {
-    super(`${name} exceeds the limit of ${bytesMax} bytes: store large data elsewhere and pass a reference`);
+    const hint =
+      bytesMax === PAYLOAD_BYTES_MAX
+        ? "store the data elsewhere and pass a reference, " +
+          'as the example "documents" in examples/workflows does'
+        : "store large data elsewhere and pass a reference";
+    super(`${name} exceeds the limit of ${bytesMax} bytes: ${hint}`);
   }
 }
 

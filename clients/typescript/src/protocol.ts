@@ -7,6 +7,8 @@ export const PAYLOAD_BYTES_MAX = 256 * 1024;
 export const MESSAGES_LEVEL = 5;
 /** The limit for the payload of a step below that level. */
 export const OLD_STEP_PAYLOAD_BYTES_MAX = 16 * 1024;
+/** The feature level that routes tasks by version, discards arguments and has `sendOrStart`. */
+export const DEPLOYMENTS_LEVEL = 6;
 export const MESSAGE_BYTES_MAX = 16 * 1024;
 export const STEPS_MAX = 1000;
 export const HISTORY_BYTES_MAX = 2 * 1024 * 1024;
@@ -18,6 +20,7 @@ export const CHECKPOINT_BYTES_MAX = 4096;
 export const VALUE_BYTES_MAX = 4096;
 export const LOG_BYTES_MAX = 4096;
 export const SLOTS_MAX = 4096;
+export const VERSIONS_MAX = 1024;
 
 export interface AttemptId {
   task: string;
@@ -38,6 +41,9 @@ export interface TaskResult {
   unavailable?: "expired" | "forbidden";
 }
 
+/** The version of each kind of workflow. */
+export type Versions = Record<string, number>;
+
 export interface Start {
   attempt: AttemptId;
   kind: string;
@@ -55,7 +61,15 @@ export interface Start {
   locked?: boolean;
   failure?: { id: string; state: string; error?: RemoteError };
   origin?: { schedule: string; tick_ms: number; triggered?: boolean };
-  step?: { run: string; job?: string; workflow?: string; step: string; index?: number };
+  step?: {
+    run: string;
+    job?: string;
+    workflow?: string;
+    step: string;
+    index?: number;
+    /** The lowest version of each workflow kind with which a worker may run the task. */
+    versions?: Versions;
+  };
   /** Set for a decision of a workflow. */
   workflow?: History;
 }
@@ -127,6 +141,8 @@ export interface Decision {
   values: Record<string, string>;
   cleanups: Cleanup[];
   steps: NewStep[];
+  /** Lets the cluster delete the large payloads of `steps` when they have succeeded. */
+  discard_arguments?: true;
   published?: Record<string, string>;
   wait?: { any: string[] } | { all: string[] };
   outcome?: { result: string } | FailedOutcome;

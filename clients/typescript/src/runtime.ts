@@ -3,14 +3,17 @@
 import type { Settings } from "./client/settings.js";
 import type { Controls } from "./execute.js";
 import type { Outbox } from "./outbox/outbox.js";
-import type { Outcome, Start } from "./protocol.js";
+import type { Outcome, RemoteError, Start, Versions } from "./protocol.js";
+import type { Implementation } from "./task.js";
 
 /** A registered symbol, because the application and the command can load separate copies of this package. */
 export const RUNTIME = Symbol.for("taskd-worker.runtime");
 
 /** Everything that the supervisor needs to know about an app. */
 export interface Description {
+  name?: string;
   kinds: string[];
+  versions?: Versions;
   /** The queue of each kind. */
   queues?: Record<string, string>;
   /** The kinds that are defined with `onLost: "fail"`. */
@@ -23,7 +26,7 @@ export interface Description {
   settings: Settings;
 }
 
-/** The optional members, here and in `Description`, are missing if the application has loaded version 0.3. */
+/** The optional members, here and in `Description`, are missing if the app has loaded an older version. */
 export interface Runtime {
   outbox?: Outbox | undefined;
   describe(): Description;
@@ -35,6 +38,8 @@ export interface Runtime {
   shutDown?(): Promise<void>;
   /** Returns the attempt that the calling code originates from, which may have finished. */
   current?(): Start | undefined;
-  /** Runs an attempt. Never rejects. */
-  execute(start: Start, controls: Controls): Promise<Outcome>;
+  /** Runs an attempt. Never rejects. Only the test mode passes `stub`. */
+  execute(start: Start, controls: Controls, stub?: Implementation): Promise<Outcome>;
+  /** Replays one of the app's workflows without effects. Resolves to the reason why it could not continue. */
+  check?(start: Start): Promise<RemoteError | undefined>;
 }

@@ -6,8 +6,16 @@ import type { Definition } from "./definition.js";
 import { RequestError } from "./errors.js";
 import { Handle } from "./handle.js";
 import { randomId } from "./id.js";
-import { encode, OverLimit } from "./json.js";
-import { PAYLOAD_BYTES_MAX, type Payload, type Submission, type TaskDocument } from "./protocol.js";
+import { encode, TooLarge } from "./json.js";
+import { createMessage } from "./message.js";
+import { optionOf } from "./options.js";
+import {
+  MESSAGE_BYTES_MAX,
+  PAYLOAD_BYTES_MAX,
+  type Payload,
+  type Submission,
+  type TaskDocument,
+} from "./protocol.js";
 import { currentTraceparent } from "./trace.js";
 
 /** The node's limit on the dependencies of one task. */
@@ -48,6 +56,35 @@ export class Step<R = unknown> {
   async submit(): Promise<Handle<R>> {
     const [handle] = await new Group<R>([this]).submit();
     return handle as Handle<R>;
+  }
+
+  /**
+   * Sends a message to the open workflow with this step's `unique` key, and starts the step if there is none.
+   * If that workflow ends without reading the message, and is not canceled, the next one receives it.
+   */
+  async sendOrStart(
+    topic: string,
+    value?: unknown,
+    options: { key?: string | undefined } = {},
+  ): Promise<Handle<R>> {
+    const call = singleTask(this);
+    if (!call?.definition.version) throw new TypeError("sendOrStart requires a single workflow.step(...)");
+    const { client, fields } = call;
+    const { kind } = call.definition;
+    if (fields.unique === undefined)
+      throw new TypeError(`sendOrStart requires the option unique, which is the business key of ${kind}`);
+    const [option] = ["idempotency_key", "debounce"].filter((field) => field in fields).map(optionOf);
+    if (option)
+      throw new TypeError(
+        `sendOrStart does not support the option ${option}: add using({ ${option}: undefined })`,
+      );
+    const message = createMessage(topic, value, options, client.codec);
+    const backend = client.backend();
+    const traceparent = call.traceparent ?? currentTraceparent();
+    const task = documentOf(call, traceparent, undefined, client.headers(kind));
+    if (Buffer.byteLength(task.payload) > MESSAGE_BYTES_MAX)
+      throw new TooLarge(`the payload of ${kind}`, MESSAGE_BYTES_MAX);
+    return new Handle(backend, client.codec, await backend.sendOrStart(task, message));
   }
 }
 
@@ -208,6 +245,6 @@ export function documentOf(
   }
   const payload = `{"args":${args}${rest}}`;
   if (Buffer.byteLength(payload) > PAYLOAD_BYTES_MAX)
-    throw new OverLimit(`${kind}: the payload exceeds the limit of ${PAYLOAD_BYTES_MAX} bytes`);
+    throw new TooLarge(`${kind}: the payload`, PAYLOAD_BYTES_MAX);
   return { kind, worker: true, payload, on_failure_kind: failureKind, ...call.fields };
 }

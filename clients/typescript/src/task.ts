@@ -27,6 +27,27 @@ export interface Task<A extends unknown[] = unknown[], R = unknown> {
   onFailure(callback: (failure: Failure<A>) => unknown): void;
 }
 
+/** The code of a task, and the app that defines it. */
+export interface Implementation {
+  /** @internal */
+  readonly definition: Definition;
+  readonly client: Client;
+}
+
+const implementations = new WeakMap<object, Implementation>();
+
+/**
+ * Returns the implementation of a task or a workflow in which `handler` runs as an ordinary task.
+ *
+ * @internal
+ */
+export function createStub(task: object, handler: Handler): Implementation {
+  const original = implementations.get(task);
+  if (!original || typeof handler !== "function")
+    throw new TypeError("stub expects a task or a workflow, and a function");
+  return { ...original, definition: { ...original.definition, handler, version: undefined } };
+}
+
 /** @internal */
 export function createTask<A extends unknown[], R>(
   client: Client,
@@ -60,6 +81,7 @@ export function createTask<A extends unknown[], R>(
     return handler(...args) as R | Promise<R>;
   }
 
+  implementations.set(call, { definition, client });
   return Object.assign(call, {
     kind,
     submit: async (...args: A) => step(args).submit(),

@@ -1,6 +1,8 @@
 // The signals and the unread messages of a workflow in test mode, which outlast a restart.
 
 import { RequestError } from "./errors.js";
+import type { Message } from "./message.js";
+import type { TaskDocument } from "./protocol.js";
 
 /** The cluster's limit for signals, for unread messages, and for the retained keys of read messages. */
 const EVENTS_MAX = 1000;
@@ -12,17 +14,22 @@ export interface Arrival {
   readonly text: string;
 }
 
-interface Message extends Arrival {
-  readonly topic: string;
-  readonly key: string;
+/** A stored message. */
+export interface Unread extends Message, Arrival {
+  /** The workflow that `sendOrStart` would have started. */
+  readonly task: TaskDocument | undefined;
 }
+
+/** All workflows share the counter, so that a message retains its position when it moves to another one. */
+let lastSequence = 0;
 
 export class Inbox {
   readonly signals = new Map<string, Arrival>();
+  /** The key of the message that has started the workflow. */
+  startingKey: string | undefined;
   /** The unread messages, oldest first. */
-  readonly #messages: Message[] = [];
+  #messages: Unread[] = [];
   readonly #readKeys: string[] = [];
-  #sequence = 0;
 
   get unreadCount(): number {
     return this.#messages.length;
@@ -35,7 +42,7 @@ export class Inbox {
 
   /** Returns the position of a new signal, message or outcome. */
   nextSequence(): number {
-    return ++this.#sequence;
+    return ++lastSequence;
   }
 
   /** Returns true for a repetition, and throws if the signal has another value. */
@@ -61,12 +68,25 @@ export class Inbox {
       throw new RequestError(`the workflow has ${EVENTS_MAX} unread messages: try again later`, 429);
   }
 
-  addMessage(topic: string, text: string, key: string): void {
-    this.#messages.push({ sequence: this.nextSequence(), text, topic, key });
+  addMessage(message: Message, task: TaskDocument | undefined): void {
+    this.#messages.push({ ...message, sequence: this.nextSequence(), task });
+  }
+
+  /** Removes and returns the messages of `sendOrStart` that belong to the next workflow. */
+  takeForwarded(): Unread[] {
+    // A workflow that reads nothing retains the message that started it, which would otherwise loop.
+    const retainedKey = this.#readKeys.length > 0 ? undefined : this.startingKey;
+    const forwarded = this.#messages.filter(({ task, key }) => task && key !== retainedKey);
+    this.#messages = this.#messages.filter((message) => !forwarded.includes(message));
+    return forwarded;
+  }
+
+  addForwarded(messages: readonly Unread[]): void {
+    this.#messages = [...messages, ...this.#messages].sort((left, right) => left.sequence - right.sequence);
   }
 
   /** Removes and returns the oldest message with one of the topics. */
-  takeMessage(topics: readonly string[]): Message | undefined {
+  takeMessage(topics: readonly string[]): Unread | undefined {
     const message = this.#messages.find(({ topic }) => topics.includes(topic));
     if (!message) return undefined;
     this.#messages.splice(this.#messages.indexOf(message), 1);

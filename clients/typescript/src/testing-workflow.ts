@@ -2,7 +2,9 @@
 
 import { RequestError } from "./errors.js";
 import { randomId } from "./id.js";
+import type { Message } from "./message.js";
 import {
+  type Cleanup,
   type Decision,
   type History,
   HISTORY_BYTES_MAX,
@@ -12,7 +14,7 @@ import {
   type TaskDocument,
 } from "./protocol.js";
 import { publishedProblem } from "./replay/additions.js";
-import { Inbox } from "./testing-inbox.js";
+import { Inbox, type Unread } from "./testing-inbox.js";
 import { Journal } from "./testing-journal.js";
 import { milliseconds } from "./time.js";
 
@@ -30,6 +32,8 @@ export interface Final {
   error?: RemoteError | undefined;
   decision?: Decision | undefined;
   permanent?: boolean | undefined;
+  /** The failed cleanups of a workflow and of its descendants. */
+  cleanupErrors?: readonly RemoteError[];
 }
 
 /**
@@ -50,6 +54,8 @@ export interface Host {
   /** Returns the simulated time. */
   nowMs(): number;
   setTimer(delayMs: number, callback: () => void): void;
+  /** Passes messages to the next workflow with the unique key. The oldest one starts it if none waits. */
+  forward(messages: readonly Unread[]): void;
   conclude(final: Final): void;
 }
 
@@ -60,13 +66,13 @@ export interface Host {
  */
 export class Run {
   isStarted = false;
+  readonly inbox = new Inbox();
   readonly published = new Map<string, string>();
   /** The error of the decision that has suspended the workflow. */
   #bug: RemoteError | undefined;
   readonly #task: Submission;
   readonly #ancestors: readonly Submission[];
   readonly #host: Host;
-  readonly #inbox = new Inbox();
   #journal: Journal;
   /** The payload of the latest restart. */
   #payload: string | undefined;
@@ -77,6 +83,8 @@ export class Run {
   #outcome: Final | undefined;
   /** The restart that follows the cleanups, unless one of them fails. */
   #restart: Decision["restart"];
+  /** The remaining cleanups of the predecessor, from a restart until the next decision is stored. */
+  #inheritedCleanups: Cleanup[] | undefined;
   readonly #cleanupErrors: RemoteError[] = [];
   #isConcluded = false;
 
@@ -84,7 +92,12 @@ export class Run {
     this.#ancestors = ancestors;
     this.#task = task;
     this.#host = host;
-    this.#journal = new Journal(this.#inbox, () => host.nowMs());
+    this.#journal = this.#newJournal();
+  }
+
+  /** False once the workflow has an outcome other than a restart. */
+  get acceptsMessages(): boolean {
+    return !this.#outcome || this.#restart !== undefined;
   }
 
   /** Returns the reason why the workflow does not finish. */
@@ -97,6 +110,7 @@ export class Run {
 
   start(): void {
     this.isStarted = true;
+    this.#journal = this.#newJournal();
     if (this.#task.run_timeout) {
       this.#host.setTimer(milliseconds(this.#task.run_timeout, "timeout"), () => {
         // A timeout must not hide a bug.
@@ -108,24 +122,26 @@ export class Run {
   }
 
   signal(name: string, text: string): void {
-    if (this.#inbox.hasSignal(name, text)) return;
+    if (this.inbox.hasSignal(name, text)) return;
     if (this.#isConcluded)
       throw new RequestError(`the workflow ${this.#task.id} accepts no more signals`, 409);
     if (this.#journal.finished.get(name)?.kind === "signal" && !this.#restart)
       throw new RequestError(`the wait for the signal ${name} has timed out`, 409);
-    this.#inbox.addSignal(name, text);
+    this.inbox.addSignal(name, text);
     if (this.#outcome) return;
     this.#journal.deliverSignal(name);
     this.#resume();
   }
 
-  send(topic: string, text: string, key: string): void {
-    if (this.#inbox.hasKey(key)) return;
-    if (this.#outcome && !this.#restart)
+  /** `task` is set for `sendOrStart`. */
+  send(message: Message, task?: TaskDocument): void {
+    const { topic, key } = message;
+    if (this.inbox.hasKey(key)) return;
+    if (!this.acceptsMessages)
       throw new RequestError(`the workflow ${this.#task.id} accepts no more messages`, 409);
     // A message that the workflow waits for is read immediately.
-    if (!this.#wait || !this.#journal.receivers(this.#wait).has(topic)) this.#inbox.requireRoom();
-    this.#inbox.addMessage(topic, text, key);
+    if (!this.#wait || !this.#journal.receivers(this.#wait).has(topic)) this.inbox.requireRoom();
+    this.inbox.addMessage(message, task);
     this.#resume();
   }
 
@@ -134,6 +150,11 @@ export class Run {
     if (!this.#outcome) return this.#end(outcome);
     if (this.#restart) this.#outcome = outcome;
     this.#restart = undefined;
+  }
+
+  /** Returns an empty history that starts at the current time. */
+  #newJournal(): Journal {
+    return new Journal(this.inbox, () => this.#host.nowMs());
   }
 
   #end(outcome: Final): void {
@@ -186,6 +207,7 @@ export class Run {
     const { steps, published = {}, wait, outcome, restart } = decision;
     if (outcome && this.#journal.withdrawTimeout()) return this.#decide();
     this.#journal.register(decision);
+    this.#inheritedCleanups = undefined;
     for (const [name, text] of Object.entries(published)) this.published.set(name, text);
     for (const step of steps) this.#startStep(step);
     this.#wait = wait;
@@ -223,7 +245,7 @@ export class Run {
   }
 
   #cleanUp(outcome: Final): void {
-    const { cleanups } = this.#journal;
+    const cleanups = this.#inheritedCleanups ?? this.#journal.cleanups;
     const index = cleanups.findLastIndex(({ on }) => on === "always" || outcome.state !== "succeeded");
     const [cleanup] = index < 0 ? [] : cleanups.splice(index, 1);
     if (cleanup) {
@@ -236,30 +258,38 @@ export class Run {
     } else if (this.#restart && this.#cleanupErrors.length === 0) {
       this.#beginSuccessor(this.#restart);
     } else {
-      this.#conclude(afterCleanups(outcome, this.#cleanupErrors));
+      this.#conclude(outcome);
     }
   }
 
   #beginSuccessor({ payload, read_signals: readSignals }: NonNullable<Decision["restart"]>): void {
-    for (const name of readSignals) this.#inbox.signals.delete(name);
+    for (const name of readSignals) this.inbox.signals.delete(name);
     this.#payload = payload;
-    this.#journal = new Journal(this.#inbox, () => this.#host.nowMs());
+    this.#inheritedCleanups = this.#journal.cleanups;
+    this.#journal = this.#newJournal();
     this.#outcome = this.#restart = undefined;
     this.#decide();
   }
 
   #conclude(outcome: Final): void {
+    const final = afterCleanups(outcome, this.#cleanupErrors);
+    if (this.#restart && final.error) final.error.message += "; the workflow did not restart";
     this.#isConcluded = true;
     this.#restart = undefined;
     const { id, kind } = this.#task;
-    const { unreadCount } = this.#inbox;
-    if (outcome.state === "succeeded" && unreadCount > 0)
+    if (outcome.state !== "cancelled") this.#host.forward(this.inbox.takeForwarded());
+    const { unreadCount } = this.inbox;
+    if (final.state === "succeeded" && unreadCount > 0)
       process.emitWarning(`workflow ${kind} ${id} succeeded with ${unreadCount} unread messages`);
-    this.#host.conclude(outcome);
+    this.#host.conclude({ ...final, cleanupErrors: this.#cleanupErrors });
   }
 
   #submitStep(name: string, task: TaskDocument, onFinished: (final: Final) => void): () => void {
-    return this.#host.submitStep({ ...task, id: randomId() }, name, onFinished);
+    return this.#host.submitStep({ ...task, id: randomId() }, name, (final) => {
+      for (const error of final.cleanupErrors ?? [])
+        this.#cleanupErrors.push({ ...error, message: `child ${name}: ${error.message}` });
+      onFinished(final);
+    });
   }
 
   /** Submits a decision or a step. If the workflow ends first, the cleanups wait for its cancellation instead of calling `then`. */

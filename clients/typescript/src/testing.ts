@@ -1,12 +1,13 @@
 // The test mode: an in-memory queue that runs attempts with the same code as a worker.
 
-import { randomUUID } from "node:crypto";
-
 import { type Backend, checkMembers, unknownTask } from "./backend.js";
 import type { Codec } from "./codec.js";
 import { currentAttempt } from "./context.js";
+import type { Handler } from "./definition.js";
 import { RequestError, ResultExpired } from "./errors.js";
 import type { Status } from "./handle.js";
+import { randomId } from "./id.js";
+import type { Message } from "./message.js";
 import { parsePayload } from "./payload.js";
 import type {
   Decision,
@@ -16,9 +17,11 @@ import type {
   Report,
   Start,
   Submission,
+  TaskDocument,
   TaskResult,
 } from "./protocol.js";
 import type { Runtime } from "./runtime.js";
+import { createStub, type Implementation, type Task } from "./task.js";
 import { type Final, Run } from "./testing-workflow.js";
 import { type Duration, milliseconds } from "./time.js";
 
@@ -37,6 +40,9 @@ export interface SubmittedTask {
   attempts: number;
 }
 
+/** A function with the signature of a task. The task alone determines the types. */
+type Stub<T> = [T] extends [Task<infer A, infer R>] ? (...args: A) => R | Promise<R> : never;
+
 /** The test mode of an app. */
 export interface Testing {
   /** The tasks, workflows and steps in submission order. */
@@ -46,6 +52,11 @@ export interface Testing {
    * `advance` is the time that passes for the sleeps and timeouts of workflows.
    */
   run(options?: { advance?: Duration }): Promise<void>;
+  /**
+   * Runs `handler` in place of a task or a workflow until test mode ends. It receives the arguments, without
+   * a flow. The task can belong to another app, if it is a step of a workflow or a chain of this one.
+   */
+  stub<A extends unknown[], R>(task: Task<A, R>, handler: Stub<Task<A, R>>): void;
   /** Leaves test mode immediately, and runs the shutdown hooks if the startup hooks have run. Waiting tasks are not run. */
   close(): Promise<void>;
 }
@@ -83,6 +94,9 @@ export class TestBackend implements Backend, Testing {
   /** The waiting tasks that are skipped until the next call of `run`. */
   readonly #snoozed = new Set<Entry>();
   readonly #byKey = new Map<string, Entry>();
+  readonly #stubs = new Map<string, Implementation>();
+  /** The workflows of each business key that `sendOrStart` has used. They run one at a time. */
+  readonly #byBusinessKey = new Map<string, Entry[]>();
   /** The simulated time of workflows. It starts at the real time. */
   #nowMs = Date.now();
   /** The earliest timer is the last. */
@@ -119,6 +133,11 @@ export class TestBackend implements Backend, Testing {
     do await this.#runDue();
     while (this.#fireTimer(untilMs));
     this.#nowMs = Math.max(this.#nowMs, untilMs);
+  }
+
+  stub(task: object, handler: unknown): void {
+    const stub = createStub(task, handler as Handler);
+    this.#stubs.set(stub.definition.kind, stub);
   }
 
   #setTimer(delayMs: number, callback: () => void): void {
@@ -228,9 +247,24 @@ export class TestBackend implements Backend, Testing {
     await this.#runIfEager();
   }
 
-  async send(id: string, topic: string, value: string, key: string): Promise<void> {
-    this.#workflow(id).run.send(topic, value, key);
+  async send(id: string, message: Message): Promise<void> {
+    this.#workflow(id).run.send(message);
     await this.#runIfEager();
+  }
+
+  async sendOrStart(task: TaskDocument, message: Message): Promise<string> {
+    const key = businessKeyOf(task);
+    const workflows =
+      this.#byBusinessKey.get(key) ??
+      [...this.#entries.values()].filter((entry) => businessKeyOf(entry.task) === key);
+    this.#byBusinessKey.set(key, workflows);
+    const receiver =
+      workflows.find(({ run }) => run?.inbox.hasKey(message.key)) ??
+      workflows.find(({ run }) => run?.isStarted && run.acceptsMessages) ??
+      this.#nextWorkflow(task, message);
+    receiver.run?.send(message, task);
+    await this.#runIfEager();
+    return receiver.task.id;
   }
 
   async published(id: string, name: string, waits: boolean): Promise<Published> {
@@ -238,6 +272,14 @@ export class TestBackend implements Backend, Testing {
     if (waits) await this.#runUntil(entry, () => run.published.has(name) || entry.outcome !== undefined);
     else await this.run();
     return { state: stateOf(entry), value: run.published.get(name) };
+  }
+
+  /** Returns the waiting workflow with the unique key of `task`. If there is none, `message` starts one. */
+  #nextWorkflow(task: TaskDocument, message: Message): Entry {
+    const id = randomId();
+    const entry = this.#store({ ...task, id }, []);
+    if (entry.run && entry.task.id === id) entry.run.inbox.startingKey = message.key;
+    return entry;
   }
 
   #workflow(id: string): { entry: Entry; run: Run } {
@@ -295,6 +337,7 @@ export class TestBackend implements Backend, Testing {
     if (!entry) {
       entry = { task, after, attempts: 0, failures: 0, progress: {}, listeners: new Set() };
       if (task.workflow) entry.run = this.#createRun(entry, ancestors);
+      this.#byBusinessKey.get(businessKeyOf(task))?.push(entry);
       this.#entries.set(task.id, entry);
       this.#waiting.add(entry);
     } else if (task.debounce) {
@@ -322,6 +365,10 @@ export class TestBackend implements Backend, Testing {
       },
       nowMs: () => this.#nowMs,
       setTimer: (delayMs, callback) => this.#setTimer(delayMs, callback),
+      forward: (messages) => {
+        const [oldest] = messages;
+        if (oldest?.task) this.#nextWorkflow(oldest.task, oldest).run?.inbox.addForwarded(messages);
+      },
       conclude: (final) =>
         ["succeeded", "cancelled"].includes(final.state)
           ? this.#finish(workflow, final)
@@ -336,6 +383,8 @@ export class TestBackend implements Backend, Testing {
     }
     await this.#startUp;
     for (let entry = this.#next(); entry; entry = this.#next()) {
+      // The stub of a workflow runs as an ordinary task.
+      if (this.#stubs.has(entry.task.kind)) entry.run = undefined;
       const unmet = entry.after.find(({ outcome }) => outcome?.state !== "succeeded");
       if (unmet) {
         entry.cause = unmet.cause;
@@ -355,9 +404,15 @@ export class TestBackend implements Backend, Testing {
     let best: Entry | undefined;
     for (const entry of this.#waiting) {
       const isBetter = !best || (entry.task.priority ?? 0) > (best.task.priority ?? 0);
-      if (isBetter && !this.#snoozed.has(entry) && entry.after.every(({ outcome }) => outcome)) best = entry;
+      if (isBetter && this.#isReady(entry)) best = entry;
     }
     return best;
+  }
+
+  #isReady(entry: Entry): boolean {
+    if (this.#snoozed.has(entry) || !entry.after.every(({ outcome }) => outcome)) return false;
+    const rivals = entry.run && this.#byBusinessKey.get(businessKeyOf(entry.task));
+    return !rivals?.some(({ run, outcome }) => run?.isStarted && !outcome);
   }
 
   async #attempt(entry: Entry): Promise<void> {
@@ -381,11 +436,9 @@ export class TestBackend implements Backend, Testing {
       if (report.checkpoint === undefined) entry.progress = report;
       else entry.checkpoint = report.checkpoint;
     };
+    const stub = entry.history ? undefined : this.#stubs.get(kind);
     const { outcome, result, decision, error, permanent, snoozed, retry_after_ms } =
-      await this.#runtime.execute(start, {
-        signal,
-        report,
-      });
+      await this.#runtime.execute(start, { signal, report }, stub);
     entry.running = undefined;
     entry.progress = {};
     if (signal.aborted) this.#finish(entry, { state: "cancelled" });
@@ -405,7 +458,7 @@ export class TestBackend implements Backend, Testing {
     const { state, error } = final;
     entry.cause = { ...error, message: `dependency ${id} failed: ${error?.message}` };
     if (callback) {
-      const task = { id: randomUUID().replaceAll("-", ""), kind: callback, worker: true, payload } as const;
+      const task = { id: randomId(), kind: callback, worker: true, payload } as const;
       this.#store(task, []).failure = { id, state, error };
     }
     this.#finish(entry, final);
@@ -416,6 +469,10 @@ export class TestBackend implements Backend, Testing {
     this.#waiting.delete(entry);
     for (const listener of entry.listeners) listener(entry.outcome);
   }
+}
+
+function businessKeyOf({ kind, unique }: TaskDocument): string {
+  return JSON.stringify([kind, unique]);
 }
 
 function stateOf({ outcome, running, run, after }: Entry): string {

@@ -216,11 +216,23 @@ describe("a restart", () => {
   it("does not happen if a cleanup fails", async () => {
     const decline = app.task("decline", () => Promise.reject(new Error("no")));
     const result = resultOf((flow) => (flow.cleanup("undo", decline.step()), flow.restart()));
-    await assert.rejects(result, { state: "failed", message: "cleanup undo failed: no" });
+    await assert.rejects(result, {
+      state: "failed",
+      message: "cleanup undo failed: no; the workflow did not restart",
+    });
   });
 });
 
 describe("the time of a workflow", () => {
+  it("starts after its delay", async () => {
+    const child = app.workflow("child", { delay: 5000 }, (flow) => flow.now().getTime());
+    const delayMs = await resultOf(async (flow) => {
+      const start = flow.now().getTime();
+      return (await flow.run("child", child.step())) - start;
+    });
+    assert.equal(delayMs, 5000);
+  });
+
   it("follows the outcomes that the function has received, and is equal in every replay", async () => {
     const replays: number[][] = [];
     await resultOf(async (flow) => {

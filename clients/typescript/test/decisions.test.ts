@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
-import { App, Fail, type Flow, type Task } from "taskd-worker";
+import { App, type AppOptions, Fail, type Flow, type Task } from "taskd-worker";
 
 import type { Decision, History, Outcome, StepRecord } from "../dist/protocol.js";
 import type { Runtime } from "../dist/runtime.js";
@@ -16,8 +16,12 @@ process.on("warning", ({ message }) => warnings.push(message));
 
 let count = 0;
 
-function execute(body: Body, history: Omit<History, "run">): Promise<Outcome> {
-  const app = new App("shop", { edition: "0.5" });
+function execute(
+  body: Body,
+  history: Omit<History, "run">,
+  edition: AppOptions["edition"] = "0.5",
+): Promise<Outcome> {
+  const app = new App("shop", { edition });
   const act = app.task("act", (...args: unknown[]): unknown => args);
   const workflow: Task<[]> = app.workflow(`flow${count++}`, (flow) => body(flow, act, workflow));
   const runtime = (Reflect.get(app, Symbol.for("taskd-worker.runtime")) as () => Runtime).call(app);
@@ -62,6 +66,30 @@ describe("a history of release 0.4", () => {
     const old = ["a", "b"].map((name) => step(name, "succeeded", { kind: "signal" }));
     const { outcome } = await decide(first, { level: 5, steps: old, unread_signals: { unread: 0 } });
     assert.deepEqual(outcome, { result: '"a"' });
+  });
+});
+
+describe("the arguments of steps", () => {
+  it("are discarded only with edition 0.6 at feature level 6", async () => {
+    const body: Body = (flow, act) => flow.run("a", act.step());
+    for (const [edition, history, expected] of [
+      ["0.6", { level: 6 }, true],
+      ["0.6", { level: 5 }, undefined],
+      ["0.5", { level: 6 }, undefined],
+      ["0.6", { level: 6, steps: Array.of(step("a")) }, undefined],
+    ] as const) {
+      const { decision } = await execute(body, history, edition);
+      assert.equal((decision as Decision).discard_arguments, expected);
+    }
+  });
+
+  it("lead to an example if they are too large", async () => {
+    for (const bytes of [262_136, 300_000]) {
+      const { error } = await execute((flow, act) => flow.run("a", act.step("x".repeat(bytes))), {
+        level: 6,
+      });
+      assert.match(`${error?.message}`, /pass a reference.*examples\/workflows/);
+    }
   });
 });
 

@@ -20,11 +20,12 @@ describe("editions", () => {
     const kinds = ["shop.charge"];
     assert.deepEqual(describeApp({}), { kinds, captureLogs: false });
     assert.deepEqual(describeApp({ edition: "0.5" }), { kinds, captureLogs: true });
+    assert.deepEqual(describeApp({ edition: "0.6" }), { kinds, captureLogs: true });
     assert.deepEqual(describeApp({ edition: "0.5", captureLogs: false }), { kinds, captureLogs: false });
   });
 
   it("rejects an unknown edition", () => {
-    for (const edition of ["0.4", "0.6", "", 0.5] as never[])
-      assert.throws(() => new App("shop", { edition }), /unknown edition .* supports '0\.5'/);
+    for (const edition of ["0.4", "0.7", "", 0.5] as never[])
+      assert.throws(() => new App("shop", { edition }), /unknown edition .* supports '0\.5' or '0\.6'/);
   });
 });

@@ -2,8 +2,11 @@ import assert from "node:assert/strict";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync } from "node:fs";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
@@ -36,6 +39,24 @@ export async function withGrowingLimit<T>(run: (limitMs: number) => Promise<T>):
       if (limitMs > 10_000 || (error as { state?: string }).state !== "timed_out") throw error;
     }
   }
+}
+
+/** Serves JSON until the test ends, and returns the URL. `request` is `METHOD PATH`. */
+export async function scriptedNode(
+  t: TestContext,
+  respond: (request: string, body: string) => { status?: number; [field: string]: unknown },
+): Promise<string> {
+  const server = createServer((request, response) => {
+    let body = "";
+    request.setEncoding("utf8").on("data", (chunk: string) => (body += chunk));
+    request.on("end", () => {
+      const { status = 200, ...fields } = respond(`${request.method} ${request.url}`, body);
+      response.writeHead(status).end(JSON.stringify(fields));
+    });
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
 /** A child process whose output is collected. It does not inherit the developer's connection settings. */

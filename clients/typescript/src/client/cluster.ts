@@ -4,7 +4,8 @@ import { type Backend, isFinal } from "../backend.js";
 import { RequestError, ResultExpired } from "../errors.js";
 import type { Status } from "../handle.js";
 import { randomId } from "../id.js";
-import type { NewRun, Published, Submission, TaskResult } from "../protocol.js";
+import type { Message } from "../message.js";
+import type { NewRun, Published, Submission, TaskDocument, TaskResult } from "../protocol.js";
 import { backoffMs } from "../time.js";
 import { type Caller, Connection, type Request } from "./connection.js";
 import type { Settings } from "./settings.js";
@@ -86,10 +87,23 @@ export class Cluster implements Backend {
     }
   }
 
-  async send(id: string, topic: string, value: string, key: string): Promise<void> {
+  async send(id: string, { topic, text, key }: Message): Promise<void> {
     const path = `/v1/tasks/${id}/messages/${encodeURIComponent(topic)}`;
-    const body = `{"value":${value},"key":${JSON.stringify(key)}}`;
+    const body = `{"value":${text},"key":${JSON.stringify(key)}}`;
     await this.#callWorkflow(id, "messages", { method: "POST", path, body });
+  }
+
+  async sendOrStart(task: TaskDocument, { topic, text, key }: Message): Promise<string> {
+    const path = `/v1/messages/${encodeURIComponent(topic)}`;
+    const body = `{"task":${JSON.stringify(task)},"value":${text},"key":${JSON.stringify(key)}}`;
+    try {
+      const { run } = await this.#connection.call<{ run?: string }>({ method: "POST", path, body });
+      if (!run) throw new RequestError("the response to a message is not from a taskd node");
+      return run;
+    } catch (error) {
+      if (!(error instanceof RequestError && error.status === 404)) throw error;
+      throw new RequestError(`${error.message} (sendOrStart requires taskd 0.6)`, 404);
+    }
   }
 
   async published(id: string, name: string, waits: boolean, signal: AbortSignal): Promise<Published> {

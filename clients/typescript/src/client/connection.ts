@@ -14,6 +14,9 @@ import type { Settings } from "./settings.js";
 /** The time that a node has to respond, in addition to a requested wait, before the next node is tried. */
 export const RESPONSE_TIMEOUT_MS = 5000;
 
+/** Ends the message of an error whose status may be that of a proxy. */
+export const NOT_FROM_NODE = "the response is not from a taskd node";
+
 /** A request is not repeated if less time remains. */
 const TRY_MS_MIN = 100;
 
@@ -110,10 +113,7 @@ export class Connection {
       );
       const body = parseObject(text);
       if (status < 300 && body) return body as T;
-      const fallback =
-        status === 413
-          ? "the request exceeds the size limit of a proxy"
-          : "the response is not from a taskd node";
+      const fallback = status === 413 ? "the request exceeds the size limit of a proxy" : NOT_FROM_NODE;
       const detail = typeof body?.detail === "string" ? body.detail : fallback;
       error = new RequestError(`${endpoint.url} responded with ${status}: ${detail}`, status);
     } catch (cause) {

@@ -11,6 +11,8 @@ import type { Branch } from "./branch.js";
 import { warn } from "./output.js";
 import type { Wait } from "./waits.js";
 
+const LISTED_NAMES_MAX = 10;
+
 /** The workflow kinds and the topics that this process has warned about. */
 const warned = new Set<string>();
 
@@ -119,6 +121,19 @@ export class Audit {
     this.#warn("withheld", `the step ${JSON.stringify(name)} does not start, because ${reason}`);
   }
 
+  reportCancelled(names: readonly string[]): void {
+    if (names.length === 0) return;
+    const listed = names.toSorted().slice(0, LISTED_NAMES_MAX);
+    const more = names.length > listed.length ? ` and ${names.length - listed.length} more` : "";
+    const steps = listed.map((name) => JSON.stringify(name)).join(", ") + more;
+    const hint = "wait for them before flow.restart()";
+    this.#warn("cancelled", `the restart cancels the unfinished steps ${steps}: ${hint}`);
+  }
+
+  reportNotUnwound(hint: string): void {
+    this.#warn("unwinding", `the restart skips any finally blocks that the function has yet to run: ${hint}`);
+  }
+
   reportChangedArguments(name: string): void {
     const step = JSON.stringify(name);
     const hint = "make the arguments deterministic, or use flow.version to change them";
@@ -151,7 +166,11 @@ export class Audit {
 }
 
 /** Describes the loss of a message, unless its readers may have handled it, as a loop until a deadline does. */
-function lossOf(readers: readonly Branch[], handlers: readonly Wait[], restarts: boolean): string | undefined {
+function lossOf(
+  readers: readonly Branch[],
+  handlers: readonly Wait[],
+  restarts: boolean,
+): string | undefined {
   const members = readers.flatMap((reader) => reader.losingMembers());
   if (members.some(({ hasResult }) => hasResult)) return "its result is discarded";
   // A return also abandons the unread messages, but a restart must retain them all.

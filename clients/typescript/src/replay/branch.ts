@@ -8,6 +8,8 @@ export interface Subscription {
   isLost?: boolean;
   /** True if the subscriber is a combinator, which runs no code of the workflow. */
   isMembership?: boolean;
+  /** True for an `await`, after which the subscriber has further code to run. */
+  isAwait?: boolean;
   /** The number of requests that the workflow had made when the subscriber received the outcome. */
   requestsBefore?: number;
   /** True if the subscriber then finished immediately, without a request. */
@@ -38,6 +40,7 @@ export class Branch {
   hasWithheldTask = false;
   /** The number of promises that had settled when the branch, or one that it has created, last started a task. */
   startedTaskAt = 0;
+  #hasWaited = false;
 
   constructor(creator: Branch | undefined) {
     this.creator = creator;
@@ -46,6 +49,7 @@ export class Branch {
   subscribe(subscriber: Branch): Subscription {
     const subscription = { input: this, subscriber };
     this.subscriptions.push(subscription);
+    subscriber.#hasWaited = true;
     return subscription;
   }
 
@@ -70,7 +74,12 @@ export class Branch {
 
   /** Returns true if `other` waits for this branch, directly or indirectly. */
   leadsTo(other: Branch): boolean {
-    return this.#dependents().has(other);
+    return this.dependents().has(other);
+  }
+
+  /** Returns true if `other` waits for this branch, or is calling it and cannot have awaited it yet. */
+  isPartOf(other: Branch): boolean {
+    return this.blockedCode().includes(other) || (!this.#hasWaited && this.creator?.isPartOf(other) === true);
   }
 
   /** Returns the unfinished async functions and callbacks of the workflow that wait for this branch, directly or indirectly. */
@@ -85,7 +94,7 @@ export class Branch {
   /** Returns true if code has started a task after it received the outcome of this branch. */
   hasCausedTask(): boolean {
     const { settledAt = Infinity } = this;
-    return [...this.#dependents()].some(({ startedTaskAt }) => startedTaskAt > settledAt);
+    return [...this.dependents()].some(({ startedTaskAt }) => startedTaskAt > settledAt);
   }
 
   /** Returns the number of requests that preceded the first code that has received the outcome and did not merely rethrow it. */
@@ -104,7 +113,7 @@ export class Branch {
   }
 
   /** Returns this branch and all that wait for it. */
-  #dependents(): Set<Branch> {
+  dependents(): Set<Branch> {
     const reached = new Set<Branch>([this]);
     for (const branch of reached)
       for (const { subscriber, isLost } of branch.subscriptions) if (!isLost) reached.add(subscriber);

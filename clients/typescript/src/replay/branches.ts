@@ -8,6 +8,7 @@ import v8 from "node:v8";
 import { detached } from "../context.js";
 import { Branch, type Subscription } from "./branch.js";
 import { CallStack, type Frame, keepResolveVisible } from "./call-stack.js";
+import { isRestart } from "./restart.js";
 import { revealSubscribing, subscribingTo } from "./subscribing.js";
 
 /** The promises of one replay. Their rejections are known after `watch` and one further microtask. */
@@ -143,7 +144,7 @@ export class Branches {
       // V8 first wraps an awaited plain value in a promise, whose parent is that of the async function.
       this.#add(promise, new Branch(current));
     } else {
-      this.#resume(current, promise, parent);
+      this.#resume(current, promise, parent).isAwait = true;
       // The function leaves the stack. An async generator has no promise of its own, so it counts as a part of its caller.
       const last = this.#started.at(-1);
       if (last && last.frame.depth === stack.top?.depth) this.#started.pop();
@@ -151,9 +152,11 @@ export class Branches {
   }
 
   /** Declares that the microtask of `promise` resumes `branch` with the outcome of `parent`. */
-  #resume(branch: Branch, promise: Promise<unknown>, parent: unknown): void {
-    this.#reactions.set(promise, this.of(parent).subscribe(branch));
+  #resume(branch: Branch, promise: Promise<unknown>, parent: unknown): Subscription {
+    const subscription = this.of(parent).subscribe(branch);
+    this.#reactions.set(promise, subscription);
     if (!this.#branches.has(parent)) this.#unwatched.push(promise);
+    return subscription;
   }
 
   #beforeMicrotask(promise: unknown): void {
@@ -187,6 +190,7 @@ export class Branches {
   }
 
   #onRejected(branch: Branch, error: unknown): void {
+    if (isRestart(error)) return;
     branch.isRejected = true;
     const last = this.#rejections.get(error);
     if (!last || (last.settledAt ?? 0) < (branch.settledAt ?? 0)) this.#rejections.set(error, branch);

@@ -7,10 +7,12 @@
 import { decodeResult } from "../codec.js";
 import { currentAttempt, type RunningReplay } from "../context.js";
 import { checkStepName } from "../definition.js";
+import type { Defaults } from "../edition.js";
 import { describeError, Fail, LimitExceeded } from "../errors.js";
 import {
   type Cleanup,
   type Decision,
+  DEPLOYMENTS_LEVEL,
   type History,
   HISTORY_BYTES_MAX,
   type NewStep,
@@ -26,6 +28,7 @@ import { differs } from "./digest.js";
 import { Failures } from "./failures.js";
 import { Limits } from "./limits.js";
 import { interceptConsole, warn, WithheldLines } from "./output.js";
+import { isRestart, Restart, Unwinding } from "./restart.js";
 import { Timeline } from "./timeline.js";
 import { type Wait, Waits } from "./waits.js";
 
@@ -62,10 +65,15 @@ interface Value {
 /** The result of the function, or the payload of the workflow's successor. */
 type Success = { result: unknown } | { payload: string };
 
+/** Ends a check that has reached all recorded steps and needs a new value. */
+export class CheckComplete extends Error {}
+
 /** One call of a workflow function. */
 export class Replay implements RunningReplay {
   readonly id: string;
   readonly version: number;
+  /** True for `taskd-worker check`. The replay is then strict, and calls no hook or function of a value. */
+  readonly isCheck: boolean;
   readonly timeline: Timeline;
   readonly additions: Additions;
   readonly audit: Audit;
@@ -74,10 +82,14 @@ export class Replay implements RunningReplay {
   readonly required = new Set<string>();
   readonly #kind: string;
   readonly #hasEdition: boolean;
+  readonly #unwinds: boolean;
+  readonly #discardsArguments: boolean;
   readonly #isRevisited: boolean;
   /** The kind of each recorded step, or its role. */
   readonly #kinds: Map<string, string>;
   readonly #claimed = new Set<string>();
+  /** The requested tasks and children, including the members of races. */
+  readonly #tasks = new Set<string>();
   readonly #waits: Waits;
   readonly #combinators: Combinators;
   readonly #limits: Limits;
@@ -88,6 +100,10 @@ export class Replay implements RunningReplay {
   readonly #withheld = new Set<string>();
   /** Set when the function has returned or restarted. Branches that it has not awaited can still be running. */
   #success: Success | undefined;
+  /** Set when the function has restarted. */
+  #unwinding: Unwinding | undefined;
+  /** True when the promise of the function has settled. */
+  #hasExited = false;
   /** Set as soon as the workflow has an outcome, or the function has made a mistake. */
   #end: Success | { error: unknown } | undefined;
   /** True if the function has thrown the error in `#end`. An exceeded limit or a lost result can end the replay anywhere. */
@@ -95,17 +111,21 @@ export class Replay implements RunningReplay {
   /** Set while the function of a value runs. */
   #interrupt: (() => void) | undefined;
 
-  constructor(kind: string, history: History, latest: number, hasEdition: boolean) {
+  constructor(kind: string, history: History, latest: number, defaults: Defaults, isCheck: boolean) {
+    const hasEdition = defaults.strictReplay;
     const { run, version, values = {}, cleanups = [], steps = [], forced, isRevisited = false } = history;
     this.id = run;
     this.version = version ?? latest;
+    this.isCheck = isCheck;
     this.#kind = kind;
     this.#hasEdition = hasEdition;
+    this.#unwinds = defaults.unwindOnRestart;
+    this.#discardsArguments = defaults.discardArguments && (history.level ?? 0) >= DEPLOYMENTS_LEVEL;
     this.#isRevisited = isRevisited;
     this.#kinds = new Map(steps.map(({ name, kind }) => [name, kind]));
     for (const name of cleanups) this.#kinds.set(name, "cleanup");
     const stepCount = this.#kinds.size;
-    this.audit = new Audit(kind, run, forced ? [] : this.#kinds.keys(), hasEdition);
+    this.audit = new Audit(kind, run, forced ? [] : this.#kinds.keys(), hasEdition || isCheck);
     for (const name of Object.keys(values)) this.#kinds.set(name, "value");
     this.timeline = new Timeline(history);
     this.additions = new Additions(values, stepCount);
@@ -131,7 +151,10 @@ export class Replay implements RunningReplay {
     this.#end = { result: undefined };
     try {
       const seen = this.timeline.finished.length;
-      return { version: this.version, seen, ...this.additions.fields, ...this.#conclude(end, encode) };
+      const conclusion = this.#conclude(end, encode);
+      const decision = { version: this.version, seen, ...this.additions.fields, ...conclusion };
+      if (this.#discardsArguments && decision.steps.length > 0) decision.discard_arguments = true;
+      return decision;
     } catch (error) {
       if (this.timeline.isRepeating) this.#withheldLines.release();
       throw error;
@@ -242,6 +265,7 @@ export class Replay implements RunningReplay {
   /** Makes a success wait for a task, whether it is new or recorded. */
   requireTask(name: string): void {
     this.required.add(name);
+    this.#tasks.add(name);
     if (!this.#withheld.has(name)) this.branches.noteTask();
     else for (const member of this.branches.current().losingMembers()) member.hasWithheldTask = true;
   }
@@ -255,8 +279,25 @@ export class Replay implements RunningReplay {
     if (!this.#isLateLoser()) this.additions.publish(name, text);
   }
 
-  restart(payload: string): void {
-    this.#success ??= { payload };
+  /** Requests a restart with the payload that `serialize` returns. */
+  restart(serialize: () => string): Promise<never> {
+    const caller = this.branches.current();
+    let reject: (error: unknown) => void = () => undefined;
+    const promise = this.branches.internal(() => new Promise<never>((_, settle) => (reject = settle)));
+    try {
+      this.attemptWithinLimits(undefined, () => {
+        const payload = serialize();
+        const isRepeated = this.#success !== undefined;
+        if (isRepeated && !this.#unwindingCode().some((code) => caller.isPartOf(code))) return;
+        this.#success = { payload };
+        this.#unwinding = new Unwinding(caller, this.branches.of(promise));
+        // With further rejections, a loop that catches every error would never end.
+        if (this.#unwinds && !isRepeated) reject(new Restart());
+      });
+    } catch (exceeded) {
+      reject(exceeded);
+    }
+    return promise;
   }
 
   /** Resolves to the JSON text of a value. A new value and a recorded one resolve at the same point of the replay. */
@@ -320,10 +361,12 @@ export class Replay implements RunningReplay {
       this.attempt(() => (this.#success ??= { result }));
     } catch (error) {
       this.attempt(() => {
+        if (isRestart(error)) return;
         this.#hasThrown = true;
         this.abort(error);
       });
     }
+    this.#hasExited = true;
   }
 
   /** Decides a race, or else delivers outcomes. Returns false if the function cannot continue, or has succeeded. */
@@ -334,8 +377,9 @@ export class Replay implements RunningReplay {
       const missing = [...this.required].filter(
         (name) => !this.timeline.isDelivered(name) && !this.#withheld.has(name),
       );
-      this.#waits.setFinal(missing, "payload" in this.#success);
-      if (missing.length === 0) this.#end ??= this.#success;
+      const unwinding = this.#unwindingCode();
+      this.#waits.setFinal(missing, this.#unwinding && unwinding);
+      if (missing.length === 0 && unwinding.length === 0) this.#end ??= this.#success;
     }
     return !this.#end && this.#waits.deliver();
   }
@@ -363,6 +407,7 @@ export class Replay implements RunningReplay {
     // The effects of a value's function do not wait for the decision.
     this.audit.noteEffect(`computes the value ${JSON.stringify(value.name)}`, () => value.place);
     this.audit.checkPath();
+    if (this.isCheck) throw new CheckComplete();
     try {
       this.additions.addValue(value.name, await this.#compute(value));
       return undefined;
@@ -393,7 +438,13 @@ export class Replay implements RunningReplay {
 
   /** Returns true if the function has returned, and the running code belongs to the loser of a race. */
   #isLateLoser(): boolean {
-    return this.#success !== undefined && this.branches.current().isLoser;
+    if (!this.#success || this.#unwindingCode().length > 0) return false;
+    return this.branches.current().isLoser;
+  }
+
+  /** Returns the code that must end before the restart is decided. */
+  #unwindingCode(): Branch[] {
+    return this.#unwinds && this.#unwinding ? this.#unwinding.activeCode() : [];
   }
 
   /** Withholds a new step or value that the loser of a race requests after the function has returned. Returns true in that case. */
@@ -431,6 +482,7 @@ export class Replay implements RunningReplay {
     if (!end) {
       const wait = this.#waits.condition(this.#withheld, this.#combinators.isRaceDelayed);
       if (!wait) throw new Error(`the workflow ${this.#kind} ${FOREIGN}`);
+      if (this.isCheck) this.audit.noteEffect("waits", () => undefined);
       this.audit.checkPath();
       return { wait };
     }
@@ -446,6 +498,7 @@ export class Replay implements RunningReplay {
     this.audit.checkMessages(this.#readersOfMessages(), handlers, "payload" in end);
     this.audit.checkHandlers(handlers, "payload" in end);
     this.#reportIgnoredFailures();
+    if (this.#unwinding) this.#reportAbandonedWork(this.#unwinding);
     if ("payload" in end) return { steps: [], restart: { ...end, read_signals: this.#readSignals() } };
     try {
       return { steps: [], outcome: { result: encode(end.result) ?? "null" } };
@@ -482,6 +535,17 @@ export class Replay implements RunningReplay {
   #readersOfMessages(): Map<string, readonly Branch[]> {
     const received = this.timeline.finished.filter(({ name }) => this.timeline.hasMessage(name));
     return new Map(received.map(({ name }) => [name, this.#waits.readersOf(name)]));
+  }
+
+  /** Warns about the tasks that a restart cancels, and about the `finally` blocks that it may skip. */
+  #reportAbandonedWork(unwinding: Unwinding): void {
+    this.audit.reportCancelled(
+      [...this.#tasks].filter((name) => !this.timeline.step(name)?.state && !this.#withheld.has(name)),
+    );
+    if (this.#hasExited) return;
+    if (this.#unwinds) this.audit.reportNotUnwound("await the branch that restarts, and rethrow its error");
+    else if (unwinding.isAwaited || unwinding.activeCode().length > 0)
+      this.audit.reportNotUnwound('use the edition "0.6", or return the promise after those blocks');
   }
 
   #reportIgnoredFailures(): void {

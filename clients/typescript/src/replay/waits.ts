@@ -30,7 +30,8 @@ export class Waits {
   readonly #readers = new Map<string, Branch[]>();
   /** The steps that the workflow waits for after its function has returned. */
   #final: Set<string> | undefined;
-  #restarts = false;
+  /** Set after a restart: the code that is still unwinding. */
+  #unwinding: readonly Branch[] | undefined;
   #hasReceived = false;
 
   constructor(timeline: Timeline) {
@@ -47,9 +48,9 @@ export class Waits {
   }
 
   /** Replaces the steps that the workflow waits for after its function has returned or restarted. */
-  setFinal(names: readonly string[], restarts: boolean): void {
+  setFinal(names: readonly string[], unwinding: readonly Branch[] | undefined): void {
     this.#final = new Set(names);
-    this.#restarts = restarts;
+    this.#unwinding = unwinding;
   }
 
   /** Delivers outcomes until one of them ends a wait. Returns false if there is none to deliver. */
@@ -110,8 +111,10 @@ export class Waits {
       [...waiters.flatMap((waiter) => this.#namesOf(waiter, takesMessages)), ...final.slice(-1)].filter(
         (name) => !withheld.has(name),
       );
-    // The arguments of the successor are final, so further messages belong to it.
-    let names = select((waiter) => !this.#restarts && wantsMessages(waiter));
+    // The arguments of the successor are final, so only the unwinding code takes further messages.
+    const mayReceive = ({ branch }: Waiter): boolean =>
+      this.#unwinding?.some((code) => branch.blockedCode().includes(code)) ?? true;
+    let names = select((waiter) => mayReceive(waiter) && wantsMessages(waiter));
     // The function waits for a side effect of a loser, such as a promise that the loser resolves.
     if (names.length === 0) names = select(() => true);
     // No step may take a message while an earlier event can still decide its race.

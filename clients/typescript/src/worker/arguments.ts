@@ -11,6 +11,7 @@ import type { WorkerOptions } from "./supervisor.js";
 
 export const USAGE = `Usage: taskd-worker run FILE[:EXPORT] [OPTIONS]   Run a worker for the app that FILE exports
        taskd-worker dev FILE[:EXPORT] [OPTIONS]   Also start a private node in .taskd, and reload on changes
+       taskd-worker check FILE[:EXPORT]           Check that the app's code replays the open workflows
        taskd-worker relay FILE[:EXPORT] [--name NAME]
                                                   Run only the relay of the app's outbox
        taskd-worker outbox schema [--schema NAME]
@@ -47,6 +48,7 @@ export type Invocation =
   | { command: "help" }
   | { command: "version" }
   | { command: "outbox"; outbox: OutboxCommand; imports: string[] }
+  | { command: "check"; target: string; imports: string[] }
   | { command: "relay"; target: string; name: string; level: Level; imports: string[] }
   | { command: "run" | "dev"; worker: WorkerOptions; level: Level; port: number };
 
@@ -85,8 +87,8 @@ export function parseArguments(args: string[]): Invocation {
     throw new Error("--schema applies only to outbox schema");
   if (command === "outbox")
     return { command, outbox: outboxCommand(positionals.slice(1), values), imports: values.import };
-  if (command !== "run" && command !== "dev" && command !== "relay")
-    throw new Error("expected the command run, dev, relay or outbox");
+  if (command !== "run" && command !== "dev" && command !== "check" && command !== "relay")
+    throw new Error("expected the command run, dev, check, relay or outbox");
   if ((values.kind ?? values.since ?? values.all ?? values.invalid) !== undefined)
     throw new Error("--kind, --since, --all and --invalid apply only to outbox");
   if (target === undefined || extra !== undefined)
@@ -94,6 +96,7 @@ export function parseArguments(args: string[]): Invocation {
   if (command !== "dev" && values.port !== undefined) throw new Error("--port applies only to dev");
   const level = LEVELS.find((name) => name === values["log-level"]);
   if (!level) throw new Error(`--log-level: expected one of ${LEVELS.join(", ")}`);
+  if (command === "check") return { command, target, imports: values.import };
   if (command === "relay") return { command, target, name: values.name, level, imports: values.import };
   const processes = integer("--processes", values.processes, SLOTS_MAX);
   const concurrency = integer("--concurrency", values.concurrency, SLOTS_MAX);

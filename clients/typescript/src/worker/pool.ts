@@ -3,8 +3,11 @@
 // Shared processes run attempts concurrently. Isolated processes are started on demand, and run a single attempt. A retired
 // process of either role finishes its attempts and exits. All of them together have `processes * concurrency` slots.
 
-import type { Decision, End, History, Report, Start, StopReason } from "../protocol.js";
+import { isDeepStrictEqual } from "node:util";
+
+import type { Decision, End, History, Report, Start, StopReason, Versions } from "../protocol.js";
 import type { Description } from "../runtime.js";
+import { lowestVersions } from "../versions.js";
 import { Failures } from "./failures.js";
 import { applyChanges, Histories, historyMissing } from "./histories.js";
 import { Isolation } from "./isolation.js";
@@ -20,7 +23,7 @@ const CHECK_MS = 100;
 export interface PoolListener {
   report(key: string, report: Report): void;
   end(key: string, end: End): void;
-  /** The number of slots may have changed. */
+  /** The number of slots or the versions may have changed. */
   resize(): void;
 }
 
@@ -34,6 +37,7 @@ export class Pool {
   readonly #histories: Histories;
   readonly #holders = new WeakMap<History, WeakRef<HandlerProcess>>();
   #atMostOnce = new Set<string>();
+  #versions: Versions | undefined;
   #timer: NodeJS.Timeout | undefined;
   #state: "starting" | "running" | "draining" = "starting";
 
@@ -87,6 +91,11 @@ export class Pool {
     for (const { process, role } of this.#processes.members)
       slots += role === "shared" ? Math.min(process.load + process.capacity, concurrency) : process.load;
     return Math.min(slots, processes * concurrency);
+  }
+
+  /** The lowest versions among the processes that accept attempts. Only a change replaces the object. */
+  get versions(): Versions | undefined {
+    return this.#versions;
   }
 
   /** Starts the attempt in the least busy process, or queues it for an isolated one. Returns false if no process has room. */
@@ -192,6 +201,15 @@ export class Pool {
     const isSteady = this.#processes.maintain();
     clearTimeout(this.#timer);
     if (!isSteady || this.#isolation.size > 0) this.#timer = setTimeout(() => this.#reconcile(), CHECK_MS);
+    this.#updateVersions();
     this.listener?.resize();
+  }
+
+  /** Each new process loads the current files, so the versions can also change without a reload. */
+  #updateVersions(): void {
+    const active = [...this.#processes.active("shared"), ...this.#processes.active("isolated")];
+    const loaded = active.flatMap(({ versions }) => (versions ? [versions] : []));
+    const versions = lowestVersions(loaded);
+    if (loaded.length > 0 && !isDeepStrictEqual(versions, this.#versions)) this.#versions = versions;
   }
 }

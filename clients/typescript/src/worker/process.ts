@@ -92,6 +92,8 @@ export interface ProcessListener {
 export class HandlerProcess {
   /** Resolves when the process has been reaped and all its attempts have ended. */
   readonly closed: Promise<void>;
+  /** The versions of the workflows that the process has loaded. Unset while it starts. */
+  versions: Description["versions"];
   readonly #child: ChildProcess;
   readonly #listener: ProcessListener;
   readonly #killGraceMs: number;
@@ -412,6 +414,7 @@ export class HandlerProcess {
       if (this.#state !== "starting") return;
       this.#state = "ready";
       this.#readyAt = leaseClockMs();
+      this.versions = event.description.versions ?? {};
       this.#hasSpans = event.description.hasSpans ?? false;
       return this.#listener.ready(event.description);
     }

@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import { type Connection, isTransient, RESPONSE_TIMEOUT_MS } from "../client/connection.js";
 import { RequestError } from "../errors.js";
 import { clip } from "../json.js";
-import { attemptKey, type End, type Report, type SyncResponse } from "../protocol.js";
+import { attemptKey, type End, type Report, type SyncResponse, type Versions } from "../protocol.js";
 import { backoffMs } from "../time.js";
 import { Lease } from "./lease.js";
 import { Ledger, type Statement } from "./ledger.js";
@@ -53,6 +53,7 @@ export class Session implements PoolListener {
   #endTimer: NodeJS.Timeout | undefined;
   #immediate: NodeJS.Immediate | undefined;
   #offeredSlots = 0;
+  #offeredVersions: Versions | undefined;
   /** Unset until the first response. */
   #leaseMs: number | undefined;
   #failures = 0;
@@ -94,7 +95,8 @@ export class Session implements PoolListener {
   }
 
   resize(): void {
-    if (this.#slots() !== this.#offeredSlots) this.#interrupt();
+    if (this.#slots() !== this.#offeredSlots || this.#pool.versions !== this.#offeredVersions)
+      this.#interrupt();
   }
 
   /** Replaces the kinds and the labels, and removes all problems. */
@@ -164,6 +166,7 @@ export class Session implements PoolListener {
     const waitMs = waits ? Math.min(WAIT_MS_MAX, Math.floor(leaseMs / 5)) : 0;
     this.#phase = waits ? "waiting" : "requesting";
     this.#offeredSlots = this.#slots();
+    this.#offeredVersions = this.#pool.versions;
     const fields = JSON.stringify({
       seq,
       slots: this.#offeredSlots,
@@ -173,6 +176,7 @@ export class Session implements PoolListener {
       leaving,
       problems: this.#problems,
       workflows: true,
+      versions: this.#offeredVersions,
     });
     const body = `{${this.#identity},"ends":[${ends.map(([, json]) => json).join(",")}],${fields.slice(1)}`;
     const sentAt = leaseClockMs();
