@@ -295,3 +295,28 @@ def test_a_suspended_replay_keeps_its_lines(
 
     suspension(broken, steps=[step("a")], seen=seen)
     assert [record.message for record in caplog.records if record.name == "shop"] == lines
+
+
+@pytest.mark.parametrize(("edition", "level"), [("0.5", 6), ("0.6", 5), ("0.6", 6)])
+def test_discarding_arguments_requires_the_edition_and_the_level(edition: Any, level: int) -> None:
+    decision = decide(lambda flow: flow.run("a", act.step()), app=App("shop", edition=edition), level=level)
+    assert decision.get("discard_arguments", False) == ((edition, level) == ("0.6", 6))
+
+
+def test_an_oversized_payload_refers_to_the_example() -> None:
+    error = suspension(lambda flow: flow.run("a", act.step("x" * 2**18)), level=6)
+    assert '"documents" in examples/workflows' in error["message"]
+
+
+@pytest.mark.parametrize(("version", "outcome"), [(2, "succeeded"), (3, "declined")])
+def test_a_step_of_a_newer_workflow_is_declined(version: int, outcome: str) -> None:
+    kind = strict.workflow(name="versioned", version=2)(race).kind
+    start = {
+        "attempt": {"task": "1" * 32, "number": 1},
+        "kind": act.kind,
+        "payload": "",
+        "token": "",
+        "retries_left": 0,
+        "step": {"versions": {"other.order": 9, kind: version}},
+    }
+    assert _execution.run(strict, Context(start, lambda *_: None))["outcome"] == outcome

@@ -153,3 +153,12 @@ def test_leaving_starts_nothing_and_needs_confirmation(session: Session) -> None
     assert request(session, 1)["slots"] == 0
     respond(session, 1)
     assert session.has_left
+
+
+def test_new_versions_interrupt_a_waiting_request(session: Session) -> None:
+    respond(session, 0)
+    assert "versions" not in request(session, 1)
+    assert session.due() == math.inf
+    session.set_versions({"shop.order": 2})
+    assert session.due() == 0
+    assert request(session, 1)["versions"] == {"shop.order": 2}

@@ -68,7 +68,7 @@ class App:
         self,
         name: str,
         *,
-        edition: Literal["0.5"] | None = None,
+        edition: Literal["0.5", "0.6"] | None = None,
         url: str | None = None,
         token: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,

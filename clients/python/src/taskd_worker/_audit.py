@@ -6,10 +6,13 @@ Values are exempt, because a retry of a workflow retains those that follow the s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 
 from ._log import logger
+
+# Bounds the steps that a warning names.
+_NAMES_MAX = 10
 
 # The workflow kinds and the topics that this process has warned about.
 _warned: set[tuple[str, str]] = set()
@@ -53,6 +56,20 @@ class Audit:
 
     def report_ignored(self, name: str) -> None:
         self._warn("ignored", f"the function returns without handling the failure of the step {name!r}")
+
+    def report_cancelled(self, names: Sequence[str]) -> None:
+        listed = ", ".join(map(repr, names[:_NAMES_MAX]))
+        if len(names) > _NAMES_MAX:
+            listed += f" and {len(names) - _NAMES_MAX} more"
+        message = f"the restart cancels the unfinished steps {listed}: wait for them before flow.restart()"
+        self._warn("cancelled", message)
+
+    def report_caught_restart(self) -> None:
+        self._warn(
+            "caught",
+            "the function catches the exception of flow.restart(), so its further flow calls are ignored: "
+            "catch only Exception",
+        )
 
     def report_changed(self, name: str) -> None:
         self._warn(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict, deque
+from collections import deque
 from typing import Any, Literal
 
 from . import _json
@@ -52,10 +52,10 @@ class Decision:
         self._published_bytes: dict[str, int] = {}
         self._rejection_count = 0
         # The messages of the recorded rejections that the replay has yet to repeat, by name.
-        self._rejections: defaultdict[str, deque[str]] = defaultdict(deque)
+        self._rejections: dict[str, deque[str]] = {}
         while text := self.values.get(f"{_REJECTION_PREFIX}{self._rejection_count}"):
             name, message = json.loads(text)
-            self._rejections[name].append(message)
+            self._rejections.setdefault(name, deque()).append(message)
             self._rejection_count += 1
 
     def add(self, section: Literal["steps", "cleanups"], entry: dict[str, Any]) -> None:
@@ -102,8 +102,8 @@ class Decision:
 
     def has_used_half(self) -> bool:
         """Returns true if the workflow has used more than half of its steps or of its history."""
-        texts = [*self.values.values(), *(step.get("result", "") for step in self._history.steps.values())]
-        return 2 * self._count > STEPS_MAX or 2 * sum(map(len, texts)) > HISTORY_BYTES_MAX
+        length = self._history.results_length + sum(map(len, self.values.values()))
+        return 2 * self._count > STEPS_MAX or 2 * length > HISTORY_BYTES_MAX
 
     def _check_payload(self, name: str, payload: str) -> None:
         subject = f"the payload of the step {name!r}"

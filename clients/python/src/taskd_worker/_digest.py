@@ -2,12 +2,11 @@
 
 import dataclasses
 import hashlib
-import json
 from collections.abc import Mapping, Sequence, ValuesView
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from . import _results
+from . import _json, _results
 from ._errors import Fail
 
 # The lowest bits identify the algorithm. Languages represent equal arguments differently, such as 1.0 and 1.
@@ -46,6 +45,8 @@ def _convert(value: Any) -> object:
     return plain
 
 
-_canonical = json.JSONEncoder(
-    sort_keys=True, ensure_ascii=False, separators=(",", ":"), check_circular=False, default=_convert
-).encode
+_encode = _json.encoder(allow_nan=True, sort_keys=True, default=_convert)
+
+
+def _canonical(value: object) -> str:
+    return "".join(_encode(value, 0))

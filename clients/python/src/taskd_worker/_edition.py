@@ -19,6 +19,8 @@ class Defaults(NamedTuple):
     """True if the Django backend delays a submission until the open transaction commits."""
     spans: bool = False
     """True if each attempt has an OpenTelemetry span."""
+    discard_arguments: bool = False
+    """True if the cluster deletes the large arguments of a workflow's steps after their success."""
 
 
 _EDITIONS = {
@@ -34,6 +36,7 @@ _EDITIONS = {
         spans=True,
     )
 }
+_EDITIONS["0.6"] = _EDITIONS["0.5"]._replace(discard_arguments=True)
 
 
 def defaults_of(edition: object) -> Defaults:

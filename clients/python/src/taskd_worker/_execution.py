@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from . import _django_db, _json, _sentry, _trace
 from ._context import Context, current
 from ._errors import Fail, Interrupted, Retry, Snooze
-from ._handler import RETRY_ALL, Declined, Ended, Invocation
+from ._handler import RETRY_ALL, Declined, Ended, Handler, Invocation
 from ._log import logger, warn_once
 from ._span import AttemptSpan
 
@@ -35,16 +35,16 @@ End = dict[str, Any]
 _NO_HOOKS = nullcontext()
 
 
-def is_async(app: App, kind: str) -> bool:
-    task = app._tasks.get(kind)
+def is_async(app: App, kind: str, stub: Handler | None = None) -> bool:
+    task = stub or app._tasks.get(kind)
     return task is not None and task._is_async
 
 
-def run(app: App, context: Context) -> End:
+def run(app: App, context: Context, stub: Handler | None = None) -> End:
     """Runs a handler that is not async."""
     attempt = _Attempt(app, context)
     with attempt:
-        invocation = attempt.prepare()
+        invocation = attempt.prepare(stub)
         with attempt.hook_stack() as hooks:
             if hooks:
                 attempt.enter_hooks(hooks, _django_db.in_this_thread(context))
@@ -58,16 +58,24 @@ def run(app: App, context: Context) -> End:
     return attempt.end
 
 
-async def arun(app: App, context: Context) -> End:
+async def arun(app: App, context: Context, stub: Handler | None = None) -> End:
     """Runs an async handler."""
     attempt = _Attempt(app, context)
     with attempt:
-        invocation = attempt.prepare()
+        invocation = attempt.prepare(stub)
         with attempt.hook_stack() as hooks:
             if hooks:
                 attempt.enter_hooks(hooks, _django_db.in_shared_thread())
             attempt.succeed(invocation, await invocation.call())
     return attempt.end
+
+
+def require_versions(app: App, context: Context) -> None:
+    """Declines a task of a newer workflow, whose assignment can precede a reload of older code."""
+    if step := context._start.get("step"):
+        for kind, version in step.get("versions", {}).items():
+            if handler := app._tasks.get(kind):
+                handler._require_version(version)
 
 
 def type_name(error: BaseException) -> str:
@@ -111,13 +119,14 @@ class _Attempt:
             if self._scope:
                 self._scope.__exit__(None, None, None)
 
-    def prepare(self) -> Invocation:
+    def prepare(self, stub: Handler | None) -> Invocation:
         context = self._context
         try:
-            if (handler := self._app._tasks.get(context.kind)) is None:
+            if (handler := stub or self._app._tasks.get(context.kind)) is None:
                 raise Declined(f"this version of the app does not define {context.kind}")
             if context._start.get("workflow") and "workflow" not in handler._spec.values:
                 raise Declined(f"this version of the app does not define {context.kind} as a workflow")
+            require_versions(self._app, context)
             invocation = handler._prepare(context)
             self._name, self._retry = invocation.name, invocation.retry
             return invocation

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import Any, Generic, Literal, NoReturn, TypeVar
 
-from . import _digest, _json, _trace
+from . import _digest, _json
 from ._decision import check_size
 from ._duration import Duration, milliseconds
 from ._graph import Step
@@ -71,8 +71,10 @@ class Flow:
             if replay.claim(name, call.spec.kind):
                 if "workflow" in call.spec.values:
                     replay.require_upgrade("child workflows")
-                entry = {"name": name, "task": _document(name, call), "digest": _digest.of(call.original)}
-                replay.add("steps", {field: value for field, value in entry.items() if value is not None})
+                entry: dict[str, Any] = {"name": name, "task": self._document(name, call)}
+                if (digest := _digest.of(call.original)) is not None:
+                    entry["digest"] = digest
+                replay.add("steps", entry)
             else:
                 self._compare_arguments(name, call)
         replay.required.add(name)
@@ -157,10 +159,13 @@ class Flow:
             self._replay.decision.publish(name, _json.dumps(value))
 
     def restart(self, /, *args: Any, **kwargs: Any) -> NoReturn:
-        """Ends the function like a return, and calls it again with these arguments and an empty history."""
+        """Ends the function like a return, and calls it again with these arguments and an empty history.
+
+        It raises a `BaseException`. The flow calls of `finally` and `with` blocks take effect first.
+        """
         with self._replay:
             self._replay.require_upgrade("flow.restart()")
-            payload = self._encode(args, kwargs).payload(_trace.outgoing())
+            payload = self._replay.payload_of(self._encode(args, kwargs))
             check_size(payload, "the payload of the restart", _json.VALUE_BYTES_MAX)
         self._replay.restart(payload)
 
@@ -176,13 +181,19 @@ class Flow:
             if on not in ("always", "failure"):
                 raise ValueError(f'invalid on {on!r:.80}: expected "always" or "failure"')
             if self._replay.claim(name, "cleanup"):
-                self._replay.add("cleanups", {"name": name, "task": _document(name, call), "on": on})
+                self._replay.add("cleanups", {"name": name, "task": self._document(name, call), "on": on})
 
     def drop(self, name: str) -> None:
         """Lets a replay skip a recorded step or cleanup. It neither cancels nor undoes anything."""
         with self._replay:
             check_step_name(name)
             self._replay.audit.reach(name)
+
+    def _document(self, name: str, call: Call) -> dict[str, Any]:
+        if rejected := call.spec.values.keys() & {"key", "unique", "debounce", "debounce_max"}:
+            option = min(rejected)
+            raise ValueError(f"the step {name!r} cannot have the option {option}: add using({option}=None)")
+        return {**_json.loads(f"{{{call.all_fields()}}}"), "payload": self._replay.payload_of(call)}
 
     def _compare_arguments(self, name: str, call: Call) -> None:
         history = self._replay.history
@@ -228,10 +239,3 @@ def _single_call(name: str, step: object) -> Call:
     if (call := Step._single(step)) is None:
         raise TypeError(f"the step {name!r:.140} must be a single task.step(...), but is {step!r:.80}")
     return call
-
-
-def _document(name: str, call: Call) -> dict[str, Any]:
-    if rejected := call.spec.values.keys() & {"key", "unique", "debounce", "debounce_max"}:
-        option = min(rejected)
-        raise ValueError(f"the step {name!r} cannot have the option {option}: add using({option}=None)")
-    return {**_json.loads(f"{{{call.all_fields()}}}"), "payload": call.payload(_trace.outgoing())}

@@ -31,6 +31,29 @@ class Step(Generic[R_co]):
         """The async variant of `submit`."""
         return (await Group([self]).asubmit())[0]
 
+    def send_or_start(self, topic: str, value: object = None, *, key: str | None = None) -> Handle[R_co]:
+        """Like `Handle.send` for the open workflow with this step's `unique` key, which starts if necessary.
+
+        If that workflow ends without reading the message, the next one receives it.
+        """
+        call = self._workflow_call()
+        transport = call.app._transport
+        return transport.run(_submit.with_message(transport, call, topic, value, key))
+
+    async def asend_or_start(
+        self, topic: str, value: object = None, *, key: str | None = None
+    ) -> Handle[R_co]:
+        """The async variant of `send_or_start`."""
+        call = self._workflow_call()
+        transport = call.app._transport
+        return await transport.arun(_submit.with_message(transport, call, topic, value, key))
+
+    def _workflow_call(self) -> Call:
+        call = Step._single(self)
+        if call is None or "workflow" not in call.spec.values:
+            raise TypeError("send_or_start requires a single workflow.step(...)")
+        return call
+
     @staticmethod
     def _single(step: object) -> Call | None:
         """Returns the task of a `task.step(...)`, or None for anything else."""

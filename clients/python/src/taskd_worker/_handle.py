@@ -156,12 +156,7 @@ class Handle(Generic[R_co]):
         return _json.loads(text)
 
     def _send(self, topic: str, value: object, key: str | None) -> Operation[None]:
-        # With a key, the request is safe to repeat.
-        key = os.urandom(16).hex() if key is None else key
-        check_step_name(topic, "topic")
-        check_step_name(key, "key")
-        text = _json.encode(value, f"the message for {topic!r}", _MESSAGE_BYTES_MAX)
-        body = f'{{"value":{text},"key":{_json.dumps(key)}}}'.encode()
+        body = f"{{{message_members(topic, value, key)}}}".encode()
         try:
             yield Request("POST", f"/v1/tasks/{self.id}/messages/{quote(topic, safe='')}", body)
         except RequestError as error:
@@ -265,6 +260,16 @@ def check_step_name(name: object, subject: str = "name") -> None:
     is_text = isinstance(name, str) and not _CONTROL_OR_SURROGATE.search(name)
     if not (is_text and 0 < len(str(name).encode()) <= _STEP_NAME_BYTES_MAX):
         raise ValueError(f"invalid {subject} {name!r:.140}: expected 1 to 128 bytes of printable text")
+
+
+def message_members(topic: str, value: object, key: str | None) -> str:
+    """Validates a message, and returns the members of its JSON object."""
+    # With a key, the request is safe to repeat.
+    key = os.urandom(16).hex() if key is None else key
+    check_step_name(topic, "topic")
+    check_step_name(key, "key")
+    text = _json.encode(value, f"the message for {topic!r}", _MESSAGE_BYTES_MAX)
+    return f'"value":{text},"key":{_json.dumps(key)}'
 
 
 def deadline_after(timeout: Duration | None) -> float | None:

@@ -73,6 +73,9 @@ class Handler(ABC):
     def _prepare(self, context: Context) -> Invocation:
         """Reads the payload before any hook runs. Raises `Fail` or `Declined`."""
 
+    def _require_version(self, version: int) -> None:  # noqa: B027 - only workflows have versions
+        """Raises `Declined` if this is a workflow with a lower version."""
+
 
 @dataclass(frozen=True)
 class Failure:

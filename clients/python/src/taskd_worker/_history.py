@@ -7,7 +7,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 # The feature level of messages, published values, children, restarts and large payloads.
-LEVEL = 5
+_UPGRADED_LEVEL = 5
+
+# The feature level of discarded arguments.
+LEVEL = 6
 
 
 class History:
@@ -16,18 +19,27 @@ class History:
     def __init__(self, state: Mapping[str, Any]) -> None:
         self.id: str = state["run"]
         self.version: int | None = state.get("version")
-        self.is_upgraded: bool = state.get("level", 0) >= LEVEL
+        self.level: int = state.get("level", 0)
+        self.is_upgraded = self.level >= _UPGRADED_LEVEL
         self.is_forced: bool = state.get("forced", False)
         self.is_revisited: bool = state.get("revisited", False)
         """True if the history is from the worker's cache, so that the worker has replayed it before."""
         self.values: Mapping[str, str] = state.get("values", {})
-        self.steps: Mapping[str, Mapping[str, Any]] = {step["name"]: step for step in state.get("steps", ())}
-        self.kinds: dict[str, str] = {name: step["kind"] for name, step in self.steps.items()}
+        self.steps: dict[str, Mapping[str, Any]] = {}
+        self.kinds: dict[str, str] = {}
         """The kind of each step and cleanup."""
-        self.kinds.update(dict.fromkeys(state.get("cleanups", ()), "cleanup"))
-        finished = (name for name, step in self.steps.items() if "state" in step)
-        self.finished = {name: position for position, name in enumerate(finished)}
+        self.finished: dict[str, int] = {}
         """The position of each finished step."""
+        self.results_length = 0
+        for step in state.get("steps", ()):
+            name = step["name"]
+            self.steps[name] = step
+            self.kinds[name] = step["kind"]
+            if "state" in step:
+                self.finished[name] = len(self.finished)
+                self.results_length += len(step.get("result", ""))
+        for name in state.get("cleanups", ()):
+            self.kinds[name] = "cleanup"
         self.consumed: set[str] = set()
         """The finished steps that the function has waited for. For a race, that is only the winner."""
         self.now_ms: int = state.get("started_ms", 0)

@@ -17,15 +17,22 @@ _INTEGER_BITS_MAX = 14_000
 _decode_prefix = json.JSONDecoder().raw_decode
 
 
-def encoder(*, allow_nan: bool = False) -> Callable[[Any, int], Iterable[str]]:
+def encoder(
+    *, allow_nan: bool = False, sort_keys: bool = False, default: Callable[[Any], object] | None = None
+) -> Callable[[Any, int], Iterable[str]]:
     """Returns a reusable encoder. For a small value, `json.dumps` spends most of its time creating one."""
     public = json.JSONEncoder(
-        ensure_ascii=False, allow_nan=allow_nan, check_circular=False, separators=(",", ":")
+        ensure_ascii=False,
+        allow_nan=allow_nan,
+        sort_keys=sort_keys,
+        default=default,
+        check_circular=False,
+        separators=(",", ":"),
     )
     try:
         create = json.encoder.c_make_encoder  # type: ignore[attr-defined]
         native: Callable[[Any, int], Iterable[str]] = create(
-            None, public.default, json.encoder.encode_basestring, None, ":", ",", False, False, allow_nan
+            None, public.default, json.encoder.encode_basestring, None, ":", ",", sort_keys, False, allow_nan
         )
         # The accelerator is undocumented, so it is used only if it behaves as expected.
         sample = {"é": [1.5, None], "a": {}}
@@ -91,10 +98,10 @@ def limited(text: str, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str:
     """Returns `text`, or raises `ValueError` if it is too large."""
     size = len(text) if text.isascii() else len(text.encode())
     if size > bytes_max:
-        raise ValueError(
-            f"{subject} is too large ({size} bytes as JSON, maximum {bytes_max}): "
-            "store the data elsewhere and pass a reference"
-        )
+        hint = "store the data elsewhere and pass a reference"
+        if bytes_max == VALUE_BYTES_MAX:
+            hint += ', as the example "documents" in examples/workflows does'
+        raise ValueError(f"{subject} is too large ({size} bytes as JSON, maximum {bytes_max}): {hint}")
     return text
 
 

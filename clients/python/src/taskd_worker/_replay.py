@@ -1,7 +1,8 @@
 """Replays a workflow function against its history, and derives one decision.
 
 The function runs until it needs a missing outcome or makes a mistake. The decision is final from then on, so
-nothing that the function does while it unwinds can change the workflow.
+nothing that the function does while it unwinds can change the workflow. After a restart, the decision is
+final only when the function has unwound.
 """
 
 from __future__ import annotations
@@ -16,21 +17,25 @@ from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, Literal, NoReturn, TypeVar
 
-from . import _json, _replay_log, _results
+from . import _json, _replay_log, _results, _trace
 from ._audit import Audit
 from ._decision import UPGRADE_HINT, Decision, Exceeded
 from ._edition import Defaults
 from ._errors import Fail, LimitExceeded, MessageTimeout, SignalTimeout, TaskdError, TaskFailed, failure_of
 from ._execution import application_frames, describe_error
 from ._handle import check_step_name
-from ._history import History
+from ._history import LEVEL, History
 from ._log import warn_once
+from ._restart import Restart, is_application
+from ._submit import Call
 from ._transport import replaying
 
 T = TypeVar("T")
 
 # A function that catches this many suspensions is in a loop.
 _SUSPENSIONS_MAX = 16
+
+_NON_TASK_KINDS = ("sleep", "signal", "message", "value", "cleanup")
 
 
 class _Suspended(BaseException):
@@ -59,7 +64,7 @@ class Replay:
         # The failed steps that the function has consumed since its last request, and those before it.
         self._recent_failures: set[str] = set()
         self._handled: set[str] = set()
-        self._successor: str | None = None
+        self._restart: Restart | None = None
         self._fault: Exception | None = None
         self._is_final = self._is_in_value = False
         self._suspensions = 0
@@ -80,6 +85,8 @@ class Replay:
                 self.audit.check_path()
         if "wait" not in fields:
             fields.pop("steps", None)
+        elif self._defaults.discard_arguments and self.history.level >= LEVEL and "steps" in fields:
+            fields["discard_arguments"] = True
         if self.decision.has_used_half():
             warn_once(f"a workflow {self._kind} has used half of its 1,000 steps or its 2 MiB of history")
         return fields
@@ -89,6 +96,8 @@ class Replay:
         self._check_open()
 
     def __exit__(self, _type: object, error: BaseException | None, _frames: object) -> None:
+        if error is None:
+            return
         if isinstance(error, Exceeded):
             self._reject(error)
         if isinstance(error, Exception):
@@ -112,8 +121,9 @@ class Replay:
         self.decision.repeat_rejection(name)
         self._claimed[name] = kind
         self.audit.reach(name)
-        self._handled |= self._recent_failures
-        self._recent_failures.clear()
+        if self._recent_failures:
+            self._handled |= self._recent_failures
+            self._recent_failures.clear()
         recorded = "value" if name in self.history.values else self.history.kinds.get(name)
         if recorded not in (None, kind):
             raise ValueError(
@@ -124,16 +134,19 @@ class Replay:
 
     def check_path(self, action: str) -> None:
         """Precedes an effect that does not wait for the decision."""
-        self.audit.note_effect(action, _place)
+        self.audit.note_effect(action, place)
         self._audited(self.audit.check_path)
 
     def check_direct_call(self, kind: str) -> None:
-        self._audited(lambda: self.audit.report_direct_call(kind, _place()))
+        self._audited(lambda: self.audit.report_direct_call(kind, place()))
 
     def add(self, section: Literal["steps", "cleanups"], entry: dict[str, Any]) -> None:
         self.decision.add(section, entry)
         action = "starts the step" if section == "steps" else "registers the cleanup"
-        self.audit.note_effect(f"{action} {entry['name']!r}", _place)
+        self.audit.note_effect(f"{action} {entry['name']!r}", place)
+
+    def payload_of(self, call: Call) -> str:
+        return call.payload(_trace.outgoing())
 
     def outside(self, function: Callable[[], T]) -> T:
         """Calls the function of a value, which can make requests but cannot use the flow."""
@@ -190,18 +203,17 @@ class Replay:
             raise TaskdError(f"the step {name!r} succeeded, but {error}") from None
 
     def restart(self, payload: str) -> NoReturn:
-        """Ends the replay like a return, but with a successor instead of a result."""
-        self._successor = payload
-        if not self._unfinished_tasks():
-            self.audit.note_effect("restarts", _place)
-        self._suspend()
+        """Ends the function like a return, but with a successor instead of a result."""
+        self._restart = self._restart or Restart(payload, place())
+        self._unwind(self._restart)
 
     def _call(self, function: Callable[[], object]) -> object:
         token, tracer, result = replaying.set(self), sys.gettrace(), None
         try:
             result = function()
         except BaseException as error:
-            if not self._is_final or isinstance(error, KeyboardInterrupt):
+            is_restart = self._restart and (error is self._restart or self._restart.is_caught())
+            if not (self._is_final or is_restart) or isinstance(error, KeyboardInterrupt):
                 raise
         finally:
             self._is_final = True
@@ -219,17 +231,23 @@ class Replay:
     def _conclude(self, encode_result: Callable[[], str | None]) -> None:
         """Completes the decision of a function that has returned or restarted."""
         fields, history = self.decision.fields, self.history
-        if unfinished := self._unfinished_tasks():
-            fields["wait"] = {"all": unfinished}
+        if unfinished := self.required - history.finished.keys():
+            self._set_wait("all", sorted(unfinished))
             return
-        self.audit.note_effect("returns", lambda: None)
         for name in sorted(self.required - history.consumed):
             if history.has_failed(name):
                 self.audit.report_ignored(name)
-        if self._successor is None:
+        if (restart := self._restart) is None:
+            self.audit.note_effect("returns", lambda: None)
             fields["outcome"] = {"result": encode_result() or "null"}
-        else:
-            fields["restart"] = {"payload": self._successor, "read_signals": history.read_signals()}
+            return
+        self.audit.note_effect("restarts", lambda: restart.place)
+        fields["restart"] = {"payload": restart.payload, "read_signals": history.read_signals()}
+        tasks = {
+            name for name, kind in (history.kinds | self._claimed).items() if kind not in _NON_TASK_KINDS
+        }
+        if cancelled := tasks - history.finished.keys():
+            self.audit.report_cancelled(sorted(cancelled))
 
     def _failure(self, error: Exception) -> dict[str, Any]:
         """Returns the outcome for an exception that fails the workflow, and raises any other."""
@@ -272,9 +290,6 @@ class Replay:
         if self.history.has_failed(name):
             self._recent_failures.add(name)
 
-    def _unfinished_tasks(self) -> list[str]:
-        return sorted(self.required - self.history.finished.keys())
-
     def _is_repeating(self) -> bool:
         """Returns true if another replay runs the current code too, or has already run it."""
         # The `finally` blocks that a wait unwinds run again when the function really leaves them.
@@ -294,17 +309,26 @@ class Replay:
             self._suspend()
         if self._is_in_value:
             self.abort(RuntimeError("the function of flow.value() cannot use the flow"))
+        if self._restart and self._restart.is_caught():
+            self.audit.report_caught_restart()
+            self._unwind(self._restart)
 
     def _wait(self, mode: Literal["all", "any"], names: Sequence[str]) -> NoReturn:
-        self.decision.fields["wait"] = {mode: list(dict.fromkeys(names))}
+        self._set_wait(mode, names)
         self._suspend()
+
+    def _set_wait(self, mode: Literal["all", "any"], names: Sequence[str]) -> None:
+        self.decision.fields["wait"] = {mode: list(dict.fromkeys(names))}
 
     def _suspend(self) -> NoReturn:
         self._is_final = True
+        self._unwind(_Suspended)
+
+    def _unwind(self, exception: Restart | type[_Suspended]) -> NoReturn:
         self._suspensions += 1
         if self._suspensions > _SUSPENSIONS_MAX:
-            _leave_except_clause()
-        raise _Suspended
+            _leave_except_clause(exception)
+        raise exception
 
 
 def not_async(kind: str) -> str:
@@ -315,7 +339,7 @@ def _callers() -> Iterator[FrameType]:
     """Yields the running frames of the workflow function, starting with the innermost."""
     frame = inspect.currentframe()
     while frame and frame.f_code is not Replay._call.__code__:
-        if frame.f_globals.get("__name__", "").partition(".")[0] not in (__package__, "contextlib"):
+        if is_application(frame):
             yield frame
         frame = frame.f_back
 
@@ -327,17 +351,17 @@ def _with_callers(traceback: TracebackType | None) -> TracebackType | None:
     return traceback
 
 
-def _place() -> TracebackType | None:
+def place() -> TracebackType | None:
     """Returns the current position in the workflow function."""
     return _with_callers(None)
 
 
-def _leave_except_clause() -> None:
+def _leave_except_clause(exception: Restart | type[_Suspended]) -> None:
     """Ends a loop around a bare `except:` by raising again on its next line, which is outside the `try`."""
 
     def trace(frame: FrameType, event: str, _argument: object) -> Any:
         if event == "line":
-            raise _Suspended
+            raise exception
         return trace
 
     for frame in _callers():

@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import quote
 
 from . import _json, _trace
 from ._errors import RequestError
-from ._handle import Handle
+from ._handle import Handle, message_members
 from ._options import Spec
 from ._transport import Operation, Request, Transport
 
@@ -23,6 +24,9 @@ _BATCH_BYTES_MAX = 2 * 1024 * 1024
 
 # The node inserts a task for each part of this size of a longer list of dependencies.
 _JOIN_SIZE = 64
+
+# The cluster's limit for the payload that it stores with each message of `send_or_start`.
+_START_BYTES_MAX = 16 * 1024
 
 _TRANSIENT_STATUSES = {"full": 429, "no_leader": 503, "unknown": 504, "internal": 500}
 
@@ -87,6 +91,30 @@ def one(transport: Transport, call: Call) -> Operation[Handle[Any]]:
     response = yield request
     # `existing` in the response is also true if only the response to an earlier try was lost.
     return Handle(transport, response["id"], response["id"] != id, call.decode_result)
+
+
+def with_message(
+    transport: Transport, call: Call, topic: str, value: object, key: str | None
+) -> Operation[Handle[Any]]:
+    """Sends a message to the open workflow with the call's unique key, or else to a new one."""
+    spec = call.spec
+    if "unique" not in spec.values:
+        raise ValueError(
+            f"send_or_start requires the option unique, which is the business key of {spec.kind}"
+        )
+    for option in ("key", "debounce"):
+        if option in spec.values:
+            raise ValueError(f"send_or_start does not support the option {option}: add using({option}=None)")
+    message = message_members(topic, value, key)
+    payload = _json.limited(call.payload(_trace.outgoing()), f"the payload of {spec.kind}", _START_BYTES_MAX)
+    body = f'{{"task":{{{call.all_fields()},"payload":{_json.dumps(payload)}}},{message}}}'
+    try:
+        response = yield Request("POST", f"/v1/messages/{quote(topic, safe='')}", body.encode())
+    except RequestError as error:
+        if error.status == 404:
+            raise RequestError(f"{error} (send_or_start requires taskd 0.6)", 404) from error
+        raise
+    return Handle(transport, response["run"], decode=call.decode_result)
 
 
 def many(transport: Transport, nodes: Sequence[Node]) -> Operation[list[Handle[Any]]]:

@@ -140,12 +140,15 @@ class Task(Handler, Generic[P, R]):
         return _submit.Call(self._app, spec, fields, arguments, piped, signature.decode_result, original)
 
     def _prepare(self, context: Context) -> Invocation:
+        return self._invocation(context, self._function)
+
+    def _invocation(self, context: Context, function: Callable[..., Any]) -> Invocation:
         payload = _payload.read(context)
         plain = payload.with_inputs(context)
 
         def call() -> Any:
             args, kwargs = self._signature.decode(plain, payload.kwargs)
-            return self._function(*args, **kwargs)
+            return function(*args, **kwargs)
 
         return Invocation(self.kind, call, self._signature.encode_result, self._retry)
 

@@ -19,6 +19,8 @@ from . import _execution
 from ._context import Context, current
 from ._duration import Duration, milliseconds
 from ._errors import RequestError
+from ._handler import Handler, Invocation
+from ._task import Task
 from ._testing_queue import UNFINISHED, Queue, Record, Submitted
 from ._transport import Request, Transport
 
@@ -48,6 +50,15 @@ class Testing:
         """The tasks, workflows and steps in submission order."""
         records = list(self._transport.queue.records.values())
         return [record.snapshot() for record in records if "history" not in record.spec]
+
+    def stub(self, task: Task[..., Any], function: Callable[..., object]) -> None:
+        """Replaces the handler of a task or a workflow until test mode ends.
+
+        The function takes the submitted arguments, without a flow, and can be async.
+        """
+        if not (isinstance(task, Task) and callable(function)):
+            raise TypeError("stub expects a task or a workflow, and a function")
+        self._transport.queue.stubs[task.kind] = _Stub(task, function)
 
     def run(self, *, advance: Duration = 0) -> None:
         """Runs all waiting and snoozed tasks, and the tasks that they submit.
@@ -93,6 +104,15 @@ class TestMode(ContextDecorator):
                 await awaitable
         finally:
             self.__exit__()
+
+
+class _Stub(Handler):
+    def __init__(self, task: Task[..., Any], function: Callable[..., object]) -> None:
+        super().__init__(task._spec, task._queue, function)
+        self._task = task
+
+    def _prepare(self, context: Context) -> Invocation:
+        return self._task._invocation(context, self._function)
 
 
 class _LocalTransport(Transport):
@@ -148,20 +168,20 @@ class _LocalTransport(Transport):
     def drain(self, wake: bool = True) -> None:
         for awaitable in self._startup():
             self._block_on(awaitable)
-        for context in self._attempts(wake):
-            if _execution.is_async(self._app, context.kind):
-                self._finish(context, self._block_on(_execution.arun(self._app, context)))
+        for context, stub in self._attempts(wake):
+            if _execution.is_async(self._app, context.kind, stub):
+                self._finish(context, self._block_on(_execution.arun(self._app, context, stub)))
             else:
-                self._finish(context, copy_context().run(_execution.run, self._app, context))
+                self._finish(context, copy_context().run(_execution.run, self._app, context, stub))
 
     async def adrain(self, wake: bool = True) -> None:
         for awaitable in self._startup():
             await awaitable
-        for context in self._attempts(wake):
-            if _execution.is_async(self._app, context.kind):
-                self._finish(context, await _execution.arun(self._app, context))
+        for context, stub in self._attempts(wake):
+            if _execution.is_async(self._app, context.kind, stub):
+                self._finish(context, await _execution.arun(self._app, context, stub))
             else:
-                self._finish(context, copy_context().run(_execution.run, self._app, context))
+                self._finish(context, copy_context().run(_execution.run, self._app, context, stub))
 
     def advance(self, duration_ms: int) -> Iterator[None]:
         """Advances the clock. The caller drains the queue at the start and after each timer."""
@@ -175,7 +195,7 @@ class _LocalTransport(Transport):
     def _rounds(self, request: Request) -> Iterator[None]:
         """Like `advance`, but for as long as a wait for results or for a published value needs it."""
         queue, path = self.queue, request.path.split("/")[3:]
-        if path == ["wait"]:
+        if request.path == "/v1/tasks/wait":
             ids, name, may_wait = json.loads(request.body)["ids"], None, bool(request.wait)
         elif path[1:2] == ["published"]:
             ids, name = path[:1], unquote(path[2])
@@ -210,7 +230,8 @@ class _LocalTransport(Transport):
             creates_work = self.queue.records[request.path.split("/")[3]].run is not None
         return creates_work and self._eager and current.get() is None
 
-    def _attempts(self, wake: bool) -> Iterator[Context]:
+    def _attempts(self, wake: bool) -> Iterator[tuple[Context, Handler | None]]:
+        """Yields each attempt with its stub. A workflow that has started retains its function."""
         if wake:
             with self._lock:
                 self.queue.wake()
@@ -219,7 +240,7 @@ class _LocalTransport(Transport):
                 context = self.queue.start()
             if context is None:
                 return
-            yield context
+            yield context, None if context._start["workflow"] else self.queue.stubs.get(context.kind)
 
     def _finish(self, context: Context, end: _execution.End) -> None:
         with self._lock:
@@ -244,6 +265,9 @@ class _LocalTransport(Transport):
         body, path = json.loads(request.body or "{}"), request.path.split("/")[3:]
         records = self.queue.records
         with self._lock:
+            if request.path.startswith("/v1/messages/"):
+                series = self.queue.series_of(body["task"])
+                return {"run": series.send(body["task"], unquote(path[0]), body["value"], body["key"])}
             if not path:
                 return {"tasks": [self.queue.submit(task["id"], task) for task in body["tasks"]]}
             if path == ["wait"]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import itertools
 import os
 from collections import deque
@@ -22,20 +23,25 @@ _MESSAGES_MAX = 1000
 _ITEM_BYTES = 100
 _ERROR_BYTES = 750
 
+# Numbers signals, messages, outcomes and the creation of steps. A message retains its number when it moves.
+_sequence = itertools.count(1)
+
 
 class Event(NamedTuple):
     sequence: int
     text: str
     key: str = ""
+    task: dict[str, Any] | None = None
+    """The workflow that a message of `send_or_start` starts if necessary."""
 
 
 class Inbox:
     """The signals and the unread messages, which outlast a restart."""
 
     def __init__(self) -> None:
-        self.sequence = itertools.count(1)
-        """Numbers signals, messages, outcomes and the creation of steps."""
         self.signals: dict[str, Event] = {}
+        self.starter: str | None = None
+        """The key of the message that has started the workflow."""
         self._messages: dict[str, deque[Event]] = {}
         self._unread_keys: set[str] = set()
         self._read_keys: deque[str] = deque(maxlen=_MESSAGES_MAX)
@@ -54,7 +60,7 @@ class Inbox:
         return len(self.signals) >= _SIGNALS_MAX
 
     def add_signal(self, name: str, text: str) -> None:
-        self.signals[name] = Event(next(self.sequence), text)
+        self.signals[name] = Event(next(_sequence), text)
 
     def remove_signals(self, names: Iterable[str]) -> None:
         for name in names:
@@ -67,21 +73,43 @@ class Inbox:
         if self.unread_count >= _MESSAGES_MAX:
             raise RequestError(f"the workflow has {_MESSAGES_MAX} unread messages: try again later", 429)
 
-    def add_message(self, topic: str, text: str, key: str) -> None:
-        self._messages.setdefault(topic, deque()).append(Event(next(self.sequence), text, key))
-        self._unread_keys.add(key)
+    def add_message(self, topic: str, text: str, key: str, task: dict[str, Any] | None) -> None:
+        self.insert_message(topic, Event(next(_sequence), text, key, task))
+
+    def insert_message(self, topic: str, message: Event) -> None:
+        if not self.has_key(message.key):
+            bisect.insort(self._messages.setdefault(topic, deque()), message)
+            self._unread_keys.add(message.key)
 
     def oldest_messages(self) -> dict[str, int]:
         """Returns the sequence number of the oldest unread message, by topic."""
         return {topic: messages[0].sequence for topic, messages in self._messages.items()}
 
     def take_message(self, topic: str) -> Event:
-        message = self._messages[topic].popleft()
+        message = self._messages[topic][0]
+        self._remove(topic, message)
+        self._read_keys.append(message.key)
+        return message
+
+    def take_transferable(self) -> list[tuple[str, Event, dict[str, Any]]]:
+        """Removes the messages that move to the next workflow. Each has its topic and its task."""
+        unread = sorted(
+            (message, topic) for topic, messages in self._messages.items() for message in messages
+        )
+        # Workflows that read nothing would otherwise start each other forever.
+        retained = None if self._read_keys else self.starter
+        taken = [
+            (topic, event, event.task) for event, topic in unread if event.task and event.key != retained
+        ]
+        for topic, message, _ in taken:
+            self._remove(topic, message)
+        return taken
+
+    def _remove(self, topic: str, message: Event) -> None:
+        self._messages[topic].remove(message)
         if not self._messages[topic]:
             del self._messages[topic]
         self._unread_keys.remove(message.key)
-        self._read_keys.append(message.key)
-        return message
 
 
 class Journal:
@@ -137,7 +165,7 @@ class Journal:
             kind = "signal" if "signal" in step else "sleep"
         digest = {"digest": step["digest"]} if "digest" in step else {}
         self.unfinished[name] = {"name": name, "kind": kind, "id": id, **digest}
-        self._last_creation = next(self._inbox.sequence)
+        self._last_creation = next(_sequence)
         self._charge(name, kind)
         self.deliver_signal(name)
         return id
@@ -148,7 +176,7 @@ class Journal:
             **outcome,
             # The history has no tracebacks.
             "error": {**outcome.get("error", {}), "traceback": None},
-            "sequence": sequence or next(self._inbox.sequence),
+            "sequence": sequence or next(_sequence),
             "finished_ms": self._clock(),
         }
         has_failed = outcome["state"] != "succeeded"

@@ -14,6 +14,8 @@ from typing import Any
 from . import _execution
 from ._context import Context
 from ._duration import milliseconds
+from ._handler import Handler
+from ._testing_series import Series
 from ._testing_workflow import Run
 
 UNFINISHED = ("blocked", "queued", "scheduled", "running")
@@ -55,7 +57,7 @@ class Record:
         # The error that dependents inherit, if this task or one of its dependencies failed.
         self.cause: dict[str, str] | None = None
         self.run: Run | None = None
-        # Informs the workflow that the task belongs to.
+        # Informs the workflow or the series that the task belongs to.
         self.on_finished: Callable[[], None] = lambda: None
 
     @property
@@ -88,6 +90,8 @@ class Queue:
 
     def __init__(self) -> None:
         self.records: dict[str, Record] = {}
+        self.stubs: dict[str, Handler] = {}
+        self._series: dict[tuple[str, str], Series] = {}
         self._ready: list[tuple[int, int, str]] = []
         self._snoozed: list[Record] = []
         self._by_key: dict[str, Record] = {}
@@ -114,6 +118,9 @@ class Queue:
         callback()
         return True
 
+    def series_of(self, spec: dict[str, Any]) -> Series:
+        return self._series.setdefault((spec["kind"], spec["unique"]), Series(self))
+
     def submit(self, id: str, spec: dict[str, Any]) -> dict[str, Any]:
         if existing := self._by_key.get(spec.get("idempotency_key", "")):
             return {"id": existing.id}
@@ -125,6 +132,8 @@ class Queue:
         record = self.records[id] = Record(id, spec, len(self.records))
         if spec.get("workflow"):
             record.run = Run(self, record)
+            if "unique" in spec:
+                self.series_of(spec).add(record.run)
         if "idempotency_key" in spec:
             self._by_key[spec["idempotency_key"]] = record
         if "unique" in spec and "after" not in spec:
@@ -167,14 +176,20 @@ class Queue:
                 if record.snoozes >= _SNOOZES_MAX:
                     raise RuntimeError(f"{record.spec['kind']} has snoozed {record.snoozes} times")
 
+    def make_ready(self, record: Record) -> None:
+        record.state = "queued"
+        heapq.heappush(self._ready, (-record.spec.get("priority", 0), record.position, record.id))
+
     def start(self) -> Context | None:
         """Starts an attempt of the next task, if there is one."""
         while self._ready:
             record = self.records[heapq.heappop(self._ready)[2]]
             if record.state != "queued":
                 continue
+            if record.run and "unique" in record.spec and self.series_of(record.spec).is_locked:
+                continue
             record.state = "running"
-            if record.run:
+            if record.run and record.spec["kind"] not in self.stubs:
                 record.run.start()
                 continue
             self._running += 1
@@ -251,5 +266,4 @@ class Queue:
 
     def _enqueue(self, record: Record) -> None:
         if record.state == "blocked" and not record.blockers:
-            record.state = "queued"
-            heapq.heappush(self._ready, (-record.spec.get("priority", 0), record.position, record.id))
+            self.make_ready(record)

@@ -30,13 +30,13 @@ class Run:
         self.bug = ""
         """The error of the decision that has suspended the workflow."""
         self.published: dict[str, str] = {}
+        self.record = record
+        self.inbox = Inbox()
         self._queue = queue
-        self._record = record
         # The specifications of the workflow's ancestors and of the workflow itself.
         self._lineage: list[dict[str, Any]] = [*record.spec.get("ancestors", ()), record.spec]
         self._decision_spec = {name: value for name, value in record.spec.items() if name in _INHERITED}
-        self._inbox = Inbox()
-        self._journal = Journal(self._inbox, lambda: queue.now_ms)
+        self._journal = Journal(self.inbox, lambda: queue.now_ms)
         # The unfinished decision, steps and cleanup.
         self._tasks: dict[str, Record] = {}
         # None until the workflow starts, and while a decision is unfinished.
@@ -44,10 +44,13 @@ class Run:
         self._outcome: Outcome | None = None
         # The `restart` of the last decision. It takes effect after the cleanups, unless one fails.
         self._restart: dict[str, Any] | None = None
+        # The predecessor's remaining cleanups, until the first decision after a restart is stored.
+        self._inherited_cleanups: list[dict[str, Any]] = []
+        # The failed cleanups of the workflow and of its descendants.
         self._cleanup_errors: list[dict[str, Any]] = []
 
     def __str__(self) -> str:
-        subject = f"the workflow {self._record.spec['kind']}"
+        subject = f"the workflow {self.record.spec['kind']}"
         if self.bug:
             return f"{subject} is suspended, because {self.bug}"
         names = ", ".join(self._journal.unfinished)
@@ -56,33 +59,42 @@ class Run:
             [f"{subject} waits for {names}: send signals and messages before waiting", *children]
         )
 
+    @property
+    def accepts_messages(self) -> bool:
+        return not self.record.is_finished and (self._outcome is None or self._restart is not None)
+
+    @property
+    def is_cancelled(self) -> bool:
+        """True after a cancellation, even if a cleanup has then failed the workflow."""
+        return bool((self._outcome or self.record.outcome())["state"] == "cancelled")
+
     def start(self) -> None:
-        if timeout := self._record.spec.get("run_timeout"):
+        if timeout := self.record.spec.get("run_timeout"):
             self._queue.set_timer(milliseconds(timeout, "timeout"), self._time_out)
         self._begin()
 
     def signal(self, name: str, value: object) -> None:
         text = _json.dumps(value)
-        if self._inbox.has_signal(name, text):
+        if self.inbox.has_signal(name, text):
             return
-        if self._record.is_finished or self._inbox.is_full_of_signals():
-            raise RequestError(f"the workflow {self._record.id} accepts no more signals", 409)
+        if self.record.is_finished or self.inbox.is_full_of_signals():
+            raise RequestError(f"the workflow {self.record.id} accepts no more signals", 409)
         if self._journal.finished.get(name, {}).get("kind") == "signal" and not self._restart:
             raise RequestError(f"the wait for the signal {name} has timed out", 409)
-        self._inbox.add_signal(name, text)
+        self.inbox.add_signal(name, text)
         if self._outcome is None:
             self._journal.deliver_signal(name)
             self._resume()
 
-    def send(self, topic: str, value: object, key: str) -> None:
-        if self._inbox.has_key(key):
+    def send(self, topic: str, value: object, key: str, task: dict[str, Any] | None = None) -> None:
+        if self.inbox.has_key(key):
             return
-        if self._record.is_finished or (self._outcome and not self._restart):
-            raise RequestError(f"the workflow {self._record.id} accepts no more messages", 409)
+        if not self.accepts_messages:
+            raise RequestError(f"the workflow {self.record.id} accepts no more messages", 409)
         awaited = [name for names in (self._wait or {}).values() for name in names]
         if topic not in self._journal.receivers(awaited).values():
-            self._inbox.require_room()
-        self._inbox.add_message(topic, _json.dumps(value), key)
+            self.inbox.require_room()
+        self.inbox.add_message(topic, _json.dumps(value), key, task)
         self._resume()
 
     def stop(self, outcome: Outcome) -> None:
@@ -94,7 +106,8 @@ class Run:
 
     def _begin(self) -> None:
         """Starts the first decision of an empty history."""
-        self._journal = Journal(self._inbox, lambda: self._queue.now_ms)
+        self._inherited_cleanups = self._journal.cleanups
+        self._journal = Journal(self.inbox, lambda: self._queue.now_ms)
         self._outcome = self._restart = None
         self._decide()
 
@@ -130,7 +143,7 @@ class Run:
 
     def _decide(self) -> None:
         self._wait = None
-        history = {"run": self._record.id, **self._journal.state()}
+        history = {"run": self.record.id, **self._journal.state()}
         self._submit("", {**self._decision_spec, "history": history}, self._apply)
 
     def _apply(self, end: Outcome) -> None:
@@ -149,6 +162,7 @@ class Run:
             self._decide()
             return
         self._journal.register(decision)
+        self._inherited_cleanups = []
         self.published.update(decision.get("published", {}))
         for step in decision.get("steps", ()):
             self._start_step(step)
@@ -195,32 +209,39 @@ class Run:
                 message = f"cleanup {cleanup['name']} failed: {end['error']['message']}"
                 self._cleanup_errors.append({**end["error"], "message": message})
 
-        for cleanup in reversed(self._journal.cleanups):
+        cleanups = self._inherited_cleanups or self._journal.cleanups
+        for cleanup in reversed(cleanups):
             if cleanup["on"] == "always" or outcome["state"] != "succeeded":
-                self._journal.cleanups.remove(cleanup)
+                cleanups.remove(cleanup)
                 self._submit(cleanup["name"], cleanup["task"], finished)
                 return
         if self._restart and not self._cleanup_errors:
-            self._inbox.remove_signals(self._restart["read_signals"])
+            self.inbox.remove_signals(self._restart["read_signals"])
             self._decision_spec.update(payload=self._restart["payload"], after=())
             self._begin()
-        elif not self._record.is_finished:
-            outcome, self._restart = _after_cleanups(outcome, self._cleanup_errors), None
-            if outcome["state"] == "succeeded" and (count := self._inbox.unread_count):
-                kind = self._record.spec["kind"]
+        elif not self.record.is_finished:
+            outcome = _after_cleanups(outcome, self._cleanup_errors)
+            if self._restart:
+                outcome["error"]["message"] += "; the workflow did not restart"
+                self._restart = None
+            self._queue.conclude(self.record, outcome["state"], outcome)
+            if outcome["state"] == "succeeded" and (count := self.inbox.unread_count):
+                kind = self.record.spec["kind"]
                 logger().warning(
-                    "workflow %s %s succeeded with %d unread messages", kind, self._record.id, count
+                    "workflow %s %s succeeded with %d unread messages", kind, self.record.id, count
                 )
-            self._queue.conclude(self._record, outcome["state"], outcome)
 
     def _submit(self, name: str, spec: dict[str, Any], then: Callable[[Outcome], None]) -> None:
         id = os.urandom(16).hex()
 
         def finished() -> None:
-            then(self._tasks.pop(id).outcome())
+            task = self._tasks.pop(id)
+            for error in task.run._cleanup_errors if task.run else ():
+                self._cleanup_errors.append({**error, "message": f"child {name}: {error['message']}"})
+            then(task.outcome())
             self._continue()
 
-        step = {"run": self._record.id, "workflow": self._record.spec["kind"], "step": name}
+        step = {"run": self.record.id, "workflow": self.record.spec["kind"], "step": name}
         self._queue.submit(id, {**spec, "step": step})
         self._tasks[id] = self._queue.records[id]
         self._tasks[id].on_finished = finished

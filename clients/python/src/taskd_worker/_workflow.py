@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from . import _payload
@@ -56,14 +57,16 @@ class Workflow(Task[..., Any]):
         if not (state := context._start.get("workflow")):
             raise Fail(f"{self.kind} is a workflow, but was submitted without the option `workflow`")
         replay = Replay(self.kind, History(state), self._version, self._app._defaults)
-        if replay.version > self._version:
-            raise Declined(f"{self.kind} needs version {replay.version}, but this worker has {self._version}")
+        self._require_version(replay.version)
         payload = _payload.read(context)
-        plain = payload.with_inputs(context)
-
-        def decide() -> dict[str, Any]:
-            args, kwargs = self._signature.decode(plain, payload.kwargs)
-            flow = Flow(replay, self._call)
-            return replay.decide(lambda: self._function(flow, *args, **kwargs), self._signature.encode_result)
-
+        decide = partial(self._decide, replay, payload.with_inputs(context), payload.kwargs)
         return Invocation(self.kind, decide, lambda decision: decision, output="decision")
+
+    def _require_version(self, version: int) -> None:
+        if version > self._version:
+            raise Declined(f"{self.kind} needs version {version}, but this worker has {self._version}")
+
+    def _decide(self, replay: Replay, args: list[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
+        args, kwargs = self._signature.decode(args, kwargs)
+        function = partial(self._function, Flow(replay, self._call), *args, **kwargs)
+        return replay.decide(function, self._signature.encode_result)

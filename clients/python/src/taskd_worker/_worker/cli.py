@@ -15,7 +15,7 @@ from typing import Any
 from .. import __version__, _json
 from .._duration import seconds
 from .._outbox.sql import Statements
-from . import histories, logs, outbox_commands, output
+from . import check, histories, loading, logs, outbox_commands, output
 from .supervisor import Config, Supervisor
 
 # The limits of the worker protocol.
@@ -46,6 +46,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("select the rows with --kind, --invalid or --all")
     if args.command in ("relay", "outbox"):
         return outbox_commands.run(args, _name(args))
+    if args.command == "check":
+        return check.run(loading.config_of(args))
     if args.celery:
         if args.pool == "thread" or args.processes:
             parser.error("--celery requires the process pool: set the number of processes with --concurrency")
@@ -93,17 +95,13 @@ def _run(args: argparse.Namespace) -> int:
             os.environ["TASKD_URL"] = node.url
             os.environ.pop("TASKD_BEARER", None)
         child = {
+            **loading.config_of(args),
             "pool": args.pool,
             "tasks_max": args.max_tasks_per_process,
             "memory_max": args.max_memory_per_process,
-            "target": args.target,
-            "django": args.django,
-            "celery": args.celery,
             "name": _name(args),
-            "backend": args.backend or "default",
             "queues": args.queue,
             "concurrency": args.concurrency,
-            "log_level": args.log_level.upper(),
             "dev_url": node.url if node else None,
         }
         config = Config(
@@ -132,7 +130,14 @@ def _parser() -> argparse.ArgumentParser:
     dev = commands.add_parser("dev", help="run a worker and a private node, with its state in .taskd")
     relay = commands.add_parser("relay", help="run only the relay of the app's outbox", epilog=environment)
     relay.add_argument("--name", help="name of the relay (default: the host name)")
-    for command in (run, dev, relay, *_outbox_parsers(commands)):
+    checker = commands.add_parser(
+        "check",
+        help="check that the app's code replays the open workflows",
+        description="The exit code is 0 if all open workflows replay, 1 if some do not, and 2 if the check "
+        "is incomplete. The command changes nothing.",
+        epilog=environment,
+    )
+    for command in (run, dev, checker, relay, *_outbox_parsers(commands)):
         add = command.add_argument
         add("target", nargs="?", type=_target, metavar="MODULE:APP", help="the app, such as shop:app")
         add(

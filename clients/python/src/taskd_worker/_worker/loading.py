@@ -1,5 +1,6 @@
 """Imports the application in a handler process."""
 
+import argparse
 import importlib
 import importlib.util
 import logging
@@ -22,6 +23,18 @@ class LoadError(Exception):
     """A problem whose message is sufficient without a traceback."""
 
 
+def config_of(args: argparse.Namespace) -> dict[str, Any]:
+    """Returns the part of the configuration that all commands have."""
+    return {
+        "target": args.target,
+        "django": args.django,
+        "celery": args.celery,
+        "backend": args.backend or "default",
+        "log_level": args.log_level.upper(),
+        "dev_url": None,
+    }
+
+
 def load(config: dict[str, Any]) -> App:
     app = _app(config)
     if not 0 < len(app._tasks) <= _KINDS_MAX:
@@ -33,6 +46,17 @@ def load(config: dict[str, Any]) -> App:
     modules = [config["django"] or (config["celery"] or config["target"]).partition(":")[0]]
     modules += [str(task.__module__) for task in app._tasks.values()]
     origin.packages.update(module.partition(".")[0] for module in modules)
+    return app
+
+
+def load_definitions(config: dict[str, Any]) -> App:
+    """Returns the app with its workflows, without preparing it to run tasks."""
+    app = _app(config, runs_tasks=False)
+    if config["django"]:
+        from ..django._handler import import_tasks
+
+        import_tasks(config["backend"])
+    configure(app, config)
     return app
 
 
@@ -92,6 +116,7 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
     return {
         "kinds": kinds,
         "at_most_once": {kind for kind in kinds if app._tasks[kind]._spec.values.get("on_lost") == "fail"},
+        "versions": {kind: task._version for kind, task in app._tasks.items() if isinstance(task, Workflow)},
         "labels": app._labels,
         "reuses_processes": app._reuses_processes,
         "schedules": app._schedules,

@@ -22,14 +22,7 @@ def run(args: argparse.Namespace, name: str) -> int:
         statements = sql.Statements(args.schema).ddl("sqlite" if args.sqlite else "postgresql")
         output.write("".join(f"{statement};\n" for statement in statements))
         return 0
-    config = {
-        "target": args.target,
-        "django": args.django,
-        "celery": args.celery,
-        "backend": args.backend or "default",
-        "log_level": args.log_level.upper(),
-        "dev_url": None,
-    }
+    config = loading.config_of(args)
     try:
         if args.command == "relay":
             relaying.run(config, name, [])

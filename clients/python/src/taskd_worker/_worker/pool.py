@@ -59,6 +59,8 @@ class Pool:
         self.incidents: deque[Incident] = deque(maxlen=_INCIDENTS_MAX)
         self.exit_seconds = 0.0
         """The time that a process has for the application's cleanup."""
+        self.versions: dict[str, int] = {}
+        """The lowest version of each workflow in the processes that accept work. A reload mixes them."""
         self.forks = False
         self.is_shared: bool = config["concurrency"] > 1
         """True if regular processes run several attempts concurrently."""
@@ -193,6 +195,7 @@ class Pool:
                 if not is_needed and not any(process.parent is parent for process in self.processes):
                     self.retire(parent)
             self._replenish(now)
+            self._update_versions()
             if not self.forks and self.incidents and (reporter := self.choose(isolate=False)):
                 reporter.peer.send("incidents", list(self.incidents))
                 self.incidents.clear()
@@ -213,6 +216,13 @@ class Pool:
             self.parents, self.processes = self.processes, []
             for parent in self.parents:
                 parent.role = Role.PARENT
+
+    def _update_versions(self) -> None:
+        # Without versions, the leader would assign the steps of any workflow.
+        if ready := [p for p in self.processes if p.ready and p.role is Role.REGULAR]:
+            versions = {entry for process in ready for entry in process.versions.items()}
+            # The last entry of a kind wins.
+            self.versions = dict(sorted(versions, reverse=True))
 
     def _replenish(self, now: float) -> None:
         if self.forks and all(parent.outdated for parent in self.parents):
@@ -312,7 +322,8 @@ class Pool:
                 self.retire(process)
             case ("error", text):
                 process.error = text
-            case ("ready", _):
+            case ("ready", description):
+                process.versions = description["versions"] if description else {}
                 if not process.retired:
                     self._forward(process, message)
                     self._on_ready(process)

@@ -54,6 +54,8 @@ class Process:
         """Zero until a forked process has sent its ID."""
         self.capacity: int = config["concurrency"]
         self.attempts: set[Key] = set()
+        self.versions: dict[str, int] = {}
+        """The version of each workflow that the process has imported."""
         self.served = 0
         """The number of attempts that the process has been given."""
         self.stopping = 0

@@ -45,13 +45,16 @@ _REJECTED_RESULT = (
     b'"a proxy rejected the result with status 413: raise its limit for request bodies to 8 MiB"}'
 )
 
+# The slots, `leaving`, the kinds and the versions. A change interrupts a waiting request.
+_State = tuple[int, bool, Sequence[str], Mapping[str, int]]
+
 
 class _Sent(NamedTuple):
     time: float
     wait: float
     ends: list[Key]
     reports: list[Key]
-    state: tuple[int, bool, Sequence[str]]
+    state: _State
 
 
 @dataclass
@@ -78,6 +81,7 @@ class Session:
         self.ends: dict[Key, bytes] = {}
         self._identity: dict[str, object] = {"name": name, "labels": labels, "workflows": True}
         self._encoded_identity: tuple[Sequence[str], bytes] | None = None
+        self._versions: Mapping[str, int] = {}
         self._seq = 0
         # The end of the latest lease that the leader itself has granted.
         self._leader_lease_end = -math.inf
@@ -85,7 +89,7 @@ class Session:
         self._divisor = 1
         self._shrunk_until = 0.0
         self._sent: _Sent | None = None
-        self._confirmed: tuple[int, bool, Sequence[str]] | None = None
+        self._confirmed: _State | None = None
         self._unreported: dict[Key, None] = {}
         self._fresh: set[Key] = set()
         self._linger_until = self._report_at = self._ends_at = self._wait_at = 0.0
@@ -110,6 +114,11 @@ class Session:
     def set_labels(self, labels: Mapping[str, str]) -> None:
         if labels != self._identity["labels"]:
             self._identity["labels"] = labels
+            self._encoded_identity = None
+
+    def set_versions(self, versions: Mapping[str, int]) -> None:
+        if versions != self._versions:
+            self._versions = versions
             self._encoded_identity = None
 
     def report(self, key: Key, fields: Mapping[str, Any]) -> None:
@@ -245,12 +254,13 @@ class Session:
         self._wait_at = sent.time + min(sent.wait, _PAUSE_SECONDS) if not (update.starts or sent.ends) else 0
         return update
 
-    def _state(self) -> tuple[int, bool, Sequence[str]]:
-        return 0 if self.leaving else self.slots, self.leaving, self.kinds
+    def _state(self) -> _State:
+        return 0 if self.leaving else self.slots, self.leaving, self.kinds, self._versions
 
     def _identity_members(self) -> bytes:
         if self._encoded_identity is None or self._encoded_identity[0] is not self.kinds:
-            members = _json.dumps({**self._identity, "kinds": self.kinds})[1:-1].encode()
+            versions = {"versions": self._versions} if self._versions else {}
+            members = _json.dumps({**self._identity, "kinds": self.kinds, **versions})[1:-1].encode()
             self._encoded_identity = (self.kinds, members)
         return self._encoded_identity[1]
 

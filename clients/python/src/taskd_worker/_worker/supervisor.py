@@ -132,6 +132,7 @@ class Supervisor:
         if link := self._link:
             link.advance(now)
             session.slots = self._pool.slots()
+            session.set_versions(self._pool.versions)
             link.timeout = session.timeout(now)
             if (due := session.due()) > now:
                 deadline = min(deadline, due)

@@ -41,13 +41,14 @@ def get_app(alias: str = "default") -> App:
     return app
 
 
+def import_tasks(alias: str) -> None:
+    """Imports the modules that a worker would. Raises `ImproperlyConfigured`."""
+    _checked_backend(alias)._import_tasks()
+
+
 def worker_app(alias: str, queues: Sequence[str]) -> App:
     """Returns an app with one task kind for each queue. Raises `ImproperlyConfigured`."""
-    backend = tasks.task_backends[alias]
-    if not isinstance(backend, TaskdBackend):
-        raise ImproperlyConfigured(f"the BACKEND of TASKS[{alias!r}] is not taskd_worker.django.TaskdBackend")
-    for problem in backend.check():
-        raise ImproperlyConfigured(problem.msg)
+    backend = _checked_backend(alias)
     if backend.queues and (unknown := set(queues) - backend.queues):
         raise ImproperlyConfigured(f"the queue {min(unknown)!r} is not in TASKS[{alias!r}]['QUEUES']")
     if not queues and not backend.queues:
@@ -57,6 +58,15 @@ def worker_app(alias: str, queues: Sequence[str]) -> App:
     app = backend._app()
     app._tasks.update(_handlers(backend, queues or backend.queues))
     return app
+
+
+def _checked_backend(alias: str) -> TaskdBackend:
+    backend = tasks.task_backends[alias]
+    if not isinstance(backend, TaskdBackend):
+        raise ImproperlyConfigured(f"the BACKEND of TASKS[{alias!r}] is not taskd_worker.django.TaskdBackend")
+    for problem in backend.check():
+        raise ImproperlyConfigured(problem.msg)
+    return backend
 
 
 def _handlers(backend: TaskdBackend, queues: Iterable[str]) -> dict[str, Handler]:

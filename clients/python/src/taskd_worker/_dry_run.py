@@ -1,0 +1,63 @@
+"""Replays a workflow without effects, to find out whether the code can continue it."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import redirect_stdout
+from traceback import walk_tb
+from typing import Any, Literal, NoReturn
+
+from . import _execution, _payload, _replay_log
+from ._context import Context, current
+from ._handler import Declined
+from ._history import History
+from ._replay import Replay, place
+from ._restart import is_application
+from ._submit import Call
+from ._workflow import Workflow
+
+
+def problem_of(workflow: Workflow, start: Mapping[str, Any]) -> str | None:
+    """Returns the reason why a decision would be declined, would fail, or would violate strict replay."""
+    context = Context(start, lambda *_: None)
+    defaults = workflow._app._defaults._replace(strict_replay=True, log_once=False)
+    token = current.set(context)
+    with redirect_stdout(io.TextIOWrapper(io.BytesIO(), "utf-8")), _replay_log.once(lambda: True):
+        try:
+            _execution.require_versions(workflow._app, context)
+            replay = _DryRun(workflow.kind, History(start["workflow"]), workflow._version, defaults)
+            workflow._require_version(replay.version)
+            payload = _payload.read(context)
+            workflow._decide(replay, payload.with_inputs(context), payload.kwargs)
+        except Declined as error:
+            return str(error)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:  # noqa: BLE001 - any of them would suspend the workflow
+            return _describe(error)
+        finally:
+            current.reset(token)
+    return None
+
+
+class _DryRun(Replay):
+    def payload_of(self, call: Call) -> str:
+        return call.payload(None, hooks=False)
+
+    def outside(self, function: Callable[[], object]) -> NoReturn:
+        # The replay has reached all recorded steps, and its further path depends on the new value.
+        self._wait("all", ())
+
+    def _set_wait(self, mode: Literal["all", "any"], names: Sequence[str]) -> None:
+        # A worker would report the violation only after the wait.
+        self.audit.note_effect("waits", place)
+        super()._set_wait(mode, names)
+
+
+def _describe(error: BaseException) -> str:
+    text = "{type}: {message}".format_map(_execution.describe_error(error))
+    for frame, line in reversed(list(walk_tb(error.__traceback__))):
+        if is_application(frame):
+            return f"{text} ({frame.f_code.co_filename}:{line})"
+    return text

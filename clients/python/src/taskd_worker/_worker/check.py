@@ -1,0 +1,102 @@
+"""The command `taskd-worker check`, which only reads from the cluster."""
+
+from __future__ import annotations
+
+import re
+import sys
+import traceback
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import quote
+
+from .. import _dry_run
+from .._app import App
+from .._errors import RequestError
+from .._transport import Request
+from .._workflow import Workflow
+from . import loading, output
+
+_LIST = "/v1/tasks?workflows=true&state=scheduled,blocked,queued,running,retrying,cancelling&limit=1000"
+
+# A leader of an older release causes the status 409 too.
+_NOT_REPLAYED = re.compile(r"status 409: (workflow |.* is archived)")
+
+_EXIT_INCOMPATIBLE = 1
+_EXIT_INCOMPLETE = 2
+
+
+def run(config: dict[str, Any]) -> int:
+    try:
+        return _Check(loading.load_definitions(config)).run()
+    except (loading.LoadError, RequestError) as error:
+        print(f"taskd-worker: {error}", file=sys.stderr)
+    except (Exception, SystemExit):  # noqa: BLE001 - the interpreter's exit code would be a verdict
+        traceback.print_exc()
+    return _EXIT_INCOMPLETE
+
+
+class _Check:
+    def __init__(self, app: App) -> None:
+        self._app = app
+        self._counts = dict.fromkeys(["compatible", "incompatible", "skipped", "unreadable"], 0)
+        self._is_complete = True
+
+    def run(self) -> int:
+        # This detects an old node even if no workflow is open.
+        self._start_of("0" * 32)
+        for task in self._open_workflows():
+            if task["spec"]["kind"].startswith(f"{self._app.name}."):
+                self._counts[self._check(task["id"], task["spec"]["kind"], task["state"])] += 1
+        output.write(", ".join(f"{count} {verdict}" for verdict, count in self._counts.items()) + "\n")
+        if not self._is_complete:
+            return _EXIT_INCOMPLETE
+        return _EXIT_INCOMPATIBLE if self._counts["incompatible"] else 0
+
+    def _open_workflows(self) -> Iterator[dict[str, Any]]:
+        path: str | None = _LIST
+        while path:
+            page = self._get(path)
+            for warning in page.get("warnings", ()):
+                self._report_gap(f"the list of workflows may be incomplete: {warning}")
+            yield from page["tasks"]
+            path = f"{_LIST}&cursor={quote(page['next'], safe='')}" if page.get("next") else None
+
+    def _check(self, id: str, kind: str, state: str) -> str:
+        """Reports any problem of one workflow, and returns the verdict."""
+        if state == "cancelling":
+            return "skipped"
+        problem: str | None = "the app does not define this workflow"
+        if isinstance(workflow := self._app._tasks.get(kind), Workflow):
+            try:
+                start = self._start_of(id)
+            except RequestError as error:
+                if error.status != 403:
+                    raise
+                self._report_gap(f"cannot read {id} {kind}: {error}")
+                return "unreadable"
+            if start is None:
+                return "skipped"
+            problem = _dry_run.problem_of(workflow, start)
+        if problem is None:
+            return "compatible"
+        output.write(f"{id} {kind}: {' '.join(problem.split())}\n")
+        return "incompatible"
+
+    def _start_of(self, id: str) -> dict[str, Any] | None:
+        """Returns the start of a decision, or None if there is no history that a worker will replay."""
+        try:
+            return self._get(f"/v1/runs/{id}/replay")
+        except RequestError as error:
+            # Only the text distinguishes the response of older releases from that for a purged workflow.
+            if error.status == 404 and "path not found" in str(error):
+                raise RequestError("check requires taskd 0.6 on all nodes", 404) from error
+            if error.status != 404 and not _NOT_REPLAYED.search(str(error)):
+                raise
+            return None
+
+    def _get(self, path: str) -> dict[str, Any]:
+        return self._app._client.direct.request(Request("GET", path))
+
+    def _report_gap(self, message: str) -> None:
+        self._is_complete = False
+        print(f"taskd-worker: {message}", file=sys.stderr)
