@@ -62,7 +62,7 @@ def check(
                 return {"tasks": [{"id": "id", "state": "running", "spec": {"kind": kind}}], "next": None}
             if request.path.startswith("/v1/tasks?"):
                 return {"tasks": [], "next": "a&b", **first_page}
-            response = replay if "/id/" in request.path else rejection(404, "no such task")
+            response = replay if "/id/" in request.path else rejection(404, "task 0 not found")
             if isinstance(response, RequestError):
                 raise response
             return response
@@ -93,7 +93,8 @@ def check(
         (start("1,2"), 1, "invalid arguments"),
         (start(version=3), 1, "needs version 3, but this worker has 2"),
         ({**start(), "step": {"versions": {order.kind: 3}}}, 1, "needs version 3"),
-        (rejection(404, "no such task"), 0, "1 skipped"),
+        (rejection(404, "task id was purged"), 0, "1 skipped"),
+        (rejection(404, "<h1>Not Found</h1>"), 2, "Not Found"),
         (rejection(409, "workflow id is finishing"), 0, "1 skipped"),
         (rejection(409, "upgrade the leader"), 2, "upgrade the leader"),
         (rejection(404, "path not found"), 2, "requires taskd 0.6"),

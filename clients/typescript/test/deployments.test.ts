@@ -36,7 +36,8 @@ describe("check", () => {
         ...history
       } = workflows[+id] ?? {};
       const next = +id + 1 < workflows.length ? `${+id + 1}` : null;
-      if (request.includes("/tasks?")) return { tasks: [{ id, kind, state: "running" }], next, warnings };
+      if (request.includes("/tasks?"))
+        return { tasks: [{ id, spec: { kind }, state: "running" }], next, warnings };
       const workflow = { run: id, level: 6, ...history };
       return { status, detail, attempt: { task: id, number: 0 }, kind, payload, workflow };
     });

@@ -18,7 +18,7 @@ const SDK_DIRECTORY = dirname(dirname(fileURLToPath(import.meta.url)));
 
 interface Listed {
   id: string;
-  kind: string;
+  spec: { kind: string };
   state: string;
 }
 
@@ -44,7 +44,7 @@ export async function check(target: string): Promise<number> {
     await printError(`taskd-worker: ${message}`);
   }
 
-  async function classify({ id, kind, state }: Listed): Promise<keyof typeof counts> {
+  async function classify({ id, spec: { kind }, state }: Listed): Promise<keyof typeof counts> {
     if (!Object.hasOwn(versions, kind)) {
       if (state === "cancelling") return "skipped";
       await print(`${id} ${kind}: the app does not define this workflow`);
@@ -67,7 +67,7 @@ export async function check(target: string): Promise<number> {
     await fetchReplay(connection, "0".repeat(32));
     for await (const { tasks, warnings = [] } of listPages(connection)) {
       for (const warning of warnings) await reportGap(`the list of workflows may be incomplete: ${warning}`);
-      for (const task of tasks) if (task.kind.startsWith(`${name}.`)) counts[await classify(task)]++;
+      for (const task of tasks) if (task.spec.kind.startsWith(`${name}.`)) counts[await classify(task)]++;
     }
     const summary = Object.entries(counts).map(([verdict, count]) => `${count} ${verdict}`);
     await print(summary.join(", "));

@@ -18,8 +18,8 @@ from . import loading, output
 
 _LIST = "/v1/tasks?workflows=true&state=scheduled,blocked,queued,running,retrying,cancelling&limit=1000"
 
-# A leader of an older release causes the status 409 too.
-_NOT_REPLAYED = re.compile(r"status 409: (workflow |.* is archived)")
+# A proxy can also cause the status 404, and a leader of an older release the status 409.
+_NOT_REPLAYED = re.compile(r"status 404: task |status 409: (workflow |.* is archived)")
 
 _EXIT_INCOMPATIBLE = 1
 _EXIT_INCOMPLETE = 2
@@ -90,7 +90,7 @@ class _Check:
             # Only the text distinguishes the response of older releases from that for a purged workflow.
             if error.status == 404 and "path not found" in str(error):
                 raise RequestError("check requires taskd 0.6 on all nodes", 404) from error
-            if error.status != 404 and not _NOT_REPLAYED.search(str(error)):
+            if not _NOT_REPLAYED.search(str(error)):
                 raise
             return None
 
