@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from taskd_worker import App, Fail, Flow, Handle, TaskFailed, Testing
+from taskd_worker._edition import defaults_of
 
 app = App("loop", edition="0.6")
 calls: list[str] = []
@@ -27,6 +28,12 @@ def tasks() -> Iterator[Testing]:
     calls.clear()
     with app.testing() as testing:
         yield testing
+
+
+@pytest.fixture(params=[None, "0.5", "0.6"])
+def edition(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> object:
+    monkeypatch.setattr(app, "_defaults", defaults_of(request.param))
+    return request.param
 
 
 def define(function: Callable[..., Any]) -> Any:
@@ -145,8 +152,64 @@ def restart_in_finally(flow: Flow) -> None:
         restart_in_finally,
     ],
 )
+@pytest.mark.usefixtures("edition")
 def test_finally_and_with_take_effect_but_except_does_not(body: Body) -> None:
     assert (start(body).result(), calls) == ("restarted", ["a", "b"])
+
+
+class Guard:
+    def __init__(self, compensate: Callable[[], object]) -> None:
+        self._compensate = compensate
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _type: object, error: object, _frames: object) -> None:
+        if error is not None:
+            self._compensate()
+
+
+def guarded(flow: Flow) -> None:
+    with machine(flow, "b"), Guard(lambda: run(flow, "exit")), machine(flow, "a"):
+        flow.restart()
+
+
+def pushed(flow: Flow) -> None:
+    with ExitStack() as stack:
+        stack.callback(run, flow, "b")
+        stack.push(lambda *_: run(flow, "exit"))
+        stack.enter_context(machine(flow, "a"))
+        flow.restart()
+
+
+@pytest.mark.parametrize("body", [guarded, pushed])
+def test_exit_requires_the_edition(body: Body, edition: object, caplog: pytest.LogCaptureFixture) -> None:
+    assert start(body).result() == "restarted"
+    assert calls == (["a", "exit", "b"] if edition == "0.6" else ["a", "b"])
+    assert ('use the edition "0.6"' in caplog.text) == (edition != "0.6")
+
+
+def test_an_error_of_exit_requires_the_edition(edition: object) -> None:
+    def fail() -> None:
+        raise Fail("wrapped")
+
+    def body(flow: Flow) -> None:
+        with Guard(lambda: run(flow, "refund")), Guard(fail):
+            flow.restart()
+
+    if edition == "0.6":
+        assert (failure(start(body)).message, calls) == ("wrapped", ["refund"])
+    else:
+        assert (start(body).result(), calls) == ("restarted", [])
+
+
+@pytest.mark.usefixtures("edition")
+def test_exit_compensates_for_an_error_while_unwinding() -> None:
+    def body(flow: Flow) -> None:
+        with Guard(lambda: run(flow, "refund")), machine(flow, "broken"):
+            flow.restart()
+
+    assert (failure(start(body)).state, calls) == ("failed", ["broken", "refund"])
 
 
 def swallow(flow: Flow) -> None:
@@ -176,6 +239,7 @@ def test_a_caught_restart_still_applies(body: Body, caplog: pytest.LogCaptureFix
     assert ("catch only Exception" in caplog.text) == (body is not wrap)
 
 
+@pytest.mark.usefixtures("edition")
 def test_an_error_while_unwinding_replaces_the_restart() -> None:
     def body(flow: Flow) -> None:
         try:

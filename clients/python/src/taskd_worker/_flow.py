@@ -161,7 +161,8 @@ class Flow:
     def restart(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         """Ends the function like a return, and calls it again with these arguments and an empty history.
 
-        It raises a `BaseException`. The flow calls of `finally` and `with` blocks take effect first.
+        It raises a `BaseException`. The flow calls of `finally` blocks take effect first. With edition 0.6,
+        so do those of `__exit__` methods.
         """
         with self._replay:
             self._replay.require_upgrade("flow.restart()")

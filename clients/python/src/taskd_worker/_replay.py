@@ -212,7 +212,9 @@ class Replay:
         try:
             result = function()
         except BaseException as error:
-            is_restart = self._restart and (error is self._restart or self._restart.is_caught())
+            is_restart = self._restart and (
+                error is self._restart or self._restart.is_caught() or self._is_in_ignored_exit(self._restart)
+            )
             if not (self._is_final or is_restart) or isinstance(error, KeyboardInterrupt):
                 raise
         finally:
@@ -312,6 +314,13 @@ class Replay:
         if self._restart and self._restart.is_caught():
             self.audit.report_caught_restart()
             self._unwind(self._restart)
+        if self._restart and self._is_in_ignored_exit(self._restart):
+            self.audit.report_ignored_exit()
+            self._unwind(self._restart)
+
+    def _is_in_ignored_exit(self, restart: Restart) -> bool:
+        # An `__exit__` that was written for release 0.5 can mistake the restart for a failure.
+        return not self._defaults.exit_on_restart and restart.is_in_exit(_callers())
 
     def _wait(self, mode: Literal["all", "any"], names: Sequence[str]) -> NoReturn:
         self._set_wait(mode, names)

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import dis
 import functools
+import inspect
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from traceback import walk_tb
 from types import CodeType, FrameType, TracebackType
 
 # The instructions that can precede the comparison of an `except` clause.
@@ -45,9 +47,25 @@ class Restart(BaseException):
             later = later.tb_next
         return _is_except_clause(frame.f_code, entry.tb_lasti, offset)
 
+    def is_in_exit(self, callers: Iterable[FrameType]) -> bool:
+        """Returns true if the running code or the current error is from an `__exit__` for this exception."""
+        frames, error = list(callers), sys.exc_info()[1]
+        while error is not None and error is not self:
+            frames += [frame for frame, _ in walk_tb(error.__traceback__) if is_application(frame)]
+            error = error.__context__
+        # The function can have another name, as with `ExitStack.push`.
+        return any(value is self or value is Restart for frame in frames for value in _arguments(frame))
+
 
 def is_application(frame: FrameType) -> bool:
     return frame.f_globals.get("__name__", "").partition(".")[0] not in (__package__, "contextlib")
+
+
+def _arguments(frame: FrameType) -> Iterator[object]:
+    names, variadic, _, values = inspect.getargvalues(frame)
+    yield from map(values.get, names)
+    if variadic and isinstance(rest := values.get(variadic), tuple):
+        yield from rest
 
 
 @functools.lru_cache(maxsize=1024)
