@@ -42,6 +42,29 @@ def test_a_retry_resumes_the_failed_child(site: Site) -> None:
     assert site.marks(tag) == ["before", "pack", "label", "label", "ship"]
 
 
+@pytest.mark.parametrize("end", ["succeeded", "cancelled"])
+def test_a_failed_cleanup_of_a_grandchild_fails_the_root_until_a_retry(site: Site, end: str) -> None:
+    id, tag = site.submit("leaky", 2)
+    site.wait_for_mark(tag, "rent")
+    if end == "cancelled":
+        site.client.cancel(id)
+    else:
+        site.client.signal(read_marks(site.project.directory)[tag][0].seen, "finish")
+    error = site.failure(id)
+    assert error.state == "failed"
+    assert error.message.startswith("child level-2: child level-1: cleanup release failed: ")
+    failures = site.cluster.leader().get("/v1/tasks?state=failed&without_steps=true&unacknowledged=true")
+    assert id in [task["id"] for task in failures["tasks"]]
+
+    site.release(tag)
+    site.cli("task", "retry", id)
+    if end == "cancelled":
+        assert site.failure(id).message == "the workflow had been stopped"
+    else:
+        assert site.client.result(id) == "done"
+    assert site.marks(tag) == ["rent", "release", "release"]
+
+
 def test_children_have_at_most_eight_levels(site: Site) -> None:
     id, tag = site.submit("nested", 0)
     site.wait_for_mark(tag, "deepest")

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import Node
+from harness.examples import read_calls
 from harness.processes import DEADLINE_S, free_port, is_listening
 from harness.sdks import SDKS, Project
 
@@ -25,12 +26,14 @@ def test_demonstrations_finish_and_the_page_shows_text_without_a_worker(
     project, url, port = Project(stack, tmp_path), workflow_node.url, free_port()
     worker = project.worker(sdk, "examples", url, "--concurrency", "2", module="worker")
     page = project.program(sdk, "page", url, str(port))
-    names = ("chat", "cart", "subscription", "batch")
-    demos = [project.program(sdk, "demo", url, name, "2") for name in names]
-    chat, cart, subscription, batch = (demo.finish() for demo in demos)
+    sizes = {"chat": 2, "cart": 2, "subscription": 2, "batch": 2, "window": 28, "documents": 300}
+    demos = [project.program(sdk, "demo", url, name, str(size)) for name, size in sizes.items()]
+    chat, cart, subscription, batch, window, documents = (demo.finish() for demo in demos)
     assert chat.endswith("answered 2 questions\n")
     assert (cart, batch) == ("checked out 8 items\n", "converted 2 items\n")
     assert re.fullmatch(r"canceled after \d+ periods\n", subscription)
+    assert (window, documents) == ("fetched 28 pages\n", "redacted 307200 bytes with 38400 words\n")
+    assert sorted(read_calls(project.directory, "fetch", "wiki")) == [(page,) for page in range(28)]
     worker.process.close()
 
     page.until("the page listens", lambda: is_listening(port))

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from harness.cluster import Cluster, Node, short_fence
+from harness.cluster import QUICK_FAILOVER, Cluster, Node
 from harness.examples import Examples, Send, Sizes, message_violations
 from harness.marks import Mark, read_marks
 from harness.processes import poll
@@ -25,11 +25,7 @@ from harness.sdks import SDKS, Client, ClientError, Project, Worker, chain, pipe
 
 APP = "flows"
 SETTINGS = {
-    **short_fence(4),
-    "coordination.session_timeout": "4s",
-    "coordination.tick": "500ms",
-    "coordination.margin": "600ms",
-    "election.hold_down": "1s",
+    **QUICK_FAILOVER,
     "tasks.retention_count": 10,
     # The count does not apply to worker tasks.
     "tasks.retention_age": "1s",

@@ -1,7 +1,9 @@
 """Workflows with the features for operators: snapshots, the archive and failure hooks."""
 
 import contextlib
+import gzip
 import json
+import secrets
 import signal
 from pathlib import Path
 
@@ -9,7 +11,7 @@ import pytest
 from harness.cluster import Node, Settings, single_node
 from harness.marks import read_marks
 from harness.processes import poll, run
-from harness.sdks import Client, ClientError, Project, Worker
+from harness.sdks import SDKS, Client, ClientError, Project, Worker
 
 APP = "flows"
 
@@ -77,6 +79,49 @@ def test_a_purged_workflow_keeps_its_result_and_steps_in_the_archive(
     assert steps.items() >= {"charge": "succeeded", "refund": "succeeded", "close": "succeeded"}.items()
     history = node.get(f"/v1/tasks?history=true&kind={APP}.order")["tasks"]
     assert [task["id"] for task in history] == [id]
+
+
+@pytest.mark.parametrize("sdk", SDKS)
+def test_an_idle_chat_stores_little_more_than_its_messages_and_results(
+    stack: contextlib.ExitStack, taskd: Path, npm_package: Path, tmp_path: Path, sdk: str
+) -> None:
+    machine = Machine(stack, taskd, tmp_path, {"archive.flush_interval": "500ms"})
+    node, project = machine.node, machine.project
+    client = Client(machine.client.process, APP, "conversations")
+    project.worker(sdk, APP, node.url, "--concurrency=1", module=client.module, env={"SUITE_EDITION": "0.6"})
+
+    def log_bytes() -> int:
+        return node.get("/v1/status")["log"]["live_bytes"]
+
+    empty = log_bytes()
+    document = secrets.token_hex(20_000)
+    questions = [secrets.token_hex(250) for _ in range(30)]
+    content = len(questions) * (500 + 1500)
+    id = client.submit("chat", "tag", document, len(questions))
+    for question in questions:
+        client.send(id, "questions", question)
+    client.get(id, "idle")
+    with contextlib.suppress(TimeoutError):
+        poll("the log to shrink", lambda: log_bytes() - empty <= 3 * content)
+    occupied = log_bytes() - empty
+    print(f"{sdk}: {content:,} bytes of messages and results occupy {occupied:,} bytes")
+    assert content < occupied <= 3 * content
+    *_, first = node.get(f"/v1/tasks?kind={APP}.answer")["tasks"]
+    assert first["preview"].startswith(f"tag, [{document[:100]}")
+
+    client.signal(id, "close")
+    with pytest.raises(ClientError, match="step export failed"):
+        client.result(id)
+    (project.directory / "release-tag").touch()
+    node.cli("task", "retry", "--force", "--from", "answer-28", id)
+    assert client.result(id) is None
+    sizes = [mark.seen for mark in read_marks(project.directory)["tag"] if mark.name == "answer"]
+    assert sizes == [len(document) + 500 + 2000 * turn for turn in (*range(30), 28, 29)]
+
+    files = tmp_path.glob("n1/archive/*/tasks/*/*.jsonl.gz")
+    records = [line for file in files for line in gzip.decompress(file.read_bytes()).decode().splitlines()]
+    archived = [line for line in records if json.loads(line)["id"] == first["id"]]
+    assert archived and all(document in line and questions[0] in line for line in archived)
 
 
 def test_the_default_hook_runs_once_for_a_failed_workflow_and_not_for_its_steps(

@@ -1,8 +1,10 @@
 """An operator's commands for workflows that have failed or sleep, with both SDKs."""
 
 import re
+import time
 
 import pytest
+from harness.marks import read_marks
 from harness.processes import poll
 from harness.sdks import SDKS
 from harness.workflows import Site
@@ -49,6 +51,16 @@ def test_a_retry_after_a_compensation_must_be_forced(
     site.cli("task", "retry", "--force", *flags, id)
     assert site.client.result(id) == "shipped"
     assert site.marks(tag) == ["quote", "reserve", "label", "unreserve", *repeated]
+
+
+def test_the_time_starts_after_the_delay_and_a_retry_retains_it(site: Site) -> None:
+    submitted_ms = time.time_ns() // 10**6
+    id, tag = site.submit("punctual", delay="500ms")
+    site.failure(id)
+    site.release(tag)
+    site.cli("task", "retry", id)
+    # The margin covers the rounding of the leader's clock.
+    assert site.client.result(id) == read_marks(site.project.directory)[tag][0].seen > submitted_ms + 450
 
 
 def test_wake_ends_a_sleep(site: Site) -> None:

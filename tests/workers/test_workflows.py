@@ -191,7 +191,7 @@ def test_deployments_keep_versions_and_repair_suspended_workflows(fresh: Site) -
 
     worker = fresh.worker(1)
     fresh.client.signal(new, "delivered")
-    fresh.wait_for_reason(new, "needs version 2")
+    fresh.wait_for_reason(new, "requires version 2")
     assert "survey" not in fresh.marks(new_tag)
 
     fixed = fresh.worker(3)

@@ -4,7 +4,9 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from worker import batch, cart, chat, subscription
+from cart import change_cart
+from documents import load, store
+from worker import batch, chat, crawl, review, subscription
 
 DEVICES = ("phone", "tablet", "laptop", "watch")
 
@@ -19,17 +21,13 @@ def run_chat(turns: int = 200) -> None:
 
 
 def run_cart(items_per_device: int = 25) -> None:
-    handle = cart.submit("ada", 0, [])
-
     def shop(device: str) -> None:
         for number in range(items_per_device):
-            handle.send("changes", {"action": "add", "item": f"{device}-{number}"})
+            change_cart("ada", {"action": "add", "item": f"{device}-{number}"})
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(shop, DEVICES))
-    while len(items := handle.get("cart")["items"]) < len(DEVICES) * items_per_device:
-        time.sleep(0.1)
-    handle.send("changes", {"action": "checkout"})
+    items = change_cart("ada", {"action": "checkout"}).result()
     print(f"checked out {len(items)} items")
 
 
@@ -45,8 +43,24 @@ def run_batch(count: int = 5000) -> None:
     print(f"converted {batch.submit('photos', count, 100).result()} items")
 
 
+def run_window(count: int = 500) -> None:
+    print(f"fetched {crawl.submit('wiki', 0, count).result()} pages")
+
+
+def run_documents(kib: int = 4096) -> None:
+    redacted, words = review.submit(store("account 1234567 " * 64 * kib)).result()
+    print(f"redacted {len(load(redacted))} bytes with {words} words")
+
+
 if __name__ == "__main__":
-    examples = {"chat": run_chat, "cart": run_cart, "subscription": run_subscription, "batch": run_batch}
+    examples = {
+        "chat": run_chat,
+        "cart": run_cart,
+        "subscription": run_subscription,
+        "batch": run_batch,
+        "window": run_window,
+        "documents": run_documents,
+    }
     if len(sys.argv) not in (2, 3) or sys.argv[1] not in examples:
         sys.exit(f"usage: demo.py {'|'.join(examples)} [SIZE]")
     examples[sys.argv[1]](*map(int, sys.argv[2:]))

@@ -4,8 +4,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from taskd_worker import Testing
-from worker import app, cart, chat, subscription
+from cart import change_cart, place_order
+from documents import load, store
+from taskd_worker import Fail, TaskFailed, Testing
+from window import fetch_page
+from worker import app, chat, crawl, review, subscription
 
 
 @pytest.fixture(autouse=True)
@@ -25,12 +28,42 @@ def test_a_chat_keeps_its_context_through_a_restart_and_closes_when_idle() -> No
     assert status["latest"][-1]["answer"] == "You wrote 11 characters, and I remember 30 turns."
 
 
-def test_an_item_that_follows_the_checkout_stays_in_the_cart(tasks: Testing) -> None:
-    handle = cart.submit("ada", 0, [])
-    for action, item in [("add", "tea"), ("add", "cup"), ("remove", "tea"), ("checkout", ""), ("add", "jam")]:
-        handle.send("changes", {"action": action, "item": item})
-    assert handle.result() == ["jam"]
-    assert [task.args[2] for task in tasks.submitted if task.kind.endswith("place_order")] == [["cup"]]
+def test_an_item_that_follows_the_checkout_moves_to_the_next_cart() -> None:
+    orders: list[list[str]] = []
+    # Without `eager`, the first cart has all changes before it runs.
+    with app.testing(eager=False) as tasks:
+        tasks.stub(place_order, lambda _customer, _cart_id, items: orders.append(items))
+        for change in ("add tea", "add cup", "remove tea", "checkout", "add jam", "checkout"):
+            action, _, item = change.partition(" ")
+            change_cart("ada", {"action": action, "item": item})
+        tasks.run()
+    assert orders == [["cup"], ["jam"]]
+
+
+def test_the_window_fetches_every_page_through_restarts(tasks: Testing) -> None:
+    pages: list[int] = []
+    tasks.stub(fetch_page, lambda _site, page: pages.append(page))
+    assert crawl.submit("wiki", 0, 60).result() == 60
+    assert sorted(pages) == list(range(60))
+
+
+@pytest.mark.parametrize("missing", [0, 23])
+def test_the_window_reports_a_failed_page(tasks: Testing, missing: int) -> None:
+    def fetch(_site: str, page: int) -> None:
+        if page == missing:
+            raise Fail("not found")
+
+    tasks.stub(fetch_page, fetch)
+    with pytest.raises(TaskFailed, match=f"page-{missing} failed"):
+        crawl.submit("wiki", 0, 60).result()
+
+
+def test_a_large_document_passes_only_by_reference() -> None:
+    text = "room 101 " * 100_000
+    with pytest.raises(ValueError, match="examples/workflows"):
+        review.submit(text)
+    redacted, words = review.submit(store(text)).result()
+    assert (load(redacted), words) == ("room ### " * 100_000, 200_000)
 
 
 def test_a_subscription_ends_in_its_second_year(tasks: Testing) -> None:

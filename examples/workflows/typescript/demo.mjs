@@ -4,7 +4,9 @@ import console from "node:console";
 import process from "node:process";
 import { setTimeout } from "node:timers/promises";
 
-import { batch, cart, chat, subscription } from "./worker.mjs";
+import { changeCart } from "./cart.mjs";
+import { load, store } from "./documents.mjs";
+import { batch, chat, crawl, review, subscription } from "./worker.mjs";
 
 const DEVICES = ["phone", "tablet", "laptop", "watch"];
 
@@ -18,14 +20,13 @@ const examples = {
   },
 
   async cart(itemsPerDevice = 25) {
-    const handle = await cart.submit("ada", 0, []);
     const shop = async (device) => {
-      for (let number = 0; number < itemsPerDevice; number++) await handle.send("changes", { action: "add", item: `${device}-${number}` });
+      for (let number = 0; number < itemsPerDevice; number++)
+        await changeCart("ada", { action: "add", item: `${device}-${number}` });
     };
     await Promise.all(DEVICES.map(shop));
-    let items;
-    while ((items = (await handle.get("cart")).items).length < DEVICES.length * itemsPerDevice) await setTimeout(100);
-    await handle.send("changes", { action: "checkout" });
+    const handle = await changeCart("ada", { action: "checkout" });
+    const items = await handle.result();
     console.log(`checked out ${items.length} items`);
   },
 
@@ -39,6 +40,17 @@ const examples = {
   async batch(count = 5000) {
     const handle = await batch.submit("photos", count, 100);
     console.log(`converted ${await handle.result()} items`);
+  },
+
+  async window(count = 500) {
+    const handle = await crawl.submit("wiki", 0, count);
+    console.log(`fetched ${await handle.result()} pages`);
+  },
+
+  async documents(kib = 4096) {
+    const handle = await review.submit(await store("account 1234567 ".repeat(64 * kib)));
+    const [redacted, words] = await handle.result();
+    console.log(`redacted ${(await load(redacted)).length} bytes with ${words} words`);
   },
 };
 

@@ -42,6 +42,10 @@ async function call({ app, tasks }, request) {
       return app.handle(id).signal(request.name, request.value);
     case "send":
       return app.handle(id).send(request.topic, request.value, { key: request.key ?? undefined });
+    case "send_or_start": {
+      const options = { key: request.key ?? undefined };
+      return (await build(tasks, plan).sendOrStart(request.topic, request.value, options)).id;
+    }
     case "get":
       return app.handle(id).get(request.name, wait);
   }

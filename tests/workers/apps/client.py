@@ -46,6 +46,9 @@ def call(app: App, tasks: dict[str, Any], request: dict[str, Any]) -> Any:
             return app.handle(request["id"]).signal(request["name"], request["value"])
         case "send":
             return app.handle(request["id"]).send(request["topic"], request["value"], key=request["key"])
+        case "send_or_start":
+            workflow = build(tasks, request["plan"])
+            return workflow.send_or_start(request["topic"], request["value"], key=request["key"]).id
         case "get":
             return app.handle(request["id"]).get(request["name"], timeout=request["timeout"])
     raise NotImplementedError(request["call"])

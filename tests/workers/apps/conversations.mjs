@@ -1,6 +1,7 @@
 // Workflows with an edition that use messages, children and restarts. `conversations.py` has the same.
 
 import console from "node:console";
+import { randomBytes } from "node:crypto";
 import process from "node:process";
 
 import { App, LimitExceeded, TaskFailed } from "taskd-worker";
@@ -8,10 +9,11 @@ import { App, LimitExceeded, TaskFailed } from "taskd-worker";
 import { hold, isReleased, mark } from "./marking.mjs";
 
 const VERSION = Number(process.env.SUITE_VERSION ?? 1);
+const EDITION = process.env.SUITE_EDITION || "0.5";
 const MESSAGES_PER_RESTART = 3;
 
 export function define(name) {
-  const app = new App(name, { edition: "0.5", requestTimeout: "60s" });
+  const app = new App(name, { edition: EDITION, requestTimeout: "60s" });
   const tasks = {};
   const marked = (flow, tag, name, seen) => flow.run(name, tasks.mark.step(tag, name, seen));
 
@@ -25,6 +27,11 @@ export function define(name) {
     },
     text: (length) => "x".repeat(length),
     length: (content) => content.length,
+    /** Records the size of the transcript, and returns 1,500 random characters. */
+    async answer(tag, transcript) {
+      await mark(tag, "answer", transcript.join("").length);
+      return randomBytes(750).toString("hex");
+    },
   };
 
   const workflows = {
@@ -136,6 +143,43 @@ export function define(name) {
       await flow.run("label", tasks.flaky.step(tag, "label"));
       await marked(flow, tag, "ship");
       return "shipped";
+    },
+
+    async postponed(flow, tag) {
+      flow.cleanup("undo", tasks.mark.step(tag, "undo"), { on: "failure" });
+      flow.publish("begun", true);
+      await flow.run("charge", tasks.mark.using({ delay: "1h" }).step(tag, "charge"));
+    },
+
+    /** Ignores the failure of its child. The innermost workflow has a cleanup that fails. */
+    async leaky(flow, tag, levels) {
+      if (levels) {
+        await flow.run(`level-${levels}`, tasks.leaky.step(tag, levels - 1)).catch(() => undefined);
+      } else {
+        flow.cleanup("release", tasks.flaky.step(tag, "release"));
+        await marked(flow, tag, "rent", flow.id);
+        await flow.signal("finish");
+      }
+      return "done";
+    },
+
+    /** Returns its start in milliseconds. The first step records the start of an earlier replay. */
+    async punctual(flow, tag) {
+      const begun = flow.now().getTime();
+      await marked(flow, tag, "begun", begun);
+      await flow.run("label", tasks.flaky.step(tag, "label"));
+      return begun;
+    },
+
+    async chat(flow, tag, document, turns) {
+      const transcript = [document];
+      for (let turn = 0; turn < turns; turn++) {
+        transcript.push(await flow.receive(`question-${turn}`, "questions"));
+        transcript.push(await flow.run(`answer-${turn}`, tasks.answer.step(tag, transcript)));
+      }
+      flow.publish("idle", true);
+      await flow.signal("close");
+      await flow.run("export", tasks.flaky.step(tag, "export"));
     },
 
     async nested(flow, tag, level) {

@@ -1,7 +1,9 @@
 """Workflows with an edition that use messages, children and restarts. `conversations.mjs` has the same."""
 
+import contextlib
 import logging
 import os
+import secrets
 from collections.abc import Callable
 from typing import Any
 
@@ -9,6 +11,7 @@ from marking import hold, is_released, mark
 from taskd_worker import App, Flow, LimitExceeded, Task, TaskFailed
 
 VERSION = int(os.environ.get("SUITE_VERSION", "1"))
+EDITION: Any = os.environ.get("SUITE_EDITION") or "0.5"
 MESSAGES_PER_RESTART = 3
 
 log = logging.getLogger(__name__)
@@ -29,9 +32,15 @@ def length(content: str) -> int:
     return len(content)
 
 
+def answer(tag: str, transcript: list[str]) -> str:
+    """Records the size of the transcript, and returns 1,500 random characters."""
+    mark(tag, "answer", sum(map(len, transcript)))
+    return secrets.token_hex(750)
+
+
 def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
-    app = App(name, edition="0.5", request_timeout=60)
-    handlers: list[Callable[..., Any]] = [mark, hold, flaky, text, length]
+    app = App(name, edition=EDITION, request_timeout=60)
+    handlers: list[Callable[..., Any]] = [mark, hold, flaky, text, length, answer]
     tasks: dict[str, Task[..., Any]] = {handler.__name__: app.task(handler) for handler in handlers}
 
     def workflow(function: Callable[..., Any]) -> None:
@@ -134,6 +143,42 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
         flow.run("label", tasks["flaky"].step(tag, "label"))
         marked(flow, tag, "ship")
         return "shipped"
+
+    @workflow
+    def postponed(flow: Flow, tag: str) -> None:
+        flow.cleanup("undo", tasks["mark"].step(tag, "undo"), on="failure")
+        flow.publish("begun", True)
+        flow.run("charge", tasks["mark"].using(delay="1h").step(tag, "charge"))
+
+    @workflow
+    def leaky(flow: Flow, tag: str, levels: int) -> str:
+        """Ignores the failure of its child. The innermost workflow has a cleanup that fails."""
+        if levels:
+            with contextlib.suppress(TaskFailed):
+                flow.run(f"level-{levels}", tasks["leaky"].step(tag, levels - 1))
+        else:
+            flow.cleanup("release", tasks["flaky"].step(tag, "release"))
+            marked(flow, tag, "rent", flow.id)
+            flow.signal("finish")
+        return "done"
+
+    @workflow
+    def punctual(flow: Flow, tag: str) -> int:
+        """Returns its start in milliseconds. The first step records the start of an earlier replay."""
+        begun = round(flow.now().timestamp() * 1000)
+        marked(flow, tag, "begun", begun)
+        flow.run("label", tasks["flaky"].step(tag, "label"))
+        return begun
+
+    @workflow
+    def chat(flow: Flow, tag: str, document: str, turns: int) -> None:
+        transcript = [document]
+        for turn in range(turns):
+            transcript.append(flow.receive(f"question-{turn}", "questions"))
+            transcript.append(flow.run(f"answer-{turn}", tasks["answer"].step(tag, transcript)))
+        flow.publish("idle", True)
+        flow.signal("close")
+        flow.run("export", tasks["flaky"].step(tag, "export"))
 
     @workflow
     def nested(flow: Flow, tag: str, level: int) -> None:

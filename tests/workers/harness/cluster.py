@@ -27,6 +27,15 @@ def short_fence(seconds: int) -> Settings:
     }
 
 
+QUICK_FAILOVER: Settings = {
+    **short_fence(4),
+    "coordination.session_timeout": "4s",
+    "coordination.tick": "500ms",
+    "coordination.margin": "600ms",
+    "election.hold_down": "1s",
+}
+
+
 class Node:
     """A node that can be stopped and started again on the same ports."""
 
@@ -156,6 +165,7 @@ class Cluster:
             tokens[name] = created["token"]
             rules += f'[token.{name}]\nsha256 = "{created["sha256"]}"\n'
             rules += "".join(f"{grant} = {kinds}\n" for grant in name.split("-") if grant != "admin")
+        self.operator_token: str = tokens["admin"]
         self.work_token: str = tokens["work"]
         self.submit_token: str = tokens["submit"]
         self.workflow_token: str = tokens["work-submit"]

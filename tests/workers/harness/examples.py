@@ -9,6 +9,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from .cluster import Cluster
@@ -69,6 +70,19 @@ def question(number: int, size: int = 20) -> str:
     return f"question {number}".ljust(size, ".")
 
 
+def read_calls(directory: Path, service: str, subject: str) -> dict[tuple[Any, ...], Any]:
+    """Returns a subject's requests by the rest of their keys. A repetition must be identical."""
+    path = directory / "calls.jsonl"
+    found: dict[tuple[Any, ...], Any] = {}
+    text = path.read_text() if path.exists() else ""
+    # The examples write no tab, but each of their records starts with the same key.
+    for line in complete_records(text.replace('{"service"', '\t{"service"')):
+        if f'"{service}"' in line and (call := json.loads(line))["key"][0] == subject:
+            first = found.setdefault(tuple(call["key"][1:]), call["request"])
+            assert first == call["request"], f"{line} repeats a step whose request was {first}"
+    return found
+
+
 class Examples:
     """A worker of one SDK's examples, with a chat, a cart, subscriptions and batches."""
 
@@ -79,7 +93,7 @@ class Examples:
         self._client = Client(process, f"examples.{sdk}", "examples")
         self._worker = self._start_worker()
         self._chat = self._submit("chat", sdk, 0, [])
-        self._cart = self._submit("cart", sdk, 0, [])
+        self._cart = self._submit("standing_cart", sdk, 0)
         self._turns = 0
         self._sends: list[Send] = []
         # The IDs by customer. The first subscription lasts through all faults.
@@ -148,7 +162,7 @@ class Examples:
     def _start_worker(self) -> Worker:
         url, token = ",".join(node.url for node in self._cluster.nodes), self._cluster.workflow_token
         flags = ("--concurrency", "3")
-        return self._project.worker(self._sdk, self._client.app, url, *flags, token=token, module="worker")
+        return self._project.worker(self._sdk, self._client.app, url, *flags, token=token, module="examples")
 
     def _ask(self, numbers: range, size: int) -> None:
         for number in numbers:
@@ -205,29 +219,20 @@ class Examples:
         return [item for items in self._calls("order", self._sdk).values() for item in items]
 
     def _calls(self, service: str, subject: str) -> dict[tuple[int, ...], Any]:
-        """Returns a subject's requests by the rest of their keys. A repetition must be identical."""
-        path = self._project.directory / "calls.jsonl"
-        found: dict[tuple[int, ...], Any] = {}
-        text = path.read_text() if path.exists() else ""
-        # The examples write no tab, but each of their records starts with the same key.
-        for line in complete_records(text.replace('{"service"', '\t{"service"')):
-            if f'"{service}"' in line and (call := json.loads(line))["key"][0] == subject:
-                first = found.setdefault(tuple(call["key"][1:]), call["request"])
-                assert first == call["request"], f"{line} repeats a step whose request was {first}"
-        return found
+        return read_calls(self._project.directory, service, subject)
 
     def _submit(self, workflow: str, subject: str, *args: object) -> str:
         return str(
-            _retried(lambda: self._client.submit(workflow, subject, *args, key=f"{workflow}-{subject}"))
+            retried(lambda: self._client.submit(workflow, subject, *args, key=f"{workflow}-{subject}"))
         )
 
     def _send(self, id: str, topic: str, value: object, key: str) -> None:
-        _retried(lambda: self._client.send(id, topic, value, key))
+        retried(lambda: self._client.send(id, topic, value, key))
 
     def _send_last(self, send: Callable[[], None]) -> None:
         """Sends what ends a workflow. After a lost response, the workflow can be purged before the retry."""
         try:
-            _retried(send)
+            retried(send)
         except ClientError as error:
             if error.name != "ResultExpired":
                 raise
@@ -249,7 +254,7 @@ class Examples:
         return int(json.loads(poll(f"the acknowledgment of {key}", attempt, 3 * DEADLINE_S))["sequence"])
 
 
-def _retried(request: Callable[[], object]) -> object:
+def retried(request: Callable[[], object]) -> object:
     """Repeats an idempotent request that has failed for lack of a leader."""
     deadline = time.monotonic() + 3 * DEADLINE_S
     while True:

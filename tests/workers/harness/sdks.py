@@ -158,6 +158,9 @@ class Client:
     def send(self, task: str, topic: str, value: object = None, key: str | None = None) -> None:
         self._call("send", id=task, topic=topic, value=value, key=key)
 
+    def send_or_start(self, workflow: Plan, topic: str, value: object = None, key: str | None = None) -> str:
+        return str(self._call("send_or_start", plan=workflow, topic=topic, value=value, key=key))
+
     def get(self, task: str, name: str, timeout_s: float = DEADLINE_S) -> Any:
         return self._call("get", id=task, name=name, timeout=timeout_s)
 
@@ -182,7 +185,9 @@ class Project:
         self.directory = directory / "apps"
         shutil.copytree(ROOT / "tests/workers/apps", self.directory)
         for sdk in SDKS:
-            ignored = shutil.ignore_patterns(".*", "__pycache__", "calls.jsonl", "node_modules", "package*")
+            ignored = shutil.ignore_patterns(
+                ".*", "__pycache__", "blobs", "calls.jsonl", "node_modules", "package*"
+            )
             shutil.copytree(EXAMPLES / sdk, self.directory, ignore=ignored, dirs_exist_ok=True)
         (self.directory / "node_modules").mkdir()
         (self.directory / "node_modules/taskd-worker").symlink_to(clients / "typescript")
@@ -210,10 +215,7 @@ class Project:
         """Starts a worker. For Rust, `url` is an RPC address, and `app` is the value of the label `app`."""
         name = f"{runtime}-{next(self._numbers)}"
         env = self._environment(url, token) | {"SUITE_APP": app, "SUITE_WORKER": name, **(env or {})}
-        commands = {
-            "python": [sys.executable, "-m", "taskd_worker", "run", f"{module}:app"],
-            "typescript": ["node", str(self._clients / "typescript/dist/cli.js"), "run", f"{module}.mjs"],
-        }
+        commands = self._commands("run", module)
         commands[PROCESS_POOL] = [*commands["python"], "--pool", "process"]
         if self._rust_worker:
             commands[RUST] = [str(self._rust_worker), "--address", url]
@@ -221,6 +223,14 @@ class Project:
         worker = Worker(name, Process(command, self.directory / f"{app}-{name}.log", env=env))
         self.stack.callback(worker.process.close)
         return worker
+
+    def check(self, sdk: str, app: str, url: str, token: str, module: str, env: Mapping[str, str]) -> Process:
+        """Starts `taskd-worker check`."""
+        log = self.directory / f"{sdk}-check-{next(self._numbers)}.log"
+        env = self._environment(url, token) | {"SUITE_APP": app, **env}
+        process = Process(self._commands("check", module)[sdk], log, env=env)
+        self.stack.callback(process.close)
+        return process
 
     def script(self, file: str, url: str, cwd: Path | None = None, **env: str) -> str:
         """Runs a Python or JavaScript file of the project, and returns its output."""
@@ -240,6 +250,12 @@ class Project:
     def started(self, task: str, count: int = 1) -> Execution:
         """Waits until a task's handler has been called `count` times, and returns that call."""
         return poll(f"start {count} of {task}", lambda: self.records.executions(task)[count - 1 :])[0]
+
+    def _commands(self, verb: str, module: str) -> dict[str, list[str]]:
+        return {
+            "python": [sys.executable, "-m", "taskd_worker", verb, f"{module}:app"],
+            "typescript": ["node", str(self._clients / "typescript/dist/cli.js"), verb, f"{module}.mjs"],
+        }
 
     def _environment(self, url: str, token: str) -> dict[str, str]:
         return {
