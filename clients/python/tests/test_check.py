@@ -1,6 +1,8 @@
 """`taskd-worker check` with prepared responses. tests/workers runs it against a node."""
 
 import logging
+import subprocess
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -115,3 +117,36 @@ def test_undefined_workflows_count_only_in_the_namespace(check: Check, kind: str
 def test_an_incomplete_check_has_no_verdict(check: Check) -> None:
     assert check(start(), warnings=["some tasks are missing"])[0] == 2
     assert main(["check", "absent_module:app"]) == 2
+
+
+def test_an_app_without_open_workflows_is_reported(check: Check) -> None:
+    code, output = check(None, "shop.orders.place")
+    assert code == 0
+    assert "no open workflow with the kind prefix 'checked.'; other open workflows have 'shop.'\n" in output
+    assert check(None, next=None)[1].endswith("prefix 'checked.'\n")
+    assert "no open workflow" not in check(start())[1]
+
+
+def test_only_the_first_denial_is_explained(check: Check) -> None:
+    task = {"id": "id", "state": "running", "spec": {"kind": order.kind}}
+    _, output = check(rejection(403, "denied"), tasks=[task])
+    assert (output.count("cannot read id"), output.count("denied")) == (2, 1)
+
+
+def test_an_endless_replay_ends_the_check() -> None:
+    program = f"""
+import sys
+sys.path = {sys.path}
+from taskd_worker import App
+from taskd_worker._worker import check
+app = App("checked")
+@app.workflow
+def order(flow, number):
+    while True: pass
+check._REPLAY_SECONDS = 0.1
+check._Check._start_of = lambda *_: {start()}
+check._Check(app)._check("id", order.kind, "running")
+"""
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert result.stderr == "taskd-worker: the replay of id checked.order did not finish within one minute\n"
+    assert result.returncode == 2

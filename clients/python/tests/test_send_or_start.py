@@ -60,6 +60,30 @@ def test_a_cancellation_discards_unread_messages(tasks: Testing) -> None:
     assert orders == [[1], [3]]
 
 
+def test_a_cancellation_forgets_only_the_keys_of_unread_messages(tasks: Testing) -> None:
+    first = add(1, size=1)
+    add(2, size=1).cancel()
+    tasks.run(advance="1d")
+    assert add(1, size=1).id == first.id
+    assert add(2, size=1).result() == [2]
+
+
+def test_a_stub_runs_once_for_each_message() -> None:
+    shop = App("stubbed")
+
+    @shop.workflow(unique="ann")
+    def basket(flow: Flow, label: str) -> None: ...
+
+    labels: list[str] = []
+    with shop.testing(eager=False) as tasks:
+        tasks.stub(basket, labels.append)
+        for _ in range(2):
+            for label in "abc":
+                basket.step(label).send_or_start("items", key=label)
+            tasks.run()
+    assert labels == ["a", "b", "c"]
+
+
 def test_a_workflow_that_reads_nothing_retains_the_message_that_started_it(tasks: Testing) -> None:
     cart.submit("ann", 0)
     add(1, size=0)

@@ -59,8 +59,12 @@ export class Inbox {
     this.signals.set(name, { sequence: this.nextSequence(), text });
   }
 
+  hasRead(key: string): boolean {
+    return this.#readKeys.includes(key);
+  }
+
   hasKey(key: string): boolean {
-    return this.#readKeys.includes(key) || this.#messages.some((message) => message.key === key);
+    return this.hasRead(key) || this.#messages.some((message) => message.key === key);
   }
 
   requireRoom(): void {

@@ -133,6 +133,17 @@ export class Run {
     this.#resume();
   }
 
+  /** True if the workflow has read the message with `key`, or has it and was not cancelled. */
+  isRepetition(key: string): boolean {
+    return this.#outcome?.state === "cancelled" ? this.inbox.hasRead(key) : this.inbox.hasKey(key);
+  }
+
+  /** Ends a workflow whose stub has run in place of its decisions. */
+  concludeStub(outcome: Final): void {
+    this.#outcome = outcome;
+    this.#close(outcome);
+  }
+
   /** `task` is set for `sendOrStart`. */
   send(message: Message, task?: TaskDocument): void {
     const { topic, key } = message;
@@ -271,13 +282,17 @@ export class Run {
     this.#decide();
   }
 
+  #close(outcome: Final): void {
+    this.#isConcluded = true;
+    if (outcome.state !== "cancelled") this.#host.forward(this.inbox.takeForwarded());
+  }
+
   #conclude(outcome: Final): void {
     const final = afterCleanups(outcome, this.#cleanupErrors);
     if (this.#restart && final.error) final.error.message += "; the workflow did not restart";
-    this.#isConcluded = true;
+    this.#close(outcome);
     this.#restart = undefined;
     const { id, kind } = this.#task;
-    if (outcome.state !== "cancelled") this.#host.forward(this.inbox.takeForwarded());
     const { unreadCount } = this.inbox;
     if (final.state === "succeeded" && unreadCount > 0)
       process.emitWarning(`workflow ${kind} ${id} succeeded with ${unreadCount} unread messages`);

@@ -74,6 +74,8 @@ interface Entry {
   outcome?: TaskResult & Final;
   /** Set for a workflow. */
   run?: Run;
+  /** Replaces `run` once the stub of the workflow starts. It only holds the messages. */
+  stubbed?: Run;
   /** Set for the tasks of a workflow. */
   step?: Start["step"];
   /** Set for a decision. */
@@ -259,10 +261,11 @@ export class TestBackend implements Backend, Testing {
       [...this.#entries.values()].filter((entry) => businessKeyOf(entry.task) === key);
     this.#byBusinessKey.set(key, workflows);
     const receiver =
-      workflows.find(({ run }) => run?.inbox.hasKey(message.key)) ??
+      workflows.find(({ run, stubbed }) => (run ?? stubbed)?.isRepetition(message.key)) ??
       workflows.find(({ run }) => run?.isStarted && run.acceptsMessages) ??
+      workflows.find(({ stubbed, outcome }) => stubbed && !outcome) ??
       this.#nextWorkflow(task, message);
-    receiver.run?.send(message, task);
+    (receiver.run ?? receiver.stubbed)?.send(message, task);
     await this.#runIfEager();
     return receiver.task.id;
   }
@@ -384,7 +387,10 @@ export class TestBackend implements Backend, Testing {
     await this.#startUp;
     for (let entry = this.#next(); entry; entry = this.#next()) {
       // The stub of a workflow runs as an ordinary task.
-      if (this.#stubs.has(entry.task.kind)) entry.run = undefined;
+      if (entry.run && this.#stubs.has(entry.task.kind)) {
+        entry.stubbed = entry.run;
+        entry.run = undefined;
+      }
       const unmet = entry.after.find(({ outcome }) => outcome?.state !== "succeeded");
       if (unmet) {
         entry.cause = unmet.cause;
@@ -412,7 +418,7 @@ export class TestBackend implements Backend, Testing {
   #isReady(entry: Entry): boolean {
     if (this.#snoozed.has(entry) || !entry.after.every(({ outcome }) => outcome)) return false;
     const rivals = entry.run && this.#byBusinessKey.get(businessKeyOf(entry.task));
-    return !rivals?.some(({ run, outcome }) => run?.isStarted && !outcome);
+    return !rivals?.some(({ run, stubbed, outcome }) => (stubbed || run?.isStarted) && !outcome);
   }
 
   async #attempt(entry: Entry): Promise<void> {
@@ -467,6 +473,7 @@ export class TestBackend implements Backend, Testing {
   #finish(entry: Entry, outcome: Final): void {
     entry.outcome = { ...outcome, id: entry.task.id };
     this.#waiting.delete(entry);
+    entry.stubbed?.concludeStub(outcome);
     for (const listener of entry.listeners) listener(entry.outcome);
   }
 }

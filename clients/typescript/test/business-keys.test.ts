@@ -65,6 +65,35 @@ it("starts a workflow that reads nothing once for each message", async () => {
   );
 });
 
+it("forgets only the keys of unread messages at a cancellation", async () => {
+  const app = new App("shop");
+  const cart = defineCart(app, async (flow) => {
+    const item = await flow.receive("item", "items");
+    await flow.sleep("close", "1m");
+    return item;
+  });
+  app.testing();
+  const send = (key: string) => cart.step("").sendOrStart("items", key, { key });
+  const first = await send("read");
+  await send("unread");
+  await first.cancel();
+  assert.equal((await send("read")).id, first.id);
+  assert.equal(await (await send("unread")).result(), "unread");
+});
+
+it("runs a stub once for each message", async () => {
+  const app = new App("shop");
+  const cart = defineCart(app, () => undefined);
+  const tasks = app.testing({ eager: false });
+  const labels: string[] = [];
+  tasks.stub(cart, (label) => labels.push(label));
+  for (let round = 0; round < 2; round++) {
+    for (const key of ["a", "b", "c"]) await cart.step(key).sendOrStart("items", null, { key });
+    await tasks.run();
+    assert.deepEqual(labels, ["a", "b", "c"]);
+  }
+});
+
 it("rejects invalid requests without starting a workflow", async () => {
   const app = new App("shop");
   const cart = defineCart(app, () => undefined);

@@ -7,7 +7,7 @@ import { describe, it, type TestContext } from "node:test";
 
 import type { End, History, Versions } from "../dist/protocol.js";
 import { lowestVersions } from "../dist/versions.js";
-import { pathOf, scriptedNode, taskdWorker, temporaryDirectory, until } from "./support.js";
+import { pathOf, Program, scriptedNode, taskdWorker, temporaryDirectory, until } from "./support.js";
 
 describe("check", () => {
   interface Open extends Partial<History> {
@@ -77,6 +77,27 @@ describe("check", () => {
     assert.deepEqual([code, lines.pop()], [1, "0 compatible, 9 incompatible, 0 skipped, 0 unreadable"]);
     for (const [index, [, pattern]] of problems.entries()) assert.match(`${lines[index]}`, pattern);
   });
+
+  it("reports an app without open workflows", async (t) => {
+    const [code, output] = await check(t, [{ kind: "b.x" }, { kind: "a.x.y" }, { kind: "b.y" }]);
+    assert.match(output, /no open workflow with the kind prefix "shop."; other .* have "a.", "b."\n/);
+    assert.equal(code, 0);
+  });
+
+  it("explains only the first denial", async (t) => {
+    const denied = { status: 403, detail: "denied" };
+    const [, output] = await check(t, [denied, denied]);
+    assert.deepEqual(output.match(/cannot read \d|denied/g), ["cannot read 0", "denied", "cannot read 1"]);
+  });
+
+  for (const body of ["for (;;);", "for (;;) await 0;", "await new Promise(() => {});"]) {
+    it(`has a time limit that ends ${body}`, async () => {
+      const source = `import { exitAfter } from "../dist/worker/time-limit.js";
+        await exitAfter({ ms: 100, message: "endless", code: 2 }, async () => { ${body} });`;
+      const program = new Program(process.execPath, ["--input-type=module", "-e", source], pathOf("."));
+      assert.deepEqual([await program.exitCode, program.output], [2, "endless\n"]);
+    });
+  }
 
   const gaps: Record<string, [Open, RegExp, string?]> = {
     "access is denied": [{ status: 403, detail: "denied" }, /cannot read 1 shop.order: .*denied/],

@@ -90,6 +90,7 @@ describe("a restart with edition 0.6", () => {
       try {
         await flow.restart(1);
       } finally {
+        // eslint-disable-next-line no-unsafe-finally -- the subject of the test
         return release();
       }
     },
@@ -178,7 +179,9 @@ describe("a restart with edition 0.6", () => {
         try {
           items.push(await flow.receive(`${items.length}`, "items"));
           await flow.restart(items);
-        } catch {}
+        } catch {
+          // Swallows the restart.
+        }
       }
     });
     for (const item of ["tea", "cup"]) await handle.send("items", item);

@@ -8,9 +8,9 @@ import { App, context } from "taskd-worker";
 
 it("replaces a task, a child and a task of another app until test mode ends", async () => {
   const app = new App("shop");
-  const ship = new App("post", { codec: superjson }).task("ship", (_: Date): Date => assert.fail());
+  const ship = new App("post", { codec: superjson }).task("ship", (at: Date): Date => assert.fail(`${at}`));
   const price = app.task("price", (count: number) => count * 100);
-  const approve = app.workflow("approve", (flow, _: number) => flow.signal<boolean>("approved"));
+  const approve = app.workflow("approve", (flow, id: number) => flow.signal<boolean>(`approved-${id}`));
   const order = app.workflow("order", async (flow) => [
     await flow.run("price", price.step(2)),
     await flow.run("approve", approve.step(7)),
@@ -24,7 +24,7 @@ it("replaces a task, a child and a task of another app until test mode ends", as
   tasks.stub(approve, async (id) => id === 7);
   tasks.stub(ship, (date) => new Date(date.getTime() + 1));
   assert.deepEqual(await (await order.submit()).result(), [140, true, 2]);
-  await started.signal("approved", true);
+  await started.signal("approved-1", true);
   assert.equal(await started.result(), true);
   assert.equal(price(1), 100);
   await tasks.close();

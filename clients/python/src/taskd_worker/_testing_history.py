@@ -67,7 +67,10 @@ class Inbox:
             del self.signals[name]
 
     def has_key(self, key: str) -> bool:
-        return key in self._unread_keys or key in self._read_keys
+        return key in self._unread_keys or self.has_read(key)
+
+    def has_read(self, key: str) -> bool:
+        return key in self._read_keys
 
     def require_room(self) -> None:
         if self.unread_count >= _MESSAGES_MAX:

@@ -32,7 +32,7 @@ class Series:
     def send(self, task: dict[str, Any], topic: str, value: object, key: str) -> str:
         """Stores a message, and returns the ID of the workflow that has it."""
         self._has_messages = True
-        runs = [run for run in self._runs if run.inbox.has_key(key)]
+        runs = [run for run in self._runs if run.is_repetition(key)]
         runs += [run for run in self._in_state("running") if run.accepts_messages]
         run = runs[0] if runs else self._next(task, key)
         run.send(topic, value, key, task)

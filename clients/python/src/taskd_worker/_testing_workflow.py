@@ -86,6 +86,10 @@ class Run:
             self._journal.deliver_signal(name)
             self._resume()
 
+    def is_repetition(self, key: str) -> bool:
+        """True if the workflow has read the message with `key`, or has it and was not cancelled."""
+        return self.inbox.has_read(key) or (self.inbox.has_key(key) and not self.is_cancelled)
+
     def send(self, topic: str, value: object, key: str, task: dict[str, Any] | None = None) -> None:
         if self.inbox.has_key(key):
             return

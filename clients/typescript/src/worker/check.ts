@@ -7,9 +7,13 @@ import { Connection, NOT_FROM_NODE } from "../client/connection.js";
 import { messageOf, RequestError } from "../errors.js";
 import type { RemoteError, Start } from "../protocol.js";
 import { loadApp } from "./load.js";
+import { exitAfter } from "./time-limit.js";
 
 /** The exit code if a workflow may have been missed. */
 export const UNCHECKED = 2;
+
+/** The timeout of a decision. */
+const REPLAY_MS = 60_000;
 
 const OPEN_WORKFLOWS =
   "/v1/tasks?workflows=true&state=scheduled,blocked,queued,running,retrying,cancelling&limit=1000";
@@ -53,10 +57,12 @@ export async function check(target: string): Promise<number> {
     const start = await fetchReplay(connection, id);
     if (!start) return "skipped";
     if (start instanceof RequestError) {
-      await reportGap(`cannot read ${id} ${kind}: ${start.message}`);
+      await reportGap(`cannot read ${id} ${kind}${counts.unreadable > 0 ? "" : `: ${start.message}`}`);
       return "unreadable";
     }
-    const problem = await runtime.check?.(start);
+    const message = `taskd-worker: the replay of ${id} ${kind} did not finish within one minute`;
+    const limit = { ms: REPLAY_MS, message, code: UNCHECKED };
+    const problem = await exitAfter(limit, () => runtime.check?.(start));
     if (!problem) return "compatible";
     await print(`${id} ${kind}: ${summarize(problem)}`);
     return "incompatible";
@@ -65,10 +71,17 @@ export async function check(target: string): Promise<number> {
   try {
     // An old node must be detected even if no workflow is open.
     await fetchReplay(connection, "0".repeat(32));
+    const prefix = `${name}.`;
+    const otherPrefixes = new Set<string>();
     for await (const { tasks, warnings = [] } of listPages(connection)) {
       for (const warning of warnings) await reportGap(`the list of workflows may be incomplete: ${warning}`);
-      for (const task of tasks) if (task.spec.kind.startsWith(`${name}.`)) counts[await classify(task)]++;
+      for (const task of tasks) {
+        if (task.spec.kind.startsWith(prefix)) counts[await classify(task)]++;
+        else otherPrefixes.add(task.spec.kind.replace(/\..*/, "."));
+      }
     }
+    if (Object.values(counts).every((count) => count === 0))
+      await printError(`taskd-worker: ${describeAbsence(prefix, otherPrefixes)}`);
     const summary = Object.entries(counts).map(([verdict, count]) => `${count} ${verdict}`);
     await print(summary.join(", "));
   } catch (error) {
@@ -76,6 +89,12 @@ export async function check(target: string): Promise<number> {
   }
   if (!isComplete) return UNCHECKED;
   return counts.incompatible > 0 ? 1 : 0;
+}
+
+function describeAbsence(prefix: string, otherPrefixes: Set<string>): string {
+  const text = `found no open workflow with the kind prefix "${prefix}"`;
+  const others = [...otherPrefixes].sort().map((other) => `"${other}"`);
+  return others.length > 0 ? `${text}; other open workflows have ${others.join(", ")}` : text;
 }
 
 async function* listPages(connection: Connection): AsyncGenerator<Page> {
@@ -96,7 +115,7 @@ async function fetchReplay(connection: Connection, id: string): Promise<Start | 
     const { status, message } = error;
     if (status === 403) return error;
     if (status === 404 && message.includes("path not found"))
-      throw new Error("check requires taskd 0.6 on all nodes");
+      throw new Error("check requires taskd 0.6 on all nodes", { cause: error });
     if (status === 404 && !message.endsWith(NOT_FROM_NODE)) return undefined;
     // A leader of an older release also causes this status.
     if (status === 409 && /with 409: (workflow |.* is archived)/.test(message)) return undefined;

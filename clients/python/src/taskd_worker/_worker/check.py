@@ -15,11 +15,15 @@ from .._errors import RequestError
 from .._transport import Request
 from .._workflow import Workflow
 from . import loading, output
+from .time_limit import exit_after
 
 _LIST = "/v1/tasks?workflows=true&state=scheduled,blocked,queued,running,retrying,cancelling&limit=1000"
 
 # A proxy can also cause the status 404, and a leader of an older release the status 409.
 _NOT_REPLAYED = re.compile(r"status 404: task |status 409: (workflow |.* is archived)")
+
+# The timeout of a decision.
+_REPLAY_SECONDS = 60
 
 _EXIT_INCOMPATIBLE = 1
 _EXIT_INCOMPLETE = 2
@@ -44,9 +48,16 @@ class _Check:
     def run(self) -> int:
         # This detects an old node even if no workflow is open.
         self._start_of("0" * 32)
+        prefix = f"{self._app.name}."
+        other_prefixes: set[str] = set()
         for task in self._open_workflows():
-            if task["spec"]["kind"].startswith(f"{self._app.name}."):
-                self._counts[self._check(task["id"], task["spec"]["kind"], task["state"])] += 1
+            kind = task["spec"]["kind"]
+            if kind.startswith(prefix):
+                self._counts[self._check(task["id"], kind, task["state"])] += 1
+            else:
+                other_prefixes.add(re.sub(r"\..*", ".", kind))
+        if not any(self._counts.values()):
+            print(f"taskd-worker: {_describe_absence(prefix, other_prefixes)}", file=sys.stderr)
         output.write(", ".join(f"{count} {verdict}" for verdict, count in self._counts.items()) + "\n")
         if not self._is_complete:
             return _EXIT_INCOMPLETE
@@ -72,11 +83,14 @@ class _Check:
             except RequestError as error:
                 if error.status != 403:
                     raise
-                self._report_gap(f"cannot read {id} {kind}: {error}")
+                reason = "" if self._counts["unreadable"] else f": {error}"
+                self._report_gap(f"cannot read {id} {kind}{reason}")
                 return "unreadable"
             if start is None:
                 return "skipped"
-            problem = _dry_run.problem_of(workflow, start)
+            message = f"taskd-worker: the replay of {id} {kind} did not finish within one minute"
+            with exit_after(_REPLAY_SECONDS, message, _EXIT_INCOMPLETE):
+                problem = _dry_run.problem_of(workflow, start)
         if problem is None:
             return "compatible"
         output.write(f"{id} {kind}: {' '.join(problem.split())}\n")
@@ -100,3 +114,9 @@ class _Check:
     def _report_gap(self, message: str) -> None:
         self._is_complete = False
         print(f"taskd-worker: {message}", file=sys.stderr)
+
+
+def _describe_absence(prefix: str, other_prefixes: set[str]) -> str:
+    text = f"found no open workflow with the kind prefix {prefix!r}"
+    others = ", ".join(map(repr, sorted(other_prefixes)))
+    return f"{text}; other open workflows have {others}" if others else text
