@@ -1,5 +1,6 @@
 """Versions, rollbacks and `taskd-worker check`, with both SDKs against three nodes."""
 
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import pytest
@@ -13,7 +14,13 @@ def site(request, conversations):
     return conversations[request.param].fresh()
 
 
-def test_after_a_rollback_only_cleanups_run_until_the_version_returns(site):
+def test_after_a_rollback_only_cleanups_run_until_the_version_returns(conversations):
+    # The status reports missing workers only after a delay, which the SDKs spend together.
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(roll_back, [site.fresh() for site in conversations.values()]))
+
+
+def roll_back(site):
     def is_reported():
         status = site.cluster.leader().cli("cluster", "status", check=False)
         return any(f"{site.client.app}." in line and "version 2" in line for line in status.splitlines())
