@@ -98,11 +98,14 @@ fn access(args: &ServeArgs, config: &Config) -> Option<bool> {
         return Some(true);
     }
     let only_flags = args.config.is_none() && config.access == Access::default();
-    // A new file system has `lost+found`, and a restored snapshot is in `keeper` before the node first starts.
-    let is_new = std::fs::read_dir(&config.node.data_dir).map_or(true, |files| {
-        files.flatten().all(|file| ["lost+found", "keeper"].iter().any(|name| file.file_name() == *name))
-    });
-    (only_flags && is_new).then_some(false)
+    (only_flags && is_unused(&config.node.data_dir)).then_some(false)
+}
+
+/// Returns true if no node has used a data directory. A new file system has `lost+found`, and a restore adds
+/// the keeper's data and the previous archive.
+pub(crate) fn is_unused(data_dir: &std::path::Path) -> bool {
+    let mut files = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
+    files.all(|file| ["lost+found", "keeper", "archive"].iter().any(|name| file.file_name() == *name))
 }
 
 /// Returns the HTTP settings. A node that is configured only by flags and runs commands uses the default port if it is free,
@@ -252,5 +255,17 @@ impl HangPolicy for EndProcess {
 
     fn alive(&self) {
         self.manager.alive();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_restored_data_directory_counts_as_unused() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, expected) in [("keeper", true), ("archive", true), ("runner", false)] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+            assert_eq!(super::is_unused(dir.path()), expected, "{name}");
+        }
     }
 }

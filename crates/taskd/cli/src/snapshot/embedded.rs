@@ -87,21 +87,18 @@ fn check(data_dir: &Path, purpose: Purpose) -> Result<(), Failure> {
         );
         return Err(Failure::new(Exit::Unavailable, message));
     }
-    let mut names = fs::read_dir(data_dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
     match purpose {
         Purpose::Save if !data_dir.join(KEEPER).is_dir() => Err(Failure::new(
             Exit::Unavailable,
             format!("the node is not running, and {path} contains no cluster"),
         )),
         // The node could not join the restored cluster, and emptying the directory afterward would delete that cluster.
-        Purpose::Restore if names.any(|name| name != KEEPER && name != ARCHIVE && name != "lost+found") => {
-            Err(Failure::new(
-                Exit::Failure,
-                format!(
-                    "{path} contains the data of the previous cluster: move it aside, and run this command again"
-                ),
-            ))
-        }
+        Purpose::Restore if !crate::serve::is_unused(data_dir) => Err(Failure::new(
+            Exit::Failure,
+            format!(
+                "{path} contains the data of the previous cluster: move it aside, and run this command again"
+            ),
+        )),
         Purpose::Save | Purpose::Restore => Ok(()),
     }
 }
