@@ -529,7 +529,7 @@ declare_api! {
     /// Returns the input that a workflow's next decision would receive now. Fails with
     /// [`ApiErrorKind::Conflict`] if no decision can follow yet, or any more.
     #[rpc(
-        Replay, need = OwnTask, since = Leader(6, "show the history of a workflow"), leader = Read,
+        Replay, need = ReadOwn, since = Leader(6, "show the history of a workflow"), leader = Read,
         task(id) = Other("replayed"), audit = None, denied = on([id])
     )]
     async fn replay(via: Via, id: String) -> Result<Box<WorkerStart>, ApiError>;

@@ -51,6 +51,19 @@ pub fn size_preview(bytes: u64) -> String {
     format!("({bytes} bytes)")
 }
 
+/// The end of a [`placeholder`].
+const DISCARDED: &str = " bytes discarded)";
+
+/// Returns the text that replaces the discarded payload of a workflow's step. It begins with the preview.
+pub fn placeholder(spec: &TaskSpec, payload: &[u8]) -> String {
+    format!("{} ({}{DISCARDED}", preview(spec, payload).unwrap_or_default(), payload.len())
+}
+
+/// Returns true if the payload of a task is a [`placeholder`].
+pub fn has_placeholder(spec: &TaskSpec) -> bool {
+    spec.rules().step.is_some() && spec.payload.ends_with(DISCARDED.as_bytes())
+}
+
 /// The only part of a command's payload that is read.
 #[derive(Deserialize)]
 struct Command {

@@ -233,7 +233,7 @@ impl fmt::Display for Hint {
 
             Self::UpgradeWorkers(task) => write!(
                 f,
-                "start workers with the version of the code that began the workflow, or a later one; after a \
+                "start workers with the workflow's current version of the code, or a later one; after a \
                  rollback, give the restored code that version number or cancel the workflow; see taskd task \
                  show {task}"
             ),

@@ -22,6 +22,8 @@ const DESCRIBED_MAX: usize = 3;
 struct Count {
     tasks: u64,
     example: Option<TaskId>,
+    /// A task whose workers are all too old. It degrades the cluster like a suspended workflow.
+    outdated: Option<TaskId>,
 }
 
 /// State of the background count of tasks that no available node can run.
@@ -64,7 +66,12 @@ impl Core {
             let since_ms = first.and_then(|id| db.get(id)).map_or(now.wall_ms, |task| task.waits_since_ms());
             let waited = u128::from(now.wall_ms.saturating_sub(since_ms)) >= GRACE.as_millis();
             if waited && fleet.available(need, now.at).next().is_none() {
-                scan.partial = Count { tasks: scan.partial.tasks + *tasks as u64, example: *first };
+                scan.partial.tasks += *tasks as u64;
+                if fleet.missing_version(need).is_some() {
+                    scan.partial.outdated = *first;
+                } else {
+                    scan.partial.example = *first;
+                }
             }
         }
         scan.cursor = classes.get(CLASSES_PER_TICK - 1).map(|(class, ..)| *class);
@@ -86,7 +93,7 @@ impl Core {
             }
             work.schedules += 1;
         }
-        let Count { tasks, example } = self.nodeless.complete;
+        let Count { tasks, example, outdated } = self.nodeless.complete;
         work.tasks = tasks;
         let example = example.and_then(|id| self.db().get(id));
         let example = example
@@ -100,6 +107,11 @@ impl Core {
         work.worker_problems.extend(self.outboxes.problems(&self.engine, now));
         work.worker_problems.extend(self.runs.leftover_problems(&self.engine));
         work.worker_problems.extend(runs::workflow_problems(&self.runs, &self.engine));
+        work.worker_problems.extend(outdated.and_then(|id| {
+            let task = self.db().get(id).filter(|task| !task.state().is_final())?;
+            let why = self.engine.why_outdated(&task.spec)?;
+            Some(finding(format!("task {id}: {}", why.reason), why.hint.map(|hint| hint.to_string()), None))
+        }));
         (work != StalledWork::default()).then_some(work)
     }
 }

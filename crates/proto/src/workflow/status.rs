@@ -32,7 +32,7 @@ pub struct WorkflowStatus {
 pub enum WorkflowState {
     /// A step or a decision is running, or waiting for a worker or a retry.
     Running,
-    /// The workflow waits only for signals, messages, sleeps, child workflows, a quota or space in the task log.
+    /// The workflow waits only for signals, messages, sleeps, child workflows, a newer worker, a quota or space in the task log.
     Waiting,
     /// The workflow's code keeps failing, or its workers keep declining the next decision.
     Suspended,

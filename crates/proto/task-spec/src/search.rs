@@ -86,6 +86,8 @@ impl Matcher {
             Verdict::Discarded
         } else if self.matches_payload(spec, &spec.payload) {
             Verdict::Match
+        } else if arguments::has_placeholder(spec) {
+            Verdict::Discarded
         } else {
             Verdict::Mismatch
         }

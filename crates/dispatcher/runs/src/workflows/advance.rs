@@ -303,7 +303,8 @@ fn create(engine: &mut Control<'_>, turn: &mut Turn<'_>, spec: TaskSpec) -> Task
 }
 
 fn finish(engine: &mut Control<'_>, now: Now, id: TaskId, workflow: Workflow, conclusion: Conclusion) {
-    let Conclusion { state, note, result, error, retry_blocker, failed_cleanups, .. } = conclusion;
+    let Conclusion { state, note, result, error, retry_blocker, failed_cleanups, is_cancelled, .. } =
+        conclusion;
     let failed_cleanups = failed_cleanups.filter(|_| engine.has_feature(Feature::InheritedCleanups));
     let record = engine.db().get(id).and_then(|run| run.run.as_deref());
     if let Some(last) = record.filter(|it| retry_blocker.is_some() || it.failed_cleanups != failed_cleanups) {
@@ -313,7 +314,7 @@ fn finish(engine: &mut Control<'_>, now: Now, id: TaskId, workflow: Workflow, co
     engine.annotate(id, if result.is_some() { Annotation::Result(result) } else { Annotation::Error(error) });
     engine.annotate(id, Annotation::Progress(Progress::default()));
     engine.finish_run(now, workflow.claim, state, note.as_deref());
-    send_or_start::retain_keys(engine, now, id);
+    send_or_start::retain_keys(engine, now, id, is_cancelled);
     // A dependent that is assigned in this turn needs the result.
     engine.annotate(id, Annotation::WriteFirst);
 }

@@ -50,6 +50,8 @@ pub(super) struct Conclusion {
     pub(super) retry_blocker: Option<String>,
     /// The description of the cleanups that need a retry, including those of descendants.
     pub(super) failed_cleanups: Option<Box<str>>,
+    /// True if a cancellation has ended the workflow, whatever its state.
+    pub(super) is_cancelled: bool,
     /// True if the workflow was stopped during a restart, which a retry of its cleanups must not complete.
     pub(super) revokes_restart: bool,
 }
@@ -105,11 +107,15 @@ pub(super) fn conclude(
     pending: &[(&str, Option<&Task>)],
 ) -> Conclusion {
     let (run, record) = (history.run, history.record);
+    let is_cancelled = !ending.forwards_messages(history);
     let revokes_restart = !ending.is_success() && history.successor().is_some();
     let (mut state, mut note, mut result, mut error) = match ending {
-        Ending::Succeeded(_) if history.is_parent_cleaning_up() => {
-            (TaskState::Failed, Some("its parent has already received its failure".to_owned()), None, None)
-        }
+        Ending::Succeeded(_) if history.is_parent_cleaning_up() => (
+            TaskState::Failed,
+            Some("a cleanup had failed; a retry of the parent has completed it".to_owned()),
+            None,
+            None,
+        ),
         Ending::Succeeded(result) => (TaskState::Succeeded, unread_note(history), result, None),
         Ending::Restart(_) => {
             (TaskState::Failed, Some("the workflow did not restart".to_owned()), None, None)
@@ -147,7 +153,7 @@ pub(super) fn conclude(
     }
     let retry_blocker =
         (state != TaskState::Succeeded).then(|| retry::blocker(history, has_pending)).flatten();
-    Conclusion { state, note, result, error, retry_blocker, failed_cleanups, revokes_restart }
+    Conclusion { state, note, result, error, retry_blocker, failed_cleanups, is_cancelled, revokes_restart }
 }
 
 fn unread_note(history: &History<'_>) -> Option<String> {

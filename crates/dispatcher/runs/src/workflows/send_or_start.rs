@@ -10,13 +10,14 @@ use proto::TaskId;
 use proto::api::ApiError;
 use proto::job::PAYLOAD_BYTES_MAX;
 use proto::level::Feature;
-use proto::task::TaskSpec;
+use proto::task::{TaskSpec, TaskState};
 use proto::workflow::{Message, MessageReceipt};
 use task_engine::{Control, Engine, Now, invalid};
 use task_store::{Database, Envelope, Owner, Task};
 
 use super::ending::ending;
 use super::events;
+use super::history::History;
 use super::messages::{Content, check_room, is_finishing};
 use crate::Runs;
 use crate::steps::create_task;
@@ -120,22 +121,31 @@ fn mark_recipient(engine: &mut Control<'_>, id: TaskId) {
     }
 }
 
-fn message_keys(db: &Database, id: TaskId) -> impl Iterator<Item = &str> {
-    db.unread_messages(id).chain(db.read_messages(id)).map(|message| message.key)
-}
-
 /// Returns the open or finished workflow that has accepted a message with this key.
 fn earlier_recipient(engine: &Engine, spec: &TaskSpec, key: &str) -> Option<TaskId> {
     let db = engine.db();
     let finished = || db.by_merged_key(&alias_of(spec, key), &engine.settings().retention).map(|(id, _)| id);
-    db.open_workflows(spec).find(|id| message_keys(db, *id).any(|known| known == key)).or_else(finished)
+    let has_key = |id: &TaskId| {
+        db.read_messages(*id).any(|message| message.key == key)
+            || db.unread_messages(*id).any(|message| message.key == key) && !is_cancelled(engine, *id)
+    };
+    db.open_workflows(spec).find(has_key).or_else(finished)
+}
+
+/// Returns true if a workflow is being cancelled, so that its unread messages will stay with it.
+fn is_cancelled(engine: &Engine, id: TaskId) -> bool {
+    let run = engine.db().get(id).filter(|run| run.state() == TaskState::Cancelling);
+    let Some(history) = run.and_then(|run| History::load(engine, run)) else { return false };
+    ending(engine, &history).is_some_and(|ending| !ending.forwards_messages(&history))
 }
 
 /// Retains the keys of a finishing workflow's messages as aliases, so that a repetition starts no workflow.
-pub(super) fn retain_keys(engine: &mut Control<'_>, now: Now, id: TaskId) {
+/// A message that was unread at a cancellation can be sent again.
+pub(super) fn retain_keys(engine: &mut Control<'_>, now: Now, id: TaskId, is_cancelled: bool) {
     let db = engine.db();
     let Some(run) = db.get(id).filter(|_| db.is_recipient(id)) else { return };
-    for alias in Vec::from_iter(message_keys(db, id).map(|key| alias_of(&run.spec, key))) {
+    let messages = db.unread_messages(id).filter(|_| !is_cancelled).chain(db.read_messages(id));
+    for alias in Vec::from_iter(messages.map(|message| alias_of(&run.spec, message.key))) {
         engine.add_merged_key(now, &alias, id);
     }
 }

@@ -1,5 +1,6 @@
 //! The status of a workflow in task lists. Its cost depends on the workflow's open gates, and not on its history.
 
+use placement::Need;
 use proto::task::TaskState;
 use proto::workflow::{WorkflowState, WorkflowStatus};
 use serde::Deserialize;
@@ -33,7 +34,7 @@ pub fn workflow_status(runs: &Runs, engine: &Engine, run: &Task) -> Option<Workf
     }
     if db.is_suspended(run.id()) {
         status.state = Some(WorkflowState::Suspended);
-    } else if let Some(wait) = current_wait(runs, db, run) {
+    } else if let Some(wait) = current_wait(runs, db, run).or_else(|| version_wait(engine, run)) {
         status.state = Some(WorkflowState::Waiting);
         status.waiting_for = Some(wait.description);
         status.until_ms = wait.until_ms;
@@ -69,4 +70,13 @@ fn current_wait(runs: &Runs, db: &Database, run: &Task) -> Option<Wait> {
     }
     let wait_ms = first.gate().and_then(|gate| gate.wait_ms);
     Some(Wait { description, until_ms: wait_ms.map(|ms| first.submitted_ms.saturating_add(ms)) })
+}
+
+/// Returns the wait of a workflow whose workers are too old. Only one of its tasks is examined.
+fn version_wait(engine: &Engine, run: &Task) -> Option<Wait> {
+    let mut open = engine.db().unfinished_steps(run.id()).filter_map(|id| engine.db().peek(id));
+    let task = open.find(|task| task.gate().is_none() && task.run.is_none())?;
+    let need = (task.state() == TaskState::Queued && !task.is_cleanup()).then(|| Need::of(&task.spec))?;
+    let (_, version) = engine.fleet().missing_version(&need)?;
+    Some(Wait { description: format!("a worker with version {version}"), until_ms: None })
 }

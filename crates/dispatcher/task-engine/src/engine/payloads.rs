@@ -33,8 +33,7 @@ impl Engine {
     /// Replaces the payloads that successful steps no longer need with their previews.
     pub(super) fn discard_payloads(&mut self) {
         let replace = |task: &Task| {
-            let preview = proto::arguments::preview(&task.spec, self.payload_of(task).0.as_bytes());
-            let text = format!("{} ({} bytes discarded)", preview.unwrap_or_default(), task.payload_bytes());
+            let text = proto::arguments::placeholder(&task.spec, self.payload_of(task).0.as_bytes());
             (task.id(), restarts(task), text)
         };
         let mut bytes = 0;

@@ -41,24 +41,27 @@ impl Worker<'_> {
 
 #[tokio::test]
 async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_workflow() {
-    let (app, other, worker, reader) = tokio::join!(
+    let (app, other, worker, reader, ci) = tokio::join!(
         token(&["app", "--submit", "shop.order"]),
         token(&["other", "--submit", "shop.*"]),
         token(&["worker", "--work", "shop.*", "--submit", "shop.charge"]),
         token(&["reader"]),
+        token(&["ci", "--work", "shop.order"]),
     );
     let dir = tempfile::tempdir().unwrap();
     let (access, address) = (dir.path().join("access.toml"), free_addresses(1).remove(0));
-    let rules =
-        format!("operator = 'user:*'\nreader = 'token:reader'\n{}{}{}{}", app.1, other.1, worker.1, reader.1);
+    let rules = format!(
+        "operator = 'user:*'\nreader = ['token:reader', 'token:ci']\n{}{}{}{}{}",
+        app.1, other.1, worker.1, reader.1, ci.1
+    );
     std::fs::write(&access, rules).unwrap();
     let cluster = Cluster::start_with(1, |config| {
         config.set_quoted("http.listen", &address);
         config.set_quoted("access.file", &access);
     })
     .await;
-    let [app, other, worker, reader] =
-        [&app, &other, &worker, &reader].map(|(token, _)| Caller { address: &address, token });
+    let [app, other, worker, reader, ci] =
+        [&app, &other, &worker, &reader, &ci].map(|(token, _)| Caller { address: &address, token });
     let mut worker = Worker { caller: worker, seq: 0 };
 
     let document = json!({ "kind": "shop.order", "worker": true, "workflow": true, "payload": "[7]" });
@@ -100,6 +103,9 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
         caller.text(&format!("GET {published}"), &Value::Null, status).await;
         caller.text(&signal, &value, status).await;
         caller.text(&format!("POST /v1/tasks/{id}/cancel"), &json!({}), status).await;
+    }
+    for (caller, status) in [(app, 200), (ci, 200), (other, 404), (reader, 403)] {
+        caller.text(&format!("GET /v1/runs/{id}/replay"), &Value::Null, status).await;
     }
     other.text(&format!("GET /v1/runs/{id}"), &Value::Null, 404).await;
     app.text(&signal, &value, 200).await;

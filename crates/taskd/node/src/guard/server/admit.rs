@@ -109,6 +109,14 @@ where
                 }
                 *id = task.id.to_string();
             }
+            ApiRequest::Replay { id, .. } if role < Role::Operator => {
+                let task = self.visible_task(rights, context, id).await?;
+                // A worker of the kind receives the same data with each decision.
+                if !rights.grants.work.matches(&task.spec.kind) {
+                    self.check_owner(rights, &task)?;
+                }
+                *id = task.id.to_string();
+            }
             ApiRequest::Acknowledge { said: annotation, .. } => {
                 annotation.by = Some(self.who().to_owned());
             }

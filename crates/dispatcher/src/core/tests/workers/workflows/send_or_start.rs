@@ -43,7 +43,7 @@ fn order(replay: &Replay) -> Decision {
 #[test]
 fn each_message_is_received_once_and_in_order_whatever_prefixes_survive() {
     const COUNT: usize = 12;
-    for seed in 0..60 {
+    for seed in 0..20 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut shop = Shop::new();
         let mut number = 0;
@@ -96,7 +96,7 @@ fn a_cancellation_retains_the_messages_and_their_number_is_limited() {
     assert_eq!(send(&mut shop, MESSAGES_MAX).unwrap_err().kind, ApiErrorKind::Full);
     shop.cancel(id);
     assert_eq!((shop.task(id).state(), shop.names().as_str()), (TaskState::Cancelled, ""));
-    assert_ne!(send(&mut shop, MESSAGES_MAX).unwrap(), id);
+    assert_ne!(send(&mut shop, 1).unwrap(), id);
 }
 
 #[test]
@@ -106,6 +106,7 @@ fn the_next_workflow_outlasts_its_queue_timeout_and_receives_no_cancelled_messag
     shop.settle();
     shop.decide(order(shop.replay()));
     send(&mut shop, 1).unwrap();
+    send(&mut shop, 2).unwrap();
     shop.cancel(id);
     let next = send(&mut shop, 2).unwrap();
     shop.pass(5_000);

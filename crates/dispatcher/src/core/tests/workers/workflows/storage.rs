@@ -42,7 +42,10 @@ fn successful_steps_discard_large_payloads_once_they_are_archived() {
             shop.leader.core.engine.batch_archived(shop.leader.now(), batch.id, &[]);
         }
         shop.pass(1_000);
-        assert_eq!(ids.map(|id| shop.task(id).payload_bytes() < 200), [false, true, true, false]);
+        assert_eq!(
+            ids.map(|id| proto::arguments::has_placeholder(&shop.task(id).spec)),
+            [false, true, true, false]
+        );
         assert!(shop.leader.core.db().required_bytes() < 20_000);
         assert!(!has_archive || shop.leader.core.archive_batch().unwrap().is_none());
         let rows = shop.leader.core.db().list(&ListFilter::default()).unwrap().tasks;

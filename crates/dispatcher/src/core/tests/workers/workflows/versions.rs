@@ -47,8 +47,10 @@ fn a_rollback_is_explained_and_reaches_the_status() {
     deploy(&mut shop, Some(1));
     shop.decide(of_version(2, run(vec![step("a")])));
     assert!(shop.leader.why(id).contains("requires version 2"), "{}", shop.leader.why(id));
+    let status = runs::workflow_status(&shop.leader.core.runs, &shop.leader.core.engine, shop.task(id));
+    assert_eq!(status.unwrap().waiting_for.unwrap(), "a worker with version 2");
     shop.pass(120_000);
-    let stalled = format!("{:?}", shop.leader.core.stalled_work(shop.leader.now()));
+    let stalled = format!("{:?}", shop.leader.core.stalled_work(shop.leader.now()).unwrap().worker_problems);
     assert!(stalled.contains("requires version 2") && stalled.contains("after a rollback"), "{stalled}");
 }
 
