@@ -33,6 +33,7 @@ mod unarchived;
 mod unique;
 mod unused_payloads;
 mod usage;
+mod versions;
 mod worker_tasks;
 mod workflows;
 mod writing;

@@ -133,9 +133,10 @@ impl<'a> History<'a> {
         self.ledger.registrations.iter().find_map(|registration| registration.version)
     }
 
-    /// Returns the version of the workflow, or that of its predecessor until it has its own.
+    /// Returns the version of the workflow, or that of its predecessor or submitter until it has its own.
     pub(super) fn version_min(&self) -> Option<u32> {
-        self.version().max(self.record.restarted.and_then(|restarted| restarted.version))
+        let inherited = self.record.restarted.and_then(|restarted| restarted.version);
+        self.version().max(inherited).or_else(|| self.db.submitted_version(self.run))
     }
 
     /// Returns the [versions](proto::job::StepOf::versions) that the workflow's next tasks require.

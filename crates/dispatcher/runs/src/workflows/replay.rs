@@ -13,7 +13,7 @@ use task_engine::{Engine, InStart, Incomplete, invalid};
 use task_store::{Owner, Task};
 
 use super::cache::Cache;
-use super::ending::ending;
+use super::ending::{Ending, ending};
 use super::history::{ExceededLimit, History, Step, sequence};
 use super::ledger::{Generation, Ledger};
 use super::{signals, tasks};
@@ -72,34 +72,47 @@ impl Runs {
     }
 }
 
-/// Returns a response with the start that a workflow's next decision would receive now.
+/// Returns a response with the start that a workflow's next decision would receive now. During a restart,
+/// that is the first decision of the successor. The inputs of a blocked workflow are unfinished.
 ///
 /// # Errors
-/// The task is not a workflow, waits for its inputs, or will make no further decision in its current history.
+/// The task is not a workflow, or will make no further decision.
 pub fn next_replay(engine: &Engine, prefix: &str) -> Result<Incomplete<SyncResponse, InStart>, ApiError> {
     let run = engine.db().find(prefix)?;
     let history = run.spec.rules().workflow.then(|| History::load(engine, run)).flatten();
     let history = history.ok_or_else(|| invalid(format!("task {} is not a workflow", run.id())))?;
+    let ending = ending(engine, &history);
     let will_decide = match run.state() {
-        TaskState::Running => ending(engine, &history).is_none(),
-        TaskState::Scheduled | TaskState::Queued => {
+        TaskState::Running => matches!(ending, None | Some(Ending::Restart(_))),
+        TaskState::Scheduled | TaskState::Blocked | TaskState::Queued => {
             history.record.cleans_up.is_none() && history.exceeded_limit(0).is_none()
         }
         _ => false,
     };
     let conflict = |message| ApiError::new(ApiErrorKind::Conflict, message);
     if !will_decide {
-        return Err(conflict(format!(
-            "workflow {} waits for a dependency, is finishing or has finished",
-            run.id()
-        )));
+        return Err(conflict(format!("workflow {} is finishing or has finished", run.id())));
     }
     let seen =
         history.decision.as_ref().map_or_else(|| history.decider.and_then(tasks::seen_before), |it| it.seen);
     let mut input = engine.decision_input(run).map_err(conflict)?;
     if let Some(start) = input.response.starts.first_mut() {
         start.step = tasks::decision(&history, seen).rules.and_then(|rules| rules.step);
-        start.workflow = Some(Box::new(changes(engine, &history, seen, None)));
+        let mut replay = changes(engine, &history, seen, None);
+        if let Some(Ending::Restart(successor)) = ending {
+            (start.payload, start.inputs) = (successor.payload, Vec::new());
+            replay = Replay {
+                version: None,
+                values: BTreeMap::new(),
+                cleanups: Vec::new(),
+                steps: Vec::new(),
+                seen: None,
+                forced: false,
+                cursor: None,
+                ..replay
+            };
+        }
+        start.workflow = Some(Box::new(replay));
     }
     Ok(input)
 }

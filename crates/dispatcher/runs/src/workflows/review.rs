@@ -88,7 +88,7 @@ fn review(engine: &Engine, history: Option<History<'_>>, task: &Task, end: &mut 
     }
 }
 
-/// Describes a first decision whose version is below the predecessor's. Only a worker that advertises no
+/// Describes a first decision whose version is below the required one. Only a worker that advertises no
 /// versions can have made it.
 fn version_error(history: &History<'_>, decision: &Decision) -> Option<TaskError> {
     let version = decision.registers.version.filter(|_| history.version().is_none())?;

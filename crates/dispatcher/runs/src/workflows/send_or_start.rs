@@ -59,7 +59,7 @@ impl Runs {
             *room = left;
             // The message precedes its workflow, which identifies it as the cause of the start.
             let sequence = engine.next_order(0);
-            MessageReceipt { run: create_task(engine, now, spec.clone()), sequence }
+            MessageReceipt { run: start_recipient(engine, now, spec.clone()), sequence }
         };
         mark_recipient(engine, receipt.run);
         self.store_message(engine, now, receipt, message, Some(spec));
@@ -115,9 +115,16 @@ fn alias_of(spec: &TaskSpec, key: &str) -> TaskSpec {
     alias
 }
 
+/// Creates a workflow because of a message.
+fn start_recipient(engine: &mut Control<'_>, now: Now, spec: TaskSpec) -> TaskId {
+    let id = create_task(engine, now, spec);
+    engine.put_entry(Owner::Task(id), Database::RECIPIENT_ENTRY, &true);
+    id
+}
+
 fn mark_recipient(engine: &mut Control<'_>, id: TaskId) {
     if !engine.db().is_recipient(id) {
-        engine.put_entry(Owner::Task(id), Database::RECIPIENT_ENTRY, &());
+        engine.put_entry(Owner::Task(id), Database::RECIPIENT_ENTRY, &false);
     }
 }
 
@@ -156,7 +163,11 @@ pub(super) fn unforwarded<'a>(db: &'a Database, run: &'a Task) -> impl Iterator<
     let mut messages =
         db.unread_messages(id).filter(move |it| db.has_entry(Owner::Task(id), &it.start_name())).peekable();
     // A message that no workflow reads must not start one after another.
-    messages.next_if(|first| first.sequence < run.order() && db.read_messages(id).next().is_none());
+    messages.next_if(|first| {
+        first.sequence < run.order()
+            && db.entry(Owner::Task(id), Database::RECIPIENT_ENTRY) == Some(true)
+            && db.read_messages(id).next().is_none()
+    });
     messages
 }
 
@@ -167,7 +178,7 @@ fn next_workflow(engine: &mut Control<'_>, now: Now, id: TaskId) -> Option<TaskI
     let oldest = unforwarded(db, db.get(id)?).next()?;
     let spec: TaskSpec = db.entry(Owner::Task(id), &oldest.start_name())?;
     let waiting = db.waiting_duplicate(&spec).map(Task::id);
-    Some(waiting.unwrap_or_else(|| create_task(engine, now, spec)))
+    Some(waiting.unwrap_or_else(|| start_recipient(engine, now, spec)))
 }
 
 /// Moves the oldest messages of a finishing workflow to the next one. Returns their number.

@@ -268,6 +268,7 @@ impl Engine {
         self.limit_tolerance(&mut spec);
         if body.is_some() {
             self.keep_for_hook(id, &spec);
+            self.db.retain_version(id, &spec);
             spec.payload = Vec::new();
         }
         if spec.name.is_none() {

@@ -14,6 +14,7 @@ impl Engine {
     /// Moves the payload of a new step to an entry if it is too large for the record.
     pub(super) fn move_large_payload(&mut self, task: &mut Task) {
         if task.is_in_workflow() && task.spec.payload.len() > PAYLOAD_BYTES_MAX {
+            self.db.retain_version(task.id(), &task.spec);
             let payload = std::mem::take(&mut task.spec.payload);
             task.entry_payload_bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
             self.db.put_entry(Owner::Task(task.id()), &entry_name(0), &String::from_utf8_lossy(&payload));

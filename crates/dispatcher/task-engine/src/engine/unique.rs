@@ -69,6 +69,9 @@ impl Engine {
         if waits_anew {
             self.stop_waiting(id);
         }
+        if body.is_some() {
+            self.db.retain_version(id, spec);
+        }
         let replaced = self.db.change(id, |task| {
             task.spec.payload = if body.is_some() { Vec::new() } else { std::mem::take(&mut spec.payload) };
             if has_new_requirements {

@@ -49,7 +49,8 @@ impl<'a> Envelope<'a> {
 }
 
 impl Database {
-    /// The name of the empty entry that marks a workflow as a [recipient](Self::is_recipient).
+    /// The name of the entry that marks a workflow as a [recipient](Self::is_recipient). It is true if a message
+    /// has started the workflow.
     pub const RECIPIENT_ENTRY: &str = "recipient";
 
     /// Returns true if a workflow has accepted a message for its unique key.

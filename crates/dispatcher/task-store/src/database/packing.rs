@@ -14,7 +14,7 @@ pub(super) const UNPACKED_MAX: usize = 16_384;
 pub(super) const UNRETAINED_MAX: usize = 1_024;
 
 /// Number of a run's finished steps that are packed; a replay, which reads them in any order, packs some more.
-/// One turn can read all steps of a thousand runs, and must not block the leader by decoding them.
+/// The limit bounds the decoding time of a turn that reads all steps of a thousand runs.
 pub(super) const PACKED_STEPS_MAX: usize = 128;
 
 impl Database {

@@ -113,3 +113,16 @@ fn the_next_workflow_outlasts_its_queue_timeout_and_receives_no_cancelled_messag
     shop.fail("close");
     assert_eq!((shop.replay().run, shop.view(next).unread_messages["items"]), (next, 1));
 }
+
+#[test]
+fn a_submitted_workflow_that_reads_nothing_forwards_an_older_message() {
+    let mut shop = Shop::new();
+    shop.submit(cart("first"));
+    send(&mut shop, 7).unwrap();
+    shop.submit(cart("second"));
+    for payload in ["first", "second", "7"] {
+        assert_eq!(shop.start("?").payload, payload);
+        shop.decide(fail(None));
+    }
+    assert_eq!(shop.names(), "");
+}

@@ -2,10 +2,13 @@
 
 use proto::api::{ApiErrorKind, ListFilter};
 use proto::level;
+use proto::task::{Condition, Dependency};
 use proto::workflow::Decision;
 use task_engine::testing::levels;
 
-use super::fixture::{Shop, fail, results, run, signal, step, step_of_bytes, succeed, workflow};
+use super::fixture::{
+    Shop, cleanup, fail, restart, results, run, signal, step, step_of_bytes, succeed, workflow,
+};
 
 #[test]
 fn the_time_begins_with_the_first_start() {
@@ -65,4 +68,22 @@ fn the_history_of_an_open_workflow_can_be_read_without_a_change() {
     shop.signal(id, "paid", "1").unwrap();
     shop.decide(succeed("1"));
     assert_eq!(shop.leader.core.next_replay(&id.to_string()).unwrap_err().kind, ApiErrorKind::Conflict);
+}
+
+#[test]
+fn the_next_decision_of_a_blocked_or_restarting_workflow_can_be_read() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    let mut dependent = workflow();
+    dependent.rules.get_or_insert_default().after.push(Dependency { task: id, on: Condition::Success });
+    let blocked = shop.submit(dependent);
+    let mut decision = restart("[8]", &[]);
+    decision.registers.cleanups.push(cleanup("close", false));
+    shop.decide(decision);
+    assert_eq!(shop.names(), "close");
+    for (id, payload, inputs) in [(id, "[8]", 0), (blocked, "[7]", 1)] {
+        let start = shop.leader.core.next_replay(&id.to_string()).unwrap().response.starts.remove(0);
+        assert_eq!((start.payload.as_str(), start.inputs.len()), (payload, inputs));
+        assert!(start.workflow.unwrap().cleanups.is_empty());
+    }
 }

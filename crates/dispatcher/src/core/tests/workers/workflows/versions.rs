@@ -41,6 +41,31 @@ fn an_older_worker_receives_no_step_child_or_successor() {
 }
 
 #[test]
+fn a_workflow_does_not_begin_below_the_version_of_its_submitter() {
+    for (is_child, bytes) in [(false, 1), (true, 1), (true, 100_000)] {
+        let mut shop = Shop::new();
+        deploy(&mut shop, Some(1));
+        let mut newer = workflow();
+        newer.payload = format!(r#"{{"version":2,"args":[{}]}}"#, "1".repeat(bytes)).into();
+        if is_child {
+            shop.submit(workflow());
+            shop.decide(run(vec![new_step("child", Work::Task(Box::new(newer)))]));
+        } else {
+            shop.submit(newer);
+        }
+        shop.fail_over();
+        shop.pass(20_000);
+        assert_eq!(shop.names(), "");
+        deploy(&mut shop, None);
+        shop.settle();
+        shop.decide(of_version(1, run(vec![step("old")])));
+        shop.pass(2_000);
+        shop.decide(of_version(2, run(vec![step("new")])));
+        assert_eq!(shop.names(), "new");
+    }
+}
+
+#[test]
 fn a_rollback_is_explained_and_reaches_the_status() {
     let mut shop = Shop::new();
     let id = shop.submit(workflow());

@@ -1,0 +1,33 @@
+//! The version of the code that has submitted a workflow.
+//!
+//! The SDKs put it at the beginning of the payload, which older nodes, relays and workers accept unchanged.
+
+use proto::TaskId;
+use proto::task::TaskSpec;
+
+use super::Database;
+use crate::{Owner, Task};
+
+/// The name of the entry with the version of a payload that is stored outside the task's record.
+const ENTRY: &str = "version";
+
+impl Database {
+    /// Retains the version of a workflow before its payload is moved out of `spec`.
+    pub fn retain_version(&mut self, id: TaskId, spec: &TaskSpec) {
+        match version_of(spec) {
+            Some(version) => self.put_entry(Owner::Task(id), ENTRY, &version),
+            None => _ = self.remove_entry(Owner::Task(id), ENTRY),
+        }
+    }
+
+    /// Returns the lowest version of a workflow's code that understands its original arguments.
+    pub fn submitted_version(&self, run: &Task) -> Option<u32> {
+        if run.has_large_payload() { self.entry(Owner::Task(run.id()), ENTRY) } else { version_of(&run.spec) }
+    }
+}
+
+fn version_of(spec: &TaskSpec) -> Option<u32> {
+    let rest = spec.payload.strip_prefix(br#"{"version":"#).filter(|_| spec.rules().workflow)?;
+    let (digits, rest) = rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit())?);
+    str::from_utf8(digits).ok().filter(|_| rest.starts_with(br#","args":"#))?.parse().ok()
+}
