@@ -6,6 +6,7 @@ use cron::rfc3339;
 use proto::backfill::TICKS_MAX;
 use proto::job::Job;
 use proto::level::Feature;
+use proto::schedule::Overlap;
 use serde_json::{Value, json};
 use task_store::{Inspected, Schedule};
 
@@ -44,6 +45,12 @@ impl<'a> Report<'a> {
             let job = missed.schedule.spec.task.rules().job.as_ref();
             let mut commands = Vec::new();
             if !is_skipped {
+                if missed.runs > 1 && missed.schedule.spec.overlap != Overlap::Allow {
+                    report.notes.push(format!(
+                        "schedule {name} does not allow overlaps, so it may complete only one of these runs; \
+                         a backfill runs them one at a time"
+                    ));
+                }
                 if missed.runs > TICKS_MAX {
                     report.notes.push(format!("schedule {name} starts at most 10,000 missed runs in a row"));
                 }
