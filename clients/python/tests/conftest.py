@@ -7,7 +7,7 @@ import hazards
 import pytest
 from processes import Dev
 from sites import Site
-from taskd_worker import App
+from taskd_worker import App, Testing
 
 
 @pytest.fixture(autouse=True)
@@ -16,6 +16,14 @@ def isolated_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Non
     monkeypatch.setenv("TASKD_URL", f"unix:{tmp_path}/absent.sock")
     monkeypatch.delenv("TASKD_BEARER", raising=False)
     monkeypatch.delenv("TASKD_CA_FILE", raising=False)
+
+
+@pytest.fixture
+def tasks(request: pytest.FixtureRequest) -> Iterator[Testing]:
+    """Test mode for the module's `app`, whose tasks append to the module's `calls`."""
+    request.module.calls.clear()
+    with request.module.app.testing() as testing:
+        yield testing
 
 
 @pytest.fixture(scope="session")

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing, suppress
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
@@ -26,6 +26,8 @@ from taskd_worker import (
     chain,
 )
 
+pytestmark = pytest.mark.usefixtures("tasks")
+
 app = App("talk", edition="0.5")
 calls: list[object] = []
 numbers = itertools.count()
@@ -40,13 +42,6 @@ def echo(value: Any) -> Any:
 @app.task
 def decline() -> None:
     raise ValueError("no funds")
-
-
-@pytest.fixture(autouse=True)
-def tasks() -> Iterator[Testing]:
-    calls.clear()
-    with app.testing() as testing:
-        yield testing
 
 
 def define(function: Callable[..., Any]) -> Any:

@@ -1,15 +1,19 @@
 """Unwinding at a restart, and the cleanups of restarts and children, in test mode."""
 
+import cProfile
 import itertools
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import Any
 
 import pytest
-from taskd_worker import App, Fail, Flow, Handle, TaskFailed, Testing
+from taskd_worker import App, Fail, Flow, Handle, TaskFailed
 from taskd_worker._edition import defaults_of
 
-app = App("loop", edition="0.6")
+pytestmark = pytest.mark.usefixtures("tasks")
+
+app = App("loop", edition="0.6", typed=False)
 calls: list[str] = []
 numbers = itertools.count()
 
@@ -21,13 +25,6 @@ def act(name: str) -> None:
     calls.append(name)
     if name == "broken":
         raise ValueError("no funds")
-
-
-@pytest.fixture(autouse=True)
-def tasks() -> Iterator[Testing]:
-    calls.clear()
-    with app.testing() as testing:
-        yield testing
 
 
 @pytest.fixture(params=[None, "0.5", "0.6"])
@@ -113,12 +110,17 @@ def except_inside_finally(flow: Flow) -> None:
 
 def bare_except(flow: Flow) -> None:
     try:
-        with machine(flow, "a"):
-            flow.restart()
+        generators(flow)
     except:  # noqa: E722
         run(flow, "refund")
-    finally:
-        run(flow, "b")
+
+
+def blocks_inside_except(flow: Flow) -> None:
+    try:
+        generators(flow)
+    except BaseException:  # noqa: BLE001
+        with Guard(flow, "commit"):
+            nested_finally(flow)
 
 
 def return_in_finally(flow: Flow) -> str:
@@ -148,6 +150,7 @@ def restart_in_finally(flow: Flow) -> None:
         inside_except,
         except_inside_finally,
         bare_except,
+        blocks_inside_except,
         return_in_finally,
         restart_in_finally,
     ],
@@ -158,64 +161,186 @@ def test_finally_and_with_take_effect_but_except_does_not(body: Body) -> None:
 
 
 class Guard:
-    def __init__(self, compensate: Callable[[], object]) -> None:
-        self._compensate = compensate
+    def __init__(self, flow: Flow, name: str) -> None:
+        self.end = lambda *details: run(flow, f"refund-{name}" if any(details) else name)
 
     def __enter__(self) -> None:
         pass
 
-    def __exit__(self, _type: object, error: object, _frames: object) -> None:
-        if error is not None:
-            self._compensate()
+    def __exit__(self, kind: object, error: object, frames: object) -> Any:
+        self.end(kind, error, frames)
 
 
-def guarded(flow: Flow) -> None:
-    with machine(flow, "b"), Guard(lambda: run(flow, "exit")), machine(flow, "a"):
-        flow.restart()
+class Aliased(Guard):
+    def close(self, kind: object, *rest: object) -> None:
+        def closure() -> None:
+            self.end(kind, *rest)
+
+        closure()
+
+    __exit__ = close
 
 
-def pushed(flow: Flow) -> None:
-    with ExitStack() as stack:
-        stack.callback(run, flow, "b")
-        stack.push(lambda *_: run(flow, "exit"))
-        stack.enter_context(machine(flow, "a"))
-        flow.restart()
+class Suppressing(Guard):
+    def __exit__(self, *details: object) -> bool:
+        self.end(*details)
+        return True
 
 
-@pytest.mark.parametrize("body", [guarded, pushed])
-def test_exit_requires_the_edition(body: Body, edition: object, caplog: pytest.LogCaptureFixture) -> None:
-    assert start(body).result() == "restarted"
-    assert calls == (["a", "exit", "b"] if edition == "0.6" else ["a", "b"])
-    assert ('use the edition "0.6"' in caplog.text) == (edition != "0.6")
+@contextmanager
+def flagged(flow: Flow, name: str) -> Iterator[None]:
+    ok = False
+    try:
+        yield
+        ok = True
+    finally:
+        run(flow, name if ok else f"refund-{name}")
 
 
-def test_an_error_of_exit_requires_the_edition(edition: object) -> None:
-    def fail() -> None:
-        raise Fail("wrapped")
-
-    def body(flow: Flow) -> None:
-        with Guard(lambda: run(flow, "refund")), Guard(fail):
-            flow.restart()
-
-    if edition == "0.6":
-        assert (failure(start(body)).message, calls) == ("wrapped", ["refund"])
-    else:
-        assert (start(body).result(), calls) == ("restarted", [])
+@contextmanager
+def committing(flow: Flow, name: str) -> Iterator[None]:
+    yield
+    run(flow, name)
 
 
+@contextmanager
+def fallback(flow: Flow, name: str) -> Iterator[None]:
+    try:
+        raise ValueError
+    except ValueError:
+        with flagged(flow, name):
+            yield
+
+
+def stacked(flow: Flow, name: str) -> ExitStack:
+    stack = ExitStack()
+    stack.push(Guard(flow, f"pushed-{name}").end)
+    stack.enter_context(flagged(flow, name))
+    return stack
+
+
+@pytest.mark.parametrize("manager", [Guard, Aliased, Suppressing, flagged, committing, fallback, stacked])
+@pytest.mark.parametrize("name", ["a", "broken"])
 @pytest.mark.usefixtures("edition")
-def test_exit_compensates_for_an_error_while_unwinding() -> None:
-    def body(flow: Flow) -> None:
-        with Guard(lambda: run(flow, "refund")), machine(flow, "broken"):
-            flow.restart()
+def test_context_managers_see_a_return(
+    manager: Callable[[Flow, str], AbstractContextManager[object]], name: str
+) -> None:
+    def observe(end: Body) -> list[object]:
+        def body(flow: Flow) -> object:
+            @flagged(flow, "c")
+            def decorated() -> object:
+                with Guard(flow, "b"), manager(flow, name):
+                    return end(flow)
 
-    assert (failure(start(body)).state, calls) == ("failed", ["broken", "refund"])
+            return decorated()
+
+        calls.clear()
+        return [start(body).status().state, *calls]
+
+    assert observe(Flow.restart) == observe(lambda _: None)
+    assert calls[-1] == ("refund-c" if name == "broken" else "c")
+
+
+def reads_the_exception(flow: Flow) -> None:
+    try:
+        flow.restart()
+    finally:
+        if sys.exc_info()[0]:
+            run(flow, "refund")
+
+
+def removes_the_hook(flow: Flow) -> None:
+    with Guard(flow, "a"), ExitStack() as stack:
+        stack.callback(sys.setprofile, None)
+        flow.restart()
+
+
+def swallows_inside_with(flow: Flow) -> None:
+    with machine(flow, "a"):
+        try:
+            flow.restart()
+        except BaseException:  # noqa: BLE001
+            return
+
+
+def sets_a_flag(flow: Flow) -> None:
+    has_failed = False
+    try:
+        flow.restart()
+    except ValueError:
+        pass
+    except:
+        has_failed = True
+        raise
+    finally:
+        if has_failed:
+            run(flow, "refund")
+
+
+def catches_in_a_helper(flow: Flow) -> None:
+    with Guard(flow, "a"):
+        swallow(flow)
+
+
+def fails_after_reading(flow: Flow) -> None:
+    flow.cleanup("undo", act.step("undo"), on="failure")
+    try:
+        flow.restart()
+    finally:
+        if sys.exc_info()[0]:
+            raise Fail("wrapped")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        reads_the_exception,
+        removes_the_hook,
+        swallows_inside_with,
+        sets_a_flag,
+        catches_in_a_helper,
+        fails_after_reading,
+    ],
+)
+def test_a_restart_that_differs_from_a_return_suspends_the_workflow(body: Body) -> None:
+    with pytest.raises(RuntimeError, match=r"suspended.*call flow.restart\(\) after"):
+        start(body).result()
+    assert not calls
+
+
+def test_earlier_hooks_are_restored() -> None:
+    restored: list[bool] = []
+    hooked = App("hooked")
+
+    @hooked.around_task
+    def profile(_: object) -> Iterator[None]:
+        with cProfile.Profile():
+            hooks = sys.getprofile(), sys.gettrace()
+            yield
+            restored.append((sys.getprofile(), sys.gettrace()) == hooks)
+
+    class Quiet(Suppressing):
+        def __init__(self) -> None:
+            self.end = lambda *_: None
+
+    @hooked.workflow
+    def once(flow: Flow, is_first: bool) -> None:
+        with Quiet():
+            if is_first:
+                flow.restart(False)
+
+    with hooked.testing():
+        once.submit(True).result()
+    assert restored == [True, True]
 
 
 def swallow(flow: Flow) -> None:
-    with suppress(BaseException):
+    try:  # noqa: SIM105
         flow.restart()
-    run(flow, "unreachable")
+    except BaseException:  # noqa: BLE001, S110
+        pass
+    with committing(flow, "commit"):
+        run(flow, "unreachable")
 
 
 def wrap(flow: Flow) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import itertools
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import date, timedelta
 from typing import Any
 
@@ -22,6 +22,8 @@ from taskd_worker import (
     chain,
     context,
 )
+
+pytestmark = pytest.mark.usefixtures("tasks")
 
 app = App("flows", typed=True)
 calls: list[object] = []
@@ -57,13 +59,6 @@ def order(flow: Flow, id: int) -> str:
     flow.all(flow.start(f"pack-{item}", echo.step(item)) for item in "ab")
     flow.sleep("transit", "3d")
     return f"{flow.signal('delivered', timeout='30d')['by']} {flow.version}"
-
-
-@pytest.fixture(autouse=True)
-def tasks() -> Iterator[Testing]:
-    calls.clear()
-    with app.testing() as testing:
-        yield testing
 
 
 def result_of(function: Callable[[Flow], Any]) -> Any:

@@ -71,13 +71,6 @@ class Audit:
             "catch only Exception",
         )
 
-    def report_ignored_exit(self) -> None:
-        self._warn(
-            "exit",
-            'the flow calls of __exit__ are ignored at a restart: use the edition "0.6", and test for a '
-            "failure with isinstance(error, Exception)",
-        )
-
     def report_changed(self, name: str) -> None:
         self._warn(
             "changed",

@@ -21,8 +21,6 @@ class Defaults(NamedTuple):
     """True if each attempt has an OpenTelemetry span."""
     discard_arguments: bool = False
     """True if the cluster deletes the large arguments of a workflow's steps after their success."""
-    exit_on_restart: bool = False
-    """True if the flow calls of an `__exit__` method take effect at a restart."""
 
 
 _EDITIONS = {
@@ -38,7 +36,7 @@ _EDITIONS = {
         spans=True,
     )
 }
-_EDITIONS["0.6"] = _EDITIONS["0.5"]._replace(discard_arguments=True, exit_on_restart=True)
+_EDITIONS["0.6"] = _EDITIONS["0.5"]._replace(discard_arguments=True)
 
 
 def defaults_of(edition: object) -> Defaults:

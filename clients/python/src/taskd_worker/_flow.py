@@ -161,8 +161,7 @@ class Flow:
     def restart(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         """Ends the function like a return, and calls it again with these arguments and an empty history.
 
-        It raises a `BaseException`. The flow calls of `finally` blocks take effect first. With edition 0.6,
-        so do those of `__exit__` methods.
+        `finally` blocks and context managers run first, as at a return, and can use the flow.
         """
         with self._replay:
             self._replay.require_upgrade("flow.restart()")

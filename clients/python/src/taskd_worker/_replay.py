@@ -205,6 +205,7 @@ class Replay:
     def restart(self, payload: str) -> NoReturn:
         """Ends the function like a return, but with a successor instead of a result."""
         self._restart = self._restart or Restart(payload, place())
+        self._restart.note_call()
         self._unwind(self._restart)
 
     def _call(self, function: Callable[[], object]) -> object:
@@ -212,14 +213,16 @@ class Replay:
         try:
             result = function()
         except BaseException as error:
-            is_restart = self._restart and (
-                error is self._restart or self._restart.is_caught() or self._is_in_ignored_exit(self._restart)
-            )
+            is_restart = self._restart and (error is self._restart or self._restart.is_caught())
             if not (self._is_final or is_restart) or isinstance(error, KeyboardInterrupt):
+                if isinstance(error, Fail) and self._restart and (problem := self._restart.problem()):
+                    raise problem from error
                 raise
         finally:
             self._is_final = True
             replaying.reset(token)
+            if self._restart:
+                self._restart.close()
             if self._suspensions > _SUSPENSIONS_MAX:
                 sys.settrace(tracer)
         if self._fault:
@@ -311,16 +314,11 @@ class Replay:
             self._suspend()
         if self._is_in_value:
             self.abort(RuntimeError("the function of flow.value() cannot use the flow"))
+        if self._restart and (problem := self._restart.problem()):
+            self.abort(problem)
         if self._restart and self._restart.is_caught():
             self.audit.report_caught_restart()
             self._unwind(self._restart)
-        if self._restart and self._is_in_ignored_exit(self._restart):
-            self.audit.report_ignored_exit()
-            self._unwind(self._restart)
-
-    def _is_in_ignored_exit(self, restart: Restart) -> bool:
-        # An `__exit__` that was written for release 0.5 can mistake the restart for a failure.
-        return not self._defaults.exit_on_restart and restart.is_in_exit(_callers())
 
     def _wait(self, mode: Literal["all", "any"], names: Sequence[str]) -> NoReturn:
         self._set_wait(mode, names)
