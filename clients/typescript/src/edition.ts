@@ -9,7 +9,7 @@ export interface Defaults {
   readonly strictReplay: boolean;
   /** True if each attempt has an OpenTelemetry span. */
   readonly spans: boolean;
-  /** True if the promise of `flow.restart` rejects, so that `finally` blocks run. */
+  /** True if a restart waits for `finally` blocks, and suspends the workflow instead of skipping one. */
   readonly unwindOnRestart: boolean;
   /** True if the cluster deletes the large arguments of a workflow's successful steps. */
   readonly discardArguments: boolean;

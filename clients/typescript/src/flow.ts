@@ -197,13 +197,14 @@ export class Flow {
 
   /**
    * Ends the function like a return, and calls it again with these arguments and an empty history.
-   * Await or return the promise, which never resolves. With edition 0.6, it rejects so that `finally` blocks
-   * run, and a `catch` must rethrow its error.
+   * Write `return flow.restart(...)`. The promise never resolves, and a `catch` or `finally` block around an
+   * `await` of it cannot use the flow.
    */
   restart(...args: unknown[]): Promise<never> {
     const replay = this.#replay;
     const client = this.#client;
-    const definition = this.#definition;
+    // The payload needs no version, because the leader retains that of the workflow.
+    const definition = { ...this.#definition, version: 1 };
     return replay.restart(() => {
       replay.timeline.requireUpgrade("flow.restart()");
       const serialized = serializeArguments(definition.kind, args, client.codec);

@@ -4,16 +4,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
-import {
-  App,
-  type AppOptions,
-  Fail,
-  type Flow,
-  type Handle,
-  type Task,
-  TaskdError,
-  type Testing,
-} from "taskd-worker";
+import { App, type AppOptions, Fail, type Flow, type Handle, type Task, type Testing } from "taskd-worker";
 
 const warnings: string[] = [];
 process.on("warning", ({ message }) => warnings.push(message));
@@ -64,60 +55,27 @@ async function withFinally(body: () => unknown, last: () => unknown): Promise<un
   }
 }
 
-describe("a restart with edition 0.6", () => {
+/** Returns a restart from a `try` block. */
+async function restartBefore(flow: Flow, last: () => unknown): Promise<never> {
+  try {
+    return flow.restart(1);
+  } catch {
+    return assert.fail("the function has caught the restart");
+  } finally {
+    await last();
+  }
+}
+
+describe("a returned restart with edition 0.6", () => {
   const forms: Record<string, (flow: Flow, release: () => Promise<void>) => unknown> = {
-    async "is awaited"(flow, release) {
-      try {
-        await flow.restart(1);
-        assert.fail("the function has continued");
-      } catch (error) {
-        if (!(error instanceof TaskdError)) throw error;
-        assert.fail("the restart looks like a failure");
-      } finally {
-        await release();
-      }
-    },
-    async "is returned"(flow, release) {
-      try {
-        return flow.restart(1);
-      } catch {
-        return assert.fail("the function has caught the restart");
-      } finally {
-        await release();
-      }
-    },
-    async "precedes a return in finally"(flow, release) {
-      try {
-        await flow.restart(1);
-      } finally {
-        // eslint-disable-next-line no-unsafe-finally -- the subject of the test
-        return release();
-      }
-    },
-    "is called in a helper": (flow, release) => withFinally(() => flow.restart(1), release),
-    "is in nested blocks": (flow, release) =>
-      withFinally(
-        () =>
-          withFinally(
-            async () => flow.restart(1),
-            () => flow.sleep("inner", 1),
-          ),
-        release,
-      ),
-    "has a finally callback": (flow, release) => flow.restart(1).finally(release),
-    "wins a race": (flow, release) =>
-      withFinally(
-        () => Promise.race([flow.signal("never"), flow.sleep("a", 1).then(() => flow.restart(1))]),
-        release,
-      ),
-    "loses a race while it unwinds": (flow, release) =>
-      Promise.race([withFinally(() => flow.restart(1), release), flow.sleep("a", 1)]),
-    "is in Promise.any": (flow, release) => withFinally(() => Promise.any([flow.restart(1)]), release),
+    "is in the function": restartBefore,
+    "is in an awaited helper": async (flow, release) => void (await restartBefore(flow, release)),
+    "wins a race": (flow, release) => Promise.race([flow.signal("never"), restartBefore(flow, release)]),
+    "loses a race": (flow, release) => Promise.race([restartBefore(flow, release), flow.sleep("a", 1)]),
+    "is in Promise.any": (flow, release) => Promise.any([restartBefore(flow, release)]),
+    "is repeated there": (flow, release) => restartBefore(flow, () => release().then(() => flow.restart(2))),
     "is repeated by another branch": (flow, release) =>
-      withFinally(
-        () => Promise.all([1, 2].map((n) => flow.sleep(`${n}`, n).then(() => flow.restart(n)))),
-        release,
-      ),
+      Promise.all([restartBefore(flow, release), flow.sleep("a", 1).then(() => flow.restart(2))]),
   };
   for (const [name, form] of Object.entries(forms)) {
     it(`runs finally blocks if it ${name}`, async () => {
@@ -140,12 +98,7 @@ describe("a restart with edition 0.6", () => {
 
   it("is replaced by an error in a finally block", async () => {
     const resultOf = (last: Body): Promise<unknown> =>
-      new Shop().result((flow, run) =>
-        withFinally(
-          () => flow.restart(1),
-          () => last(flow, run),
-        ),
-      );
+      new Shop().result((flow, run) => restartBefore(flow, () => last(flow, run)));
     await assert.rejects(
       resultOf((_, run) => run("broken")),
       { message: "step broken failed: no" },
@@ -160,10 +113,10 @@ describe("a restart with edition 0.6", () => {
     const shop = new Shop();
     const handle = await shop.submit(
       (flow, run) =>
-        withFinally(
-          () => Promise.all([flow.receive("item", "items"), flow.restart(1)]),
-          async () => run(await flow.receive("reply", "replies")),
-        ),
+        Promise.all([
+          flow.receive("item", "items"),
+          restartBefore(flow, async () => run(await flow.receive("reply", "replies"))),
+        ]),
       (flow) => flow.receive("item", "items"),
     );
     await handle.send("items", "tea");
@@ -172,37 +125,71 @@ describe("a restart with edition 0.6", () => {
     assert.deepEqual(shop.calls, ["released"]);
   });
 
-  it("ends a loop that catches every error, without losing a message", async () => {
-    const shop = new Shop();
-    const handle = await shop.submit(async (flow) => {
-      for (const items = []; ;) {
-        try {
-          items.push(await flow.receive(`${items.length}`, "items"));
-          await flow.restart(items);
-        } catch {
-          // Swallows the restart.
-        }
-      }
-    });
-    for (const item of ["tea", "cup"]) await handle.send("items", item);
-    assert.deepEqual(await handle.result(), ["tea", "cup"]);
-    assert.match(await shop.warnings(), /rethrow/);
-  });
-
   it("unwinds only its own branch if nothing awaits that", async () => {
     const shop = new Shop();
     const result = await shop.result((flow, run) => {
-      void withFinally(
-        () => flow.restart(1),
-        () => run("branch"),
-      );
+      void restartBefore(flow, () => run("branch"));
       return withFinally(
         () => flow.signal("never"),
         () => run("main"),
       );
     });
     assert.deepEqual([result, shop.calls], [1, ["branch"]]);
-    assert.match(await shop.warnings(), /skips any finally blocks.*await the branch/);
+    assert.match(await shop.warnings(), /skips any finally blocks.*return the restart/);
+  });
+});
+
+describe("an awaited restart with edition 0.6", () => {
+  const fail = (): Promise<never> => Promise.reject(new Fail("wrapped"));
+  const mistakes: Record<string, Body> = {
+    async "a catch block compensates"(flow, run) {
+      try {
+        await flow.restart(1);
+      } catch {
+        await run("refund");
+      }
+    },
+    "a finally block of a caller uses the flow": (flow, run) =>
+      withFinally(
+        async () => flow.restart(1),
+        () => run("release"),
+      ),
+    "a handler follows a race": (flow, run) =>
+      Promise.race([flow.signal("never"), flow.restart(1)]).catch(() => run("refund")),
+    "a handler waits first"(flow, run) {
+      const pause = flow.sleep("pause", "1h");
+      return flow.restart(1).catch(() => pause.then(() => run("refund")));
+    },
+    "a handler throws another error": (flow) => flow.restart(1).catch(fail),
+    "an unawaited handler throws another error": (flow) => void flow.restart(1).catch(fail),
+    async "a loop catches every error"(flow) {
+      for (;;) await flow.restart(1).catch(() => undefined);
+    },
+  };
+  for (const [name, body] of Object.entries(mistakes)) {
+    it(`suspends the workflow if ${name}`, async () => {
+      const shop = new Shop();
+      const result = shop.result((flow, run) => {
+        flow.cleanup("undo", shop.act.step("undo"), { on: "failure" });
+        return body(flow, run);
+      });
+      await assert.rejects(result, /suspended.*write `return flow.restart\(...\)`/);
+      assert.deepEqual(shop.calls, []);
+    });
+  }
+
+  it("succeeds if only other branches use the flow", async () => {
+    const shop = new Shop();
+    const result = await shop.result(async (flow, run) => {
+      void run("a").then(() => run("b"));
+      try {
+        await flow.restart(1);
+      } catch (error) {
+        if (!(error instanceof Fail)) throw error;
+      }
+      await run("refund");
+    });
+    assert.deepEqual([result, shop.calls, await shop.warnings()], [1, ["a", "b"], ""]);
   });
 });
 

@@ -24,13 +24,14 @@ export function define(name) {
     throw new Error("this decision is never stored");
   }
 
+  /** Resolves to `{ restart }` if an operation restarts, because that promise must not be awaited here. */
   async function apply(flow, scope, operations, laterRounds) {
     const actions = {
       step: (name) => flow.run(name, act.step(scope, name, false)),
       cleanup: (name, on, fails) => flow.cleanup(name, act.step(scope, name, fails), { on }),
       async finally(name, body) {
         try {
-          await apply(flow, scope, body, laterRounds);
+          return await apply(flow, scope, body, laterRounds);
         } finally {
           await actions.step(name);
         }
@@ -43,7 +44,7 @@ export function define(name) {
           if (!(mode === "catch" && error instanceof TaskFailed)) throw error;
         }
       },
-      restart: () => scope.restarts && flow.restart(scope, laterRounds),
+      restart: () => scope.restarts && { restart: flow.restart(scope, laterRounds) },
       fail() {
         throw new Fail("the program fails");
       },
@@ -58,15 +59,21 @@ export function define(name) {
       "cancel-in-decision": (name) => flow.value(name, () => cancelAndSuspend(scope.root)),
       "cancel-in-cleanup": (name) => flow.cleanup(name, cancel.step(scope.root)),
     };
-    for (const [action, ...args] of operations) await actions[action](...args);
+    for (const [action, ...args] of operations) {
+      const result = await actions[action](...args);
+      if (result?.restart) return result;
+    }
+    return {};
   }
 
   /** The scope has the highest version among the workflow's ancestors and predecessors. */
   async function interpret(flow, scope, program) {
     if (scope.version > VERSION) void mark(scope.tag, "decision", { required: scope.version, worker: VERSION });
     scope = { root: flow.id, ...scope, version: Math.max(scope.version, flow.version) };
-    for (const [number, operations] of program.entries())
-      await apply(flow, scope, operations, program.slice(number + 1));
+    for (const [number, operations] of program.entries()) {
+      const { restart } = await apply(flow, scope, operations, program.slice(number + 1));
+      if (restart) return restart;
+    }
   }
 
   const tasks = {

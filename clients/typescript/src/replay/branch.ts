@@ -40,7 +40,6 @@ export class Branch {
   hasWithheldTask = false;
   /** The number of promises that had settled when the branch, or one that it has created, last started a task. */
   startedTaskAt = 0;
-  #hasWaited = false;
 
   constructor(creator: Branch | undefined) {
     this.creator = creator;
@@ -49,7 +48,6 @@ export class Branch {
   subscribe(subscriber: Branch): Subscription {
     const subscription = { input: this, subscriber };
     this.subscriptions.push(subscription);
-    subscriber.#hasWaited = true;
     return subscription;
   }
 
@@ -75,11 +73,6 @@ export class Branch {
   /** Returns true if `other` waits for this branch, directly or indirectly. */
   leadsTo(other: Branch): boolean {
     return this.dependents().has(other);
-  }
-
-  /** Returns true if `other` waits for this branch, or is calling it and cannot have awaited it yet. */
-  isPartOf(other: Branch): boolean {
-    return this.blockedCode().includes(other) || (!this.#hasWaited && this.creator?.isPartOf(other) === true);
   }
 
   /** Returns the unfinished async functions and callbacks of the workflow that wait for this branch, directly or indirectly. */

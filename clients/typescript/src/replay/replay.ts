@@ -28,7 +28,7 @@ import { differs } from "./digest.js";
 import { Failures } from "./failures.js";
 import { Limits } from "./limits.js";
 import { interceptConsole, warn, WithheldLines } from "./output.js";
-import { isRestart, Restart, Unwinding } from "./restart.js";
+import { AWAITED_RESTART, isRestart, Unwinding } from "./restart.js";
 import { Timeline } from "./timeline.js";
 import { type Wait, Waits } from "./waits.js";
 
@@ -164,6 +164,7 @@ export class Replay implements RunningReplay {
   /** Runs a part of a flow method, unless the decision is final. The function cannot mistake its errors for those of a step. */
   attempt<T>(operation: () => T): T | undefined {
     this.#interrupt?.();
+    if (this.#unwinding?.isRejected) this.abort(new Error(AWAITED_RESTART));
     try {
       if (!this.#end) return operation();
     } catch (error) {
@@ -279,25 +280,20 @@ export class Replay implements RunningReplay {
     if (!this.#isLateLoser()) this.additions.publish(name, text);
   }
 
-  /** Requests a restart with the payload that `serialize` returns. */
+  /** Requests a restart with the payload that `serialize` returns. The first call determines it. */
   restart(serialize: () => string): Promise<never> {
-    const caller = this.branches.current();
-    let reject: (error: unknown) => void = () => undefined;
-    const promise = this.branches.internal(() => new Promise<never>((_, settle) => (reject = settle)));
     try {
       this.attemptWithinLimits(undefined, () => {
         const payload = serialize();
-        const isRepeated = this.#success !== undefined;
-        if (isRepeated && !this.#unwindingCode().some((code) => caller.isPartOf(code))) return;
+        if (this.#success) return;
         this.#success = { payload };
-        this.#unwinding = new Unwinding(caller, this.branches.of(promise));
-        // With further rejections, a loop that catches every error would never end.
-        if (this.#unwinds && !isRepeated) reject(new Restart());
+        this.#unwinding = new Unwinding(this.branches);
       });
     } catch (exceeded) {
-      reject(exceeded);
+      return this.branches.internal(() => Promise.reject(exceeded as Error));
     }
-    return promise;
+    if (this.#unwinding && !this.#end) return this.#unwinding.promise;
+    return this.branches.internal(() => new Promise<never>(() => undefined));
   }
 
   /** Resolves to the JSON text of a value. A new value and a recorded one resolve at the same point of the replay. */
@@ -358,13 +354,14 @@ export class Replay implements RunningReplay {
   async #run(call: () => unknown): Promise<void> {
     try {
       const result = await call();
-      this.attempt(() => (this.#success ??= { result }));
+      if (!this.#unwinding?.isRejected) this.attempt(() => (this.#success ??= { result }));
     } catch (error) {
-      this.attempt(() => {
-        if (isRestart(error)) return;
-        this.#hasThrown = true;
-        this.abort(error);
-      });
+      if (!isRestart(error)) {
+        this.attempt(() => {
+          this.#hasThrown = true;
+          this.abort(error);
+        });
+      }
     }
     this.#hasExited = true;
   }
@@ -373,13 +370,20 @@ export class Replay implements RunningReplay {
   #resume(): boolean {
     if (this.#combinators.decideNext((race, arrival) => this.#waits.awaitsEventBefore(race, arrival)))
       return true;
+    if (this.#unwinding?.hasReaction) this.abort(new Error(AWAITED_RESTART));
     if (this.#success) {
       const missing = [...this.required].filter(
         (name) => !this.timeline.isDelivered(name) && !this.#withheld.has(name),
       );
       const unwinding = this.#unwindingCode();
       this.#waits.setFinal(missing, this.#unwinding && unwinding);
-      if (missing.length === 0 && unwinding.length === 0) this.#end ??= this.#success;
+      if (missing.length === 0 && unwinding.length === 0) {
+        if (this.#unwinds && this.#unwinding?.isRejected === false) {
+          this.#unwinding.reject();
+          return true;
+        }
+        this.#end ??= this.#success;
+      }
     }
     return !this.#end && this.#waits.deliver();
   }
@@ -543,9 +547,9 @@ export class Replay implements RunningReplay {
       [...this.#tasks].filter((name) => !this.timeline.step(name)?.state && !this.#withheld.has(name)),
     );
     if (this.#hasExited) return;
-    if (this.#unwinds) this.audit.reportNotUnwound("await the branch that restarts, and rethrow its error");
+    if (this.#unwinds) this.audit.reportNotUnwound("return the restart from the workflow function");
     else if (unwinding.isAwaited || unwinding.activeCode().length > 0)
-      this.audit.reportNotUnwound('use the edition "0.6", or return the promise after those blocks');
+      this.audit.reportNotUnwound('write `return flow.restart(...)`, and use the edition "0.6"');
   }
 
   #reportIgnoredFailures(): void {
