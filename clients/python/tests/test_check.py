@@ -25,7 +25,7 @@ def act() -> None:
 
 
 @app.workflow(version=2)
-def order(flow: Flow, number: int) -> None:
+def order(flow: Flow, number: int, count: int = 1) -> None:
     print("noise")
     logging.getLogger("checked").error("noise")
     if 1 / number < 0:
@@ -34,7 +34,7 @@ def order(flow: Flow, number: int) -> None:
     flow.value("v", lambda: effects.append("value"))
 
 
-def start(argument: str = "1", version: int = 1, **steps: bool) -> dict[str, Any]:
+def start(argument: str = "1", version: int | None = None, **steps: bool) -> dict[str, Any]:
     recorded = [
         {"name": name, "kind": act.kind, **({"state": "succeeded"} if is_finished else {})}
         for name, is_finished in steps.items()
@@ -47,6 +47,10 @@ def start(argument: str = "1", version: int = 1, **steps: bool) -> dict[str, Any
         "retries_left": 0,
         "workflow": {"run": "id", "level": 6, "version": version, "steps": recorded},
     }
+
+
+def blocked(payload: str) -> dict[str, Any]:
+    return {**start(), "payload": payload, "inputs": [{"id": "input", "state": "queued"}]}
 
 
 def rejection(status: int, detail: str) -> RequestError:
@@ -92,9 +96,15 @@ def check(
         (start("0"), 1, f"id checked.order: ZeroDivisionError: division by zero ({__file__}:"),
         (start("-1"), 1, "is called as a function"),
         (start('"x"'), 1, "argument 'number'"),
-        (start("1,2"), 1, "invalid arguments"),
+        (start("1,2,3"), 1, "invalid arguments"),
         (start(version=3), 1, "needs version 3, but this worker has 2"),
         ({**start(), "step": {"versions": {order.kind: 3}}}, 1, "needs version 3"),
+        ({**start(), "payload": '{"version":3,"args":[1]}'}, 1, "needs version 3"),
+        (blocked('{"version":2,"args":[1],"pass":"result"}'), 0, "1 compatible"),
+        (blocked('{"version":3,"args":[1],"pass":"result"}'), 1, "needs version 3"),
+        (blocked('{"args":["x"],"pass":"result"}'), 1, "argument 'count'"),
+        (blocked('{"args":[1,2],"pass":"result"}'), 1, "invalid arguments"),
+        (blocked('{"args":["x"]}'), 1, "argument 'number'"),
         (rejection(404, "task id was purged"), 0, "1 skipped"),
         (rejection(404, "<h1>Not Found</h1>"), 2, "Not Found"),
         (rejection(409, "workflow id is finishing"), 0, "1 skipped"),

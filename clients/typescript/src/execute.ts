@@ -1,6 +1,6 @@
 // Runs one attempt. Handler processes and the test mode share this code.
 
-import type { Client } from "./backend.js";
+import { type Client, isFinal } from "./backend.js";
 import { type Codec, encodeResult } from "./codec.js";
 import { type Context, currentAttempt, detached } from "./context.js";
 import { type Definition, isRetryable } from "./definition.js";
@@ -137,6 +137,8 @@ export async function checkReplay(
   const replay = new Replay(kind, start.workflow, version, defaults, true);
   try {
     const payload = parsePayload(start.payload, client.codec);
+    // The function can depend on results that do not exist yet.
+    if (start.inputs?.some(({ state }) => !isFinal(state))) return undefined;
     const args = argumentsOf(payload, start, client.codec);
     const controls = { signal: new AbortController().signal, report: () => undefined };
     const context = createContext(start, payload, client.codec, undefined, controls);

@@ -234,7 +234,7 @@ export function documentOf(
   pass?: Previous["pass"],
   headers?: Payload["headers"],
 ): TaskDocument {
-  const { kind, failureKind } = call.definition;
+  const { kind, failureKind, version = 1 } = call.definition;
   let { args } = call;
   let rest = traceparent ? `,"traceparent":${JSON.stringify(traceparent)}` : "";
   if (headers) rest += `,"headers":${encode(headers, `${kind}: headers`, PAYLOAD_BYTES_MAX)}`;
@@ -243,7 +243,9 @@ export function documentOf(
     if (pass === "empty") args = args === "[]" ? "[[]]" : `[[],${args.slice(1)}`;
     else rest += `,"pass":"${pass}"`;
   }
-  const payload = `{"args":${args}${rest}}`;
+  // The leader reads exactly this prefix.
+  const prefix = version > 1 ? `{"version":${version},` : "{";
+  const payload = `${prefix}"args":${args}${rest}}`;
   if (Buffer.byteLength(payload) > PAYLOAD_BYTES_MAX)
     throw new TooLarge(`${kind}: the payload`, PAYLOAD_BYTES_MAX);
   return { kind, worker: true, payload, on_failure_kind: failureKind, ...call.fields };

@@ -10,19 +10,24 @@ import { type Start, type Versions, VERSIONS_MAX } from "./protocol.js";
  * @internal
  */
 export function versionProblem(
-  { kind, step, workflow }: Start,
+  { kind, payload, step, workflow }: Start,
   definitions: ReadonlyMap<string, Definition>,
 ): string | undefined {
   if (workflow && !definitions.get(kind)?.version)
     return `this version of the app does not define ${kind} as a workflow`;
   const required = Object.entries(step?.versions ?? {});
-  if (workflow?.version) required.unshift([kind, workflow.version]);
+  if (workflow) required.unshift([kind, workflow.version ?? submittedVersion(payload)]);
   for (const [workflowKind, needed] of required) {
     const version = definitions.get(workflowKind)?.version;
     if (version && version < needed)
       return `${workflowKind} needs version ${needed}, but this worker has ${version}`;
   }
   return undefined;
+}
+
+/** Returns the version of the code that has submitted a workflow. */
+function submittedVersion(payload: string): number {
+  return Number(/^\{"version":(\d{1,10}),"args":/.exec(payload)?.[1] ?? 1);
 }
 
 /** Returns the versions that a worker advertises for its processes, or `undefined` if it has no workflows. */

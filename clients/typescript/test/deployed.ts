@@ -10,10 +10,10 @@ app.onSubmit(effect);
 app.aroundTask(effect);
 const act = app.task("act", effect);
 
-app.workflow("order", { version: 2 }, async (flow, mistake?: string) => {
+app.workflow("order", { version: 2 }, async (flow, mistake: string = "") => {
   console.log("noise");
   console.error("noise");
-  if (mistake === "bug") throw new RangeError("two\nlines");
+  if (mistake.startsWith("bug")) throw new RangeError("two\nlines");
   if (mistake === "call") await act();
   if (mistake === "submit") await act.submit();
   if (mistake === "exit") effect();

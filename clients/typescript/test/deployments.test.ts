@@ -5,6 +5,8 @@ import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, it, type TestContext } from "node:test";
 
+import { App, chain, group } from "taskd-worker";
+
 import type { End, History, Versions } from "../dist/protocol.js";
 import { lowestVersions } from "../dist/versions.js";
 import { pathOf, Program, scriptedNode, taskdWorker, temporaryDirectory, until } from "./support.js";
@@ -13,12 +15,14 @@ describe("check", () => {
   interface Open extends Partial<History> {
     kind?: string;
     payload?: string;
+    inputs?: object[];
     status?: number;
     detail?: string;
     warnings?: string[];
   }
 
   const charge = { name: "charge", kind: "shop.act", id: "" };
+  const blocked = (payload: string): Open => ({ payload, inputs: [{ id: "", state: "queued" }] });
   const mistake = (name: string): Open => ({ payload: JSON.stringify({ args: [name] }) });
 
   /** Serves one workflow on each page. Its ID is its index. */
@@ -30,6 +34,7 @@ describe("check", () => {
       const {
         kind = "shop.order",
         payload = "",
+        inputs,
         status,
         detail,
         warnings,
@@ -39,7 +44,7 @@ describe("check", () => {
       if (request.includes("/tasks?"))
         return { tasks: [{ id, spec: { kind }, state: "running" }], next, warnings };
       const workflow = { run: id, level: 6, ...history };
-      return { status, detail, attempt: { task: id, number: 0 }, kind, payload, workflow };
+      return { status, detail, attempt: { task: id, number: 0 }, kind, payload, inputs, workflow };
     });
     const program = taskdWorker(["check", file], pathOf("."), { TASKD_URL: url });
     return [await program.exitCode, program.output];
@@ -50,17 +55,20 @@ describe("check", () => {
       {},
       { version: 1, steps: [charge] },
       { steps: [{ ...charge, state: "succeeded" }] },
+      blocked('{"version":2,"args":[],"pass":"result"}'),
       { status: 409, detail: "workflow 3 is finishing" },
       { status: 404, detail: "unknown run" },
       { kind: "shopping.order" },
     ]);
-    assert.deepEqual(result, [0, "3 compatible, 0 incompatible, 2 skipped, 0 unreadable\n"]);
+    assert.deepEqual(result, [0, "4 compatible, 0 incompatible, 2 skipped, 0 unreadable\n"]);
   });
 
   it("reports each incompatible workflow", async (t) => {
     const problems: [Open, RegExp][] = [
       [{ kind: "shop.act" }, /^0 shop.act: the app does not define this workflow$/],
       [{ version: 3 }, /^1 shop.order: shop.order needs version 3, but this worker has 2$/],
+      [blocked('{"version":3,"args":[]}'), /needs version 3/],
+      [blocked("[]"), /the payload must have the form/],
       [mistake("bug"), /: RangeError: two lines \(\/.*deployed.js:\d+\)$/],
       [mistake("call"), /is called as a function/],
       [mistake("submit"), /cannot submit tasks/],
@@ -74,7 +82,7 @@ describe("check", () => {
       problems.map(([workflow]) => workflow),
     );
     const lines = output.trimEnd().split("\n");
-    assert.deepEqual([code, lines.pop()], [1, "0 compatible, 9 incompatible, 0 skipped, 0 unreadable"]);
+    assert.deepEqual([code, lines.pop()], [1, "0 compatible, 11 incompatible, 0 skipped, 0 unreadable"]);
     for (const [index, [, pattern]] of problems.entries()) assert.match(`${lines[index]}`, pattern);
   });
 
@@ -115,6 +123,24 @@ describe("check", () => {
       assert.equal(code, 2);
     });
   }
+});
+
+it("begins the payload of a workflow with its version", async (t) => {
+  const bodies: string[] = [];
+  const url = await scriptedNode(t, (_, body) => {
+    bodies.push(body);
+    return { status: 400 };
+  });
+  const app = new App("shop", { url });
+  const order = app.workflow("order", { version: 2, unique: "key" }, (_, items: unknown[]) => items);
+  await assert.rejects(order.submit([]));
+  await assert.rejects(order.step([]).sendOrStart("topic"));
+  await assert.rejects(chain(group([]), order.pipe()).submit());
+  await assert.rejects(app.workflow("first", () => undefined).submit());
+  assert.deepEqual(
+    bodies.map((body) => /"payload":"(.*?})"/.exec(body)?.[1]?.replaceAll("\\", "")),
+    [...Array<string>(3).fill('{"version":2,"args":[[]]}'), '{"args":[]}'],
+  );
 });
 
 describe("the versions of a worker", () => {

@@ -226,7 +226,8 @@ class App:
             raise ValueError(f"invalid schedule name {full_name!r}: expected up to 63 letters, digits or '-'")
         if (call := Step._single(step)) is None or call.spec.values.keys() & {"key", "at"}:
             raise ValueError(f"schedule {full_name} requires a single task.step(...) without key or at")
-        _json.limited(f"{{{call.arguments}}}", f"the payload of {full_name}", _SCHEDULE_PAYLOAD_BYTES_MAX)
+        payload = call.payload(None, hooks=False)
+        _json.limited(payload, f"the payload of {full_name}", _SCHEDULE_PAYLOAD_BYTES_MAX)
         policy = _json.dumps({"cron": cron, "zone": tz, "overlap": overlap, "misfire": misfire})
 
         def body() -> bytes:

@@ -10,6 +10,7 @@ from typing import Any, Literal, NoReturn
 
 from . import _execution, _payload, _replay_log
 from ._context import Context, current
+from ._handle import FINAL_STATES
 from ._handler import Declined
 from ._history import History
 from ._replay import Replay, place
@@ -27,9 +28,12 @@ def problem_of(workflow: Workflow, start: Mapping[str, Any]) -> str | None:
         try:
             _execution.require_versions(workflow._app, context)
             replay = _DryRun(workflow.kind, History(start["workflow"]), workflow._version, defaults)
-            workflow._require_version(replay.version)
+            workflow._require_version(replay.history.version or _payload.version(context))
             payload = _payload.read(context)
-            workflow._decide(replay, payload.with_inputs(context), payload.kwargs)
+            if all(task["state"] in FINAL_STATES for task in start.get("inputs", ())):
+                workflow._decide(replay, payload.with_inputs(context), payload.kwargs)
+            else:
+                workflow._signature.check(payload.args, payload.kwargs, bool(payload.passing))
         except Declined as error:
             return str(error)
         except KeyboardInterrupt:

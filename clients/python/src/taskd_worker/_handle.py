@@ -33,7 +33,7 @@ _MESSAGE_BYTES_MAX = 16 * 1024
 _POLL_SECONDS_MIN = 0.05
 _POLL_SECONDS_MAX = 1.0
 
-_FINAL_STATES = ("succeeded", "cancelled", "failed", "timed_out", "lost", "dead")
+FINAL_STATES = ("succeeded", "cancelled", "failed", "timed_out", "lost", "dead")
 
 _CONTROL_OR_SURROGATE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
@@ -171,7 +171,7 @@ class Handle(Generic[R_co]):
         except RequestError as error:
             yield from self._explain(error, "published values")
         text: str | None = response.get("value")
-        if text is None and (state := response["state"]) in _FINAL_STATES:
+        if text is None and (state := response["state"]) in FINAL_STATES:
             raise TaskdError(
                 f"the workflow {self.id} has finished in state {state} without publishing {name!r}"
             )
@@ -191,7 +191,7 @@ class Handle(Generic[R_co]):
         """Raises the cause of a rejection. A node of release 0.4 responds with 404 for a running workflow."""
         if error.status != 404:
             raise error
-        if (yield from self._status()).state in _FINAL_STATES:
+        if (yield from self._status()).state in FINAL_STATES:
             raise ResultExpired(self.id) from error
         raise RequestError(f"{error} ({feature} require a workflow and taskd 0.5)", 404) from error
 

@@ -1,5 +1,6 @@
 """Reads the payload of an attempt."""
 
+import re
 from typing import Any, NamedTuple
 
 from . import _json, _trace
@@ -7,6 +8,8 @@ from ._context import Context
 from ._errors import Fail
 
 _SHAPE = '{"args": [...], "kwargs": {...}}'
+
+_VERSION = re.compile(r'\{"version":([0-9]{1,10}),"args":')
 
 
 class Payload(NamedTuple):
@@ -22,6 +25,12 @@ class Payload(NamedTuple):
         if passing != "results" and (passing != "result" or len(results) != 1):
             raise Fail(f'invalid payload: "pass" is {passing!r:.40}, and the task has {len(results)} inputs')
         return [results if passing == "results" else results[0], *self.args]
+
+
+def version(context: Context) -> int:
+    """Returns the version of the code that has submitted a workflow."""
+    match = _VERSION.match(context._start["payload"] or "")
+    return int(match[1]) if match else 1
 
 
 def read(context: Context) -> Payload:

@@ -82,6 +82,11 @@ class Signature:
     def decode(self, args: list[Any], kwargs: dict[str, Any], piped: bool = False) -> Arguments:
         return self._convert(self._decode, args, kwargs, piped) if self._typed else (args, kwargs)
 
+    def check(self, args: list[Any], kwargs: dict[str, Any], piped: bool) -> None:
+        """Rejects the arguments that `decode` or a call of the function would reject."""
+        self._bind(len(args) + piped, *kwargs)
+        self.decode(args, kwargs, piped)
+
     def select(
         self, names: Collection[str], args: Sequence[Any], kwargs: Mapping[str, Any], piped: bool = False
     ) -> dict[str, Any]:

@@ -44,6 +44,8 @@ class Call(NamedTuple):
     decode_result: Callable[[Any], Any] | None = None
     original: object = None
     """The arguments before their encoding. Any keyword arguments are the last one."""
+    version: int = 1
+    """The lowest version of a workflow's code that can read the arguments."""
 
     def members(self, traceparent: str | None, passing: str | None = None, *, hooks: bool = True) -> str:
         """Returns `all_fields` together with the payload. Raises `ValueError` if that is too large."""
@@ -68,7 +70,8 @@ class Call(NamedTuple):
             payload += f',"traceparent":"{traceparent}"'
         if passing:
             payload += f',"pass":"{passing}"'
-        return f"{{{payload}}}"
+        # The leader reads exactly this prefix.
+        return f'{{"version":{self.version},{payload}}}' if self.version > 1 else f"{{{payload}}}"
 
 
 class Node(NamedTuple):

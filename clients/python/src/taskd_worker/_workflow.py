@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -16,6 +16,7 @@ from ._history import History
 from ._options import Spec
 from ._replay import Replay, not_async
 from ._signature import parameters_of
+from ._submit import Call
 from ._task import Task
 
 if TYPE_CHECKING:
@@ -53,11 +54,14 @@ class Workflow(Task[..., Any]):
     def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise TypeError(f"the workflow {self.kind} cannot be called: submit it; in tests, use app.testing()")
 
+    def _call(self, args: Sequence[Any], kwargs: Mapping[str, Any], piped: bool = False) -> Call:
+        return super()._call(args, kwargs, piped)._replace(version=self._version)
+
     def _prepare(self, context: Context) -> Invocation:
         if not (state := context._start.get("workflow")):
             raise Fail(f"{self.kind} is a workflow, but was submitted without the option `workflow`")
         replay = Replay(self.kind, History(state), self._version, self._app._defaults)
-        self._require_version(replay.version)
+        self._require_version(replay.history.version or _payload.version(context))
         payload = _payload.read(context)
         decide = partial(self._decide, replay, payload.with_inputs(context), payload.kwargs)
         return Invocation(self.kind, decide, lambda decision: decision, output="decision")
@@ -68,5 +72,6 @@ class Workflow(Task[..., Any]):
 
     def _decide(self, replay: Replay, args: list[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
         args, kwargs = self._signature.decode(args, kwargs)
-        function = partial(self._function, Flow(replay, self._call), *args, **kwargs)
+        # The payload of a restart needs no version, because the leader retains that of the workflow.
+        function = partial(self._function, Flow(replay, super()._call), *args, **kwargs)
         return replay.decide(function, self._signature.encode_result)
