@@ -203,8 +203,7 @@ export class Flow {
   restart(...args: unknown[]): Promise<never> {
     const replay = this.#replay;
     const client = this.#client;
-    // The payload needs no version, because the leader retains that of the workflow.
-    const definition = { ...this.#definition, version: 1 };
+    const definition = this.#definition;
     return replay.restart(() => {
       replay.timeline.requireUpgrade("flow.restart()");
       const serialized = serializeArguments(definition.kind, args, client.codec);

@@ -72,6 +72,5 @@ class Workflow(Task[..., Any]):
 
     def _decide(self, replay: Replay, args: list[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
         args, kwargs = self._signature.decode(args, kwargs)
-        # The payload of a restart needs no version, because the leader retains that of the workflow.
-        function = partial(self._function, Flow(replay, super()._call), *args, **kwargs)
+        function = partial(self._function, Flow(replay, self._call), *args, **kwargs)
         return replay.decide(function, self._signature.encode_result)
