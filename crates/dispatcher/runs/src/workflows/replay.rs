@@ -101,6 +101,7 @@ pub fn next_replay(engine: &Engine, prefix: &str) -> Result<Incomplete<SyncRespo
         let mut replay = changes(engine, &history, seen, None);
         if let Some(Ending::Restart(successor)) = ending {
             (start.payload, start.inputs) = (successor.payload, Vec::new());
+            input.bodies.clear();
             replay = Replay {
                 version: None,
                 values: BTreeMap::new(),

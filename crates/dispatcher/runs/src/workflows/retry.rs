@@ -149,6 +149,7 @@ pub(crate) fn next_round(engine: &mut Control<'_>, id: TaskId) {
         let cleans_up = only_cleans_up(&history).then(|| last.cleans_up.unwrap_or(last.round));
         RunRecord { cleans_up, ..next_record(last, &retried_steps(&history)) }
     };
+    super::send_or_start::remove_resent(engine, id);
     engine.annotate(id, Annotation::Error(None));
     engine.annotate(id, Annotation::Round(Box::new(next)));
 }

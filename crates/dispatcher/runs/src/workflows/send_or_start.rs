@@ -42,7 +42,7 @@ impl Runs {
         engine.require(Feature::SendOrStart)?;
         message.check().map_err(invalid)?;
         check_workflow(engine, spec)?;
-        if let Some(id) = earlier_recipient(engine, spec, &message.key) {
+        if let Some(id) = recipients(engine, spec, &message.key).next() {
             return Ok(id);
         }
         let bytes = Database::entry_bytes(&message.value) + Database::entry_bytes(spec);
@@ -128,15 +128,28 @@ fn mark_recipient(engine: &mut Control<'_>, id: TaskId) {
     }
 }
 
-/// Returns the open or finished workflow that has accepted a message with this key.
-fn earlier_recipient(engine: &Engine, spec: &TaskSpec, key: &str) -> Option<TaskId> {
+/// Returns the open or finished workflows that have accepted a message with this key.
+fn recipients(engine: &Engine, spec: &TaskSpec, key: &str) -> impl Iterator<Item = TaskId> {
     let db = engine.db();
-    let finished = || db.by_merged_key(&alias_of(spec, key), &engine.settings().retention).map(|(id, _)| id);
-    let has_key = |id: &TaskId| {
+    let finished = db.by_merged_key(&alias_of(spec, key), &engine.settings().retention).map(|(id, _)| id);
+    let has_key = move |id: &TaskId| {
         db.read_messages(*id).any(|message| message.key == key)
             || db.unread_messages(*id).any(|message| message.key == key) && !is_cancelled(engine, *id)
     };
-    db.open_workflows(spec).find(has_key).or_else(finished)
+    db.open_workflows(spec).filter(has_key).chain(finished)
+}
+
+/// Removes the unread messages of a retried workflow that were sent again after its cancellation.
+pub(super) fn remove_resent(engine: &mut Control<'_>, id: TaskId) {
+    let db = engine.db();
+    let Some(run) = db.get(id).filter(|_| db.is_recipient(id)) else { return };
+    let resent = db.unread_messages(id).filter(|it| {
+        db.has_entry(Owner::Task(id), &it.start_name())
+            && recipients(engine, &run.spec, it.key).any(|other| other != id)
+    });
+    for name in Vec::from_iter(resent.flat_map(|it| [it.unread_name(), it.start_name()])) {
+        engine.remove_entry(Owner::Task(id), &name);
+    }
 }
 
 /// Returns true if a workflow is being cancelled, so that its unread messages will stay with it.

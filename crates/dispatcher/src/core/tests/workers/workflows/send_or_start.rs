@@ -126,3 +126,19 @@ fn a_submitted_workflow_that_reads_nothing_forwards_an_older_message() {
     }
     assert_eq!(shop.names(), "");
 }
+
+#[test]
+fn a_retry_does_not_deliver_a_message_that_was_sent_again_after_the_cancellation() {
+    let mut shop = Shop::new();
+    let id = send(&mut shop, 0).unwrap();
+    send(&mut shop, 1).unwrap();
+    shop.settle();
+    shop.cancel(id);
+    assert_ne!(send(&mut shop, 0).unwrap(), id);
+    shop.settle();
+    shop.decide(run(vec![receive("item", "items", None)]));
+    shop.decide(succeed("0"));
+    shop.retry(id).unwrap();
+    shop.decide(run(vec![receive("item", "items", None)]));
+    assert_eq!(shop.replay().steps[0].result.as_deref(), Some("1"));
+}
