@@ -527,7 +527,7 @@ declare_api! {
     async fn send_or_start(via: Via, task: Box<TaskSpec>, message: Message) -> Result<Recipient, ApiError>;
 
     /// Returns the input that a workflow's next decision would receive now. Fails with
-    /// [`ApiErrorKind::Conflict`] if no decision can follow yet, or any more.
+    /// [`ApiErrorKind::Conflict`] if no decision can follow.
     #[rpc(
         Replay, need = ReadOwn, since = Leader(6, "show the history of a workflow"), leader = Read,
         task(id) = Other("replayed"), audit = None, denied = on([id])

@@ -115,6 +115,7 @@ impl TaskSpec {
             on_failure_kind: None,
             worker: false,
             workflow: false,
+            fifo: false,
             keys: None,
             job: None,
             repeats: None,

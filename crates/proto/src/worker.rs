@@ -119,6 +119,9 @@ pub struct SyncRequest {
     /// workflows with higher versions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub versions: BTreeMap<String, u32>,
+    /// The schedules that the worker declares. They cannot be removed while it is connected.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<crate::schedule::ScheduleName>,
 }
 
 /// The progress and the checkpoint of a running attempt.
@@ -245,6 +248,9 @@ pub struct SyncResponse {
     pub starts: Vec<WorkerStart>,
     /// The attempts to stop.
     pub cancel: Vec<AttemptId>,
+    /// The attempts in `cancel` whose tasks have finished as `lost`, and so do not run elsewhere.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<AttemptId>,
     /// The ends that are stored and need not be repeated.
     pub acknowledged: Vec<AttemptId>,
     /// The number of queued or deferred worker tasks of each kind that a relay has named and may submit. Set only for relays.
@@ -312,6 +318,10 @@ pub struct WorkerStart {
     /// True if the task holds a lock or counts toward a concurrency limit. Not set by releases before 0.4.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub locked: bool,
+    /// True if the task does not run again when this attempt is lost, is not a step, and has no concurrency quota.
+    /// Not set by releases before 0.6.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub at_most_once: bool,
     /// The failed task, if this task is its callback. `payload` is then that task's payload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Box<TaskResult>>,
@@ -427,6 +437,9 @@ pub struct WorkerView {
     pub kinds: Vec<String>,
     /// The number of kinds that the worker runs.
     pub kind_count: u64,
+    /// The worker's labels. Not set if they exceed 1 KiB, or by releases before 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub labels: Option<BTreeMap<String, String>>,
     /// The number of slots.
     pub slots: u32,
     /// The number of occupied slots.
@@ -496,6 +509,7 @@ impl SyncRequest {
             ("slots", self.slots as usize, SLOTS_MAX as usize),
             ("kinds", self.kinds.len(), KINDS_MAX),
             ("versions", self.versions.len(), KINDS_MAX),
+            ("schedules", self.schedules.len(), KINDS_MAX),
             ("labels", self.labels.len(), 32),
             ("attempts in holding", self.holding.len(), 2 * SLOTS_MAX as usize),
             ("reports", self.reports.len(), ENTRIES_MAX),

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use clock::Instant;
+use proto::schedule::ScheduleName;
 use proto::task::TaskSpec;
 use proto::worker::{RelayReport, Session};
 use proto::{AttemptId, Incarnation, NodeId};
@@ -91,6 +92,8 @@ pub struct Worker {
     pub relay: Option<Box<RelayReport>>,
     /// True if the latest request has declared that the worker can run decisions.
     pub runs_workflows: bool,
+    /// The schedules that the latest request has declared.
+    pub schedules: Vec<ScheduleName>,
     /// The time at which the worker last declined each function, by the hash of its kind and name.
     declined: BTreeMap<u64, Instant>,
 }
@@ -191,6 +194,7 @@ impl Sessions {
             problems: Vec::new(),
             relay: None,
             runs_workflows: false,
+            schedules: Vec::new(),
             declined: BTreeMap::new(),
         };
         self.workers.insert(id.name.clone(), worker);

@@ -32,7 +32,7 @@ pub use self::now::Now;
 pub use self::queue::need::{Label, Need, Place};
 pub use self::queue::parked::Parked;
 pub use self::queue::rounds::Share;
-pub use self::queue::{ClassId, Head, Next, Queue};
+pub use self::queue::{ClassId, Head, Next, Queue, SPACE_KEY_PREFIX};
 pub use self::rates::{Delay, KEYS_MAX, Rates, queue_limit};
 pub use self::requests::{Batch, Query, QueryError, QueryResponse, StartResult};
 pub use self::requirements::{extract_requirements, lacks_requirements, requires_capabilities};

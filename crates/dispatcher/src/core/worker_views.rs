@@ -19,6 +19,9 @@ const LISTED_MAX: usize = 2_000;
 /// Number of kinds that are named for each worker.
 const KINDS_SHOWN: usize = 16;
 
+/// Size up to which a worker's labels are listed, in bytes. It bounds the size of the list.
+const LABEL_BYTES_SHOWN: usize = 1_024;
+
 impl Core {
     /// Returns the backlog of each kind, the outboxes, the relays and the number of workers. `with_workers` adds the workers themselves.
     pub(crate) fn workers(&self, now: Now, with_workers: bool) -> WorkerList {
@@ -109,12 +112,15 @@ impl Core {
 
 fn worker_view(now: Now, name: &NodeId, worker: &Worker, runner: &Runner, state: WorkerState) -> WorkerView {
     let kinds = &runner.capacity.kinds;
+    let labels = &runner.capacity.labels;
+    let label_bytes: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
     WorkerView {
         worker: name.clone(),
         principal: worker.principal.as_deref().map(str::to_owned),
         state,
         kinds: kinds.iter().take(KINDS_SHOWN).cloned().collect(),
         kind_count: kinds.len() as u64,
+        labels: (label_bytes <= LABEL_BYTES_SHOWN).then(|| labels.clone()),
         slots: runner.capacity.slots,
         used: runner.used,
         last_seen_ms: millis(now.at.since(worker.seen)),

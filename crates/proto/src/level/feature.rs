@@ -130,6 +130,7 @@ features! {
     /// Earlier releases would run a `@reboot` schedule again on a node whose record was deleted.
     CompactBoots = 6, "compaction of the recorded boots";
     DiscardedArguments = 6, "steps that discard their arguments";
+    Fifo = 6, "fifo tasks";
     InheritedCleanups = 6, "cleanups of a workflow's predecessor and children";
     QuorumGuard = 6, "checks of the ZooKeeper quorum before a maintenance";
     SendOrStart = 6, "messages that start a workflow";
@@ -184,7 +185,7 @@ mod tests {
             LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues,
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
-        (6, &[BulkAuditFiles, CompactBoots, DiscardedArguments, InheritedCleanups, QuorumGuard, SendOrStart, WorkflowStartTimes]),
+        (6, &[BulkAuditFiles, CompactBoots, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SendOrStart, WorkflowStartTimes]),
     ];
 
     #[test]

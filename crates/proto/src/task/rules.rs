@@ -53,6 +53,10 @@ pub struct Rules {
     /// True if the task is a workflow: a run whose steps the workers of its kind decide. Requires `worker`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub workflow: bool,
+    /// True if the task starts in submission order among such tasks of all kinds that have the same priority and
+    /// required labels. Requires `worker`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fifo: bool,
     /// The rate limit, fairness key and unique key, if the task has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<Box<QueueKeys>>,

@@ -46,7 +46,7 @@ pub enum InvalidRunOptions {
 }
 
 /// Validates the options `job`, `workflow`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace`, `warn_after`,
-/// `on_failure_kind` and `disconnect_tolerance`. `has_items` is true for a step that runs for each item of a list.
+/// `fifo`, `on_failure_kind` and `disconnect_tolerance`. `has_items` is true for a step that runs for each item of a list.
 ///
 /// # Errors
 /// Returns the first invalid value or combination.
@@ -88,6 +88,7 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), Invalid
             "on_failure_kind must be another kind that workers run",
         ),
         (rules.workflow && !rules.worker, "a workflow runs on workers: set the option worker"),
+        (rules.fifo && !rules.worker, "fifo applies to worker tasks: set the option worker"),
         (fan_out.all_nodes && has_items, "cannot combine all_nodes with for_each"),
         (fan_out.all_nodes && rules.worker, "all_nodes applies to nodes, not to workers"),
         (fan_out.all_nodes && is_unique, "cannot combine all_nodes with a unique key"),
@@ -126,6 +127,7 @@ fn check_workflow(spec: &TaskSpec) -> Result<(), InvalidRunOptions> {
         (rules.stop_grace_ms.is_some(), "stop_grace"),
         (rules.disconnect_tolerance_ms.is_some(), "disconnect_tolerance"),
         (rules.keys.as_ref().is_some_and(|keys| keys.rate.is_some()), "rate"),
+        (rules.fifo, "fifo"),
     ];
     match options.iter().find(|(is_set, _)| *is_set) {
         Some(&(_, option)) => Err(InvalidRunOptions::NotForWorkflow(option)),

@@ -166,6 +166,12 @@ declare! {
         set: |task| keys_mut(task).fair = Some(key.into()),
         get: |task| keys(task).and_then(|keys| keys.fair.as_ref()),
     }
+    /// Start in submission order among the fifo tasks with the same priority and required labels, instead of taking
+    /// turns by kind. Requires `worker`
+    fifo(fifo: bool): One(BOOLEAN, "BOOL").third_level() {
+        set: |task| if fifo || task.rules.is_some() { rules(task).fifo = fifo },
+        get: |task| [task.rules().fifo],
+    }
     /// Unique key, scoped by owner and kind: a submission returns the task with this key that has not started yet, if there is
     /// one, and tasks with this key never run concurrently
     unique(key: impl Into<String>): One(TEXT, "KEY").third_level() {

@@ -71,6 +71,7 @@ fn rows() -> Vec<Row> {
         ("limit", "pool=4", r#"{"pool": 4}"#, task().limit("pool", 4), &[r#""limits": {"pool": 4}"#, r#""rules": {"limits": [{"key": "pool", "max": 4}]}"#]),
         ("worker", "", "true", Task::from(TaskSpec::new("custom", Vec::new())).worker(true), &[]),
         ("workflow", "", "true", Task::from(TaskSpec::new("custom", Vec::new())).worker(true).workflow(true), &[]),
+        ("fifo", "", "true", Task::from(TaskSpec::new("custom", Vec::new())).worker(true).fifo(true), &[]),
         ("on_failure_kind", "undo", r#""undo""#, Task::from(TaskSpec::new("custom", Vec::new())).worker(true).on_failure_kind("undo"), &[]),
         ("job", "backup", r#""backup""#, run(), &[]),
         ("param", "level=5", r#"{"level": 5, "dir": "a=b"}"#, run().param("level", "5").param("dir", "a=b"), &[]),
@@ -125,7 +126,7 @@ async fn every_option_gives_the_same_task_in_every_format() {
             "payload" => (vec![&*flag, argument, "--kind", "custom"], r#", "kind": "custom""#),
             "command" => (vec!["--", argument], ""),
             "worker" => (vec![&*flag, "--kind", "custom"], r#", "kind": "custom""#),
-            "workflow" => {
+            "workflow" | "fifo" => {
                 (vec![&*flag, "--worker", "--kind=custom"], r#", "worker": true, "kind": "custom""#)
             }
             "on_failure_kind" => {

@@ -196,6 +196,7 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
             max => rows.push(("limit", format!("{}={max}", limit.key))),
         }
     }
+    rows.extend(rules.fifo.then(|| ("fifo", "yes".to_owned())));
     if let Some(keys) = &rules.keys {
         let values = [
             ("rate", keys.rate.map(|rate| rate.to_string())),

@@ -13,7 +13,12 @@ struct NewKeys {
 }
 
 /// The latest release comes first.
-const RELEASES: [NewKeys; 2] = [
+const RELEASES: [NewKeys; 3] = [
+    NewKeys {
+        feature: Feature::Fifo,
+        of_sections: &[("job", &[]), ("schedule", &["fifo"])],
+        of_steps: &["fifo"],
+    },
     NewKeys {
         feature: Feature::PipelineKeys,
         of_sections: &[("job", &["max_failures", "parallel"])],

@@ -73,6 +73,6 @@ export function again(spec) {
     "pid-namespace": run?.pid_namespace,
   };
   const given = Object.entries(flags).flatMap(([name, value]) => [value].flat().filter((one) => one || one === "").map((one) => flag(name, String(one))));
-  const switches = [rules?.worker && "--worker", rules?.workflow && "--workflow", rules?.fan_out?.all_nodes && "--all-nodes", rules?.fan_out?.stop_on_failure && "--stop-on-failure"];
+  const switches = [rules?.worker && "--worker", rules?.workflow && "--workflow", rules?.fifo && "--fifo", rules?.fan_out?.all_nodes && "--all-nodes", rules?.fan_out?.stop_on_failure && "--stop-on-failure"];
   return ["taskd task submit", ...switches.filter(Boolean), ...given, ...(run ? ["--", quote(run.argv)] : [])].join(" ");
 }

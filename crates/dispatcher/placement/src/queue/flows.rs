@@ -8,6 +8,8 @@
 //! A key with several flows could still start one task from each in the same round. [`Queue::defer`] prevents that by moving the
 //! surplus flows to successive later rounds. A flow is deferred at most once per start, which bounds both the cost and its delay.
 
+mod fifo;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,7 +18,7 @@ use proto::task::Limit;
 
 use super::need::TaskPlace;
 use super::rounds::{Rounds, Share};
-use super::{LaneId, Need, Place, Queue};
+use super::{LaneId, Need, Place, Queue, SPACE_KEY_PREFIX};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct FlowId(u64);
@@ -27,6 +29,8 @@ struct Flow {
     lane: LaneId,
     turn: Place,
     is_deferred: bool,
+    /// True if the flow has fifo tasks that have not waited for a lock, a limit or a rate.
+    is_ordered: bool,
     /// The flow's tasks, by the positions that they would have without fairness.
     tasks: BTreeMap<TaskPlace, TaskId>,
 }
@@ -38,6 +42,7 @@ pub(super) struct Flows {
     by_share: BTreeMap<Arc<Share>, BTreeMap<LaneId, FlowId>>,
     by_turn: BTreeMap<Place, FlowId>,
     by_task: BTreeMap<TaskPlace, FlowId>,
+    heads: fifo::Heads,
     rounds: Rounds,
 }
 
@@ -85,11 +90,15 @@ impl Queue {
         self.leave_flow(first.into())
     }
 
-    /// Moves the flow at `turn` to a later round if its key has already had its turn. Returns false if the task may start now.
+    /// Moves the flow at `turn` to a later round if its key has already had its turn, or behind an older fifo task.
+    /// Returns false if the task may start now.
     pub fn defer(&mut self, turn: Place, now_ms: u64) -> bool {
         let Flows { flows, by_turn, rounds, .. } = &mut *self.flows;
         let Some(&id) = by_turn.get(&turn) else { return false };
         let Some(flow) = flows.get_mut(&id).filter(|flow| !flow.is_deferred) else { return false };
+        if flow.is_ordered {
+            return self.yield_turn(id);
+        }
         let Some(later) = rounds.defer(&flow.share, turn, now_ms) else { return false };
         flow.is_deferred = true;
         self.move_turn(id, later);
@@ -127,7 +136,7 @@ impl Queue {
         let (share, (&place, &task)) = (Arc::clone(&flow.share), flow.tasks.first_key_value()?);
         // Joining first keeps the class and the key's round alive.
         self.join_flow(share, to, place, task, |rounds, _| rounds.beside(turn));
-        self.extract_requirements(id, place);
+        self.take_from_flow(id, place);
         Some(self.flows.turn_of(place.into()))
     }
 
@@ -135,7 +144,7 @@ impl Queue {
     pub(super) fn leave_flow(&mut self, place: Place) -> Option<TaskId> {
         let place = place.of_task()?;
         let id = self.flows.by_task.remove(&place)?;
-        self.extract_requirements(id, place)
+        self.take_from_flow(id, place)
     }
 
     /// Adds a task to the flow of `share` in `lane`. `new_turn` positions the flow if it is new.
@@ -148,22 +157,27 @@ impl Queue {
         new_turn: impl FnOnce(&mut Rounds, &Share) -> Place,
     ) {
         let new = FlowId(self.new_id());
-        let Flows { flows, by_share, by_turn, by_task, rounds } = &mut *self.flows;
+        let Flows { flows, by_share, by_turn, by_task, heads, rounds } = &mut *self.flows;
         let id = *by_share.entry(Arc::clone(&share)).or_default().entry(lane).or_insert(new);
         by_task.insert(place, id);
         if let Some(flow) = flows.get_mut(&id) {
-            flow.tasks.insert(place, task);
+            heads.change(id, flow, |tasks| tasks.insert(place, task));
             return self.flow_resized(id, 1);
         }
         let turn = new_turn(rounds, &share);
-        flows.insert(id, Flow { share, lane, turn, is_deferred: false, tasks: [(place, task)].into() });
+        let is_space = |limit: &Limit| limit.key.starts_with(SPACE_KEY_PREFIX);
+        let is_ordered =
+            share.is_fifo() && self.lanes.get(&lane).is_some_and(|lane| lane.keys.iter().all(is_space));
+        let mut flow = Flow { share, lane, turn, is_deferred: false, is_ordered, tasks: BTreeMap::new() };
+        heads.change(id, &mut flow, |tasks| tasks.insert(place, task));
+        flows.insert(id, flow);
         by_turn.insert(turn, id);
         self.join(lane, turn, task);
     }
 
-    fn extract_requirements(&mut self, id: FlowId, place: TaskPlace) -> Option<TaskId> {
+    fn take_from_flow(&mut self, id: FlowId, place: TaskPlace) -> Option<TaskId> {
         let flow = self.flows.flows.get_mut(&id)?;
-        let task = flow.tasks.remove(&place)?;
+        let task = self.flows.heads.change(id, flow, |tasks| tasks.remove(&place))?;
         if !flow.tasks.is_empty() {
             self.flow_resized(id, -1);
             return Some(task);
@@ -208,7 +222,8 @@ impl Queue {
     /// Checks that the indices of the flows agree with each other and with the queue.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn check_flows(&self) {
-        let Flows { flows, by_share, by_turn, by_task, rounds } = &*self.flows;
+        let Flows { flows, by_share, by_turn, by_task, heads, rounds } = &*self.flows;
+        heads.check(flows);
         for (id, flow) in flows {
             let first = *flow.tasks.values().next().expect("no flow is empty");
             assert_eq!(self.tasks[&flow.turn], (first, flow.lane));

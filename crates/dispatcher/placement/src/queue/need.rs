@@ -139,6 +139,10 @@ pub(super) struct TaskPlace {
     order: u64,
 }
 
+impl TaskPlace {
+    pub(super) const MIN: Self = Self { rank: i64::MIN, order: 0 };
+}
+
 impl From<TaskPlace> for Place {
     fn from(TaskPlace { rank, order }: TaskPlace) -> Self {
         Self { rank, round: 0, order }

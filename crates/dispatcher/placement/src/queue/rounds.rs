@@ -8,9 +8,12 @@ use std::time::Duration;
 
 use proto::task::TaskSpec;
 
-use super::need::Place;
+use super::need::{Need, Place};
 
-/// A fairness key within a kind and priority.
+/// The beginning of the group name of fifo tasks. No kind has a control character.
+const FIFO: char = '\u{1}';
+
+/// A fairness key within a kind and priority, or all fifo tasks with the same priority and required labels.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Share {
     group: (String, i32),
@@ -22,12 +25,21 @@ pub struct Share {
 
 impl Share {
     /// Returns the share of a task, or `None` if the task does not take part in round robin.
-    pub fn of(spec: &TaskSpec, ageing: Duration) -> Option<Self> {
+    pub fn of(spec: &TaskSpec, need: &Need, ageing: Duration) -> Option<Self> {
         let rules = spec.rules();
         let key = rules.keys.as_ref().and_then(|keys| keys.fair.clone());
         // A dependent keeps its rank across kinds, so that the results that are retained for it do not accumulate.
         let key = key.or_else(|| (rules.worker && rules.after.is_empty()).then(String::new))?;
-        Some(Self { group: (spec.kind.clone(), spec.priority), key, ageing })
+        let name = if rules.fifo && key.is_empty() {
+            format!("{FIFO}{:?}{:?}", need.labels, need.terms)
+        } else {
+            spec.kind.clone()
+        };
+        Some(Self { group: (name, spec.priority), key, ageing })
+    }
+
+    pub(super) fn is_fifo(&self) -> bool {
+        self.group.0.starts_with(FIFO)
     }
 }
 

@@ -224,3 +224,26 @@ fn those_of_a_smaller_limit_are_in_nobodys_way() {
     assert!(queue.release("pool"));
     assert_eq!(queue.heads(hold), [0, 200]);
 }
+
+#[test]
+fn fifo_tasks_keep_their_order_after_waiting_for_space() {
+    let add = |queue: &mut Queue, number: u64| {
+        let mut spec = proto::task::TaskSpec::new(if number % 4 == 3 { "remove" } else { "add" }, Vec::new());
+        let rules = spec.rules.get_or_insert_default();
+        (rules.worker, rules.fifo) = (true, true);
+        let (need, place) = (Need::of(&spec), Place::new(0, 0, Duration::ZERO, number));
+        let share = rounds::Share::of(&spec, &need, Duration::ZERO).unwrap();
+        queue.insert_fair(need, place, TaskId::from_u128(number.into()), share, 0);
+    };
+    let (mut queue, mut started) = (Queue::default(), Vec::new());
+    (0..6).for_each(|number| add(&mut queue, number));
+    queue.heads(|queue, head| queue.set_aside(head.place, Limit { key: SPACE_KEY_PREFIX.into(), max: 1 }));
+    (6..12).for_each(|number| add(&mut queue, number));
+    queue.release(SPACE_KEY_PREFIX);
+    queue.heads(|queue, head| {
+        if !queue.defer(head.place, 0) {
+            started.extend(queue.start(head.place, 0).map(|id| id.as_u128()));
+        }
+    });
+    assert_eq!(started, Vec::from_iter(0..12));
+}

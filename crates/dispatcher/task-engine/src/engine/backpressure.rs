@@ -104,8 +104,7 @@ impl Engine {
     /// Returns the limit under which a queued task has to wait for space in the log, if it has to.
     pub(super) fn hold_for_space(&mut self, id: TaskId) -> Option<Limit> {
         let (cause, account) = self.hold_of(self.db.get(id)?)?;
-        // The key of a lock cannot contain a control character.
-        let key = format!("\u{1}{cause:?} {account:?}");
+        let key = format!("{}{cause:?} {account:?}", placement::SPACE_KEY_PREFIX);
         self.backpressure.holds.insert(key.clone());
         Some(Limit { key, max: 1 })
     }

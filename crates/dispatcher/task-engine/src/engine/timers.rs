@@ -51,7 +51,9 @@ impl Engine {
         } else if let Some(task) = self.db.get(id) {
             let (need, place) = (Need::of(&task.spec), self.place(task));
             // An interrupted task has had its turn, and must not be overtaken by the tasks that wait for its locks.
-            match Share::of(&task.spec, self.settings.priority_ageing).filter(|_| !task.was_interrupted()) {
+            match Share::of(&task.spec, &need, self.settings.priority_ageing)
+                .filter(|_| !task.was_interrupted())
+            {
                 Some(share) => self.queue.insert_fair(need, place, id, share, now.wall_ms),
                 None => self.queue.insert(need, place, id),
             }

@@ -137,7 +137,7 @@ impl Engine {
             self.check_relay_room(caller, &relay.outbox)?;
         }
         let is_new = known.is_none();
-        let kinds = request.kinds.len().max(request.versions.len());
+        let kinds = request.kinds.len().max(request.versions.len()).max(request.schedules.len());
         // After a leader change, the lease of a session with attempts must be renewed regardless of the limits.
         let used = if is_new { self.attempts.slots_on(&id.name, id.incarnation) } else { 0 };
         if used == 0 && !self.sessions.has_room(&id.name, principal.as_deref(), kinds) {
@@ -154,6 +154,19 @@ impl Engine {
         }
         self.sessions.set_kinds(&id.name, kinds);
         Ok(())
+    }
+
+    /// Returns a connected worker that declares a schedule. Only workers of its owner or of its kind count.
+    pub fn declarer_of(&self, now: Now, schedule: &task_store::Schedule) -> Option<&NodeId> {
+        let task = &schedule.spec.task;
+        let runs_kind = |name| self.fleet.get(name).is_some_and(|it| it.capacity.kinds.contains(&task.kind));
+        self.sessions
+            .iter()
+            .filter(|(_, worker)| {
+                !worker.is_leaving && now.at.since(worker.seen) <= self.worker_silence_max()
+            })
+            .filter(|(_, worker)| worker.schedules.contains(schedule.name()))
+            .find_map(|(name, worker)| (worker.principal == task.owner || runs_kind(name)).then_some(name))
     }
 
     /// Keeps one caller from displacing the relays of others in the worker list and the metrics.
@@ -185,6 +198,7 @@ impl Engine {
             relay,
             workflows,
             versions,
+            schedules,
             ..
         } = std::mem::take(&mut sync.request);
         let id = &sync.id.clone();
@@ -193,6 +207,7 @@ impl Engine {
         worker.problems = problems.iter().take(PROBLEMS_MAX).map(|text| one_line(text)).collect();
         worker.relay = relay;
         worker.runs_workflows = workflows;
+        worker.schedules = schedules;
         worker.is_leaving |= leaving;
         let is_leaving = worker.is_leaving;
         self.renew_lease(now, id);

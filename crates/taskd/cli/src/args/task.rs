@@ -62,7 +62,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"limits\": [{\"key\", \"max\"}…], \"permanent_exit_codes\",
             \"progress_timeout_ms\", \"on_failure\", \"on_failure_kind\",
             \"placing\": {\"require\": [TERM…], \"prefer\": [TERM…],
-            \"spread\", \"slots\"}, \"worker\": bool,
+            \"spread\", \"slots\"}, \"worker\": bool, \"fifo\": bool,
             \"keys\": {\"rate\": {\"count\", \"period_ms\"}, \"rate_key\", \"fair\",
             \"unique\", \"debounce_ms\", \"debounce_max_ms\"}, \"job\",
             \"fan_out\": {\"all_nodes\", \"parallel\", \"stop_on_failure\"},

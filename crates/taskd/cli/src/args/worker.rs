@@ -32,7 +32,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
    of the oldest retained result, or null,
    \"outboxes\": [OUTBOX…], \"relays\"}
   WORKER  {\"worker\", \"principal\", \"state\": \"ready\"|\"draining\"|\"unresponsive\",
-           \"kinds\": the first 16, \"kind_count\", \"slots\", \"used\",
+           \"kinds\": the first 16, \"kind_count\", \"labels\", \"slots\", \"used\",
            \"last_seen_ms\": time since the last contact}
   KIND    {\"kind\", \"workers\", \"slots\", \"queued\", \"running\", \"deferred\",
            \"oldest_ms\", \"succeeded_per_minute\", \"failed_per_minute\",

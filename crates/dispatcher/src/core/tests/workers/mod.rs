@@ -1,7 +1,9 @@
 //! Worker sessions, as explanations, the status and the list of workers report them.
 
 mod cancel_waiting;
+mod continuity;
 mod ends;
+mod fifo;
 mod fixture;
 mod full_log;
 mod incidents;

@@ -67,6 +67,12 @@ impl Engine {
         let OpenSync { holding, acknowledged, .. } = open;
         response.acknowledged = acknowledged;
         response.cancel = holding.iter().copied().filter(|attempt| !self.is_wanted(id, *attempt)).collect();
+        let is_lost = |attempt: &AttemptId| {
+            self.db
+                .get(attempt.task)
+                .is_some_and(|task| task.state() == TaskState::Lost && task.attempt_count == attempt.number)
+        };
+        response.lost = response.cancel.iter().copied().filter(is_lost).collect();
         let mut starts = Vec::new();
         for attempt in self.attempts.on(&id.name, id.incarnation) {
             let is_unsent = self.attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent);
@@ -92,6 +98,8 @@ impl Engine {
             worker.cancelling = response.cancel.iter().copied().collect();
             worker.deferred.retain(|attempt, _| holding.contains(attempt));
         }
+        let fifo_task = |attempt: &AttemptId| self.db.get(attempt.task).filter(|task| task.spec.rules().fifo);
+        starts.sort_by_cached_key(|attempt| fifo_task(attempt).map(|task| self.place(task)));
         starts
     }
 
@@ -215,6 +223,10 @@ impl Engine {
                 task.isolated || task.spec.on_lost == LostPolicy::Fail || disconnect_tolerance_ms.is_some(),
             ),
             locked: self.is_locked(task),
+            // A lost step would overlap with its cleanup.
+            at_most_once: task.spec.on_lost == LostPolicy::Fail
+                && step.is_none()
+                && self.fleet.of_kind(&task.spec.kind).is_none_or(|(_, quota)| quota.running.is_none()),
             failure: failed.and_then(|_| inputs.pop()).map(Box::new),
             inputs,
             stop_grace_ms: task.spec.rules().stop_grace_ms,
