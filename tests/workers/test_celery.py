@@ -32,6 +32,8 @@ PYTHONPATH = os.pathsep.join([str(Path(__file__).parent), str(CLIENTS / "python/
 WORKER = [sys.executable, "-m", "taskd_worker"]
 APP = ["--celery", "frameworks.celery_shop"]
 SETTINGS = {"coordination.session_timeout": "20s"}
+ESTABLISHED = {"imports": ["frameworks.celery_established"]}
+LOADER = "taskd_worker.celery:Loader"
 
 
 class Site:
@@ -678,6 +680,7 @@ def test_control(site: Site) -> None:
     assert control.ping() == [{"celery@main": {"ok": "pong"}}]
     assert control.ping(["celery@absent"]) == []
     assert "shop.add" in control.inspect().registered()["celery@main"]
+    assert [queue["name"] for queue in control.inspect().active_queues()["celery@main"]] == ["celery"]
     with pytest.raises(NotImplementedError, match="'pool_grow'"):
         control.pool_grow()
 
@@ -758,6 +761,7 @@ def test_a_late_tick_expires_like_the_latest_skipped_one() -> None:
                 "task_queues": ["mail"],
                 "task_time_limit": "30",
                 "timezone": "Europe/Berln",
+                "worker_concurrency": "many",
             }.items()
         ),
     ],
@@ -771,11 +775,132 @@ def test_an_unusable_configuration_stops_the_worker(
     assert "Traceback" not in worker.output()
 
 
-def test_another_release_of_celery_is_rejected(other: Site) -> None:
-    (other.directory / "sitecustomize.py").write_text("import celery\ncelery.__version__ = '5.4.0'\n")
-    worker = other.start(PYTHONPATH=f"{other.directory}{os.pathsep}{PYTHONPATH}")
-    assert worker.wait() == 1
-    assert "supports Celery 5.6 and 5.7, but Celery 5.4.0 is installed" in worker.output()
+def test_an_untested_release_of_celery_needs_its_internals(monkeypatch: pytest.MonkeyPatch) -> None:
+    version = importlib.import_module("taskd_worker.celery._version")
+    monkeypatch.setattr(version, "warn_once", warn := Mock())
+    version.check("5.4.0")
+    version.check("5.10.0rc1")
+    assert warn.call_count == 1
+    with pytest.raises(errors.ImproperlyConfigured, match=r"5\.4 or later"):
+        version.check("5.3.6")
+    monkeypatch.setattr(shop.Request, "_announce_revoked", lambda self, reason: None)
+    with pytest.raises(errors.ImproperlyConfigured, match="_announce_revoked"):
+        version.check("6.0.0")
+
+
+def test_the_loader_moves_every_application_except_those_of_tests(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def app_with(**settings: object) -> Any:
+        app = celery.Celery(set_as_current=False, backend="redis://broker.invalid")
+        settings["broker_transport_options"] = {"name": "shop", "url": site.node.url}
+        app.config_from_object({f"CELERY_{k.upper()}": v for k, v in settings.items()}, namespace="CELERY")
+        return app
+
+    monkeypatch.setenv("CELERY_LOADER", LOADER)
+    monkeypatch.setattr(celery._state._tls, "current_app", shop.app)
+    for app, priority in [
+        (app_with(broker_url="redis://broker.invalid", broker_transport="redis"), -10),
+        (app_with(broker_url=f"redis+socket://{site.directory}/absent"), -10),
+        (app_with(broker_url="amqp://broker.invalid;amqp://other.invalid"), 10),
+    ]:
+        assert app.connection().transport.driver_type == "taskd"
+        assert isinstance(app.backend, type(shop.app.backend))
+        app.set_current()
+        app.finalize()
+        result = app.send_task("shop.add", (1, 2), priority=1)
+        assert (get(result), site.task(result)["spec"]["priority"]) == (3, priority)
+    changed = app_with()
+    changed.conf.finalize().broker_url = "memory://"
+    for app in (changed, app_with(broker_url="memory://"), app_with(broker_transport="memory")):
+        assert app.connection().transport.driver_type == "memory"
+
+
+def test_an_established_application_starts_as_it_is(other: Site) -> None:
+    settings = {**ESTABLISHED, "worker_concurrency": 3, "worker_pool": "threads"}
+    worker = other.start("--name", "old", settings=settings, REMAP_SIGTERM="SIGQUIT")
+    worker.until("the pool starts", lambda: len(other.events("index")) >= 3)
+    assert get(shop.crash_late.delay("once")) == "once"
+    assert set(other.wait_for("index", 4)) == {"index 0", "index 1", "index 2"}
+    stats = shop.app.control.inspect().stats
+    poll("the slots", lambda: stats()["celery@old"]["pool"]["max-concurrency"] == 3)
+    assert stats()["celery@old"]["pid"] == worker.child.pid
+    other.wait_for("probe celery@old", 2)
+    worker.signal(signal.SIGTERM)
+    output = worker.finish()
+    assert other.events("probe stopped") == ["probe stopped"]
+    for warning in ("REMAP_SIGTERM", "runs as processes", "Listener, which needs", "second uses another"):
+        assert warning in output
+    assert "Traceback" not in output
+
+
+def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Site) -> None:
+    def call(name: str, *args: str, **headers: object) -> Any:
+        return shop.app.signature(f"shop.{name}", args, immutable=True, headers=headers)
+
+    def members(tenant: str, count: int) -> list[Any]:
+        return [call("headers", tenant=tenant, region=tenant, message=n, step=1) for n in range(count)]
+
+    body = ("headers", "tenant", "region", "step", "message")
+    sizes = {"a": 2, "b": 3, "c": 66}
+    chords = {name: celery.chord(members(name, sizes[name]), call(*body, step=2))() for name in sizes}
+    celery.chord([call("fail", tenant="d")], call("headers").on_error(call("note_tenant", "failed")))()
+    plain = celery.chord([shop.add.s(1, 1)], call("headers", "tenant"))()
+    last = call("headers", tenant="z", region="z").delay()
+    # The joins run only after another tenant's task.
+    pause = f"/v1/kinds/{other.options['name']}.taskd.chord"
+    other.node.post(f"{pause}/pause", {})
+    entry = {"task": "shop.note_tenant", "schedule": 366 * 86_400, "args": ["tick"]}
+    settings = {**ESTABLISHED, "broker_transport": None, "beat_schedule": {"yearly": entry}}
+    worker = other.worker("--concurrency", "1", settings=settings, CELERY_LOADER=LOADER)
+    get(last)
+    other.node.post(f"{pause}/resume", {})
+    for name, result in chords.items():
+        assert get(result) == [name, name, 2, result.id]
+    assert get(plain) == [None]
+    assert other.wait_for("failed") == ["failed d None"]
+
+    get(call("headers", tenant="z").delay())
+    [schedule] = poll("the schedule", lambda: other.node.get("/v1/schedules")["schedules"])
+    other.node.cli("schedule", "trigger", schedule["name"])
+    assert other.wait_for("tick") == ["tick None yearly"]
+    worker.signal(signal.SIGTERM)
+    assert "another broker" not in worker.finish()
+    other.node.cli("schedule", "remove", schedule["name"])
+
+
+def test_a_queue_keeps_its_order_across_task_names(other: Site) -> None:
+    for number in range(6):
+        shop.note.apply_async([f"start {number}"], task_id=tag() if number % 2 else None)
+    other.open("6")
+    shop.hold.delay("6")
+    other.worker("--concurrency", "1")
+    assert other.wait_for("start", 7) == [f"start {number}" for number in range(7)]
+
+
+@pytest.mark.parametrize(
+    "error",
+    [RequestError("unknown field `fifo`", 400), RequestError("fifo tasks require feature level 6", 409)],
+)
+def test_a_publisher_omits_the_order_until_the_cluster_is_upgraded(
+    other: Site, monkeypatch: pytest.MonkeyPatch, error: RequestError
+) -> None:
+    cluster, rejected = shop.app.backend._cluster, []
+    send, id = cluster._send, shop.add.delay(1, 1).id
+
+    def before_the_upgrade(method: str, path: str, body: str, *rest: Any) -> Any:
+        if '"fifo"' in body:
+            rejected.append(method)
+            raise error
+        return send(method, path, body, *rest)
+
+    monkeypatch.setattr(cluster, "_send", before_the_upgrade)
+    for task_id in (None, id):
+        cluster._omitted_until["fifo"] = 0
+        for _ in range(2):
+            shop.add.apply_async((1, 1), task_id=task_id)
+    assert rejected == ["PUT", "POST"]
+    assert shop.app.control.purge() == 5
 
 
 @pytest.fixture
@@ -828,6 +953,14 @@ def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(
     chord = celery.chord([shop.echo.s("new").set(task_id=last.id), shop.limited.s("a")], shop.echo.s())()
     connection.commit()
     assert get(chord) == ["new", "a"]
+
+
+def test_rows_of_the_outbox_suit_any_feature_level(connection: sqlite3.Connection) -> None:
+    for id in (None, tag()):
+        shop.add.apply_async((1, 1), task_id=id, taskd_outbox=connection)
+    assert ["fifo" in row[0] for row in connection.execute("SELECT document FROM taskd_outbox")] == [
+        False
+    ] * 2
 
 
 def test_a_chord_does_not_enter_the_outbox_during_an_outage(

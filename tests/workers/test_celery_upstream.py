@@ -1,4 +1,7 @@
-"""Celery's own integration tests for tasks and canvas, on Redis and on taskd, with each supported release."""
+"""Celery's own integration tests for tasks and canvas, on Redis and on taskd, with several releases.
+
+The option `-k 5.4.0` selects one release.
+"""
 
 import contextlib
 import os
@@ -11,7 +14,7 @@ from harness.installation import source_package, start_redis, virtual_env
 from harness.processes import Process
 from harness.sdks import CLIENTS
 
-pytestmark = [pytest.mark.long, pytest.mark.parametrize("version", ["5.6.3", "5.7.0"])]
+pytestmark = [pytest.mark.long, pytest.mark.parametrize("version", ["5.4.0", "5.6.3", "5.7.0"])]
 
 SUITES = Path(__file__).parent
 FILES = ["t/integration/test_tasks.py", "t/integration/test_canvas.py"]

@@ -102,6 +102,11 @@ class App:
         self._labels: dict[str, str] = {}
         # True if a task that must run alone can follow other tasks in a process of the process pool.
         self._reuses_processes = False
+        # The size of the process pool without `--concurrency`, and the position of this process in it.
+        self._pool_size: int | None = None
+        self._process_index = 0
+        # Runs in the parent of the process pool, and returns the seconds until its next call.
+        self._parent_timer: Callable[[], float] | None = None
 
     def __repr__(self) -> str:
         return f"<App {self.name}>"

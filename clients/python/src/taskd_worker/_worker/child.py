@@ -39,10 +39,12 @@ def main(config: dict[str, Any], descriptors: list[int]) -> None:
         if not config["pool"]:
             config = loading.with_default_pool(app, config)
             sock.sendall(channel.encode("pool", config["pool"]))
+        if app._pool_size:
+            sock.sendall(channel.encode("size", app._pool_size))
     startup_hook = "a receiver of worker_process_init" if config["celery"] else "@app.on_startup"
     if config["pool"] == "thread":
         _serve(ThreadExecutor(app, config, sock, children), app, settings, config, sock)
-    elif forked := fork_parent.serve(sock, startup_hook):
+    elif forked := fork_parent.serve(sock, startup_hook, app._parent_timer):
         os.close(children.descriptor)
         _run_forked(forked, app, settings, config, dump)
     # The descriptor stays open during the application's exit handlers.
@@ -82,6 +84,7 @@ def _run_forked(
         os.close(own_dump)
         channel.Sender(sock).send("forked", os.getpid())
         forked.inheritance.after_fork()
+        app._process_index = forked.position
         config = {**config, "incidents": forked.incidents}
         _serve(ProcessExecutor(app, config, sock, children, dump), app, settings, config, sock)
         atexit._run_exitfuncs()

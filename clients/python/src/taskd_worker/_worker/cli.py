@@ -16,17 +16,20 @@ from .. import __version__, _json
 from .._duration import seconds
 from .._outbox.sql import Statements
 from . import check, histories, loading, logs, outbox_commands, output
+from .session import LABELS_MAX
 from .supervisor import Config, Supervisor
 
 # The limits of the worker protocol.
 _SLOTS_MAX = 4096
-_LABELS_MAX = 32
 _NAME_BYTES_MAX = 256
 
+_CONCURRENCY = 8
 _SHUTDOWN_SECONDS = 25.0
 
 # Celery's worker waits without a limit, because an interrupted task without `acks_late` does not run again.
 _CELERY_SHUTDOWN_SECONDS = 86_400.0
+
+_CELERY_POOLS = {"threads": "thread", "prefork": "process"}
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -48,8 +51,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         return outbox_commands.run(args, _name(args))
     if args.command == "check":
         return check.run(loading.config_of(args))
+    args.celery_options = {"concurrency": args.concurrency, "pool": args.pool}
+    args.concurrency = args.concurrency or _CONCURRENCY
     if args.celery:
-        if args.pool == "thread" or args.processes:
+        if args.processes:
             parser.error("--celery requires the process pool: set the number of processes with --concurrency")
         args.pool = "process"
     if args.shutdown_timeout is None:
@@ -62,8 +67,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("with --pool process, set the number of processes with --concurrency")
     if args.processes * args.concurrency > _SLOTS_MAX:
         parser.error(f"--processes times --concurrency must not exceed {_SLOTS_MAX}")
-    if len(args.label) > _LABELS_MAX:
-        parser.error(f"a worker can have at most {_LABELS_MAX} labels")
+    if len(args.label) > LABELS_MAX:
+        parser.error(f"a worker can have at most {LABELS_MAX} labels")
     cache_bytes = os.environ.get("TASKD_WORKFLOW_CACHE_BYTES") or str(histories.DEFAULT_BYTES)
     if not re.fullmatch(r"[0-9]{1,15}", cache_bytes):
         parser.error(f"invalid TASKD_WORKFLOW_CACHE_BYTES {cache_bytes!r:.80}: expected a number of bytes")
@@ -101,6 +106,7 @@ def _run(args: argparse.Namespace) -> int:
             "memory_max": args.max_memory_per_process,
             "name": _name(args),
             "queues": args.queue,
+            "celery_options": args.celery_options,
             "concurrency": args.concurrency,
             "dev_url": node.url if node else None,
         }
@@ -161,6 +167,7 @@ def _parser() -> argparse.ArgumentParser:
         add(
             "--pool",
             choices=["thread", "process"],
+            type=lambda name: _CELERY_POOLS.get(name, name),
             help="run each task in a thread, or in its own forked process (default: thread, or process if "
             "the app has an edition and synchronous handlers)",
         )
@@ -175,8 +182,8 @@ def _parser() -> argparse.ArgumentParser:
             "--concurrency",
             metavar="M",
             type=count,
-            default=8,
-            help="tasks per process, or processes of the process pool (default: 8)",
+            help="tasks per process, or processes of the process pool (default: 8, or Celery's "
+            "worker_concurrency)",
         )
         add(
             "--max-tasks-per-process",

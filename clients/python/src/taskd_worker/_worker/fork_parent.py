@@ -7,6 +7,7 @@ import select
 import signal
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -26,9 +27,10 @@ class Forked(NamedTuple):
     descriptors: list[int]
     incidents: list[Incident]
     inheritance: Inheritance
+    position: int
 
 
-def serve(sock: socket.socket, startup_hook: str) -> Forked | None:
+def serve(sock: socket.socket, startup_hook: str, timer: Callable[[], float] | None) -> Forked | None:
     """Returns in each new process, with signals blocked. Returns None in the parent when it should exit."""
     inheritance = Inheritance(startup_hook)
     sender, decoder = channel.Sender(sock), channel.Decoder()
@@ -44,7 +46,10 @@ def serve(sock: socket.socket, startup_hook: str) -> Forked | None:
     sender.send("ready", None)
     try:
         while True:
-            if wakeups.fileno() in dict(poller.poll()):
+            # A thread for the timer could hold a lock during a fork.
+            if not (events := dict(poller.poll(timer() * 1000 if timer else None))):
+                continue
+            if wakeups.fileno() in events:
                 wakeups.recv(channel.READ_BYTES)
                 _reap(serials, sender)
                 continue
@@ -52,11 +57,11 @@ def serve(sock: socket.socket, startup_hook: str) -> Forked | None:
             if not data:
                 return None
             received += arrived
-            for _, serial, incidents in decoder.feed(data):
+            for _, serial, incidents, position in decoder.feed(data):
                 descriptors = [received.pop(0) for _ in range(_DESCRIPTORS_PER_PROCESS)]
                 pid = _fork()
                 if pid == 0:
-                    return Forked(descriptors, incidents, inheritance)
+                    return Forked(descriptors, incidents, inheritance, position)
                 if pid:
                     serials[pid] = serial
                 for descriptor in descriptors:

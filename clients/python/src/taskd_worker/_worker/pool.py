@@ -273,6 +273,9 @@ class Pool:
         if now < self._start_at[role]:
             return
         config = {**self._config, "incidents": list(self.incidents) if parent else []}
+        if parent:
+            taken = {process.position for process in self.processes if not process.outdated}
+            config["position"] = min(set(range(len(taken) + 1)) - taken)
         if role is Role.EXTRA:
             config.update(concurrency=1, is_extra=True)
         try:
@@ -308,6 +311,10 @@ class Pool:
             case ("pool", pool):
                 if not process.retired:
                     self._select(pool)
+            case ("size", size):
+                # A reload replaces the processes one for one.
+                if not self.processes:
+                    self._size = self._slots = size
             case ("forked", pid):
                 if not process.is_dead:
                     process.pid, process.deadline, self._check_at = pid, math.inf, 0

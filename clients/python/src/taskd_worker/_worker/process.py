@@ -50,6 +50,8 @@ class Process:
         self.role = role
         self.parent = parent
         self.serial = next(_serials)
+        self.position: int = config.get("position", 0)
+        """Numbers the processes of the process pool. A replacement has the number of its predecessor."""
         self.pid = 0
         """Zero until a forked process has sent its ID."""
         self.capacity: int = config["concurrency"]
@@ -96,7 +98,9 @@ class Process:
             ours.callback(os.close, self._children.descriptor)
             descriptors = [their_socket.fileno(), their_guard, their_dump, self._children.descriptor]
             if parent:
-                parent.peer.send_descriptors(descriptors, "fork", self.serial, config["incidents"])
+                parent.peer.send_descriptors(
+                    descriptors, "fork", self.serial, config["incidents"], self.position
+                )
             else:
                 self._popen = subprocess.Popen(
                     [sys.executable, "-m", f"{__package__}.child", json.dumps([config, descriptors])],

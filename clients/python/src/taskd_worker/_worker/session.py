@@ -13,6 +13,7 @@ from .. import _json
 from .channel import Key
 
 # The protocol's limits. Ends are measured in encoded form, which is larger than their results.
+LABELS_MAX = 32
 _ENTRIES_MAX = 256
 _ENDS_BYTES_MAX = 2 * 1024 * 1024
 _WAIT_SECONDS_MAX = 2.0

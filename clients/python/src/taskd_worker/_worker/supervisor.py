@@ -9,6 +9,7 @@ import signal
 import socket
 import ssl
 import subprocess
+import time
 from collections import deque
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress
@@ -29,7 +30,7 @@ from .pool import Pool
 from .process import Process, Role, describe_exit
 from .relaying import RelayProcess
 from .schedules import Schedules
-from .session import Session
+from .session import LABELS_MAX, Session
 
 # The time allowed for the last request of a shutdown. The default timeouts total less than the 30 s after
 # which Kubernetes kills a container.
@@ -66,6 +67,7 @@ class Supervisor:
     def __init__(self, config: Config, node: subprocess.Popen[bytes] | None = None) -> None:
         self._config = config
         self._node = node
+        self._started_at = time.time()
         self._selector = selectors.DefaultSelector()
         self._session = Session(config.name, config.labels)
         self._pool = Pool(self._selector, config.processes, config.child, self._on_message, self._on_exit)
@@ -229,7 +231,11 @@ class Supervisor:
                 self._is_relay_outdated = False
                 self._relay.stop()
             self._session.kinds = description["kinds"]
-            self._session.set_labels({**self._config.labels, **description["labels"]})
+            labels = {**self._config.labels, **description["labels"]}
+            if self._config.child["celery"] and len(labels) < LABELS_MAX:
+                # Celery's `inspect().stats` reads this.
+                labels["taskd.process"] = f"{os.getpid()}-{self._started_at:.0f}"
+            self._session.set_labels(labels)
             self._placement.at_most_once = description["at_most_once"]
             self._placement.reuses_processes = description["reuses_processes"]
             if description["has_shutdown_hooks"]:

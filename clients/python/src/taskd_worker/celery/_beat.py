@@ -7,6 +7,7 @@ other tasks, and a backlog of them would occupy the workers.
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import re
 import uuid
@@ -21,7 +22,7 @@ from .._context import Context
 from .._errors import Fail, RequestError
 from .._handler import Declined
 from .._log import logger
-from . import _codec, _delivery
+from . import _codec, _delivery, _propagation
 from ._cluster import INTERNAL_PRIORITY, Cluster, display_name, now_ms
 from ._delivery import Delivery
 
@@ -31,6 +32,19 @@ _DECLINES_MAX = 60
 
 _RETRIES = 10
 _INTERVAL_SECONDS_MAX = 366 * 86_400
+
+
+class _Scheduler(beat.Scheduler):  # type: ignore[misc]
+    """Retains the error that `apply_entry`, which monitoring integrations wrap, only logs."""
+
+    error: Exception | None = None
+
+    def apply_async(self, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return super().apply_async(*args, **kwargs)
+        except Exception as error:
+            self.error = error
+            raise
 
 
 class Beat:
@@ -75,14 +89,17 @@ class Beat:
         # An attempt that runs again after a crash publishes the same message.
         digest = hashlib.sha256(context.id.encode()).digest()
         options.setdefault("task_id", str(uuid.UUID(bytes=digest[:16], version=4)))
+        # Integrations add the headers of a single tick in place.
+        options["headers"] = copy.deepcopy(options.get("headers") or {})
         due = beat.ScheduleEntry(**{**dict(entry), "options": options, "app": self._app})
+        scheduler = _Scheduler(self._app, lazy=True)
         with _delivery.running(Delivery(context)):
-            try:
-                beat.Scheduler(self._app, lazy=True).apply_async(due, advance=False)
-            except beat.SchedulingError as error:
-                if isinstance(error.__context__, OperationalError | RequestError):
-                    raise
-                raise Fail(str(error)) from error
+            _propagation.clear(self._app)
+            scheduler.apply_entry(due)
+        if error := scheduler.error:
+            if isinstance(error.__context__, OperationalError | RequestError):
+                raise error
+            raise Fail(str(error)) from error
 
     def _declare(self, entry: Any) -> None:
         if entry.task not in self._app.tasks:

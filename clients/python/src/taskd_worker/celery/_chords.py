@@ -11,10 +11,12 @@ not published yet, such as the end of a chain.
 
 from __future__ import annotations
 
+import functools
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
+from itertools import islice
 from typing import Any
 
 from celery import states
@@ -29,9 +31,10 @@ from .. import _json
 from .._context import Context
 from .._errors import RequestError, ResultExpired, Snooze
 from .._log import logger
-from . import _codec, _delivery, _records, _revocation, _slots, _states
+from . import _codec, _delivery, _propagation, _records, _revocation, _slots, _states
 from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient, now_ms
 from ._delivery import Delivery
+from ._message import Message
 
 # The cluster's limit for the dependencies of one task.
 _MEMBERS_MAX = 64
@@ -42,6 +45,8 @@ _POLL_SECONDS_MAX = 30.0
 
 # Joins run ahead of other tasks, so without a limit, many that poll would keep their members from running.
 _POLL_RATE = "100/s"
+
+_Found = dict[str, _states.State]
 
 
 def start(cluster: Cluster, backend: Any, header: Sequence[Any], body: Any, published: int) -> None:
@@ -93,14 +98,31 @@ def run(cluster: Cluster, backend: Any, context: Context) -> str | None:
 
 def _run(cluster: Cluster, backend: Any, join: Json) -> str | None:
     previous = backend.decode(_codec.unpack(join["members"]))
-    members, unfinished = _collect(cluster, backend, previous)
+    members, found = _collect(cluster, backend, previous)
+    # A header that two members share describes their context, and not a single message.
+    samples = functools.cache(lambda: list(islice(_headers(cluster, backend, previous, found), 2)))
     try:
         if missing := [member["id"] for member in members if "status" not in member]:
+            unfinished = [slot.id for id in missing if id in found and (slot := found[id].unfinished)]
             _continue(cluster, backend, join, members if members != previous else None, missing, unfinished)
             return None
-        return _complete(backend, join, _combine(members))
+        return _complete(backend, join, _combine(members), samples())
     except (ChordError, EncodeError) as error:
-        return _complete(backend, join, _failure(backend, None, error))
+        return _complete(backend, join, _failure(backend, None, error), samples())
+
+
+def _headers(cluster: Cluster, backend: Any, members: list[Json], found: _Found) -> Iterator[Json]:
+    """Yields the custom headers of the members, starting with the last of those that this round has read."""
+    for id in sorted(
+        (member["id"] for member in reversed(members) if member["id"]), key=lambda id: id not in found
+    ):
+        state = found.get(id) or _states.read(cluster, backend, {id: 0}, progress=False, hidden=True)[id]
+        if "member_headers" in state.meta:
+            yield from state.meta["member_headers"]
+        elif state.slots:
+            spec = (cluster.view(state.slots[-1].id) or {}).get("spec", {})
+            if spec.get("payload") and spec["kind"] != cluster.chord_kind:
+                yield _propagation.custom(Message.decode(spec["payload"]).headers)
 
 
 def _unused_slots(cluster: Cluster, ids: Sequence[str]) -> dict[str, int]:
@@ -163,13 +185,13 @@ def _pack(backend: Any, members: list[Json]) -> Json:
     return _codec.pack(backend.encode(members), backend.content_type)
 
 
-def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list[Json], list[str]]:
-    """Returns the members with the outcomes that are now known, and the IDs of their unfinished tasks."""
+def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list[Json], _Found]:
+    """Returns the members with the outcomes that are now known, and the states that were read."""
     starts = {member["id"]: member.get("start", 0) for member in previous if "status" not in member}
     record_starts = {member["id"]: member.get("record_start", 0) for member in previous}
     found = _states.read(cluster, backend, starts, record_starts, progress=False, hidden=True)
     members: list[Json] = []
-    added, unfinished = [], []
+    added = []
     for member in previous:
         if "status" in member:
             members.append(member)
@@ -185,11 +207,9 @@ def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list
             member = _failure(backend, member["id"], ResultExpired(member["id"]))
         elif state.next_start:
             member = {**member, "start": state.next_start}
-        if "status" not in member and state.unfinished:
-            unfinished.append(state.unfinished.id)
         members.append(member)
     known = {member["id"] for member in previous}
-    return members + [{"id": id} for id in dict.fromkeys(added) if id not in known], unfinished
+    return members + [{"id": id} for id in dict.fromkeys(added) if id not in known], found
 
 
 def _continue(
@@ -243,10 +263,10 @@ def _failure(backend: Any, id: str | None, error: Exception) -> Json:
     return {"id": id, "status": states.FAILURE, "result": backend.prepare_exception(error)}
 
 
-def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
+def _complete(backend: Any, join: Json, outcome: Json, samples: list[Json]) -> str | None:
     """Returns the outcome of an inner join, or passes that of the whole header to the body."""
     if "body" not in join:
-        meta = {"status": outcome["status"], "result": outcome["result"]}
+        meta = {"status": outcome["status"], "result": outcome["result"], "member_headers": samples}
         if outcome["status"] != states.SUCCESS:
             meta.update(culprit=outcome["id"], errbacks=outcome.get("errbacks"))
         return _codec.limited(_states.entry_of(backend, meta), "the list of a chord's results")
@@ -255,13 +275,24 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
     body = app.signature(
         serialization.loads(_codec.unpack(packed), packed["type"], packed["encoding"], accept)
     )
+    headers = samples[0] if samples else {}
+    if headers and (delivery := _delivery.current()):
+        names = (headers.keys() & samples[-1].keys()).difference(_propagation.explicit_names(body))
+        delivery.inherited_headers = {
+            name: headers[name] for name in names if headers[name] == samples[-1][name]
+        }
+    _propagation.run(app, headers, lambda: _call_body(backend, join, outcome, body, headers))
+    return None
+
+
+def _call_body(backend: Any, join: Json, outcome: Json, body: Any, headers: Json) -> None:
     try:
         if outcome["status"] != states.SUCCESS:
             cause = backend.exception_to_python(outcome["result"])
             source = f"Dependency {outcome['id']} raised" if outcome["id"] else "Join error:"
             raise ChordError(f"{source} {cause!r}") from cause
         try:
-            with _as_last_member(app, join):
+            with _as_last_member(backend.app, join, headers):
                 body.delay(outcome["result"])
         except Exception as error:
             if is_transient(error):
@@ -274,7 +305,6 @@ def _complete(backend: Any, join: Json, outcome: Json) -> str | None:
             delivery.nested_errbacks = set(outcome.get("errbacks", ()))
             delivery.errbacks.update(delivery.nested_errbacks)
         backend.chord_error_from_stack(body, error)
-    return None
 
 
 def _digest(errback: Json) -> str:
@@ -283,10 +313,12 @@ def _digest(errback: Json) -> str:
 
 
 @contextmanager
-def _as_last_member(app: Any, join: Json) -> Iterator[None]:
+def _as_last_member(app: Any, join: Json, headers: Json) -> Iterator[None]:
     """Celery takes the parent and the root of a message from the current task."""
     task = app.tasks["celery.chord"]
-    task.push_request(id=join["parent_id"], root_id=join["root_id"], called_directly=False, delivery_info={})
+    task.push_request(
+        headers, id=join["parent_id"], root_id=join["root_id"], called_directly=False, delivery_info={}
+    )
     _task_stack.push(task)
     try:
         yield

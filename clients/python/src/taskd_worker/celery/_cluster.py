@@ -19,6 +19,7 @@ from celery.exceptions import ImproperlyConfigured
 from .. import _context, _json, _kinds
 from .._app import App
 from .._errors import RequestError
+from .._log import warn_once
 from .._outbox import Outbox, admission, rows
 from .._transport import Request
 from . import _codec
@@ -34,6 +35,9 @@ INTERNAL_PRIORITY = 100
 
 # A join or an envelope fails only if the cluster is unavailable or full, so it has the maximum.
 INTERNAL_RETRIES = 1000
+
+# The time after which a publisher tries again an option that the cluster has rejected before its upgrade.
+_UPGRADE_SECONDS = 300.0
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
 _NOT_IN_KIND = re.compile(r"[^A-Za-z0-9._-]")
@@ -69,6 +73,8 @@ class Cluster:
         """The Celery ID of this process's latest message, unless it was reused, and the monotonic time."""
         self._deadline: float | None = None
         self._retained_ids_only = True
+        # The monotonic time until which each option is omitted. Copies share it.
+        self._omitted_until = {"fifo": 0.0}
         self._django_alias = outbox if isinstance(outbox, str) and ":" not in outbox else None
         if self._django_alias:
             from ..django import _outbox as django_outbox
@@ -102,10 +108,14 @@ class Cluster:
 
     def submit(self, id: str, task: Json, connection: Any = None) -> bool:
         """Submits a worker task, or adds it to the outbox on `connection`. Returns false if the ID exists."""
-        task = {"worker": True, **task}
+        task = self._document(task, is_row=connection is not None)
         document = _codec.dumps(task)
         if connection is None:
-            return not self._send("PUT", f"/v1/tasks/{id}", document)["existing"]
+            try:
+                return not self._send("PUT", f"/v1/tasks/{id}", document)["existing"]
+            except RequestError as error:
+                self._omit_fifo_or_raise(error, [task])
+            return self.submit(id, task)
         if self.app._outbox is None:
             raise ImproperlyConfigured('taskd_outbox requires broker_transport_options["outbox"]')
         admission.check(task)
@@ -114,8 +124,13 @@ class Cluster:
 
     def submit_all(self, tasks: Mapping[str, Json]) -> dict[str, bool]:
         """Submits worker tasks in one request. Returns whether each ID is new, and omits rejected tasks."""
-        body = {"tasks": [{"id": id, "worker": True, **task} for id, task in tasks.items()]}
-        results = zip(tasks, self.request("POST", "/v1/tasks", body)["tasks"], strict=True)
+        documents = [{"id": id, **self._document(task)} for id, task in tasks.items()]
+        try:
+            response = self.request("POST", "/v1/tasks", {"tasks": documents})
+        except RequestError as error:
+            self._omit_fifo_or_raise(error, documents)
+            return self.submit_all(tasks)
+        results = zip(tasks, response["tasks"], strict=True)
         return {id: not result["existing"] for id, result in results if not result.get("error")}
 
     def has_key(self, key: str) -> bool:
@@ -154,6 +169,20 @@ class Cluster:
         found: dict[str, Json] = {id: {} for id in response.get("unknown", ())}
         found.update((task["id"], task) for task in response.get("tasks", ()))
         return found
+
+    def _document(self, task: Json, is_row: bool = False) -> Json:
+        document = {"worker": True, **task}
+        # A relay could not submit a row again without the option.
+        if is_row or time.monotonic() < self._omitted_until["fifo"]:
+            document.pop("fifo", None)
+        return document
+
+    def _omit_fifo_or_raise(self, error: RequestError, tasks: list[Json]) -> None:
+        is_rejected = error.status in (400, 409) and re.search(r"unknown \w+ \W+fifo|fifo tasks", str(error))
+        if not (is_rejected and any("fifo" in task for task in tasks)):
+            raise error
+        warn_once("below feature level 6, tasks with different names do not keep their order in a queue")
+        self._omitted_until["fifo"] = time.monotonic() + _UPGRADE_SECONDS
 
     def _send(self, method: str, path: str, body: str, wait: float = 0) -> Json:
         deadline = self._deadline

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Iterator
 from datetime import datetime, timezone
 from typing import Any
@@ -111,8 +112,32 @@ def _ping(cluster: Cluster, workers: _Workers, kinds: list[str]) -> Json:
 
 
 def _stats(cluster: Cluster, workers: _Workers, kinds: list[str]) -> Json:
-    slots = {name: sum(session["slots"] for session in workers[name]) for name in workers}
-    return {name: {"pool": {"max-concurrency": count}} for name, count in slots.items()}
+    replies: Json = {}
+    for name, sessions in workers.items():
+        slots = sum(session["slots"] for session in sessions)
+        replies[name] = {
+            "broker": {"transport": "taskd", "hostname": cluster.name},
+            "pool": {"implementation": "celery.concurrency.prefork:TaskPool", "max-concurrency": slots},
+            "prefetch_count": slots,
+            "rusage": "N/A",
+            "total": {},
+        }
+        if process := re.fullmatch(r"(\d+)-(\d+)", sessions[0].get("labels", {}).get("taskd.process", "")):
+            replies[name].update(pid=int(process[1]), uptime=max(int(time.time()) - int(process[2]), 0))
+    return replies
+
+
+def _active_queues(cluster: Cluster, workers: _Workers, kinds: list[str]) -> Json:
+    amqp, prefix = celery.current_app.amqp, f"{cluster.name}."
+    known = {key: queue for queue in amqp.queues.values() for key in cluster.label(queue.name)}
+    replies: Json = {}
+    for name, sessions in workers.items():
+        if not (labels := {label for session in sessions for label in session.get("labels", {}).items()}):
+            raise NotImplementedError("active_queues requires taskd 0.6 on all nodes, and labels below 1 KiB")
+        keys = sorted(key for key, value in labels if value == "queue" and key.startswith(prefix))
+        queues = (known.get(key) or amqp.queues.new_missing(key.removeprefix(prefix)) for key in keys)
+        replies[name] = [queue.as_dict(recurse=True) for queue in queues]
+    return replies
 
 
 def _registered(cluster: Cluster, workers: _Workers, kinds: list[str]) -> Json:
@@ -186,6 +211,7 @@ _ACTIONS: dict[str, Callable[[Cluster, Json], Any]] = {
 }
 _QUERIES: dict[str, Callable[[Cluster, _Workers, list[str]], Json]] = {
     "active": _active,
+    "active_queues": _active_queues,
     "ping": _ping,
     "registered": _registered,
     "reserved": _reserved,

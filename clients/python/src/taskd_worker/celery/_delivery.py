@@ -34,6 +34,8 @@ class Delivery:
         """The message of `Task.retry`, which is held back until the task has returned."""
         self.added: list[str] = list(message.predecessor.get("added", ())) if message else []
         """The IDs that the task and its predecessors have added to their chord."""
+        self.inherited_headers: dict[str, Any] = {}
+        """In a join, the headers that its messages take from the members."""
         self.nested_errbacks: set[str] | None = None
         """In the join of a failed chord, the digests of the errbacks that nested chords have called."""
         self.errbacks: set[str] = set()

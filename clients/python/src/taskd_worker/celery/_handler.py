@@ -1,6 +1,6 @@
 """Runs messages through Celery's `Request` and tracer, as its prefork pool does.
 
-Both are internal to Celery. This module and `_startup` are the only ones that use the worker's internals.
+Both are internal to Celery. `_version` lists the internals that the package uses.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from celery.app import trace
 from celery.exceptions import Reject, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
 from celery.utils.imports import symbol_by_name
 from celery.worker import state as worker_state
+from kombu.asynchronous.timer import Timer
 from kombu.exceptions import ContentDisallowed, DecodeError
 from kombu.serialization import prepare_accept_content
 
@@ -29,7 +30,7 @@ from .._context import TIME_LIMIT_ERROR, Context
 from .._errors import Fail, Interrupted, RequestError
 from .._execution import End, describe_error
 from .._handler import Declined
-from . import _codec, _delivery, _options, _publishing, _revocation, _states, _vacancies
+from . import _codec, _delivery, _options, _propagation, _publishing, _revocation, _states, _vacancies
 from ._cluster import Cluster, now_ms
 from ._delivery import Delivery
 from ._message import Message
@@ -43,7 +44,7 @@ _REQUEUE_MS = 100
 
 
 class Consumer:
-    """Runs an application's messages. It is also the sender of the worker's signals."""
+    """Runs an application's messages. It is also the sender of signals, and the parent of bootsteps."""
 
     # Celery's Django integration reads this.
     pool_cls = "prefork"
@@ -51,6 +52,8 @@ class Consumer:
     def __init__(self, cluster: Cluster, app: Any, hostname: str) -> None:
         self.app = app
         self.hostname = hostname
+        self.timer = Timer()
+        self.steps: list[Any] = []
         self._cluster = cluster
 
     def prepare_process(self) -> None:
@@ -122,6 +125,7 @@ class Consumer:
         message.headers.update(_json.loads(view.get("checkpoint") or "{}").get("headers", {}))
         requeues: list[bool] = []
         with _delivery.running(Delivery(context)):
+            _propagation.clear(self.app)
             request = self._request(message, task, requeues.append)
             if is_revocation:
                 # The message can also be a later one with the ID of the cancelled task.

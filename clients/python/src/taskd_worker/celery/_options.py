@@ -57,7 +57,7 @@ def fields(cluster: Cluster, message: Message, app: Any, task: Any) -> Json:
     }
     options = {**_defined(app, task), **_native(message.properties.get("taskd_options"))}
     if priority := message.properties.get("priority"):
-        options["priority"] = _priority(cluster, priority)
+        options["priority"] = _priority(cluster, app, priority)
     if eta := message.eta(app):
         options["at"] = eta
     if options:
@@ -109,14 +109,15 @@ def _rate(per_second: float) -> str:
     return f"{count}/{min(round(1000 * count / per_second), _DAY_MS)}ms"
 
 
-def _priority(cluster: Cluster, priority: int) -> int:
-    if cluster.priorities is None:
+def _priority(cluster: Cluster, app: Any, priority: int) -> int:
+    order = cluster.priorities or getattr(app.loader, "_taskd_priorities", None)
+    if order is None:
         warn_once(
             "higher values of priority run first, as with RabbitMQ, but unlike with Redis: "
             'set broker_transport_options["priorities"] to "rabbitmq" or "redis"'
         )
     points = min(max(int(priority), 0) * _PRIORITY_STEP, 100)
-    return -points if cluster.priorities == "redis" else points
+    return -points if order == "redis" else points
 
 
 def _render(kind: str, options: Json, message: Message, app: Any, task: Any) -> Json:

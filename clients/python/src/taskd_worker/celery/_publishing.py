@@ -39,6 +39,8 @@ def publish(cluster: Cluster, message: Message) -> None:
         if delivery.retry is None and message.retries == delivery.message.retries + 1:
             delivery.retry = message
             return
+    if current := _delivery.current():
+        message.headers.update(current.inherited_headers)
     _states.share_outcome(cluster)
     connection = cluster.open_transaction() if connection is None else connection
     if _is_id_generated():
@@ -131,7 +133,7 @@ def _envelope(cluster: Cluster, message: Message) -> Json:
 def _submit_first(cluster: Cluster, message: Message, connection: Any) -> None:
     """Submits a message with a new ID, which needs no search for a slot."""
     id, task = _slots.task_id(cluster, message.id), _task(cluster, message)
-    if cluster.submit(id, task, connection):
+    if cluster.submit(id, {**task, "fifo": True}, connection):
         cluster.latest_message = (message.id, time.monotonic())
     elif (view := cluster.view(id)) and _fields_of(view).get("token") != message.token:
         # The message has several queues, or a signal handler has revoked it.
@@ -142,7 +144,7 @@ def _append(cluster: Cluster, message: Message, task: Json, is_rerun: bool) -> N
     cluster.latest_message = ("", 0)
     # The key identifies the publication even after its task has been purged or superseded.
     key = _slots.task_id(cluster, f"{message.token} of {message.id}")
-    task = {**task, "idempotency_key": key}
+    task = {**task, "idempotency_key": key, "fifo": True}
     for vacancy in _vacancies.search(cluster, message.id, _records.state_key(message.id)):
         if last := vacancy.last:
             view = cluster.view(last.id) or {}

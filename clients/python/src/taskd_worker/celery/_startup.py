@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, NoReturn
 
+import billiard
 from celery import Celery, signals
 from celery._state import _set_task_join_will_block
 from celery.app import trace
@@ -27,13 +28,16 @@ from .._execution import End
 from .._handler import Ended, Handler, Invocation
 from .._log import logger
 from .._options import Spec
-from . import _chords, _options, _publishing, _unsupported
+from . import _bootsteps, _chords, _options, _publishing, _unsupported
 from ._backend import Backend
 from ._beat import Beat
 from ._cluster import Cluster, cluster_of
 from ._control import node_name
 from ._handler import Consumer
-from ._transport import Transport
+from ._loader import uses_taskd
+
+# The limit of the worker protocol.
+_SLOTS_MAX = 4096
 
 
 def load(target: str) -> tuple[Any, Cluster]:
@@ -54,16 +58,17 @@ def load(target: str) -> tuple[Any, Cluster]:
         raise ImproperlyConfigured(f"invalid imports or include: {error}") from None
     if not isinstance(app.conf.broker_transport_options, Mapping):
         raise ImproperlyConfigured("invalid broker_transport_options: expected a dictionary")
-    try:
-        transport = app.connection_for_write().get_transport_cls()
-    except (AttributeError, ImportError, KeyError):
-        transport = None
-    if transport is not Transport:
-        raise ImproperlyConfigured('the app must set broker_transport to "taskd_worker.celery:Transport"')
+    if not uses_taskd(app):
+        raise ImproperlyConfigured(
+            'the app must set broker_transport to "taskd_worker.celery:Transport", '
+            "or run with CELERY_LOADER=taskd_worker.celery:Loader and another broker than memory://"
+        )
     return app, cluster_of(app.conf.broker_transport_options)
 
 
-def worker_app(target: str, queues: Sequence[str], name: str, log_level: str) -> App:
+def worker_app(
+    target: str, queues: Sequence[str], name: str, log_level: str, options: Mapping[str, Any]
+) -> App:
     """Returns an app with a kind for each Celery task. Raises `ImproperlyConfigured`."""
     app, cluster = load(target)
     consumer = Consumer(cluster, app, node_name(name))
@@ -74,12 +79,15 @@ def worker_app(target: str, queues: Sequence[str], name: str, log_level: str) ->
     trace.setup_worker_optimizations(app, consumer.hostname)
     signals.celeryd_init.send(sender=consumer.hostname, instance=consumer, conf=app.conf, options={})
     _check(app)
-    warnings = list(_unsupported.warnings(app))
+    warnings = list(_unsupported.warnings(app, options["pool"]))
+    if not options["concurrency"]:
+        cluster.app._pool_size = _concurrency(app)
     labels = _labels(cluster, app, queues)
     signals.worker_init.send(sender=consumer)
     app.log.setup(log_level, None, app.conf.worker_redirect_stdouts, app.conf.worker_redirect_stdouts_level)
     for warning in warnings:
         logger().warning("%s", warning)
+    _bootsteps.create(consumer)
     signals.celeryd_after_setup.send(sender=consumer.hostname, instance=consumer, conf=app.conf)
     # A receiver of that signal can add queues.
     cluster.app._labels = {**labels, **_labels(cluster, app, ())}
@@ -89,6 +97,8 @@ def worker_app(target: str, queues: Sequence[str], name: str, log_level: str) ->
     uuid.getnode()
     _register(cluster, app, consumer)
     _connect_lifecycle(cluster.app, app, consumer)
+    _bootsteps.start(consumer)
+    cluster.app._parent_timer = lambda: _bootsteps.run_timer(consumer)
     signals.worker_ready.send(sender=consumer)
     return cluster.app
 
@@ -161,6 +171,16 @@ def _check(app: Any) -> None:
             raise ImproperlyConfigured(f"the task {name} has invalid options: {error}") from None
 
 
+def _concurrency(app: Any) -> int | None:
+    # The usual number of green threads would exhaust the memory as processes.
+    if _unsupported.has_green_pool(app):
+        return None
+    with _setting("worker_concurrency"):
+        if not 0 <= (count := int(app.conf.worker_concurrency or 0)) <= _SLOTS_MAX:
+            raise ValueError(f"expected a number from 1 to {_SLOTS_MAX}")
+    return count or None
+
+
 def _labels(cluster: Cluster, app: Any, selected: Sequence[str]) -> dict[str, str]:
     try:
         app.amqp.queues.select(selected)
@@ -179,6 +199,8 @@ def _connect_lifecycle(worker: App, app: Any, consumer: Consumer) -> None:
     def start_process() -> None:
         # Celery, kombu and the database backend reset their connections in these hooks.
         multiprocessing.util._run_after_forkers()  # type: ignore[attr-defined]
+        for process in (billiard.current_process(), multiprocessing.current_process()):
+            vars(process)["index"] = worker._process_index
         _set_task_join_will_block(True)
         app.loader.init_worker_process()
         consumer.prepare_process()
@@ -192,5 +214,6 @@ def _connect_lifecycle(worker: App, app: Any, consumer: Consumer) -> None:
     @atexit.register
     def stop_worker() -> None:
         signals.worker_shutting_down.send(sender=consumer.hostname, sig="SIGTERM", how="Warm", exitcode=0)
+        _bootsteps.stop(consumer)
         app.loader.shutdown_worker()
         signals.worker_shutdown.send(sender=consumer)
