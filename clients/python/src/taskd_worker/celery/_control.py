@@ -87,10 +87,9 @@ def _select(workers: _Workers, command: Json) -> list[str]:
 
 
 def _revoke(cluster: Cluster, arguments: Json) -> str:
-    ids = {str(id) for id in maybe_list(arguments["task_id"]) or ()}
-    for id in ids:
-        _revocation.revoke(cluster, id, bool(arguments.get("terminate")))
-    return f"tasks {ids} flagged as revoked"
+    ids = list(dict.fromkeys(map(str, maybe_list(arguments["task_id"]) or ())))
+    _revocation.revoke_all(cluster, ids, bool(arguments.get("terminate")))
+    return f"tasks {set(ids)} flagged as revoked"
 
 
 def _terminate(cluster: Cluster, arguments: Json) -> str:

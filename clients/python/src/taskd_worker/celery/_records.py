@@ -34,6 +34,20 @@ def append(cluster: Cluster, key: str, value: Json, **options: object) -> None:
             return
 
 
+def append_all(cluster: Cluster, keys: Iterable[str], value: Json, **options: object) -> None:
+    """Like `append`, but the keys that have no value yet share their requests."""
+    found = _slots.scan(cluster, dict.fromkeys(keys, 0))
+    tasks = {
+        _slots.task_id(cluster, key): {**_task(cluster, key, _codec.dumps(value)), **options}
+        for key in found
+        if not found[key]
+    }
+    is_new = cluster.submit_all(tasks) if tasks else {}
+    for key in found:
+        if not is_new.get(_slots.task_id(cluster, key)):
+            append(cluster, key, value, **options)
+
+
 def append_state(cluster: Cluster, celery_id: str, entry: Json) -> None:
     """Stores a state with `next_slot`, the number from which the ID's messages are newer."""
     key = state_key(celery_id)

@@ -7,7 +7,7 @@ does not affect later messages.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -29,11 +29,60 @@ PLACEHOLDER = "revoked row"
 # Celery's workers also discard messages with a revoked ID for three hours.
 _REVOKED_MS = 3 * 3_600_000
 
+# The IDs that share requests, and the size of the payloads at which their markers are submitted early.
+_BATCH_IDS = 200
+_BATCH_CHARACTERS = 512 * 1024
 
-def revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
-    if cluster.app._outbox:
-        # A message in an envelope has no slot yet. The delay keeps the record from being purged.
-        _records.append(cluster, _time_key(celery_id), {"at": now_ms()}, delay=f"{_REVOKED_MS}ms")
+
+def revoke_all(cluster: Cluster, celery_ids: Sequence[str], terminate: bool) -> None:
+    for start in range(0, len(celery_ids), _BATCH_IDS):
+        batch = celery_ids[start : start + _BATCH_IDS]
+        if cluster.app._outbox:
+            # A message in an envelope has no slot yet. The delay keeps the record from being purged.
+            _records.append_all(cluster, map(_time_key, batch), {"at": now_ms()}, delay=f"{_REVOKED_MS}ms")
+        revoked = _revoke_waiting(cluster, batch)
+        for celery_id in batch:
+            if celery_id not in revoked:
+                _revoke(cluster, celery_id, terminate)
+
+
+def _revoke_waiting(cluster: Cluster, celery_ids: Sequence[str]) -> set[str]:
+    """Revokes the IDs whose only unfinished task is waiting, with one request each, and returns them."""
+    cancelled: dict[str, list[str]] = {}
+    markers: dict[str, Json] = {}
+    try:
+        for celery_id, slots in _slots.scan(cluster, dict.fromkeys(celery_ids, 0)).items():
+            if len(slots) != _slots.end(slots) or [s.number for s in slots if not s.outcome] != [
+                len(slots) - 1
+            ]:
+                continue
+            id = slots[-1].id
+            if view := _cancel(cluster, id, "cancel-waiting"):
+                # The response omits a large payload.
+                if payload := view["spec"].get("payload") or (cluster.view(id) or view)["spec"].get(
+                    "payload"
+                ):
+                    markers[_slots.task_id(cluster, _marker_key(id))] = _announcement(cluster, id, payload)
+                    cancelled[celery_id] = [slot.id for slot in slots]
+                else:
+                    _revoke_task(cluster, id, False)
+            if sum(len(marker["payload"]) for marker in markers.values()) > _BATCH_CHARACTERS:
+                _submit_markers(cluster, markers)
+    finally:
+        _submit_markers(cluster, markers)
+    # A publisher can have taken the next slot before the marker existed.
+    found = _slots.scan(cluster, dict.fromkeys(cancelled, 0))
+    return {key for key, ids in cancelled.items() if [slot.id for slot in found[key]] == ids}
+
+
+def _submit_markers(cluster: Cluster, markers: dict[str, Json]) -> None:
+    accepted = cluster.submit_all(markers) if markers else {}
+    for id in markers.keys() - accepted.keys():
+        cluster.submit(id, markers[id])
+    markers.clear()
+
+
+def _revoke(cluster: Cluster, celery_id: str, terminate: bool) -> None:
     # In the opposite order, both steps would miss a task that is superseded between them.
     _revoke_current(cluster, celery_id, terminate)
     for id in _slots.unfinished_predecessors(cluster, celery_id):
@@ -91,8 +140,12 @@ def blocks_publication(cluster: Cluster, id: str, view: Json) -> bool:
 
 def announce(cluster: Cluster, key: str, id: str, payload: str) -> None:
     """Makes a worker send `task_revoked` and update the result backend if the task `id` ends as cancelled."""
+    cluster.submit(_slots.task_id(cluster, key), _announcement(cluster, id, payload))
+
+
+def _announcement(cluster: Cluster, id: str, payload: str) -> Json:
     message = Message.decode(payload)
-    task = {
+    return {
         "kind": cluster.callback_kind,
         "name": display_name(f"revoked {message.task}"),
         "label": cluster.label(message.queue),
@@ -100,7 +153,6 @@ def announce(cluster: Cluster, key: str, id: str, payload: str) -> None:
         "after": {id: "always"},
         "payload": payload,
     }
-    cluster.submit(_slots.task_id(cluster, key), task)
 
 
 def _target(cluster: Cluster, celery_id: str) -> str | None:
@@ -111,7 +163,8 @@ def _target(cluster: Cluster, celery_id: str) -> str | None:
             return slot.id
         if slot and slot.outcome and not _may_continue(slot.outcome):
             if slot.outcome["state"] == "cancelled":
-                _records.mark(cluster, _marker_key(slot.id))
+                # An interrupted revocation may have cancelled it.
+                _mark(cluster, slot.id, cluster.view(slot.id) or {})
             break
         if vacancy.take(_tombstone(cluster, f"tombstone of {celery_id}")):
             return vacancy.id
@@ -141,8 +194,12 @@ def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
         _cancel(cluster, id, "cancel")
     else:
         _cancel_waiting(cluster, id)
+    _mark(cluster, id, view)
+
+
+def _mark(cluster: Cluster, id: str, view: Json) -> None:
     # A tombstone has no payload.
-    if payload := view["spec"].get("payload"):
+    if payload := view.get("spec", {}).get("payload"):
         announce(cluster, _marker_key(id), id, payload)
     else:
         _records.mark(cluster, _marker_key(id))
@@ -163,15 +220,14 @@ def _cancel_waiting(cluster: Cluster, id: str) -> None:
         attempts = view["attempt_count"]
 
 
-def _cancel(cluster: Cluster, id: str, route: str) -> bool:
-    """Returns false if the task is unknown, or cannot be cancelled in this way."""
+def _cancel(cluster: Cluster, id: str, route: str) -> Json | None:
+    """Returns the task, or None if it is unknown or cannot be cancelled in this way."""
     try:
-        cluster.request("POST", f"/v1/tasks/{id}/{route}", {})
+        return cluster.request("POST", f"/v1/tasks/{id}/{route}", {})
     except RequestError as error:
         if error.status not in (404, 409):
             raise
-        return False
-    return True
+        return None
 
 
 def _may_continue(outcome: Json) -> bool:
