@@ -6,6 +6,7 @@ import json
 import os
 import re
 import signal
+import socket
 import sqlite3
 import sys
 import uuid
@@ -18,6 +19,7 @@ from unittest.mock import Mock
 import pytest
 from harness.cluster import Cluster, Node, short_fence, single_node
 from harness.processes import DEADLINE_S, Process, free_port, poll, run
+from harness.proxy import Proxy
 from harness.sdks import CLIENTS
 from taskd_worker import RequestError, ResultExpired
 
@@ -254,6 +256,45 @@ def test_revoke_cancels_all_waiting_messages_with_the_id(site: Site) -> None:
     assert get(shop.echo.apply_async(["now"], task_id=id)) == "now"
     shop.app.control.revoke(id)
     site.wait_for(f"task_revoked {id}", 2)
+
+
+@pytest.mark.parametrize("fixture", ["site", "connection"])
+def test_revoking_a_list_takes_one_request_per_waiting_task(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, fixture: str
+) -> None:
+    site = request.getfixturevalue(fixture)
+    results = [shop.echo.apply_async(["x" * size], countdown=3600) for size in [*range(19), 10_000]]
+    cluster = shop.app.backend._cluster
+    monkeypatch.setattr(cluster, "_send", send := Mock(wraps=cluster._send))
+    shop.app.control.revoke([result.id for result in results])
+    assert send.call_count <= len(results) + 8
+    assert {result.state for result in results} == {"REVOKED"}
+    assert shop.echo.apply_async([1], task_id=results[0].id).state == "REVOKED"
+    for result in results if fixture == "site" else ():
+        site.wait_for(f"task_revoked {result.id}")
+
+
+def test_revoke_cancels_a_message_that_precedes_its_marker(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    result, submit = shop.echo.apply_async([1], countdown=3600), publishing._revocation._submit_markers
+
+    def publish_first(*args: Any) -> None:
+        shop.echo.apply_async([2], task_id=result.id, countdown=3600)
+        submit(*args)
+
+    monkeypatch.setattr(publishing._revocation, "_submit_markers", publish_first)
+    result.revoke()
+    site.wait_for(f"task_revoked {result.id}", 2)
+
+
+def test_a_repeated_revoke_completes_an_interrupted_one(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    result = shop.echo.apply_async([1], countdown=3600)
+    with monkeypatch.context() as patch, pytest.raises(kombu_errors.OperationalError):
+        patch.setattr(shop.app.backend._cluster, "submit_all", Mock(side_effect=RequestError("unavailable")))
+        result.revoke()
+    result.revoke()
+    site.wait_for(f"task_revoked {result.id}")
 
 
 def test_a_chord_receives_a_forgotten_result(site: Site) -> None:
@@ -646,9 +687,22 @@ def test_values_beyond_the_limit_fail_clearly(site: Site) -> None:
         shop.echo.delay("x" * 300_000)
     with pytest.raises(kombu_errors.EncodeError, match="result is too large"):
         get(shop.fill.delay(300_000))
-    with pytest.raises(errors.ChordError, match="too large"):
+    with pytest.raises(errors.ChordError, match=r"too large.*task_compression"):
         get(celery.chord([shop.fill.s(200_000)] * 2, shop.echo.s())())
     assert list(map(len, get(celery.group([shop.fill.s(250_000)] * 10)()))) == [250_000] * 10
+
+
+@pytest.mark.long
+def test_compression_and_another_backend_pass_large_values(other: Site) -> None:
+    (results := other.directory / "results").mkdir()
+    settings = {"task_compression": "zlib", "result_backend": f"file://{results}"}
+    other.worker(settings=settings)
+    client = (
+        "from celery import chord; from frameworks.celery_shop import *; "
+        "print(*map(len, chord([fill.s(300_000), echo.s('y' * 400_000)], echo.s())().get(60)))"
+    )
+    env = {"SHOP_SETTINGS": json.dumps({**settings, "broker_transport_options": other.options})}
+    assert run([sys.executable, "-c", client], env={"PYTHONPATH": PYTHONPATH, **env}) == "300000 400000\n"
 
 
 def test_stored_states_groups_and_forgetting(site: Site) -> None:
@@ -1024,10 +1078,90 @@ def test_the_schedule_of_a_deleted_entry_is_removed(other: Site) -> None:
 
 
 @pytest.mark.long
-def test_an_unreachable_cluster_is_an_operational_error(other: Site) -> None:
-    other.options["url"] = f"http://127.0.0.1:{free_port()}"
-    with other.selected(), pytest.raises(kombu_errors.OperationalError, match="Check TASKD_URL"):
-        shop.add.delay(1, 1)
+def test_a_schedule_exists_while_a_connected_worker_declares_it(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    node = stack.enter_context(contextlib.closing(single_node(taskd, tmp_path, SETTINGS)))
+    site = stack.enter_context(Site(stack, tmp_path, node).selected())
+    entry = {"task": "shop.note", "schedule": 1, "args": ["tick"]}
+    new = site.worker("--concurrency", "1", settings={"beat_schedule": {"new": entry}})
+    site.wait_for("tick")
+    busy = shop.hold.delay("a")
+    site.wait_for("start a")
+    [schedule] = node.get("/v1/schedules")["schedules"]
+    (tmp_path / "hasty.py").write_text("from taskd_worker.celery import _beat\n_beat._DECLINES_MAX = 0\n")
+    old = site.worker("--queue", "mail", settings={"imports": ["hasty"]})
+    poll(
+        "the rejected removal",
+        lambda: "only other workers" in str(node.get("/v1/tasks?kind=shop.taskd.beat")),
+    )
+    site.open("a")
+    get(busy)
+    site.wait_for("tick", len(site.events("tick")) + 2)
+    assert [each["id"] for each in node.get("/v1/schedules")["schedules"]] == [schedule["id"]]
+
+    old.close()
+    new.signal(signal.SIGSTOP)
+    node.stop(signal.SIGTERM)
+    node.start()
+    node.wait_until_ready()
+    node.cli("schedule", "remove", schedule["name"])
+    new.signal(signal.SIGCONT)
+    poll("the restored schedule", lambda: node.get("/v1/schedules")["schedules"])
+
+
+@pytest.mark.long
+def test_only_a_task_that_cannot_overlap_outlives_its_lease(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    node = stack.enter_context(
+        contextlib.closing(single_node(taskd, tmp_path, {**SETTINGS, **short_fence(5)}))
+    )
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
+    worker = Site(stack, tmp_path, node, url=proxy.url).worker("--concurrency", "4")
+    site = stack.enter_context(Site(stack, tmp_path, node).selected())
+    during, after, late = shop.hold.delay("a"), shop.hold.delay("b"), shop.hold_late.delay("c")
+    locked = shop.hold.apply_async(["d"], taskd_options={"lock": "shop.d"})
+    site.wait_for("start", 4)
+    proxy.partition(3600)
+    poll("the loss", lambda: site.task(after)["state"] == "lost")
+    site.open("a")
+    proxy.heal()
+    site.wait_for(f"task_failure {after.id}")
+    for gate in "bcd":
+        site.open(gate)
+    poll(
+        "the late successes", lambda: all(site.task(each)["state"] == "succeeded" for each in (during, after))
+    )
+    assert [get(each) for each in (during, after, late)] == ["a", "b", "c"]
+    with pytest.raises(errors.WorkerLostError):
+        get(locked)
+    assert worker.output().count("killed the process") == 2
+
+
+def test_a_publisher_follows_celerys_options_for_an_unavailable_broker(
+    other: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = importlib.import_module("taskd_worker._client")
+    monkeypatch.setattr(client, "_connect", connect := Mock(wraps=client._connect))
+    monkeypatch.setattr(client, "_Tries", tries := Mock(wraps=client._Tries))
+    monkeypatch.setitem(shop.app.conf, "broker_connection_timeout", 0.2)
+    other.options["url"] = ",".join(f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    for options in ({"retry": False}, {"retry_policy": {"max_retries": 0}}, {}):
+        connect.reset_mock()
+        tries.reset_mock()
+        with other.selected(), pytest.raises(kombu_errors.OperationalError, match="Check TASKD_URL"):
+            shop.add.apply_async((1, 1), **options)
+        assert [call.args[1].timeout for call in tries.call_args_list] == [0.2]
+        assert connect.call_count <= 2 or not options
+
+
+@pytest.mark.long
+def test_a_publisher_without_retries_skips_a_silent_node(other: Site) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        other.options["url"] = f"http://127.0.0.1:{silent.getsockname()[1]},{other.node.url}"
+        with other.selected():
+            assert other.task(shop.add.apply_async((1, 1), retry=False))["state"] == "queued"
 
 
 @pytest.mark.long

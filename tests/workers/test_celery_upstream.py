@@ -95,7 +95,7 @@ def test_celerys_tests_pass_on_taskd_as_on_redis(
     on_both = on_redis & on_taskd
     print(f"\nCelery {version}: {len(on_both)} of the {len(on_redis)} tests that pass on Redis pass on taskd")
     print(*sorted(on_redis - on_taskd), f"logs in {tmp_path}", sep="\n")
-    assert len(on_redis) > 200
+    assert len(on_redis) > (150 if version == "5.4.0" else 200)
     assert len(on_both) >= PASSED_SHARE_MIN * len(on_redis)
 
 

@@ -162,3 +162,26 @@ def test_new_versions_interrupt_a_waiting_request(session: Session) -> None:
     session.set_versions({"shop.order": 2})
     assert session.due() == 0
     assert request(session, 1)["versions"] == {"shop.order": 2}
+
+
+@pytest.mark.parametrize(
+    ("number", "fields", "continues"),
+    [
+        (2, {"at_most_once": True}, True),
+        (1, {"isolate": True}, True),
+        (2, {"isolate": True}, False),
+        (1, {"isolate": True, "disconnect_tolerance_ms": 1}, False),
+        (1, {"at_most_once": True, "locked": True}, False),
+        (1, {}, False),
+    ],
+)
+def test_a_lost_attempt_keeps_its_slot_unless_it_could_overlap(
+    session: Session, number: int, fields: dict[str, Any], continues: bool
+) -> None:
+    session.outlives_leases = True
+    session.accept({"lease_ms": 30_000, "starts": [{"attempt": attempt(number), **fields}]}, 0)
+    request(session, 60)
+    cancel = {"lease_ms": 30_000, "cancel": [attempt(number)]}
+    assert bool(session.accept({**cancel, "lost": [attempt(number)]}, 60).cancel) != continues
+    assert request(session, 61)["slots"] == 1000 - continues
+    assert session.accept(cancel, 61).cancel == [key(number)]

@@ -28,6 +28,9 @@ from t.integration import tasks
 
 pytest_plugins = ["celery.contrib.pytest"]
 
+# The tests of Celery 5.4 import this plugin, which is now part of pytest.
+sys.modules.setdefault("pytest_subtests", pytest)
+
 TRANSPORT = "taskd_worker.celery:Transport"
 TIMEOUT_S = 60
 

@@ -102,6 +102,10 @@ class App:
         self._labels: dict[str, str] = {}
         # True if a task that must run alone can follow other tasks in a process of the process pool.
         self._reuses_processes = False
+        # True if a task that can neither run again nor overlap with another continues after its lease.
+        self._outlives_leases = False
+        # True if the schedules must exist for as long as a worker of the app is connected.
+        self._retains_schedules = False
         # The size of the process pool without `--concurrency`, and the position of this process in it.
         self._pool_size: int | None = None
         self._process_index = 0

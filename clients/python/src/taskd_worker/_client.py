@@ -200,7 +200,7 @@ class _Tries:
         self._client = client
         self._request = request
         self._start = time.monotonic()
-        self._end = request.deadline or self._start + request.wait + client.timeout
+        self._end = request.deadline or self._start + request.wait + (request.timeout or client.timeout)
         self._failures = self._timeouts = 0
         self._response_seconds = _RESPONSE_SECONDS_MAX
         self._backoff = Backoff(0.05, 1.0)
@@ -208,7 +208,10 @@ class _Tries:
     def deadline(self) -> float:
         """Returns the deadline of a try that starts now."""
         now, request = time.monotonic(), self._request
-        allowed = request.wait + self._response_seconds + len(request.body) / _BYTES_PER_SECOND_MIN
+        seconds = self._response_seconds
+        if request.timeout and not self._failures and len(self._client._endpoints) > 1:
+            seconds = min(seconds, request.timeout / 2)
+        allowed = request.wait + seconds + len(request.body) / _BYTES_PER_SECOND_MIN
         return now + min(allowed, max(self._end - now, 0) + _TRY_SECONDS_MIN)
 
     def evaluate(
@@ -231,7 +234,8 @@ class _Tries:
             if isinstance(outcome, Response):
                 raise outcome.error(endpoint)
             raise RequestError(f"no response from taskd at {endpoint.url}: {outcome}") from outcome
-        expired = time.monotonic() >= self._end
+        is_last = self._request.once_per_node and self._failures + 1 >= len(self._client._endpoints)
+        expired = is_last or time.monotonic() >= self._end
         if isinstance(outcome, Response):
             if expired or not outcome.is_transient():
                 raise outcome.error(endpoint)

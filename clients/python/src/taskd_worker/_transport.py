@@ -32,6 +32,9 @@ class Request(NamedTuple):
     once: bool = False
     """Disables retries, so that a rejection proves that the request had no effect."""
     idempotency_key: str | None = None
+    timeout: float | None = None
+    """Replaces the request timeout. Among several nodes, the first try gets at most half of it."""
+    once_per_node: bool = False
 
 
 Operation = Generator[Request, dict[str, Any], T]

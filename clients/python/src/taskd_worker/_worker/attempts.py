@@ -162,7 +162,7 @@ class Attempts:
         if not self._is_expired:
             return
         for process in self._pool.processes:
-            if not process.attempts:
+            if process.attempts <= self._session.unfenced:
                 process.set_lease(math.inf)
             elif not process.killed and now >= self._kill_at(process):
                 process.kill()
@@ -175,7 +175,9 @@ class Attempts:
                 log.error("%s has expired: killed the process running %s", limit, self.describe(process))
         if not was_expired:
             for process in self._pool.processes:
-                if process.attempts and not process.is_dead:
+                if process.attempts & self._session.unfenced:
+                    log.warning("the lease has expired: %s continues", self.describe(process))
+                elif process.attempts and not process.is_dead:
                     text = "the lease has expired: %s continues for up to %.0f s of its disconnect tolerance"
                     log.warning(text, self.describe(process), self._kill_at(process) - now)
 

@@ -119,6 +119,8 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
         "versions": {kind: task._version for kind, task in app._tasks.items() if isinstance(task, Workflow)},
         "labels": app._labels,
         "reuses_processes": app._reuses_processes,
+        "outlives_leases": app._outlives_leases,
+        "retains_schedules": app._retains_schedules,
         "schedules": app._schedules,
         "has_outbox": app._outbox is not None,
         "has_shutdown_hooks": bool(app._shutdown_hooks),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, NamedTuple
@@ -14,6 +14,7 @@ from .channel import Key
 
 # The protocol's limits. Ends are measured in encoded form, which is larger than their results.
 LABELS_MAX = 32
+_SCHEDULES_MAX = 1024
 _ENTRIES_MAX = 256
 _ENDS_BYTES_MAX = 2 * 1024 * 1024
 _WAIT_SECONDS_MAX = 2.0
@@ -79,6 +80,11 @@ class Session:
         """The time at which handlers must be killed, shortly before `lease_end`."""
         self.held: dict[Key, dict[str, Any]] = {}
         """The running attempts, with their latest progress and checkpoint."""
+        self.outlives_leases = False
+        """True if attempts can be `unfenced`, which requires a process for each."""
+        self.unfenced: set[Key] = set()
+        """The held attempts that need no lease, because they have no locks and never run elsewhere."""
+        self._lost: set[Key] = set()
         self.ends: dict[Key, bytes] = {}
         self._identity: dict[str, object] = {"name": name, "labels": labels, "workflows": True}
         self._encoded_identity: tuple[Sequence[str], bytes] | None = None
@@ -117,6 +123,11 @@ class Session:
             self._identity["labels"] = labels
             self._encoded_identity = None
 
+    def set_schedules(self, names: Iterable[str]) -> None:
+        """Sets the schedules that the cluster must not remove."""
+        self._identity["schedules"] = list(islice(names, _SCHEDULES_MAX))
+        self._encoded_identity = None
+
     def set_versions(self, versions: Mapping[str, int]) -> None:
         if versions != self._versions:
             self._versions = versions
@@ -131,6 +142,8 @@ class Session:
         checkpoint = self.held.pop(key, {}).get("checkpoint")
         self._unreported.pop(key, None)
         self._fresh.discard(key)
+        self.unfenced.discard(key)
+        self._lost.discard(key)
         if checkpoint is not None:
             members += b',"checkpoint":' + _json.dumps(checkpoint).encode()
         if started_ms is not None:
@@ -231,7 +244,11 @@ class Session:
         if response.get("registered"):
             # A new leader does not know the progress that its predecessor kept in memory.
             self._unreported.update((key, None) for key, fields in self.held.items() if fields)
+        # These can still report a late success.
+        self._lost = self.unfenced.intersection(map(_key, response.get("lost", ())))
         for key in map(_key, response.get("cancel", ())):
+            if key in self._lost:
+                continue
             if key in self.held:
                 update.cancel.append(key)
             elif key not in self.ends:
@@ -243,6 +260,8 @@ class Session:
                 if key not in self.held and key not in self.ends:
                     self.held[key] = {}
                     self._fresh.add(key)
+                    if self.outlives_leases and _needs_no_lease(start):
+                        self.unfenced.add(key)
                     update.starts.append(start)
         for attempt in response.get("acknowledged", ()):
             self.ends.pop(_key(attempt), None)
@@ -256,7 +275,9 @@ class Session:
         return update
 
     def _state(self) -> _State:
-        return 0 if self.leaving else self.slots, self.leaving, self.kinds, self._versions
+        # The leader does not count the slots that lost attempts occupy.
+        slots = 0 if self.leaving else max(self.slots - len(self._lost), 0)
+        return slots, self.leaving, self.kinds, self._versions
 
     def _identity_members(self) -> bytes:
         if self._encoded_identity is None or self._encoded_identity[0] is not self.kinds:
@@ -268,6 +289,13 @@ class Session:
     def _report(self, key: Key) -> dict[str, Any]:
         fields = {name: value for name, value in self.held[key].items() if value is not None}
         return {"attempt": {"task": key[0], "number": key[1]}, **fields}
+
+
+def _needs_no_lease(start: Mapping[str, Any]) -> bool:
+    if start.get("locked") or start.get("disconnect_tolerance_ms"):
+        return False
+    # Nodes before 0.6 omit `at_most_once`, but have no other reason to isolate a first attempt.
+    return bool(start.get("at_most_once") or (start.get("isolate") and start["attempt"]["number"] == 1))
 
 
 def _key(attempt: Mapping[str, Any]) -> Key:

@@ -188,6 +188,8 @@ class Supervisor:
         waiting = f"; waiting up to {timeout:g} s for {running} running tasks" if running else ""
         log.info("shutting down%s", waiting)
         self._session.leaving = True
+        if self._schedules:
+            self._schedules.are_retained = False
         self._signaled_at = now
         self._release_at = self._hooks_until = now + timeout
         self._exit_at = self._release_at + self._config.kill_grace + _LEAVE_SECONDS
@@ -238,6 +240,9 @@ class Supervisor:
             self._session.set_labels(labels)
             self._placement.at_most_once = description["at_most_once"]
             self._placement.reuses_processes = description["reuses_processes"]
+            self._session.outlives_leases = description["outlives_leases"]
+            if description["retains_schedules"]:
+                self._session.set_schedules(description["schedules"])
             if description["has_shutdown_hooks"]:
                 self._pool.exit_seconds = _HOOK_SECONDS
             if self._link is None:
@@ -248,7 +253,8 @@ class Supervisor:
                 self._apply_schedules()
 
     def _apply_schedules(self) -> None:
-        self._schedules = Schedules(Settings(*self._description["settings"]), self._description["schedules"])
+        app = self._description
+        self._schedules = Schedules(Settings(*app["settings"]), app["schedules"], app["retains_schedules"])
 
     def _on_response(self, endpoint: Endpoint, outcome: Response | OSError) -> None:
         if isinstance(outcome, Response) and outcome.status == 200:
@@ -272,6 +278,8 @@ class Supervisor:
             self._attempts.stop(key, "cancelled", now)
         self._attempts.start(update.starts, now)
         self._link.succeeded()
+        if self._schedules and response.get("registered") and response.get("from_leader"):
+            self._schedules.verify()
         if is_first:
             kinds = ", ".join([*session.kinds[:16], *["..."] * (len(session.kinds) > 16)])
             log.info("worker %s is connected to %s and runs %s", response.get("worker"), endpoint.url, kinds)

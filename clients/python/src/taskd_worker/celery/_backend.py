@@ -13,7 +13,7 @@ from celery.backends.base import BaseBackend
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.result import result_from_tuple
-from kombu.exceptions import EncodeError, OperationalError
+from kombu.exceptions import EncodeError
 
 from .._backoff import Backoff
 from .._errors import RequestError, ResultExpired
@@ -21,6 +21,7 @@ from .._log import warn_once
 from .._waiting import IDS_MAX
 from . import _chords, _codec, _delivery, _generators, _records, _slots, _states
 from ._cluster import OUTAGE_SECONDS, Cluster, Json, cluster_of, now_ms
+from ._transport import as_broker
 
 # The first pause while a task is not published yet, such as the end of a chain.
 _POLL_SECONDS_MIN = 0.005
@@ -100,10 +101,8 @@ class Backend(BaseBackend):  # type: ignore[misc]
         results = header_result_args[1]
 
         def start(published: int) -> None:
-            try:
+            with as_broker(self.app.conf.broker_connection_timeout, self.app.conf.task_publish_retry):
                 _chords.start(self._cluster, self, list(results), body, published)
-            except RequestError as error:
-                raise OperationalError(f"cannot publish the chord: {error}") from error
 
         # Celery passes only the results of the header, which for a generator have other IDs than its tasks.
         if not _generators.defer(sys._getframe(1).f_locals.get("header"), start):

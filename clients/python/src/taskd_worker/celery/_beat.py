@@ -27,7 +27,7 @@ from ._cluster import INTERNAL_PRIORITY, Cluster, display_name, now_ms
 from ._delivery import Delivery
 
 # An entry that workers have declined this often, which takes about seven minutes, has been removed from the
-# application. In a rolling deployment, a new worker takes the tick first.
+# application, unless a connected worker declares it. The delay covers the restart of such a worker.
 _DECLINES_MAX = 60
 
 _RETRIES = 10
@@ -131,6 +131,8 @@ class Beat:
             self._cluster.request("DELETE", path)
             logger().info("removed the schedule %s, which is no longer in beat_schedule", name)
         except RequestError as error:
+            if error.status == 409:
+                raise Declined(f"only other workers declare the schedule {name}") from None
             if error.status != 404:
                 raise
 

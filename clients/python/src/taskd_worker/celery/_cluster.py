@@ -12,6 +12,7 @@ import time
 import traceback
 import uuid
 from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
 from typing import Any
 
 from celery.exceptions import ImproperlyConfigured
@@ -43,6 +44,10 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
 _NOT_IN_KIND = re.compile(r"[^A-Za-z0-9._-]")
 
 Json = dict[str, Any]
+
+
+# The timeout of the current publication, and whether it may be retried. They do not apply inside a task.
+publication: ContextVar[tuple[float | None, bool]] = ContextVar("publication", default=(None, True))
 
 
 class Cluster:
@@ -188,7 +193,10 @@ class Cluster:
         deadline = self._deadline
         if deadline is None and _context.current.get():
             deadline = time.monotonic() + OUTAGE_SECONDS
-        return self.app._client.request(Request(method, path, body.encode(), wait, deadline))
+        timeout, may_retry = (None, True) if deadline else publication.get()
+        return self.app._client.request(
+            Request(method, path, body.encode(), wait, deadline, timeout=timeout, once_per_node=not may_retry)
+        )
 
 
 def cluster_of(transport_options: Mapping[str, Any]) -> Cluster:

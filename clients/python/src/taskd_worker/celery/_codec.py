@@ -10,6 +10,11 @@ from .. import _json
 
 JSON = "application/json"
 
+_SIZE_HINT = (
+    'store the data elsewhere and pass its key, or set task_compression to "zlib" and keep another '
+    "result_backend for large results and chords"
+)
+
 # Unlike the SDK's encoder, these accept what Celery's serializer produces: NaN and lone surrogates.
 _encode = _json.encoder(allow_nan=True)
 _encode_escaped = json.JSONEncoder(check_circular=False, separators=(",", ":")).encode
@@ -30,7 +35,7 @@ def limited(value: object, subject: str) -> str:
     try:
         return _json.limited(dumps(value), subject)
     except ValueError as error:
-        raise EncodeError(str(error)) from None
+        raise EncodeError(f"{str(error).rpartition(': ')[0]}: {_SIZE_HINT}") from None
 
 
 def pack(data: str | bytes, content_type: str) -> dict[str, Any]:

@@ -93,6 +93,8 @@ def worker_app(
     cluster.app._labels = {**labels, **_labels(cluster, app, ())}
     cluster.app._defaults = cluster.app._defaults._replace(capture_output=True)
     cluster.app._reuses_processes = True
+    cluster.app._outlives_leases = True
+    cluster.app._retains_schedules = True
     # The first publication calls this, and its subprocess would count as work that a task has left running.
     uuid.getnode()
     _register(cluster, app, consumer)

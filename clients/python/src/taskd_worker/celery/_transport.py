@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import FrameType
 from typing import Any
 
 from amqp.protocol import queue_declare_ok_t
@@ -16,7 +18,7 @@ from .. import __version__
 from .._errors import RequestError
 from .._log import warn_once
 from . import _control, _delivery, _options, _publishing
-from ._cluster import Cluster, cluster_of
+from ._cluster import OUTAGE_SECONDS, Cluster, cluster_of, publication
 from ._message import Message
 
 
@@ -36,7 +38,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     do_restore = False
 
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any) -> None:
-        with _as_operational_error():
+        with as_broker(self.connection.client.connect_timeout):
             if "task" in message["headers"]:
                 self._publish_task(message, exchange, routing_key)
             elif exchange.endswith(".pidbox"):
@@ -57,7 +59,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         # Applications read the length of a queue with a passive declaration.
         if not (queue and passive):
             return super().queue_declare(queue, **kwargs)
-        with _as_operational_error():
+        with as_broker(self.connection.client.connect_timeout):
             return queue_declare_ok_t(queue, _control.waiting(self.connection.cluster, queue), 0)
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:
@@ -72,7 +74,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             return 0
         if self.connection.cluster.app._outbox:
             warn_once("purge does not cancel the rows of the outbox: use `taskd-worker outbox cancel`")
-        with _as_operational_error():
+        with as_broker(None):
             return _control.waiting(self.connection.cluster, queue, cancel=True)
 
     def _publish_task(self, raw: dict[str, Any], exchange: str, routing_key: str) -> None:
@@ -144,7 +146,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     def establish_connection(self) -> Any:
         # Health checks only connect. An outbox has to work while the cluster is unavailable.
         if self.cluster.app._outbox is None:
-            with _as_operational_error():
+            with as_broker(self.client.connect_timeout):
                 self.cluster.request("GET", "/v1/me")
         return super().establish_connection()
 
@@ -161,9 +163,22 @@ def _warn_about_beat(task: str) -> None:
 
 
 @contextmanager
-def _as_operational_error() -> Iterator[None]:
-    """Raises the error that applications expect of a broker. kombu does not retry it, as the client has."""
+def as_broker(timeout: float | None, may_retry: bool = True) -> Iterator[None]:
+    """Fails when and how applications expect of a broker. kombu does not retry that, as the client has."""
+    # kombu passes the options of a publication neither to the channel nor to a connection that it opens.
+    frame: FrameType | None = sys._getframe()
+    while frame and (frame.f_code.co_name != "publish" or frame.f_globals["__name__"] != "kombu.messaging"):
+        frame = frame.f_back
+    if frame:
+        options = frame.f_locals
+        may_retry = bool(options.get("retry", True))
+        if may_retry and (policy := options.get("retry_policy")):
+            retries = policy.get("max_retries", 1)
+            may_retry, timeout = retries != 0, OUTAGE_SECONDS if retries is None else timeout
+    token = publication.set((float(timeout) if timeout else None, may_retry))
     try:
         yield
     except RequestError as error:
         raise OperationalError(str(error)) from error
+    finally:
+        publication.reset(token)

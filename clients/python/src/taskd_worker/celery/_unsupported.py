@@ -18,17 +18,13 @@ from ._loader import Loader, uses_taskd
 _WEB_UI = "use the web UI or the metrics of taskd"
 _CONNECTION = "set TASKD_URL, TASKD_BEARER and TASKD_CA_FILE"
 _RETENTION = "the cluster's retention settings apply"
-_PUBLISH_RETRIES = "a publisher tries for 15 s"
 
 _SETTINGS = {
     "beat_cron_starting_deadline": "give the entry the option expires",
-    "broker_connection_timeout": _PUBLISH_RETRIES,
     "broker_url": _CONNECTION,
     "broker_read_url": _CONNECTION,
     "broker_write_url": _CONNECTION,
     "broker_use_ssl": _CONNECTION,
-    "task_publish_retry": _PUBLISH_RETRIES,
-    "task_publish_retry_policy": _PUBLISH_RETRIES,
     "task_send_sent_event": _WEB_UI,
     "worker_send_task_events": _WEB_UI,
     "worker_autoscaler": "scale the number of workers",
@@ -91,6 +87,8 @@ def warnings(app: Any, pool: str | None) -> Iterator[str]:
     if "thread" in str(pool or app.conf.worker_pool):
         del settings["worker_pool"]
         yield "the thread pool runs as processes, which share no memory: check that the concurrency fits"
+    if (app.conf.task_publish_retry_policy or {}).get("max_retries"):
+        settings["task_publish_retry_policy"] = "a publisher tries for broker_connection_timeout"
     for name, hint in _ENVIRONMENT.items():
         # The application may have read the variable into the setting of the same name.
         setting = app.conf.get(name.removeprefix("CELERY_").lower())
