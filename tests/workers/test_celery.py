@@ -435,6 +435,8 @@ def test_progress_is_visible_while_the_task_runs(site: Site, size: int) -> None:
     poll("the report", lambda: "PROGRESS" in str(site.task(result)["progress"]))
     assert (result.state, result.info) == ("PROGRESS", meta)
     assert [task["id"] for task in shop.app.control.inspect().active()["celery@main"]] == [result.id]
+    for id, expected in ((result.id, [result.id]), (tag(), [])):
+        assert list(shop.app.control.inspect().query_task([id])["celery@main"]) == expected
     states = []
 
     def on_message(message: Any) -> None:
@@ -475,6 +477,7 @@ def test_revoke_stops_a_running_task_only_with_terminate(site: Site) -> None:
     terminated.revoke()
     terminated.revoke(terminate=True)
     assert site.wait_for(f"task_revoked {terminated.id}")[0].endswith("terminated=True expired=False")
+    site.wait_for(f"signal {terminated.id} 15")
     assert terminated.state == "REVOKED"
 
 
@@ -913,6 +916,10 @@ def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Si
         assert get(result) == [name, name, 2, result.id]
     assert get(plain) == [None]
     assert other.wait_for("failed") == ["failed d None"]
+
+    get(call("headers", tenant="z").delay())
+    call("headers").apply_async(expires=-1)
+    assert other.wait_for("revoked as") == ["revoked as None"]
 
     get(call("headers", tenant="z").delay())
     [schedule] = poll("the schedule", lambda: other.node.get("/v1/schedules")["schedules"])

@@ -20,6 +20,11 @@ def activate(task, **_):
     current["tenant"] = task.request.get("tenant")
 
 
+@signals.task_revoked.connect
+def note_revocation(**_):
+    record(f"revoked as {current.get('tenant')}")
+
+
 class Regional(Task):
     def before_start(self, *_):
         current["region"] = self.request.get("region")

@@ -64,7 +64,8 @@ def on_failure(task_id, exception, **_):
 
 
 @signals.task_revoked.connect
-def on_revoked(request, terminated, expired, **_):
+def on_revoked(request, terminated, expired, signum, **_):
+    record(f"signal {request.id} {int(signum or 0)}")
     record(f"task_revoked {request.id} terminated={terminated} expired={expired}")
 
 

@@ -41,6 +41,10 @@ def execute(cluster: Cluster, command: Json) -> list[Json]:
         raise NotImplementedError(f"taskd does not support the control command {method!r}, only {supported}")
     workers, kinds = _workers(cluster)
     replies = _QUERIES[method](cluster, workers, kinds) if workers else {}
+    if method == "query_task":
+        ids = {str(id) for id in maybe_list(arguments["ids"])}
+        for name, tasks in replies.items():
+            replies[name] = {task["id"]: ["active", task] for task in tasks if task["id"] in ids}
     return [{name: replies[name]} for name in _select(workers, command)]
 
 
@@ -212,6 +216,7 @@ _QUERIES: dict[str, Callable[[Cluster, _Workers, list[str]], Json]] = {
     "active": _active,
     "active_queues": _active_queues,
     "ping": _ping,
+    "query_task": _active,
     "registered": _registered,
     "reserved": _reserved,
     "scheduled": _scheduled,

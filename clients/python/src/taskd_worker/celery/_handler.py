@@ -9,6 +9,7 @@ import functools
 import logging
 import math
 import os
+import signal
 import time
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
@@ -131,7 +132,8 @@ class Consumer:
                 # The message can also be a later one with the ID of the cancelled task.
                 is_own = view.get("spec", {}).get("payload") == context._start["payload"]
                 terminated = is_own and any(each.get("end") == "cancelled" for each in view["attempts"][-1:])
-                request._announce_revoked("terminated" if terminated else "revoked", terminated, None, False)
+                reason, signum = ("terminated", signal.SIGTERM) if terminated else ("revoked", None)
+                request._announce_revoked(reason, terminated, signum, False)
             elif error.get("type") == TIME_LIMIT_ERROR:
                 _report_timeout(request, self._time_limits(request, task)[0])
                 if any(requeues):
@@ -165,7 +167,10 @@ class Consumer:
             data.update(kwargs=request.kwargsrepr, eta=request.eta)
             _logger.info(trace.LOG_RECEIVED, data, extra={"data": data})
         has_retried = "retries" in delivery.changed_headers
-        if _revocation.is_revoked(self._cluster, delivery.context.id, message, has_retried):
+        is_revoked = _revocation.is_revoked(self._cluster, delivery.context.id, message, has_retried)
+        if is_revoked or request.maybe_expire():
+            _propagation.clear(self.app)
+        if is_revoked:
             request._announce_revoked("revoked", False, None, False)
             return False
         if request.revoked():
