@@ -533,6 +533,12 @@ def test_a_task_that_is_revoked_while_it_runs_has_no_successor(site: Site, then:
     assert len(site.events(f"start {gate}")) == 1
 
 
+def test_a_task_that_terminates_itself_reports_all_revocations(site: Site) -> None:
+    result = shop.terminate_self.delay(unpublished := tag())
+    site.wait_for(f"task_revoked {result.id}")
+    assert shop.echo.apply_async([1], task_id=unpublished).state == "REVOKED"
+
+
 def test_an_errback_task_can_read_the_failure(site: Site) -> None:
     result = shop.fail_slowly.apply_async([gate := tag()], link_error=shop.read_state.s())
     events = site.wait_for(f"state {result.id}")
@@ -874,7 +880,12 @@ def test_the_loader_moves_every_application_except_those_of_tests(
 
 
 def test_an_established_application_starts_as_it_is(other: Site) -> None:
-    settings = {**ESTABLISHED, "worker_concurrency": 3, "worker_pool": "threads"}
+    settings = {
+        **ESTABLISHED,
+        "worker_concurrency": 3,
+        "worker_pool": "threads",
+        "beat_scheduler": "db:Scheduler",
+    }
     worker = other.start("--name", "old", settings=settings, REMAP_SIGTERM="SIGQUIT")
     worker.until("the pool starts", lambda: len(other.events("index")) >= 3)
     assert get(shop.crash_late.delay("once")) == "once"
@@ -888,6 +899,8 @@ def test_an_established_application_starts_as_it_is(other: Site) -> None:
     assert other.events("probe stopped") == ["probe stopped"]
     for warning in ("REMAP_SIGTERM", "runs as processes", "Listener, which needs", "second uses another"):
         assert warning in output
+    assert "`celery beat` has to run" in output
+    assert "/ForkPoolWorker-" in output
     assert "Traceback" not in output
 
 
@@ -927,6 +940,7 @@ def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Si
     assert other.wait_for("tick") == ["tick None yearly"]
     worker.signal(signal.SIGTERM)
     assert "another broker" not in worker.finish()
+    assert "celery.exceptions.ChordError" in worker.output()
     other.node.cli("schedule", "remove", schedule["name"])
 
 

@@ -203,6 +203,19 @@ def fail_slowly(gate):
     raise OutOfStock(gate)
 
 
+@app.task(name="shop.terminate_self", bind=True)
+def terminate_self(self, other_id):
+    request = app.backend._cluster.request
+
+    def until_interrupted(method, path, *rest):
+        response = request(method, path, *rest)
+        wait_for("never" if path.endswith(f"{self.request.id.replace('-', '')}/cancel") else ".")
+        return response
+
+    app.backend._cluster.request = until_interrupted
+    app.control.revoke([self.request.id, other_id], terminate=True)
+
+
 @app.task(name="shop.read_state")
 def read_state(id):
     record(f"state {id} {app.AsyncResult(id).state}")

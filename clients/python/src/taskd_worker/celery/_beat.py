@@ -53,10 +53,12 @@ class Beat:
         self._cluster = cluster
         self._app = app
         self._entries: dict[str, Any] = {}
-        if not (cluster.runs_beat and app.conf.beat_schedule):
+        if not cluster.runs_beat:
             return
         if not str(app.conf.beat_scheduler).startswith("celery.beat"):
             logger().warning("beat_scheduler is %s, so `celery beat` has to run", app.conf.beat_scheduler)
+            return
+        if not app.conf.beat_schedule:
             return
         scheduler = beat.Scheduler(app, lazy=True)
         for name, fields in app.conf.beat_schedule.items():

@@ -300,7 +300,7 @@ def _call_body(backend: Any, join: Json, outcome: Json, body: Any, headers: Json
                 raise
             raise ChordError(f"Callback error: {error!r}") from error
     except ChordError as error:
-        logger().error("the %s has failed: %s", join["name"], error)
+        logger().exception("the %s has failed: %s", join["name"], error)
         if delivery := _delivery.current():
             delivery.nested_errbacks = set(outcome.get("errbacks", ()))
             delivery.errbacks.update(delivery.nested_errbacks)

@@ -17,7 +17,7 @@ from celery.utils.functional import maybe_list
 from .. import _json
 from .._errors import RequestError
 from .._log import warn_once
-from . import _records, _slots, _vacancies
+from . import _delivery, _records, _slots, _vacancies
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, now_ms
 from ._message import Message
 
@@ -35,6 +35,8 @@ _BATCH_CHARACTERS = 512 * 1024
 
 
 def revoke_all(cluster: Cluster, celery_ids: Sequence[str], terminate: bool) -> None:
+    # A task that terminates itself must do so last.
+    celery_ids = sorted(celery_ids, key=lambda id: _delivery.of(id) is not None)
     for start in range(0, len(celery_ids), _BATCH_IDS):
         batch = celery_ids[start : start + _BATCH_IDS]
         if cluster.app._outbox:
@@ -191,6 +193,9 @@ def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
         hold = {**_tombstone(cluster, f"hold on {id}"), "after": {id: "always"}}
         cluster.submit(_slots.task_id(cluster, _marker_key(id)), hold)
     if terminate:
+        if (delivery := _delivery.current()) and delivery.context.id == id:
+            # The cancellation interrupts this call.
+            _mark(cluster, id, view)
         _cancel(cluster, id, "cancel")
     else:
         _cancel_waiting(cluster, id)

@@ -203,6 +203,7 @@ def _connect_lifecycle(worker: App, app: Any, consumer: Consumer) -> None:
         multiprocessing.util._run_after_forkers()  # type: ignore[attr-defined]
         for process in (billiard.current_process(), multiprocessing.current_process()):
             vars(process)["index"] = worker._process_index
+            process.name = f"ForkPoolWorker-{worker._process_index + 1}"
         _set_task_join_will_block(True)
         app.loader.init_worker_process()
         consumer.prepare_process()
