@@ -6,6 +6,7 @@ import json
 import os
 import re
 import signal
+import socket
 import sqlite3
 import sys
 import uuid
@@ -18,6 +19,7 @@ from unittest.mock import Mock
 import pytest
 from harness.cluster import Cluster, Node, short_fence, single_node
 from harness.processes import DEADLINE_S, Process, free_port, poll, run
+from harness.proxy import Proxy
 from harness.sdks import CLIENTS
 from taskd_worker import RequestError, ResultExpired
 
@@ -32,6 +34,8 @@ PYTHONPATH = os.pathsep.join([str(Path(__file__).parent), str(CLIENTS / "python/
 WORKER = [sys.executable, "-m", "taskd_worker"]
 APP = ["--celery", "frameworks.celery_shop"]
 SETTINGS = {"coordination.session_timeout": "20s"}
+ESTABLISHED = {"imports": ["frameworks.celery_established"]}
+LOADER = "taskd_worker.celery:Loader"
 
 
 class Site:
@@ -254,6 +258,45 @@ def test_revoke_cancels_all_waiting_messages_with_the_id(site: Site) -> None:
     site.wait_for(f"task_revoked {id}", 2)
 
 
+@pytest.mark.parametrize("fixture", ["site", "connection"])
+def test_revoking_a_list_takes_one_request_per_waiting_task(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, fixture: str
+) -> None:
+    site = request.getfixturevalue(fixture)
+    results = [shop.echo.apply_async(["x" * size], countdown=3600) for size in [*range(19), 10_000]]
+    cluster = shop.app.backend._cluster
+    monkeypatch.setattr(cluster, "_send", send := Mock(wraps=cluster._send))
+    shop.app.control.revoke([result.id for result in results])
+    assert send.call_count <= len(results) + 8
+    assert {result.state for result in results} == {"REVOKED"}
+    assert shop.echo.apply_async([1], task_id=results[0].id).state == "REVOKED"
+    for result in results if fixture == "site" else ():
+        site.wait_for(f"task_revoked {result.id}")
+
+
+def test_revoke_cancels_a_message_that_precedes_its_marker(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    result, submit = shop.echo.apply_async([1], countdown=3600), publishing._revocation._submit_markers
+
+    def publish_first(*args: Any) -> None:
+        shop.echo.apply_async([2], task_id=result.id, countdown=3600)
+        submit(*args)
+
+    monkeypatch.setattr(publishing._revocation, "_submit_markers", publish_first)
+    result.revoke()
+    site.wait_for(f"task_revoked {result.id}", 2)
+
+
+def test_a_repeated_revoke_completes_an_interrupted_one(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    result = shop.echo.apply_async([1], countdown=3600)
+    with monkeypatch.context() as patch, pytest.raises(kombu_errors.OperationalError):
+        patch.setattr(shop.app.backend._cluster, "submit_all", Mock(side_effect=RequestError("unavailable")))
+        result.revoke()
+    result.revoke()
+    site.wait_for(f"task_revoked {result.id}")
+
+
 def test_a_chord_receives_a_forgotten_result(site: Site) -> None:
     first, second = tag(), tag()
     chord = celery.chord([shop.hold.s(first), shop.hold.s(second).set(countdown=1)], shop.echo.s())()
@@ -392,6 +435,8 @@ def test_progress_is_visible_while_the_task_runs(site: Site, size: int) -> None:
     poll("the report", lambda: "PROGRESS" in str(site.task(result)["progress"]))
     assert (result.state, result.info) == ("PROGRESS", meta)
     assert [task["id"] for task in shop.app.control.inspect().active()["celery@main"]] == [result.id]
+    for id, expected in ((result.id, [result.id]), (tag(), [])):
+        assert list(shop.app.control.inspect().query_task([id])["celery@main"]) == expected
     states = []
 
     def on_message(message: Any) -> None:
@@ -432,6 +477,7 @@ def test_revoke_stops_a_running_task_only_with_terminate(site: Site) -> None:
     terminated.revoke()
     terminated.revoke(terminate=True)
     assert site.wait_for(f"task_revoked {terminated.id}")[0].endswith("terminated=True expired=False")
+    site.wait_for(f"signal {terminated.id} 15")
     assert terminated.state == "REVOKED"
 
 
@@ -485,6 +531,12 @@ def test_a_task_that_is_revoked_while_it_runs_has_no_successor(site: Site, then:
     with pytest.raises(errors.TaskRevokedError):
         get(result)
     assert len(site.events(f"start {gate}")) == 1
+
+
+def test_a_task_that_terminates_itself_reports_all_revocations(site: Site) -> None:
+    result = shop.terminate_self.delay(unpublished := tag())
+    site.wait_for(f"task_revoked {result.id}")
+    assert shop.echo.apply_async([1], task_id=unpublished).state == "REVOKED"
 
 
 def test_an_errback_task_can_read_the_failure(site: Site) -> None:
@@ -644,9 +696,22 @@ def test_values_beyond_the_limit_fail_clearly(site: Site) -> None:
         shop.echo.delay("x" * 300_000)
     with pytest.raises(kombu_errors.EncodeError, match="result is too large"):
         get(shop.fill.delay(300_000))
-    with pytest.raises(errors.ChordError, match="too large"):
+    with pytest.raises(errors.ChordError, match=r"too large.*task_compression"):
         get(celery.chord([shop.fill.s(200_000)] * 2, shop.echo.s())())
     assert list(map(len, get(celery.group([shop.fill.s(250_000)] * 10)()))) == [250_000] * 10
+
+
+@pytest.mark.long
+def test_compression_and_another_backend_pass_large_values(other: Site) -> None:
+    (results := other.directory / "results").mkdir()
+    settings = {"task_compression": "zlib", "result_backend": f"file://{results}"}
+    other.worker(settings=settings)
+    client = (
+        "from celery import chord; from frameworks.celery_shop import *; "
+        "print(*map(len, chord([fill.s(300_000), echo.s('y' * 400_000)], echo.s())().get(60)))"
+    )
+    env = {"SHOP_SETTINGS": json.dumps({**settings, "broker_transport_options": other.options})}
+    assert run([sys.executable, "-c", client], env={"PYTHONPATH": PYTHONPATH, **env}) == "300000 400000\n"
 
 
 def test_stored_states_groups_and_forgetting(site: Site) -> None:
@@ -678,6 +743,7 @@ def test_control(site: Site) -> None:
     assert control.ping() == [{"celery@main": {"ok": "pong"}}]
     assert control.ping(["celery@absent"]) == []
     assert "shop.add" in control.inspect().registered()["celery@main"]
+    assert [queue["name"] for queue in control.inspect().active_queues()["celery@main"]] == ["celery"]
     with pytest.raises(NotImplementedError, match="'pool_grow'"):
         control.pool_grow()
 
@@ -758,6 +824,7 @@ def test_a_late_tick_expires_like_the_latest_skipped_one() -> None:
                 "task_queues": ["mail"],
                 "task_time_limit": "30",
                 "timezone": "Europe/Berln",
+                "worker_concurrency": "many",
             }.items()
         ),
     ],
@@ -771,11 +838,144 @@ def test_an_unusable_configuration_stops_the_worker(
     assert "Traceback" not in worker.output()
 
 
-def test_another_release_of_celery_is_rejected(other: Site) -> None:
-    (other.directory / "sitecustomize.py").write_text("import celery\ncelery.__version__ = '5.4.0'\n")
-    worker = other.start(PYTHONPATH=f"{other.directory}{os.pathsep}{PYTHONPATH}")
-    assert worker.wait() == 1
-    assert "supports Celery 5.6 and 5.7, but Celery 5.4.0 is installed" in worker.output()
+def test_an_untested_release_of_celery_needs_its_internals(monkeypatch: pytest.MonkeyPatch) -> None:
+    version = importlib.import_module("taskd_worker.celery._version")
+    monkeypatch.setattr(version, "warn_once", warn := Mock())
+    version.check("5.4.0")
+    version.check("5.10.0rc1")
+    assert warn.call_count == 1
+    with pytest.raises(errors.ImproperlyConfigured, match=r"5\.4 or later"):
+        version.check("5.3.6")
+    monkeypatch.setattr(shop.Request, "_announce_revoked", lambda self, reason: None)
+    with pytest.raises(errors.ImproperlyConfigured, match="_announce_revoked"):
+        version.check("6.0.0")
+
+
+def test_the_loader_moves_every_application_except_those_of_tests(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def app_with(**settings: object) -> Any:
+        app = celery.Celery(set_as_current=False, backend="redis://broker.invalid")
+        settings["broker_transport_options"] = {"name": "shop", "url": site.node.url}
+        app.config_from_object({f"CELERY_{k.upper()}": v for k, v in settings.items()}, namespace="CELERY")
+        return app
+
+    monkeypatch.setenv("CELERY_LOADER", LOADER)
+    monkeypatch.setattr(celery._state._tls, "current_app", shop.app)
+    for app, priority in [
+        (app_with(broker_url="redis://broker.invalid", broker_transport="redis"), -10),
+        (app_with(broker_url=f"redis+socket://{site.directory}/absent"), -10),
+        (app_with(broker_url="amqp://broker.invalid;amqp://other.invalid"), 10),
+    ]:
+        assert app.connection().transport.driver_type == "taskd"
+        assert isinstance(app.backend, type(shop.app.backend))
+        app.set_current()
+        app.finalize()
+        result = app.send_task("shop.add", (1, 2), priority=1)
+        assert (get(result), site.task(result)["spec"]["priority"]) == (3, priority)
+    changed = app_with()
+    changed.conf.finalize().broker_url = "memory://"
+    for app in (changed, app_with(broker_url="memory://"), app_with(broker_transport="memory")):
+        assert app.connection().transport.driver_type == "memory"
+
+
+def test_an_established_application_starts_as_it_is(other: Site) -> None:
+    settings = {
+        **ESTABLISHED,
+        "worker_concurrency": 3,
+        "worker_pool": "threads",
+        "beat_scheduler": "db:Scheduler",
+    }
+    worker = other.start("--name", "old", settings=settings, REMAP_SIGTERM="SIGQUIT")
+    worker.until("the pool starts", lambda: len(other.events("index")) >= 3)
+    assert get(shop.crash_late.delay("once")) == "once"
+    assert set(other.wait_for("index", 4)) == {"index 0", "index 1", "index 2"}
+    stats = shop.app.control.inspect().stats
+    poll("the slots", lambda: stats()["celery@old"]["pool"]["max-concurrency"] == 3)
+    assert stats()["celery@old"]["pid"] == worker.child.pid
+    other.wait_for("probe celery@old", 2)
+    worker.signal(signal.SIGTERM)
+    output = worker.finish()
+    assert other.events("probe stopped") == ["probe stopped"]
+    for warning in ("REMAP_SIGTERM", "runs as processes", "Listener, which needs", "second uses another"):
+        assert warning in output
+    assert "`celery beat` has to run" in output
+    assert "/ForkPoolWorker-" in output
+    assert "Traceback" not in output
+
+
+def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Site) -> None:
+    def call(name: str, *args: str, **headers: object) -> Any:
+        return shop.app.signature(f"shop.{name}", args, immutable=True, headers=headers)
+
+    def members(tenant: str, count: int) -> list[Any]:
+        return [call("headers", tenant=tenant, region=tenant, message=n, step=1) for n in range(count)]
+
+    body = ("headers", "tenant", "region", "step", "message")
+    sizes = {"a": 2, "b": 3, "c": 66}
+    chords = {name: celery.chord(members(name, sizes[name]), call(*body, step=2))() for name in sizes}
+    celery.chord([call("fail", tenant="d")], call("headers").on_error(call("note_tenant", "failed")))()
+    plain = celery.chord([shop.add.s(1, 1)], call("headers", "tenant"))()
+    last = call("headers", tenant="z", region="z").delay()
+    # The joins run only after another tenant's task.
+    pause = f"/v1/kinds/{other.options['name']}.taskd.chord"
+    other.node.post(f"{pause}/pause", {})
+    entry = {"task": "shop.note_tenant", "schedule": 366 * 86_400, "args": ["tick"]}
+    settings = {**ESTABLISHED, "broker_transport": None, "beat_schedule": {"yearly": entry}}
+    worker = other.worker("--concurrency", "1", settings=settings, CELERY_LOADER=LOADER)
+    get(last)
+    other.node.post(f"{pause}/resume", {})
+    for name, result in chords.items():
+        assert get(result) == [name, name, 2, result.id]
+    assert get(plain) == [None]
+    assert other.wait_for("failed") == ["failed d None"]
+
+    get(call("headers", tenant="z").delay())
+    call("headers").apply_async(expires=-1)
+    assert other.wait_for("revoked as") == ["revoked as None"]
+
+    get(call("headers", tenant="z").delay())
+    [schedule] = poll("the schedule", lambda: other.node.get("/v1/schedules")["schedules"])
+    other.node.cli("schedule", "trigger", schedule["name"])
+    assert other.wait_for("tick") == ["tick None yearly"]
+    worker.signal(signal.SIGTERM)
+    assert "another broker" not in worker.finish()
+    assert "celery.exceptions.ChordError" in worker.output()
+    other.node.cli("schedule", "remove", schedule["name"])
+
+
+def test_a_queue_keeps_its_order_across_task_names(other: Site) -> None:
+    for number in range(6):
+        shop.note.apply_async([f"start {number}"], task_id=tag() if number % 2 else None)
+    other.open("6")
+    shop.hold.delay("6")
+    other.worker("--concurrency", "1")
+    assert other.wait_for("start", 7) == [f"start {number}" for number in range(7)]
+
+
+@pytest.mark.parametrize(
+    "error",
+    [RequestError("unknown field `fifo`", 400), RequestError("fifo tasks require feature level 6", 409)],
+)
+def test_a_publisher_omits_the_order_until_the_cluster_is_upgraded(
+    other: Site, monkeypatch: pytest.MonkeyPatch, error: RequestError
+) -> None:
+    cluster, rejected = shop.app.backend._cluster, []
+    send, id = cluster._send, shop.add.delay(1, 1).id
+
+    def before_the_upgrade(method: str, path: str, body: str, *rest: Any) -> Any:
+        if '"fifo"' in body:
+            rejected.append(method)
+            raise error
+        return send(method, path, body, *rest)
+
+    monkeypatch.setattr(cluster, "_send", before_the_upgrade)
+    for task_id in (None, id):
+        cluster._omitted_until["fifo"] = 0
+        for _ in range(2):
+            shop.add.apply_async((1, 1), task_id=task_id)
+    assert rejected == ["PUT", "POST"]
+    assert shop.app.control.purge() == 5
 
 
 @pytest.fixture
@@ -828,6 +1028,14 @@ def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(
     chord = celery.chord([shop.echo.s("new").set(task_id=last.id), shop.limited.s("a")], shop.echo.s())()
     connection.commit()
     assert get(chord) == ["new", "a"]
+
+
+def test_rows_of_the_outbox_suit_any_feature_level(connection: sqlite3.Connection) -> None:
+    for id in (None, tag()):
+        shop.add.apply_async((1, 1), task_id=id, taskd_outbox=connection)
+    assert ["fifo" in row[0] for row in connection.execute("SELECT document FROM taskd_outbox")] == [
+        False
+    ] * 2
 
 
 def test_a_chord_does_not_enter_the_outbox_during_an_outage(
@@ -891,10 +1099,90 @@ def test_the_schedule_of_a_deleted_entry_is_removed(other: Site) -> None:
 
 
 @pytest.mark.long
-def test_an_unreachable_cluster_is_an_operational_error(other: Site) -> None:
-    other.options["url"] = f"http://127.0.0.1:{free_port()}"
-    with other.selected(), pytest.raises(kombu_errors.OperationalError, match="Check TASKD_URL"):
-        shop.add.delay(1, 1)
+def test_a_schedule_exists_while_a_connected_worker_declares_it(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    node = stack.enter_context(contextlib.closing(single_node(taskd, tmp_path, SETTINGS)))
+    site = stack.enter_context(Site(stack, tmp_path, node).selected())
+    entry = {"task": "shop.note", "schedule": 1, "args": ["tick"]}
+    new = site.worker("--concurrency", "1", settings={"beat_schedule": {"new": entry}})
+    site.wait_for("tick")
+    busy = shop.hold.delay("a")
+    site.wait_for("start a")
+    [schedule] = node.get("/v1/schedules")["schedules"]
+    (tmp_path / "hasty.py").write_text("from taskd_worker.celery import _beat\n_beat._DECLINES_MAX = 0\n")
+    old = site.worker("--queue", "mail", settings={"imports": ["hasty"]})
+    poll(
+        "the rejected removal",
+        lambda: "only other workers" in str(node.get("/v1/tasks?kind=shop.taskd.beat")),
+    )
+    site.open("a")
+    get(busy)
+    site.wait_for("tick", len(site.events("tick")) + 2)
+    assert [each["id"] for each in node.get("/v1/schedules")["schedules"]] == [schedule["id"]]
+
+    old.close()
+    new.signal(signal.SIGSTOP)
+    node.stop(signal.SIGTERM)
+    node.start()
+    node.wait_until_ready()
+    node.cli("schedule", "remove", schedule["name"])
+    new.signal(signal.SIGCONT)
+    poll("the restored schedule", lambda: node.get("/v1/schedules")["schedules"])
+
+
+@pytest.mark.long
+def test_only_a_task_that_cannot_overlap_outlives_its_lease(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path
+) -> None:
+    node = stack.enter_context(
+        contextlib.closing(single_node(taskd, tmp_path, {**SETTINGS, **short_fence(5)}))
+    )
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
+    worker = Site(stack, tmp_path, node, url=proxy.url).worker("--concurrency", "4")
+    site = stack.enter_context(Site(stack, tmp_path, node).selected())
+    during, after, late = shop.hold.delay("a"), shop.hold.delay("b"), shop.hold_late.delay("c")
+    locked = shop.hold.apply_async(["d"], taskd_options={"lock": "shop.d"})
+    site.wait_for("start", 4)
+    proxy.partition(3600)
+    poll("the loss", lambda: site.task(after)["state"] == "lost")
+    site.open("a")
+    proxy.heal()
+    site.wait_for(f"task_failure {after.id}")
+    for gate in "bcd":
+        site.open(gate)
+    poll(
+        "the late successes", lambda: all(site.task(each)["state"] == "succeeded" for each in (during, after))
+    )
+    assert [get(each) for each in (during, after, late)] == ["a", "b", "c"]
+    with pytest.raises(errors.WorkerLostError):
+        get(locked)
+    assert worker.output().count("killed the process") == 2
+
+
+def test_a_publisher_follows_celerys_options_for_an_unavailable_broker(
+    other: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = importlib.import_module("taskd_worker._client")
+    monkeypatch.setattr(client, "_connect", connect := Mock(wraps=client._connect))
+    monkeypatch.setattr(client, "_Tries", tries := Mock(wraps=client._Tries))
+    monkeypatch.setitem(shop.app.conf, "broker_connection_timeout", 0.2)
+    other.options["url"] = ",".join(f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    for options in ({"retry": False}, {"retry_policy": {"max_retries": 0}}, {}):
+        connect.reset_mock()
+        tries.reset_mock()
+        with other.selected(), pytest.raises(kombu_errors.OperationalError, match="Check TASKD_URL"):
+            shop.add.apply_async((1, 1), **options)
+        assert [call.args[1].timeout for call in tries.call_args_list] == [0.2]
+        assert connect.call_count <= 2 or not options
+
+
+@pytest.mark.long
+def test_a_publisher_without_retries_skips_a_silent_node(other: Site) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        other.options["url"] = f"http://127.0.0.1:{silent.getsockname()[1]},{other.node.url}"
+        with other.selected():
+            assert other.task(shop.add.apply_async((1, 1), retry=False))["state"] == "queued"
 
 
 @pytest.mark.long

@@ -1,4 +1,7 @@
-"""Celery's own integration tests for tasks and canvas, on Redis and on taskd, with each supported release."""
+"""Celery's own integration tests for tasks and canvas, on Redis and on taskd, with several releases.
+
+The option `-k 5.4.0` selects one release.
+"""
 
 import contextlib
 import os
@@ -11,7 +14,7 @@ from harness.installation import source_package, start_redis, virtual_env
 from harness.processes import Process
 from harness.sdks import CLIENTS
 
-pytestmark = [pytest.mark.long, pytest.mark.parametrize("version", ["5.6.3", "5.7.0"])]
+pytestmark = [pytest.mark.long, pytest.mark.parametrize("version", ["5.4.0", "5.6.3", "5.7.0"])]
 
 SUITES = Path(__file__).parent
 FILES = ["t/integration/test_tasks.py", "t/integration/test_canvas.py"]
@@ -92,7 +95,7 @@ def test_celerys_tests_pass_on_taskd_as_on_redis(
     on_both = on_redis & on_taskd
     print(f"\nCelery {version}: {len(on_both)} of the {len(on_redis)} tests that pass on Redis pass on taskd")
     print(*sorted(on_redis - on_taskd), f"logs in {tmp_path}", sep="\n")
-    assert len(on_redis) > 200
+    assert len(on_redis) > (150 if version == "5.4.0" else 200)
     assert len(on_both) >= PASSED_SHARE_MIN * len(on_redis)
 
 

@@ -64,7 +64,8 @@ def on_failure(task_id, exception, **_):
 
 
 @signals.task_revoked.connect
-def on_revoked(request, terminated, expired, **_):
+def on_revoked(request, terminated, expired, signum, **_):
+    record(f"signal {request.id} {int(signum or 0)}")
     record(f"task_revoked {request.id} terminated={terminated} expired={expired}")
 
 
@@ -200,6 +201,19 @@ def poll(self, gate, then="retry"):
 @app.task(name="shop.fail_slowly", on_failure=lambda self, exc, id, args, *_: wait_for(args[0]))
 def fail_slowly(gate):
     raise OutOfStock(gate)
+
+
+@app.task(name="shop.terminate_self", bind=True)
+def terminate_self(self, other_id):
+    request = app.backend._cluster.request
+
+    def until_interrupted(method, path, *rest):
+        response = request(method, path, *rest)
+        wait_for("never" if path.endswith(f"{self.request.id.replace('-', '')}/cancel") else ".")
+        return response
+
+    app.backend._cluster.request = until_interrupted
+    app.control.revoke([self.request.id, other_id], terminate=True)
 
 
 @app.task(name="shop.read_state")

@@ -119,6 +119,8 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
         "versions": {kind: task._version for kind, task in app._tasks.items() if isinstance(task, Workflow)},
         "labels": app._labels,
         "reuses_processes": app._reuses_processes,
+        "outlives_leases": app._outlives_leases,
+        "retains_schedules": app._retains_schedules,
         "schedules": app._schedules,
         "has_outbox": app._outbox is not None,
         "has_shutdown_hooks": bool(app._shutdown_hooks),
@@ -184,7 +186,9 @@ def _celery_app(config: dict[str, Any], runs_tasks: bool) -> App:
         _import(target.partition(":")[0] if ":" in target else target.partition(".")[0])
         if not runs_tasks:
             return _startup.load(target)[1].app
-        return _startup.worker_app(target, config["queues"], config["name"], config["log_level"])
+        return _startup.worker_app(
+            target, config["queues"], config["name"], config["log_level"], config["celery_options"]
+        )
     except celery.exceptions.ImproperlyConfigured as error:
         raise LoadError(str(error)) from None
 

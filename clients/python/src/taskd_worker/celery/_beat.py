@@ -7,6 +7,7 @@ other tasks, and a backlog of them would occupy the workers.
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import re
 import uuid
@@ -21,16 +22,29 @@ from .._context import Context
 from .._errors import Fail, RequestError
 from .._handler import Declined
 from .._log import logger
-from . import _codec, _delivery
+from . import _codec, _delivery, _propagation
 from ._cluster import INTERNAL_PRIORITY, Cluster, display_name, now_ms
 from ._delivery import Delivery
 
 # An entry that workers have declined this often, which takes about seven minutes, has been removed from the
-# application. In a rolling deployment, a new worker takes the tick first.
+# application, unless a connected worker declares it. The delay covers the restart of such a worker.
 _DECLINES_MAX = 60
 
 _RETRIES = 10
 _INTERVAL_SECONDS_MAX = 366 * 86_400
+
+
+class _Scheduler(beat.Scheduler):  # type: ignore[misc]
+    """Retains the error that `apply_entry`, which monitoring integrations wrap, only logs."""
+
+    error: Exception | None = None
+
+    def apply_async(self, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return super().apply_async(*args, **kwargs)
+        except Exception as error:
+            self.error = error
+            raise
 
 
 class Beat:
@@ -39,10 +53,12 @@ class Beat:
         self._cluster = cluster
         self._app = app
         self._entries: dict[str, Any] = {}
-        if not (cluster.runs_beat and app.conf.beat_schedule):
+        if not cluster.runs_beat:
             return
         if not str(app.conf.beat_scheduler).startswith("celery.beat"):
             logger().warning("beat_scheduler is %s, so `celery beat` has to run", app.conf.beat_scheduler)
+            return
+        if not app.conf.beat_schedule:
             return
         scheduler = beat.Scheduler(app, lazy=True)
         for name, fields in app.conf.beat_schedule.items():
@@ -75,14 +91,17 @@ class Beat:
         # An attempt that runs again after a crash publishes the same message.
         digest = hashlib.sha256(context.id.encode()).digest()
         options.setdefault("task_id", str(uuid.UUID(bytes=digest[:16], version=4)))
+        # Integrations add the headers of a single tick in place.
+        options["headers"] = copy.deepcopy(options.get("headers") or {})
         due = beat.ScheduleEntry(**{**dict(entry), "options": options, "app": self._app})
+        scheduler = _Scheduler(self._app, lazy=True)
         with _delivery.running(Delivery(context)):
-            try:
-                beat.Scheduler(self._app, lazy=True).apply_async(due, advance=False)
-            except beat.SchedulingError as error:
-                if isinstance(error.__context__, OperationalError | RequestError):
-                    raise
-                raise Fail(str(error)) from error
+            _propagation.clear(self._app)
+            scheduler.apply_entry(due)
+        if error := scheduler.error:
+            if isinstance(error.__context__, OperationalError | RequestError):
+                raise error
+            raise Fail(str(error)) from error
 
     def _declare(self, entry: Any) -> None:
         if entry.task not in self._app.tasks:
@@ -114,6 +133,8 @@ class Beat:
             self._cluster.request("DELETE", path)
             logger().info("removed the schedule %s, which is no longer in beat_schedule", name)
         except RequestError as error:
+            if error.status == 409:
+                raise Declined(f"only other workers declare the schedule {name}") from None
             if error.status != 404:
                 raise
 
