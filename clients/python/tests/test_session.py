@@ -168,9 +168,8 @@ def test_new_versions_interrupt_a_waiting_request(session: Session) -> None:
     ("number", "fields", "continues"),
     [
         (2, {"at_most_once": True}, True),
-        (1, {"isolate": True}, True),
-        (2, {"isolate": True}, False),
-        (1, {"isolate": True, "disconnect_tolerance_ms": 1}, False),
+        (1, {"isolate": True}, False),
+        (1, {"at_most_once": True, "disconnect_tolerance_ms": 1}, False),
         (1, {"at_most_once": True, "locked": True}, False),
         (1, {}, False),
     ],

@@ -292,10 +292,8 @@ class Session:
 
 
 def _needs_no_lease(start: Mapping[str, Any]) -> bool:
-    if start.get("locked") or start.get("disconnect_tolerance_ms"):
-        return False
-    # Nodes before 0.6 omit `at_most_once`, but have no other reason to isolate a first attempt.
-    return bool(start.get("at_most_once") or (start.get("isolate") and start["attempt"]["number"] == 1))
+    is_fenced = start.get("locked") or start.get("disconnect_tolerance_ms")
+    return bool(start.get("at_most_once")) and not is_fenced
 
 
 def _key(attempt: Mapping[str, Any]) -> Key:
