@@ -186,9 +186,9 @@ def _celery_app(config: dict[str, Any], runs_tasks: bool) -> App:
         _import(target.partition(":")[0] if ":" in target else target.partition(".")[0])
         if not runs_tasks:
             return _startup.load(target)[1].app
-        return _startup.worker_app(
-            target, config["queues"], config["name"], config["log_level"], config["celery_options"]
-        )
+        # A supervisor of release 0.5 that has reloaded this code passes no options.
+        options = config.get("celery_options") or {"concurrency": config["concurrency"], "pool": "process"}
+        return _startup.worker_app(target, config["queues"], config["name"], config["log_level"], options)
     except celery.exceptions.ImproperlyConfigured as error:
         raise LoadError(str(error)) from None
 
