@@ -33,7 +33,7 @@ def test_each_submission_has_the_version() -> None:
         parent.submit()
         assert payloads == ['{"version":2,"args":[[]]}'] * 5
         new.submit([1])
-        assert payloads[-1] == '{"args":[[]]}'
+        assert payloads[-1] == '{"version":2,"args":[[]]}'
 
 
 def test_a_newer_payload_is_declined() -> None:
