@@ -439,6 +439,7 @@ pub struct WorkerView {
     pub kind_count: u64,
     /// The worker's labels. Not set if they exceed 1 KiB, or by releases before 0.6.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub labels: Option<BTreeMap<String, String>>,
     /// The number of slots.
     pub slots: u32,
