@@ -915,6 +915,8 @@ def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Si
     sizes = {"a": 2, "b": 3, "c": 66}
     chords = {name: celery.chord(members(name, sizes[name]), call(*body, step=2))() for name in sizes}
     celery.chord([call("fail", tenant="d")], call("headers").on_error(call("note_tenant", "failed")))()
+    alert = shop.app.signature("shop.alert_operators")
+    celery.chord([call("fail", tenant="e")], call("headers").on_error(alert))()
     plain = celery.chord([shop.add.s(1, 1)], call("headers", "tenant"))()
     last = call("headers", tenant="z", region="z").delay()
     # The joins run only after another tenant's task.
@@ -929,6 +931,7 @@ def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Si
         assert get(result) == [name, name, 2, result.id]
     assert get(plain) == [None]
     assert other.wait_for("failed") == ["failed d None"]
+    assert other.wait_for("alerted") == ["alerted operators None"]
 
     get(call("headers", tenant="z").delay())
     call("headers").apply_async(expires=-1)

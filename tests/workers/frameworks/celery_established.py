@@ -40,6 +40,12 @@ def note_tenant(self, event):
     record(f"{event} {self.request.get('tenant')} {self.request.get('monitor')}")
 
 
+@app.task(name="shop.alert_operators")
+def alert_operators(request, error, traceback):
+    current["tenant"] = "operators"
+    note_tenant.delay("alerted")
+
+
 @signals.worker_process_init.connect
 def note_index(**_):
     record(f"index {billiard.current_process().index}")

@@ -1,4 +1,4 @@
-"""Installs what the long suites for Celery need, under `target/tools`."""
+"""Installs what the suites for Celery need, under `target/tools`."""
 
 import contextlib
 import fcntl

@@ -12,11 +12,13 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from celery import signals, states
+from celery._state import get_current_task
 from celery.app import trace
 from celery.app.task import Context
 
 from ._cluster import Json
 
+_STAND_IN = "celery.taskd_context"
 _STANDARD = {*vars(Context), "lang", "task", "argsrepr", "kwargsrepr", "compression"} - {"headers"}
 
 
@@ -32,6 +34,12 @@ def explicit_names(canvas: object) -> Iterator[str]:
     if isinstance(canvas, dict | list | tuple):
         for part in canvas.values() if isinstance(canvas, dict) else canvas:
             yield from explicit_names(part)
+
+
+def is_internal() -> bool:
+    """Returns false inside an errback that a join calls directly, which chooses its own headers."""
+    task = get_current_task()
+    return task is None or task.name in ("celery.chord", _STAND_IN)
 
 
 def clear(app: Any) -> None:
@@ -72,7 +80,7 @@ def run(app: Any, headers: Json, function: Callable[[], None]) -> None:
 
 @functools.cache
 def _stand_in(app: Any) -> Any:
-    fields = {"name": "celery.taskd_context", "ignore_result": True, "__module__": __name__}
+    fields = {"name": _STAND_IN, "ignore_result": True, "__module__": __name__}
     task = type("StandIn", (app.Task,), {**fields, "run": lambda self, *_, **__: self.taskd_call()})()
     task.bind(app)
     return task

@@ -19,7 +19,7 @@ from .._context import Context
 from .._errors import Fail, RequestError
 from .._log import logger
 from .._outbox import admission
-from . import _codec, _delivery, _options, _records, _revocation, _slots, _states, _vacancies
+from . import _codec, _delivery, _options, _propagation, _records, _revocation, _slots, _states, _vacancies
 from ._cluster import INTERNAL_PRIORITY, INTERNAL_RETRIES, Cluster, Json, display_name, is_transient, now_ms
 from ._message import Message
 
@@ -39,7 +39,7 @@ def publish(cluster: Cluster, message: Message) -> None:
         if delivery.retry is None and message.retries == delivery.message.retries + 1:
             delivery.retry = message
             return
-    if current := _delivery.current():
+    if (current := _delivery.current()) and _propagation.is_internal():
         message.headers.update(current.inherited_headers)
     _states.share_outcome(cluster)
     connection = cluster.open_transaction() if connection is None else connection
