@@ -34,7 +34,7 @@ pub(crate) use self::need::{ANY, Label, Need, Place, worker_label};
 pub(crate) use self::parked::Parked;
 
 /// The prefix of the keys under which tasks wait for space in the log. No lock has a control character.
-pub const SPACE_KEY_PREFIX: &str = "\u{1}space ";
+pub const SPACE_KEY_PREFIX: &str = "\u{1}space:";
 
 /// The ID of a class, which is a group of waiting tasks with the same node requirements. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
