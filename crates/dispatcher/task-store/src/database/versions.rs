@@ -27,7 +27,11 @@ impl Database {
 }
 
 fn version_of(spec: &TaskSpec) -> Option<u32> {
-    let rest = spec.payload.strip_prefix(br#"{"version":"#).filter(|_| spec.rules().workflow)?;
+    stated_version(&spec.payload).filter(|_| spec.rules().workflow)
+}
+
+pub(super) fn stated_version(payload: &[u8]) -> Option<u32> {
+    let rest = payload.strip_prefix(br#"{"version":"#)?;
     let (digits, rest) = rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit())?);
     str::from_utf8(digits).ok().filter(|_| rest.starts_with(br#","args":"#))?.parse().ok()
 }

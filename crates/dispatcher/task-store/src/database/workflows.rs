@@ -65,8 +65,10 @@ impl Database {
     }
 
     /// Gives a workflow an empty history. Its steps, which must have finished, become subject to retention.
-    pub fn restart(&mut self, id: TaskId, version: Option<u32>) {
+    /// The successor requires `version`, and the version that its `payload` states.
+    pub fn restart(&mut self, id: TaskId, payload: &str, version: Option<u32>) {
         let Some(run) = self.get(id) else { return };
+        let version = version.max(super::versions::stated_version(payload.as_bytes()));
         let steps: Vec<_> = self.steps_of(run).map(Task::id).collect();
         let (order, at_ms) = (self.next_order(0), self.wall_ms());
         self.change(id, |task| {

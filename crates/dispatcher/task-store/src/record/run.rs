@@ -115,7 +115,7 @@ pub struct Restarted {
     pub order: u64,
     /// The time, in Unix milliseconds.
     pub at_ms: u64,
-    /// The version of the predecessor.
+    /// The version of the predecessor, or of the worker that made the restart if that is higher.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
 }

@@ -71,7 +71,7 @@ impl Control<'_> {
     /// Gives a running workflow whose steps have finished an empty history, and a new payload. `version` is
     /// that of the history that ends.
     pub fn restart_workflow(&mut self, id: TaskId, payload: &str, version: Option<u32>) {
-        self.0.db.restart(id, version);
+        self.0.db.restart(id, payload, version);
         self.0.replace_payload(id, payload);
     }
 

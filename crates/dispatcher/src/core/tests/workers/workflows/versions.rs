@@ -81,14 +81,16 @@ fn a_rollback_is_explained_and_reaches_the_status() {
 
 #[test]
 fn a_worker_that_advertises_nothing_cannot_lower_the_version_of_a_successor() {
-    let mut shop = Shop::new();
-    shop.submit(workflow());
-    shop.decide(of_version(2, restart("[]", &[])));
-    shop.decide(of_version(1, run(vec![step("old")])));
-    shop.pass(2_000);
-    assert_eq!(shop.names(), "?");
-    shop.decide(of_version(2, run(vec![step("new")])));
-    assert_eq!(shop.names(), "new");
+    for (predecessor, payload) in [(2, "[]"), (1, r#"{"version":2,"args":[]}"#)] {
+        let mut shop = Shop::new();
+        shop.submit(workflow());
+        shop.decide(of_version(predecessor, restart(payload, &[])));
+        shop.decide(of_version(1, run(vec![step("old")])));
+        shop.pass(2_000);
+        assert_eq!(shop.names(), "?");
+        shop.decide(of_version(2, run(vec![step("new")])));
+        assert_eq!(shop.names(), "new");
+    }
 }
 
 #[test]
