@@ -22,7 +22,7 @@ const CONTROLLERS: [&str; 3] = ["notices", "runs", "schedules"];
 /// The dispatcher and its parts, lowest layer first. A crate may depend only on lower layers.
 const DISPATCHER_LAYERS: [&[&str]; 4] =
     [&["attempts", "placement"], &["task-engine"], &CONTROLLERS, &["dispatcher"]];
-/// Crates that every other crate may use, and that use none.
+/// Crates that every other crate may use, and that use none, except that `proto` uses `text`.
 const LEAVES: [&str; 4] = ["clock", "proto", "text", "typestate-derive"];
 /// Examples that users would write: they may depend on taskd.
 const EXAMPLES: [&str; 2] = ["hello-tasks", "storage-maintenance"];
@@ -118,7 +118,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "the runner knows no ZooKeeper"
             } else if to == ZOOKEEPER && from != "coord" {
                 "only coord names the ZooKeeper client"
-            } else if LEAVES.contains(&from) && own.contains(to) {
+            } else if LEAVES.contains(&from) && own.contains(to) && (from, to) != ("proto", "text") {
                 "it is a leaf: everybody uses it, it uses nobody"
             } else if to == "failpoints"
                 && dependency.features.iter().any(|feature| feature == "enabled")
@@ -128,7 +128,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "a product build must have no fault to switch on: `enabled` is for dev-dependencies"
             } else if from == "election"
                 && own.contains(to)
-                && !["clock", "failpoints", "proto"].contains(&to)
+                && !["clock", "failpoints", "proto", "text"].contains(&to)
             {
                 "the election is without IO"
             } else if from == "reachability" && own.contains(to) && !["clock", "election"].contains(&to) {
@@ -164,7 +164,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
             } else if from == "client"
                 && own.contains(to)
                 && !dev
-                && !["clock", "lifecycle", "msgpack", "proto", "task-spec", "tls"].contains(&to)
+                && !["clock", "lifecycle", "msgpack", "proto", "task-spec", "text", "tls"].contains(&to)
             {
                 "a program that only submits tasks builds nothing else of taskd"
             } else if to == "listener" && !["node", "taskd", "web"].contains(&from) && !proof {

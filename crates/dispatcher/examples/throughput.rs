@@ -334,6 +334,7 @@ impl Runner {
                 usage: None,
                 result: None,
                 tail: None,
+                output_line: None,
             });
             let outcomes = outcomes.collect();
             let report = OutcomeReport { node: self.node.clone(), incarnation: self.life, outcomes };

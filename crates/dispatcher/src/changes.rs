@@ -169,7 +169,7 @@ impl<R> Journal<R> {
             Some((epoch.parse::<u64>().ok()?, number.parse::<u64>().ok()?.checked_add(1)?))
         });
         let (epoch, from) = id.ok_or_else(|| {
-            let shown: String = text.chars().take(40).collect();
+            let shown = text::shorten_chars(text, 40);
             ApiError::new(
                 ApiErrorKind::Invalid,
                 format!("invalid change ID {shown:?}: use the value of `next` from the previous response"),

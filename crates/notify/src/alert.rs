@@ -10,9 +10,11 @@ const SUBJECT_BYTES_MAX: usize = 160;
 
 /// Returns the name of the notice's alert within the cluster. It must not change between releases, or alerts would stay open.
 pub(crate) fn key(notice: &Notice) -> String {
-    let mut subject = text::excerpt(&notice.subject, SUBJECT_BYTES_MAX);
-    if subject != notice.subject {
-        subject.push_str(&format!(" {:08x}", crc32fast::hash(notice.subject.as_bytes())));
+    let mut subject = notice.subject.clone();
+    if subject.len() > SUBJECT_BYTES_MAX {
+        let head = &subject[..subject.floor_char_boundary(SUBJECT_BYTES_MAX / 2)];
+        let tail = &subject[subject.ceil_char_boundary(subject.len() - SUBJECT_BYTES_MAX / 2)..];
+        subject = format!("{head}…{tail} {:08x}", crc32fast::hash(subject.as_bytes()));
     }
     match notice.event {
         // The recovery of some subjects must not resolve the failure of others.

@@ -23,7 +23,7 @@ pub(crate) fn parse_label<'a>(what: &'static str, text: &'a str) -> Result<&'a s
         && !text.ends_with('-');
     is_label.then_some(text).ok_or_else(|| InvalidId {
         what,
-        text: text.chars().take(80).collect(),
+        text: text::shorten_chars(text, 80),
         rule: "expected 1 to 63 lowercase letters, digits or hyphens, with no leading or trailing hyphen",
     })
 }
@@ -136,7 +136,7 @@ macro_rules! uuid_id {
             fn from_str(text: &str) -> Result<Self, InvalidId> {
                 Uuid::try_parse(text).map(Self).map_err(|_| InvalidId {
                     what: $what,
-                    text: text.chars().take(80).collect(),
+                    text: text::shorten_chars(text, 80),
                     rule: "expected 32 hexadecimal digits",
                 })
             }

@@ -76,11 +76,8 @@ pub fn brief_params(spec: &TaskSpec) -> BTreeMap<String, String> {
     const ENTRY_BYTES: usize = 6;
     let all = spec.rules().job.as_ref().and_then(|_| params(&spec.payload).ok()).unwrap_or_default();
     let mut left = BRIEF_PARAMS_BYTES_MAX;
-    let brief = all.into_iter().map_while(|(name, mut value)| {
-        if value.len() > VALUE_BYTES_MAX {
-            value.truncate(value.floor_char_boundary(VALUE_BYTES_MAX));
-            value.push('…');
-        }
+    let brief = all.into_iter().map_while(|(name, value)| {
+        let value = text::shorten(&value, VALUE_BYTES_MAX);
         left = left.checked_sub(ENTRY_BYTES + name.len() + value.len())?;
         Some((name, value))
     });
@@ -587,6 +584,9 @@ pub struct StepTask {
     /// The cause, if the task finished unsuccessfully.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The line of output that most likely explains the failure, if the caller may read output.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output_line: Option<String>,
     /// The result as JSON, truncated to 512 bytes. The task itself has the whole result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,

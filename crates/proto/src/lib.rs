@@ -17,6 +17,7 @@ pub mod arguments;
 pub mod audit;
 pub mod backfill;
 pub mod bulk;
+pub mod cause;
 pub mod change;
 pub mod config;
 pub mod ensemble;

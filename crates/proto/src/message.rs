@@ -28,6 +28,11 @@ pub const SUSPENDED: &str = "; suspended";
 pub const ACCEPT_ROLLBACK: &str = "taskd cluster accept-rollback";
 pub(crate) const EXIT: &str = "exit ";
 pub(crate) const SIGNAL: &str = "signal ";
+pub(crate) const OUTPUT: &str = "; output: ";
+const FOR_ITEM: &str = " for item ";
+
+/// The maximum length of an item's value in the note of a run, in bytes.
+const ITEM_BYTES_MAX: usize = 80;
 
 /// The cause of an [`ApiError`], where its kind is too coarse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,6 +152,29 @@ pub fn is_exit_status(outcome: &str) -> bool {
     outcome.starts_with(EXIT) || outcome.starts_with(SIGNAL)
 }
 
+/// Returns the clause with which the note of a run names a failed item.
+pub fn item_clause(index: u32, value: Option<&str>) -> String {
+    let Some(value) = value else { return format!("{FOR_ITEM}{index}") };
+    let value = text::excerpt(value, ITEM_BYTES_MAX).replace('"', "'").replace(text::is_hidden, " ");
+    format!("{FOR_ITEM}{index} \"{value}\"")
+}
+
+/// Removes the value from each [`item_clause`] in a note.
+pub fn without_item(mut note: &str) -> String {
+    let mut result = String::new();
+    while let Some((_, after)) = note.split_once(FOR_ITEM) {
+        let rest = after.trim_start_matches(|c: char| c.is_ascii_digit());
+        result.push_str(&note[..note.len() - rest.len()]);
+        note = rest.strip_prefix(" \"").and_then(|value| value.split_once('"')).map_or(rest, |(_, end)| end);
+    }
+    result + note
+}
+
+/// Reverses [`with_output`](crate::cause::with_output).
+pub fn without_output(cause: &str) -> &str {
+    cause.split_once(OUTPUT).map_or(cause, |(cause, _)| cause)
+}
+
 /// Returns the error in the problem of a node that is rejoining, unless it only reports the missing session.
 pub fn rejoin_error(problem: &str) -> Option<&str> {
     Some(problem.strip_prefix(REJOINING).unwrap_or(problem)).filter(|error| !error.starts_with(NO_SESSION))
@@ -198,6 +226,15 @@ mod tests {
         assert_eq!(["0 of 2 steps; suspended", "0 of 2 steps"].map(is_suspended), [true, false]);
         let lines = [ACCEPT_ROLLBACK, "my-app cluster accept-rollback", "taskd cluster status"];
         assert_eq!(lines.map(is_accept_rollback), [true, true, false]);
+    }
+
+    #[test]
+    fn any_item_can_be_removed_from_a_note() {
+        let long = "ü ".repeat(99);
+        for value in [None, Some(""), Some(r#"{"a": " for item 2 "}"#), Some(long.as_str())] {
+            let note = format!("step a failed{}: no \"b\"", item_clause(12, value));
+            assert_eq!(without_item(&note), "step a failed for item 12: no \"b\"");
+        }
     }
 
     #[test]

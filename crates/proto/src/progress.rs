@@ -27,11 +27,8 @@ impl Progress {
     /// Creates a progress report. The percentage is clamped to 100, and the message is truncated to its first line and to
     /// [`MESSAGE_BYTES_MAX`] bytes.
     pub fn new(percent: Option<u8>, message: Option<&str>) -> Self {
-        let message = message.and_then(|text| text.lines().next()).map(|line| {
-            let mut line = line.trim().to_owned();
-            line.truncate(line.floor_char_boundary(MESSAGE_BYTES_MAX));
-            line
-        });
+        let line = message.and_then(|text| text.lines().next());
+        let message = line.map(|line| text::shorten(line.trim(), MESSAGE_BYTES_MAX));
         Self {
             percent: percent.map(|percent| percent.min(100)),
             message: message.filter(|line| !line.is_empty()),
@@ -129,7 +126,7 @@ mod tests {
         let long = format!("{}\u{e4}\nsecond", "x".repeat(MESSAGE_BYTES_MAX - 1));
         let progress = Progress::new(Some(140), Some(&long));
         assert_eq!(progress.percent, Some(100));
-        assert_eq!(progress.message.map(|message| message.len()), Some(MESSAGE_BYTES_MAX - 1));
+        assert_eq!(progress.message, Some("x".repeat(MESSAGE_BYTES_MAX - 3) + "…"));
         assert!(Progress::new(None, Some("  \n")).is_empty());
         assert_eq!(Progress::new(Some(7), Some("7 of 100 files")).to_string(), "7 % 7 of 100 files");
         assert!(Checkpoint::new(vec![0; CHECKPOINT_BYTES_MAX]).is_ok());

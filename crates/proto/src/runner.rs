@@ -192,6 +192,9 @@ pub struct Outcome {
     /// The end of the attempt's output, if [`StartContext::wants_tail`] was set and there was any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tail: Option<Box<str>>,
+    /// The line of output that most likely explains a failure, with secrets masked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output_line: Option<Box<str>>,
 }
 
 /// The prefix of the reason for an attempt that was [lost](AttemptEnd::Lost) because its node shut down gracefully. Part of the

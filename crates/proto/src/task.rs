@@ -422,6 +422,9 @@ pub struct TaskView {
     /// The reason that the task finished, if it is not evident from the attempts.
     #[serde(default)]
     pub note: Option<String>,
+    /// The line of output that most likely explains the failure, if the caller may read output.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output_line: Option<String>,
     /// The total number of attempts so far.
     pub attempt_count: u32,
     /// The most recent attempts, in the order in which they were assigned.

@@ -125,9 +125,8 @@ impl Ended {
 }
 
 /// Truncates a message that may quote user input to [`MESSAGE_BYTES_MAX`].
-pub(crate) fn shortened(mut message: String) -> String {
-    message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-    message
+pub(crate) fn shortened(message: String) -> String {
+    if message.len() > MESSAGE_BYTES_MAX { text::shorten(&message, MESSAGE_BYTES_MAX) } else { message }
 }
 
 /// Returns an outcome without output, result or node fault.
@@ -149,6 +148,7 @@ pub(crate) fn plain_outcome(
         usage: None,
         result: None,
         tail: None,
+        output_line: None,
     }
 }
 

@@ -398,6 +398,7 @@ mod tests {
             usage: None,
             result: None,
             tail: None,
+            output_line: None,
         }
     }
 

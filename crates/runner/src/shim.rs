@@ -33,6 +33,7 @@ mod mask;
 pub(crate) mod message;
 mod mounts;
 mod namespace;
+mod output_line;
 mod program;
 mod progress;
 mod reaper;

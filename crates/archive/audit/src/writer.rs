@@ -344,12 +344,8 @@ fn numbered(detail: Option<String>, count: u64) -> String {
 }
 
 /// Truncates a text to [`TEXT_BYTES_MAX`] bytes.
-fn shorten(mut text: String) -> String {
-    if text.len() > TEXT_BYTES_MAX {
-        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
-        text.push('…');
-    }
-    text
+fn shorten(text: String) -> String {
+    if text.len() > TEXT_BYTES_MAX { text::shorten(&text, TEXT_BYTES_MAX) } else { text }
 }
 
 #[cfg(test)]

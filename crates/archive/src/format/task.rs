@@ -161,6 +161,8 @@ struct Written<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    output_line: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     acknowledged: Option<&'a Annotation>,
     #[serde(skip_serializing_if = "Not::not")]
     is_revised: bool,
@@ -235,6 +237,7 @@ pub(super) fn write(to: &mut Vec<u8>, finished: &FinishedTask) -> serde_json::Re
         failure: failure.as_deref(),
         error: task.error.as_deref(),
         note: task.note.as_deref(),
+        output_line: task.output_line.as_deref(),
         acknowledged: task.acknowledged.as_deref(),
         is_revised: *is_revised,
         priority: spec.priority,
@@ -280,6 +283,7 @@ struct Read {
     failure: Option<Box<TaskError>>,
     error: Option<Box<TaskError>>,
     note: Option<String>,
+    output_line: Option<String>,
     acknowledged: Option<Box<Annotation>>,
     #[serde(default)]
     is_revised: bool,
@@ -341,6 +345,7 @@ pub(super) fn read(line: &str) -> serde_json::Result<FinishedTask> {
         not_before_ms: row.not_before_ms,
         waits_for: row.waits_for,
         note: row.note,
+        output_line: row.output_line,
         attempt_count: row.attempt_count,
         attempts: row.attempts,
         progress: row.progress,

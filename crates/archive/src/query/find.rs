@@ -30,7 +30,7 @@ impl Queries {
             && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
         let first = u128::from_str_radix(&format!("{digits:0<ID_DIGITS$}"), 16).ok().filter(|_| is_valid);
         let Some(first) = first.map(TaskId::from_u128) else {
-            let shown: String = prefix.chars().take(80).collect();
+            let shown = text::shorten_chars(&prefix, 80);
             let message = format!("invalid task ID {shown:?}: expected 4 to 32 hexadecimal digits");
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         };

@@ -119,7 +119,7 @@ fn cursor(text: &str) -> Result<Key, ApiError> {
         Some((ms.parse().ok()?, id.parse::<TaskId>().ok()?.as_u128()))
     };
     parse().ok_or_else(|| {
-        let shown: String = text.chars().take(80).collect();
+        let shown = text::shorten_chars(text, 80);
         let message =
             format!("invalid cursor {shown:?}: use the cursor from the previous page, with the same filters");
         ApiError::new(ApiErrorKind::Invalid, message)

@@ -161,6 +161,7 @@ mod tests {
                 usage: None,
                 result: None,
                 tail: None,
+                output_line: None,
             };
             assert_eq!(Budget::of(&outcome), budget, "{}", outcome.end);
             let recorded = budget.recorded_end(outcome.end, false).to_string();

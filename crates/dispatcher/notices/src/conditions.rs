@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clock::Instant;
+use proto::message::without_output;
 use proto::notify::{Condition, Event, Notice, Route};
 use proto::task::TaskState;
 use task_engine::{Control, Engine, Now, span};
@@ -142,7 +143,7 @@ impl Tracker {
             let rate = format!("{failed} of {all} attempts failed in {}", span(period));
             let largest = engine.db().failures(Some(kind)).groups.into_iter().next();
             match largest.and_then(|group| is_failing.then_some(group.error)) {
-                Some(error) => format!("{rate}; most common error: {error}"),
+                Some(error) => format!("{rate}; most common error: {}", without_output(&error)),
                 None => rate,
             }
         })

@@ -93,13 +93,15 @@ impl Notices {
             }
             let event = if has_failed { Event::Failed } else { Event::Succeeded };
             let mut notice = task_notice(engine, event, task, &scope, "");
-            notice.reason = outcome(engine, task);
+            notice.reason = outcome(engine, task, false);
             notice.output = engine.output_tail(id).filter(|_| state.is_failure());
+            let detailed = Notice { reason: outcome(engine, task, true), ..notice.clone() };
             // The outcome of a past tick neither starts nor clears a series of failures.
             let series = scope.series().filter(|_| !task.is_backfill());
             let has_skipped_nodes =
                 state == TaskState::Succeeded && scope.job.is_some() && task.note.is_some();
-            self.raise(engine, &notice, |route| scope.is_in(route));
+            self.raise(engine, &notice, |route| scope.is_in(route) && !route.output);
+            self.raise(engine, &detailed, |route| scope.is_in(route) && route.output);
             if has_skipped_nodes {
                 // Most targets do not subscribe to successes.
                 self.raise(engine, &Notice { event: Event::Missed, ..notice.clone() }, |route| {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::api::ApiError;
+use proto::message::without_item;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
 use task_engine::{UnsupportedKind, why_finished};
@@ -58,7 +59,7 @@ impl Failure {
             kind: task.spec.kind.clone(),
             state: task.state(),
             node: task.attempts.last().map(|attempt| attempt.node.clone()),
-            reason: why_finished(task),
+            reason: without_item(&why_finished(task)),
             attempts: task.attempt_count,
             schedule: task.spec.origin.as_deref().map(|origin| origin.schedule.to_string()),
             hook: None,

@@ -131,8 +131,8 @@ fn create_hook(
     // The hook of a job's step comes from the configuration, which the run's owner may not be allowed to read.
     let is_configured = task.step_of().is_some_and(|step| step.job.is_some());
     spec.owner = own.and(task.spec.owner.clone()).filter(|_| !is_configured);
-    let mut of = failure.name.clone().unwrap_or_else(|| id.to_string());
-    of.truncate(of.floor_char_boundary(NAME_BYTES_MAX));
+    let of = failure.name.clone().unwrap_or_else(|| id.to_string());
+    let of = text::shorten(&of, NAME_BYTES_MAX);
     spec.name = Some(format!("on-failure {of}"));
     spec.idempotency_key = Some(key);
     let (limit, max) = HOOK_LIMIT;

@@ -1,8 +1,10 @@
 //! The reason in the notice of a finished task.
 
 use ordered::CollectMap as _;
+use proto::cause::with_output;
+use proto::message::without_item;
 use proto::task::TaskState;
-use task_engine::{Engine, last_end, why_finished};
+use task_engine::{Engine, cause_of};
 use task_store::Task;
 
 use crate::routing::REASON_BYTES_MAX;
@@ -11,14 +13,21 @@ use crate::routing::REASON_BYTES_MAX;
 const NAMES_BYTES_MAX: usize = 1_200;
 
 /// Describes an outcome. The error comes first, and a run with several failures names each of them, except allowed ones.
-pub(crate) fn outcome(engine: &Engine, task: &Task) -> String {
+///
+/// An item can be the output of an earlier step, so its value also depends on `shows_output`.
+pub(crate) fn outcome(engine: &Engine, task: &Task, shows_output: bool) -> String {
     let reason = if task.note.is_none()
         && task.run.is_none()
         && matches!(task.state(), TaskState::Failed | TaskState::Dead)
     {
-        format!("{} (attempt {})", last_end(task), task.attempt_count)
+        format!("{} (attempt {})", cause_of(task), task.attempt_count)
     } else {
-        why_finished(task)
+        cause_of(task)
+    };
+    let reason = match shows_output {
+        true => with_output(&reason, task.output_line()),
+        false if task.run.is_some() => without_item(&reason),
+        false => reason,
     };
     let reason = text::excerpt(&reason, REASON_BYTES_MAX);
     let Some(run) = task.run.as_ref().filter(|_| task.state().is_failure()) else { return reason };

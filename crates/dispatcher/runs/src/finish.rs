@@ -6,11 +6,12 @@ use std::time::Duration;
 use jobs::{Mode, Run, StepId};
 use ordered::OrderByKey as _;
 use proto::level::names;
+use proto::message::item_clause;
 use proto::progress::Progress;
 use proto::task::TaskState;
 use proto::worker::INPUTS_BYTES_MAX;
 use proto::{NodeId, TaskId};
-use task_engine::{Annotation, Control, Engine, Now, why_finished};
+use task_engine::{Annotation, Control, Engine, Now, cause_of};
 use task_store::{RunRecord, Task};
 
 use crate::load::{record_of, restore, timeout_ms};
@@ -100,6 +101,15 @@ fn conclude(engine: &mut Control<'_>, now: Now, id: TaskId, active: Active, end:
     let result = (state == TaskState::Succeeded).then(|| final_result(engine, task, &active, &record));
     let tail =
         cleanup_failure.into_iter().chain(failure).find_map(|failure| engine.output_tail(failure.id()));
+    let line = cleanup_failure.into_iter().chain(failure).find_map(|task| {
+        let line = task.output_line()?;
+        // After a failed cleanup, the note describes several steps.
+        let step = task.step_of().filter(|_| cleanup_failure.is_some());
+        Some(step.map_or_else(|| line.to_owned(), |of| format!("[{}] {line}", of.step)))
+    });
+    if let Some(line) = line.filter(|_| state.is_failure()) {
+        engine.annotate(id, Annotation::OutputLine(line));
+    }
     if let Some(tail) = tail.filter(|_| state.is_failure()) {
         engine.annotate(id, Annotation::Output(tail));
     }
@@ -202,7 +212,7 @@ pub(crate) fn step_failure(task: &Task) -> String {
             task.first_outcome()
         )
     } else {
-        why_finished(task)
+        cause_of(task)
     }
 }
 
@@ -212,11 +222,13 @@ fn failure_note(run: &Run, failure: &Task) -> String {
     let (succeeded, total) = counts.unwrap_or_default();
     let what = if of.job.is_some() { format!("step {}", of.step) } else { "the task".to_owned() };
     let has_items = run.step_id(&of.step).is_some_and(|step| run.job().steps[step].for_each.is_some());
+    let item =
+        |index| item_clause(index, run.step_id(&of.step).and_then(|step| run.item(step, index)).as_deref());
     let place = match (of.for_node.as_ref().or(of.node.as_ref()), of.index) {
         (Some(node), None) => format!(" on {node}"),
         (Some(node), Some(_)) if !has_items => format!(" on {node} ({succeeded} of {total} nodes succeeded)"),
-        (Some(node), Some(index)) if of.for_node.is_some() => format!(" on {node} for item {index}"),
-        (_, Some(index)) => format!(" for item {index} ({succeeded} of {total} items succeeded)"),
+        (Some(node), Some(index)) if of.for_node.is_some() => format!(" on {node}{}", item(index)),
+        (_, Some(index)) => format!("{} ({succeeded} of {total} items succeeded)", item(index)),
         (None, None) => String::new(),
     };
     format!("{what} failed{place}: {}", step_failure(failure))

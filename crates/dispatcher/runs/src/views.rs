@@ -310,6 +310,7 @@ pub(crate) fn step_task(engine: &Engine, task: &Task, end: Option<TaskState>) ->
         reason: end
             .filter(|end| *end != TaskState::Succeeded || task.is_cleanup() && task.note.is_some())
             .map(|_| step_failure(task)),
+        output_line: task.output_line().map(str::to_owned),
         result: engine.step_result(task.id()).ok().flatten().map(|result| excerpt(&result, RESULT_BYTES_MAX)),
         gate: task.gate().cloned().map(Box::new),
         may_signal: false,

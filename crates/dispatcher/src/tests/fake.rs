@@ -111,6 +111,7 @@ impl FakeRunner {
                 usage: None,
                 result: None,
                 tail: None,
+                output_line: None,
             };
             state.spool.insert(attempt, outcome);
         }
@@ -234,6 +235,7 @@ impl RunnerRpc for FakeRunner {
                         usage: None,
                         result: None,
                         tail: None,
+                        output_line: None,
                     };
                     state.spool.insert(start.attempt, outcome);
                 } else if start.spec.kind == "noop" {
@@ -250,6 +252,7 @@ impl RunnerRpc for FakeRunner {
                         usage: None,
                         result: None,
                         tail: None,
+                        output_line: None,
                     };
                     state.spool.insert(attempt, outcome);
                 } else {

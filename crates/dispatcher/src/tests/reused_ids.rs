@@ -28,6 +28,7 @@ fn earlier(number: u32) -> Outcome {
         usage: None,
         result: None,
         tail: None,
+        output_line: None,
     }
 }
 

@@ -37,12 +37,27 @@ impl Explanation {
     }
 }
 
-/// Returns the reason for a task's final state.
+/// Returns the [cause](cause_of) of a task's final state, followed by the reason why it was not retried.
 pub fn why_finished(task: &Task) -> String {
+    let cause = cause_of(task);
+    match task.state() {
+        _ if task.note.is_some() => cause,
+        TaskState::Dead => {
+            let attempts = text::counted(u64::from(task.failed) + u64::from(task.lost), "attempt");
+            format!("{cause}; the task exhausted its {attempts}")
+        }
+        TaskState::Lost => format!("{cause}; the attempt was lost, and the task's on-lost policy is fail"),
+        TaskState::Failed if task.spec.retries.max > 0 => format!("{cause}; the error is non-retryable"),
+        TaskState::Failed => format!("{cause}; no retries are configured"),
+        _ => cause,
+    }
+}
+
+/// Returns the cause of a task's final state.
+pub fn cause_of(task: &Task) -> String {
     if let Some(note) = &task.note {
         return note.to_string();
     }
-    let end = last_end(task);
     match task.state() {
         TaskState::Succeeded if task.has_lost_result() => {
             "the task succeeded, but the task log had no room for its result".to_owned()
@@ -56,24 +71,10 @@ pub fn why_finished(task: &Task) -> String {
         TaskState::Succeeded if task.run.is_some() => "the run succeeded".to_owned(),
         TaskState::Succeeded => format!("attempt {} succeeded", task.attempt_count),
         TaskState::Cancelled => "the task was cancelled and is not running".to_owned(),
-        TaskState::Dead => format!(
-            "the task exhausted its attempts ({} failed, {} lost); last result: {end}",
-            task.failed, task.lost
-        ),
-        TaskState::Lost => {
-            let what = if task.is_for_worker() { "attempt" } else { "node" };
-            format!("the task's {what} was lost, and its on-lost policy is fail ({end})")
-        }
-        TaskState::TimedOut => {
-            let end = task.attempts.last().and_then(|attempt| attempt.end.as_ref());
-            let timeout = if matches!(end, Some(AttemptEnd::NoProgress { .. })) { "progress" } else { "run" };
-            format!("the last attempt exceeded the {timeout} timeout")
-        }
-        _ if task.spec.retries.max > 0 => format!("the attempt failed with a non-retryable error ({end})"),
-        _ if matches!(latest_end(task), Some(AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. })) => {
-            format!("the attempt {end}; no retries are configured")
-        }
-        _ => format!("the attempt failed ({end}), and no retries are configured"),
+        state => match latest_end(task) {
+            Some(end) => proto::cause::of_attempt(&task.spec, state, end),
+            None => "unknown error".to_owned(),
+        },
     }
 }
 
@@ -131,12 +132,10 @@ pub fn label(task: &Task) -> String {
     };
     let name = name.or_else(|| (spec.kind == "exec").then(program).flatten());
     let name = name.unwrap_or(Cow::Borrowed(&spec.kind));
-    let end = name.floor_char_boundary(NAME_BYTES_MAX);
-    name.get(..end).unwrap_or_default().to_owned()
+    text::shorten(&name, NAME_BYTES_MAX)
 }
 
 /// Truncates a text to [`TEXT_BYTES_MAX`].
-pub fn bounded(mut text: String) -> String {
-    text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
-    text
+pub fn bounded(text: String) -> String {
+    if text.len() > TEXT_BYTES_MAX { text::shorten(&text, TEXT_BYTES_MAX) } else { text }
 }

@@ -60,7 +60,8 @@ pub use placement::Now;
 
 pub use self::dependency_order::dependencies_first;
 pub use self::describe::{
-    Explanation, attribution, bounded, by_clause, label, last_end, leftovers_clause, span, why_finished,
+    Explanation, attribution, bounded, by_clause, cause_of, label, last_end, leftovers_clause, span,
+    why_finished,
 };
 pub use self::effect::Effect;
 pub use self::engine::admission::check_record_size;

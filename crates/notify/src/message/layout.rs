@@ -12,6 +12,8 @@ const CUT: &str = "[earlier output omitted]";
 const OMITTED: &str = "[some details or output omitted]";
 /// The maximum length of the event in a title, in bytes.
 const TITLE_BYTES_MAX: usize = 130;
+/// The maximum length of the event and its cause in a title, in bytes. Some services reject more than 250.
+const TITLE_WITH_CAUSE_BYTES_MAX: usize = 220;
 /// The smallest part of an output that is worth showing, in bytes.
 const OUTPUT_BYTES_MIN: usize = 160;
 
@@ -55,10 +57,14 @@ impl Message<'_> {
         entries
     }
 
-    /// Returns one line that names the most urgent event and counts the others.
+    /// Returns one line that names the most urgent event, with the cause of a failure, and counts the others.
     pub(crate) fn title(&self) -> String {
         let Some((label, first)) = self.by_urgency().into_iter().next() else { return String::new() };
-        let title = text::excerpt(&format!("{label}: {}", one_line(&first.subject)), TITLE_BYTES_MAX);
+        let mut title = text::excerpt(&format!("{label}: {}", one_line(&first.subject)), TITLE_BYTES_MAX);
+        if first.urgency() <= 1 && !first.reason.is_empty() {
+            title =
+                text::shorten(&format!("{title}: {}", one_line(&first.reason)), TITLE_WITH_CAUSE_BYTES_MAX);
+        }
         match self.events() - first.count {
             0 => title,
             more => format!("{title} (and {})", text::counted(more, "more event")),

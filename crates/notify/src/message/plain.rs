@@ -33,14 +33,13 @@ fn name(label: &str, entry: &Entry) -> String {
 
 fn details(entry: &Entry) -> String {
     let fields = [
-        ("Reason:", Some(one_line(&entry.reason))),
         ("Time:", Some(entry.at.clone())),
         ("Task:", entry.task.map(|task| task.to_string())),
         ("Node:", entry.node.as_ref().map(ToString::to_string)),
         ("Link:", entry.link.clone()),
     ];
     let lines = fields.into_iter().filter_map(|(name, value)| Some(format!("\n  {name:7} {}", value?)));
-    lines.collect::<String>() + "\n"
+    format!(": {}{}\n", one_line(&entry.reason), lines.collect::<String>())
 }
 
 /// Indents output, so that it cannot imitate another event.

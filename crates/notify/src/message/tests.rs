@@ -94,7 +94,11 @@ fn a_storm_is_one_message() {
     for task in notices.iter().map(|notice| notice.task.unwrap().to_string()) {
         assert!(mail.contains(&task) && json.contains(&task), "{task}");
     }
-    assert!(mail.contains("Subject: [taskd] failed: schedule nightly (and 299 more events)\r\n"), "{mail}");
+    assert!(
+        mail.replace("\r\n ", " ")
+            .contains("Subject: [taskd] failed: schedule nightly: exit code 1 (and 299 more events)\r\n"),
+        "{mail}"
+    );
 }
 
 #[test]
@@ -103,7 +107,7 @@ fn a_failure_leads_and_all_names_precede_the_output() {
         Notice { subject: "job a".to_owned(), output: Some("noise".to_owned()), ..notice(1, Event::Output) };
     let message =
         message(&[printed, notice(2, Event::Missed), notice(3, Event::Recovered), notice(4, Event::Failed)]);
-    assert_eq!(message.title(), "failed: schedule nightly (and 3 more events)");
+    assert_eq!(message.title(), "failed: schedule nightly: exit code 1 (and 3 more events)");
     assert!(slack(&message).starts_with("*failed* `schedule nightly`: `exit code 1`"));
     let index = "- failed: schedule nightly\n- missed: schedule nightly\n- output: job a\n- recovered earlier: schedule nightly\n\n";
     assert!(message.plain().starts_with(index), "{}", message.plain());

@@ -84,7 +84,7 @@ impl FromStr for ClientName {
         let name = text.trim().to_ascii_lowercase();
         let fits = name.len() <= NAME_BYTES_MAX && !name.ends_with('.') && DnsName::try_from(&*name).is_ok();
         if !fits {
-            return Err(NoClientName::NotDns(text.chars().take(80).collect()));
+            return Err(NoClientName::NotDns(text::shorten_chars(text, 80)));
         }
         if name == NODE_NAME || name.strip_suffix(NODE_NAME).is_some_and(|above| above.ends_with('.')) {
             return Err(NoClientName::OfNodes(name));

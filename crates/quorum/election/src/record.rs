@@ -111,7 +111,7 @@ impl Terms {
         };
         let count = before.saturating_add(1);
         let hold_ms = proto::millis(hold.after(count));
-        let reason = reason.chars().take(200).collect();
+        let reason = text::shorten_chars(reason, 200);
         self.failed.insert(node.clone(), FailedTerm { epoch, incarnation, count, hold_ms, reason });
     }
 

@@ -16,6 +16,7 @@ use proto::task::AttemptEnd;
 
 use super::capture::Capture;
 use super::commands::ControlSocket;
+use super::output_line;
 use super::server::Pool;
 use super::supervise::{NotStarted, Observed, Shim, Supervisor};
 use super::tail::Tail;
@@ -73,8 +74,8 @@ pub(super) fn run(
     let started_ms = clock.wall().0;
     let state = ShimState { started_ms: Some(started_ms), ..state };
     // Secrets are read before the task starts, because a blocked read must not delay the enforcement of its deadline.
-    let tail = start.wants_tail.then(|| Tail::masking(start.task.stage.secrets.clone()));
-    let has_read_secrets = start.wants_tail && !start.task.stage.secrets.is_empty();
+    let tail = Tail::masking(start.task.stage.secrets.clone());
+    let has_read_secrets = !start.task.stage.secrets.is_empty();
     let mut capture = Capture::new(dir, start.output_bytes_max).with_tail(tail);
     let (mut left_alive, mut observed) = (None, Observed::default());
     let end = match Supervisor::start(shim, dir, &start, state, &mut control, &mut capture) {
@@ -97,6 +98,8 @@ pub(super) fn run(
     if let Some(usage) = &mut usage {
         usage.output_bytes = capture.total();
     }
+    let wants_line = output_line::explains(&end);
+    let tail = if start.wants_tail || wants_line { capture.take_tail() } else { None };
     let outcome = Outcome {
         attempt: start.attempt,
         checkpoint: checkpoint.filter(|_| !end.is_success()),
@@ -108,7 +111,8 @@ pub(super) fn run(
         leftovers: leftovers.map(Box::new),
         usage: usage.filter(|_| began).map(Box::new),
         result,
-        tail: capture.take_tail(),
+        output_line: tail.as_deref().filter(|_| wants_line).and_then(output_line::select),
+        tail: tail.filter(|_| start.wants_tail),
     };
     let may_reuse = reuse.is_some_and(|reuse| pool == Some(reuse.pool) && Instant::now() < reuse.until)
         && !node_failed
@@ -174,7 +178,7 @@ fn collect_result(task: &Task, end: End, stdout: &[u8]) -> (End, Option<Box<str>
 
 /// Records the outcome. If `daemon_syncs` is true, the daemon syncs the record unless a leader commits the outcome first.
 ///
-/// Drops the checkpoint and the tail if the disk has no room for them. The result is never dropped, because later steps would run as
+/// Drops the checkpoint and the output if the disk has no room for them. The result is never dropped, because later steps would run as
 /// if the task had returned none.
 fn record(dir: &Path, outcome: &Outcome, daemon_syncs: bool) -> io::Result<()> {
     let path = dir.join(store::EXIT);
@@ -185,10 +189,10 @@ fn record(dir: &Path, outcome: &Outcome, daemon_syncs: bool) -> io::Result<()> {
             store::write_durably(&path, outcome)
         }
     };
-    let has_extras = outcome.checkpoint.is_some() || outcome.tail.is_some();
+    let has_extras = outcome.checkpoint.is_some() || outcome.tail.is_some() || outcome.output_line.is_some();
     if has_extras && write(outcome).is_ok() {
         return Ok(());
     }
     // The reserved space is enough for the rest, unless there is a long result.
-    write(&Outcome { checkpoint: None, tail: None, ..outcome.clone() })
+    write(&Outcome { checkpoint: None, tail: None, output_line: None, ..outcome.clone() })
 }

@@ -22,7 +22,7 @@ pub(crate) struct Capture {
     tails: VecDeque<u64>,
     total: u64,
     failed: bool,
-    /// The most recent output, if the outcome is to include it.
+    /// The most recent output, for the outcome.
     recent: Option<Tail>,
 }
 
@@ -41,9 +41,9 @@ impl Capture {
         }
     }
 
-    /// Makes the capture keep the end of the output in `recent`, if that is set.
-    pub(super) fn with_tail(self, recent: Option<Tail>) -> Self {
-        Self { recent, ..self }
+    /// Makes the capture keep the end of the output in `recent`.
+    pub(super) fn with_tail(self, recent: Tail) -> Self {
+        Self { recent: Some(recent), ..self }
     }
 
     /// Returns the end of the output, if it was kept and there is any.

@@ -78,7 +78,7 @@ impl Task {
     /// Creates the fault for a program that could not be executed. `limits` are those that were in force.
     pub(super) fn not_executed(&self, error: &io::Error, limits: &ResourceLimits) -> Fault {
         // Truncated, since the text after it matters more to the reader.
-        let program = self.argv.first().map_or("", |program| &program[..program.floor_char_boundary(256)]);
+        let program = self.argv.first().map(|program| text::shorten(program, 256)).unwrap_or_default();
         let is_relative = program.contains('/') && !program.starts_with('/');
         let hint = if is_relative && self.uses_attempt_dir() && error.kind() == io::ErrorKind::NotFound {
             " in the task's empty working directory (use an absolute path, or set cwd)"

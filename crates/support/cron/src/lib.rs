@@ -106,7 +106,7 @@ impl Ticks {
     /// are accepted although no day matches them, since earlier releases accept them.
     pub fn parse(expression: &str, zone: &str, now_ms: u64) -> Result<Self, Invalid> {
         let wrong = |reason: String| Invalid::Expression {
-            expression: expression.chars().take(EXPRESSION_BYTES_MAX).collect(),
+            expression: text::shorten_chars(expression, EXPRESSION_BYTES_MAX),
             reason,
         };
         if expression.len() > EXPRESSION_BYTES_MAX {

@@ -13,6 +13,7 @@ mod lines;
 mod nesting;
 mod pattern;
 mod phrase;
+mod shorten;
 mod size;
 mod suggestion;
 mod time;
@@ -27,8 +28,9 @@ pub use lines::Lines;
 pub use nesting::{TooDeep, check_toml_depth};
 pub use pattern::matches_pattern;
 pub use phrase::{
-    and, count, counted, date_in_seconds, excerpt, hex, in_parentheses, plural, seconds, span, with_causes,
+    and, count, counted, date_in_seconds, hex, in_parentheses, plural, seconds, span, with_causes,
 };
+pub use shorten::{excerpt, shorten, shorten_chars};
 pub use size::{InvalidSize, parse_bytes};
 pub use suggestion::{nearest, unknown_field};
 pub use time::{NoTime, parse_time};

@@ -17,17 +17,6 @@ pub fn with_causes(error: &dyn Error) -> String {
     text
 }
 
-/// Shortens a text that quotes input to about `bytes_max` bytes. Omits the middle, because an error message begins with the
-/// location and ends with the hint.
-pub fn excerpt(text: &str, bytes_max: usize) -> String {
-    if text.len() <= bytes_max {
-        return text.to_owned();
-    }
-    let head = &text[..text.floor_char_boundary(bytes_max / 2)];
-    let tail = &text[text.ceil_char_boundary(text.len() - bytes_max / 2)..];
-    format!("{head}…{tail}")
-}
-
 /// Joins a list: "a", "a and b", "a, b and c".
 pub fn and(items: &[String]) -> String {
     match items {
@@ -133,13 +122,6 @@ mod tests {
             assert_eq!(span(Duration::from_millis(ms)), expected);
         }
         assert!(span(Duration::MAX).ends_with(" h"));
-    }
-
-    #[test]
-    fn an_excerpt_keeps_both_ends() {
-        assert_eq!(excerpt("abcdef", 6), "abcdef");
-        assert_eq!(excerpt("abcdefg", 6), "abc…efg");
-        assert_eq!(excerpt("éééé", 6), "é…é");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use anstream::adapter::strip_str;
 use comfy_table::{ContentArrangement, Table, presets};
 use proto::task::{TaskState, TaskView};
 use serde_json::Value;
+pub(super) use text::shorten_chars as shorten;
 pub(super) use view::json;
 
 use super::args::Format;
@@ -201,14 +202,6 @@ pub(super) fn title(task: &TaskView) -> String {
         Ok(payload) if task.spec.kind == "exec" => shorten(&payload.argv.join(" "), CHARS_MAX),
         _ => task.spec.kind.clone(),
     }
-}
-
-/// Truncates `text` to at most `chars_max` characters.
-pub(super) fn shorten(text: &str, chars_max: usize) -> String {
-    if text.chars().count() <= chars_max {
-        return text.to_owned();
-    }
-    text.chars().take(chars_max.saturating_sub(1)).chain(['…']).collect()
 }
 
 /// Formats a duration for people: "532 ms", "1.5 s", "5 h 52 min".

@@ -136,12 +136,8 @@ fn talk(queued: &Receiver<Message>, ping_every: Option<Duration>, alive: &Atomic
 
 /// Shortens a text to one line of at most [`STATUS_BYTES_MAX`] bytes. A second line would be parsed as another notification.
 fn one_line(text: &str) -> String {
-    let mut line = text.split(['\n', '\r']).map(str::trim).collect::<Vec<_>>().join(" ");
-    if line.len() > STATUS_BYTES_MAX {
-        line.truncate(line.floor_char_boundary(STATUS_BYTES_MAX - '…'.len_utf8()));
-        line.push('…');
-    }
-    line
+    let line = text.split(['\n', '\r']).map(str::trim).collect::<Vec<_>>().join(" ");
+    text::shorten(&line, STATUS_BYTES_MAX)
 }
 
 #[cfg(test)]

@@ -129,10 +129,9 @@ fn print_finished(
         printed.insert(task.id);
         bar.set_position(printed.len() as u64);
         if !output.is_json() {
-            let end = task.last_end().filter(|_| task.state != TaskState::Succeeded);
             let result = || task.result.as_ref().map(|result| output::shorten(result, RESULT_CHARS_MAX));
-            let cause = || task.note.clone().filter(|_| is_run(&task.spec));
-            let end = end.map(ToString::to_string).or_else(cause).or_else(result);
+            let note = || task.note.clone().filter(|_| is_run(&task.spec));
+            let end = proto::cause::of_task_with_output(task).or_else(note).or_else(result);
             let end = end.map(|end| format!("  {}", output::clean(&end))).unwrap_or_default();
             let text = format!("{}  {}{end}", task.id, task.state);
             bar.suspend(|| line(&Tone::of(task.state).paint(&text)))?;

@@ -226,7 +226,7 @@ async fn failed_tasks_are_listed_with_those_that_are_out_of_attempts() {
     let rows: Vec<_> = listed.lines().skip(1).collect();
     assert!(rows.len() == 2 && rows[0].starts_with(&twice) && rows[1].contains("once"), "{listed}");
     assert!(
-        listed.lines().all(|line| line.chars().count() <= 80 + "  DURATION  ARGUMENTS".len()),
+        listed.lines().all(|line| line.chars().count() <= 80 + "  DURATION  ARGUMENTS  exit 1".len()),
         "{listed}"
     );
     let dead = cluster.cli(&["task", "list", "--state", "dead", "-o", "json"]).await.json();

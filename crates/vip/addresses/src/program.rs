@@ -325,7 +325,7 @@ impl Tail {
         let text = String::from_utf8_lossy(&self.0);
         let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
         let shown = line.chars().map(|c| if c.is_control() { ' ' } else { c });
-        Some(shown.take(LINE_CHARS_MAX).collect())
+        Some(text::shorten_chars(&shown.collect::<String>(), LINE_CHARS_MAX))
     }
 }
 

@@ -114,7 +114,8 @@ impl Fleet {
     /// Quarantines a node because a call to it has failed with `error`.
     pub fn quarantine(&mut self, node: &NodeId, error: &str, now: Now) {
         let begun = self.change(node, now.at, |runner| {
-            let (address, error) = (&runner.address, &error[..error.floor_char_boundary(ERROR_BYTES_MAX)]);
+            let address = &runner.address;
+            let error = text::shorten(error, ERROR_BYTES_MAX);
             let fault = NodeFault {
                 words: format!(
                     "is quarantined because requests from the leader to {address} are failing: {error}"

@@ -145,12 +145,20 @@ impl<C: RunsCore> Leader<C> {
     /// Reports the outcome of an attempt. `text` is the result of a success, or the output of a failure.
     pub fn report(&mut self, attempt: AttemptId, end: AttemptEnd, text: Option<&str>) {
         let node = self.task(attempt.task).attempt(attempt.number).expect("assigned").node.clone();
-        let text = text.map(Into::into);
+        let text = text.map(Box::<str>::from);
         let (result, tail) = if end.is_success() { (text, None) } else { (None, text) };
         let ms = self.cluster.ms;
         self.core().engine_mut().internals().attempts.runs(attempt);
-        self.cluster
-            .report(node, Outcome { started_ms: Some(ms), result, tail, ..outcome(attempt, end, ms) });
+        self.cluster.report(
+            node,
+            Outcome {
+                started_ms: Some(ms),
+                result,
+                output_line: tail.clone(),
+                tail,
+                ..outcome(attempt, end, ms)
+            },
+        );
     }
 
     /// Makes the running task with this name exit, and lets the leader react.

@@ -28,14 +28,9 @@ fn a_retry_repeats_only_the_failed_items_and_what_follows_them_under_the_old_def
         leader.states(run),
         (TaskState::Failed, "succeeded failed skipped succeeded succeeded".to_owned())
     );
-    assert!(
-        leader
-            .task(run)
-            .note
-            .as_deref()
-            .unwrap()
-            .starts_with("step copy failed for item 1 (1 of 2 items succeeded)")
-    );
+    let note =
+        format!("step copy failed for item 1 \"{0}…{0}\" (1 of 2 items succeeded): exit 3", &long[..40]);
+    assert_eq!(leader.note(run), note);
     let now = leader.cluster.now();
     assert!(leader.core().retry(now, &failed.to_string()).unwrap_err().message.contains(&run.to_string()));
 

@@ -5,6 +5,7 @@ use placement::Now;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::level::Feature;
+use proto::message::without_item;
 use proto::task::{TaskState, TaskView};
 use task_store::{Task, TaskEvent, Transition};
 
@@ -134,7 +135,13 @@ impl Engine {
     pub(super) fn finish(&mut self, now: Now, id: TaskId, state: TaskState, note: Option<&str>) {
         self.db.change(id, |task| {
             task.finish(state, now.wall_ms);
-            task.note = note.map(|note| text::excerpt(note, NOTE_BYTES_MAX).into());
+            task.note = note.map(|note| shorten_note(note).into());
         });
     }
+}
+
+/// Shortens a note. An item's value remains only if it can still be recognized, and thus withheld.
+fn shorten_note(note: &str) -> String {
+    let short = text::excerpt(note, NOTE_BYTES_MAX);
+    if without_item(&short) == short { text::excerpt(&without_item(note), NOTE_BYTES_MAX) } else { short }
 }

@@ -71,6 +71,7 @@ impl Control<'_> {
             Annotation::Result(result) => self.0.store_result(id, result),
             Annotation::Error(error) => db.note_returned(id, error.map(Returned::error)),
             Annotation::Output(tail) => db.put_entry(Owner::Task(id), TAIL, &tail),
+            Annotation::OutputLine(line) => _ = db.change(id, |task| task.set_output_line(0, Some(&line))),
             Annotation::Triggered => {
                 db.change(id, |task| task.spec.origin.iter_mut().for_each(|it| it.triggered = true));
             }
@@ -203,6 +204,8 @@ pub enum Annotation {
     Error(Option<TaskError>),
     /// Stores the output that explains a run's failure.
     Output(String),
+    /// The line of output that explains the failure of a run.
+    OutputLine(String),
     /// Marks a schedule's task as manually triggered, so that it is no evidence that its tick has passed.
     Triggered,
     /// Records that the hook and the callback of a failed task exist, or cannot be created.

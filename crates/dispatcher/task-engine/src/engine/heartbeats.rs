@@ -146,6 +146,11 @@ impl Engine {
             tracing::debug!(target: "dispatcher::heartbeats", %attempt, %node, "ignoring a result for an attempt that this task never started");
             return;
         }
+        let is_current = theirs.is_some_and(|kept| kept.end.is_none())
+            && self.db.get(attempt.task).is_some_and(|task| task.attempt_count == attempt.number);
+        if let Some(line) = outcome.output_line.as_deref().filter(|_| is_current) {
+            self.db.note_output_line(attempt, line);
+        }
         self.close_checkpoint(attempt, outcome.checkpoint.clone());
         self.db.note_start(attempt, outcome.started_ms);
         if let Some(leftovers) = &outcome.leftovers {

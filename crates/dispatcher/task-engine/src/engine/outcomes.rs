@@ -258,8 +258,7 @@ fn drained_end(node: &NodeId) -> AttemptEnd {
 fn node_faults_note(task: &Task) -> String {
     let last = task.attempts.last();
     let end = last.and_then(|attempt| Some(format!("on node {}, {}", attempt.node, attempt.end.as_ref()?)));
-    let mut last = end.unwrap_or_default();
-    last.truncate(last.floor_char_boundary(REASON_BYTES_MAX));
+    let last = text::shorten(&end.unwrap_or_default(), REASON_BYTES_MAX);
     format!("{FAULTS_MAX} consecutive attempts were lost to node faults; last attempt: {last}")
 }
 

@@ -32,10 +32,7 @@ impl Engine {
             if open.is_none_or(|open| open.node != *node || open.incarnation != incarnation) {
                 continue;
             }
-            let left: Option<Box<str>> = left.map(|mut left| {
-                left.truncate(left.floor_char_boundary(LEFT_BYTES_MAX));
-                left.into()
-            });
+            let left: Option<Box<str>> = left.map(|left| text::shorten(&left, LEFT_BYTES_MAX).into());
             self.attempts.set_left(attempt, left.clone());
             let task = self.db.get(attempt.task).filter(|task| task.attempt_count == attempt.number);
             let Some(task) = task else { continue };

@@ -63,8 +63,8 @@ impl Engine {
                 self.waiting.recheck_placement(id, now.at + JOINING);
                 continue;
             }
-            let Some(mut note) = self.why_unplaceable(now, placement) else { continue };
-            note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
+            let Some(note) = self.why_unplaceable(now, placement) else { continue };
+            let note = text::shorten(&note, NOTE_BYTES_MAX);
             self.abort(now, id, TaskState::Failed, &note);
         }
     }

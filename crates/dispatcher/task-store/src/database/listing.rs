@@ -259,7 +259,7 @@ fn row(task: &Task) -> TaskView {
 fn cursor(text: &str, by_end: bool) -> Result<Cursor, ApiError> {
     let fits = |cursor: &Cursor| matches!(cursor, Cursor::End(..)) == by_end;
     text.parse().ok().filter(fits).ok_or_else(|| {
-        let shown: String = text.chars().take(80).collect();
+        let shown = text::shorten_chars(text, 80);
         ApiError::new(
             ApiErrorKind::Invalid,
             format!("invalid cursor {shown:?}: use the cursor from the previous page, with the same filters"),

@@ -26,7 +26,7 @@ impl Database {
             || digits.len() > 32
             || !digits.bytes().all(|b| b.is_ascii_hexdigit())
         {
-            let shown: String = prefix.chars().take(80).collect();
+            let shown = text::shorten_chars(prefix, 80);
             return Err(ApiError::new(
                 ApiErrorKind::Invalid,
                 format!("invalid task ID {shown:?}: expected 4 to 32 hexadecimal digits"),

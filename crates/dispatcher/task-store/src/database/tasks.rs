@@ -212,6 +212,13 @@ impl Database {
         }
     }
 
+    /// Stores the line of output of a task's current attempt. It is committed with the attempt's outcome.
+    pub fn note_output_line(&mut self, attempt: AttemptId, line: &str) {
+        if let Some(task) = self.tasks.get_mut(attempt.task.as_u128()) {
+            task.set_output_line(attempt.number, Some(line));
+        }
+    }
+
     /// Stores the resource usage of an attempt. It is committed with the attempt's outcome.
     pub fn note_usage(&mut self, attempt: AttemptId, usage: proto::task::Usage) {
         if let Some(task) = self.tasks.get_mut(attempt.task.as_u128()) {

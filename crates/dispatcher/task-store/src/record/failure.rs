@@ -1,13 +1,16 @@
 //! The error by which a failing task is grouped.
 
+use proto::cause::{self, OUTPUT_LINE_BYTES_MAX};
+use proto::message::without_item;
 use proto::schedule::ScheduleSpec;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskState};
+use serde::{Deserialize, Serialize};
 
 use super::keys::digest;
 use super::{EndCause, Task};
 
 /// Maximum length of an error pattern, in bytes. A pattern fits into a trimmed record.
-const PATTERN_BYTES_MAX: usize = 48;
+pub(super) const PATTERN_BYTES_MAX: usize = 256;
 
 /// Length from which a word of hexadecimal letters is considered an ID.
 const HEX_ID_BYTES_MIN: usize = 8;
@@ -18,7 +21,34 @@ const EXECUTABLE_BYTES_MAX: usize = 64;
 /// The pattern of a task whose record has no error message.
 const UNKNOWN: &str = "unknown error";
 
+/// The line of output that explains a failure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OutputLine {
+    /// The number of the attempt that printed it, or zero in a run.
+    attempt: u32,
+    text: Box<str>,
+}
+
 impl Task {
+    /// Returns the line of output that explains the latest failure of a command or a run. It must not become
+    /// part of a text for recipients that may not read output.
+    pub fn output_line(&self) -> Option<&str> {
+        let line = self.output_line.as_deref()?;
+        (line.attempt == self.last_ended_number() && self.state() != TaskState::Succeeded)
+            .then_some(&*line.text)
+    }
+
+    /// Replaces the line of output. `attempt` is zero for a run.
+    pub fn set_output_line(&mut self, attempt: u32, line: Option<&str>) {
+        let line = line.map(|line| text::shorten(line, OUTPUT_LINE_BYTES_MAX));
+        self.output_line = line.map(|line| Box::new(OutputLine { attempt, text: line.into() }));
+    }
+
+    /// Returns the number of the attempt whose outcome determines the group, or zero if there is none.
+    pub(super) fn last_ended_number(&self) -> u32 {
+        self.ended_attempts().next().map_or(0, |attempt| attempt.number)
+    }
+
     /// Returns the digest of the task's failure group, or `None` if the task is neither being retried nor an unacknowledged
     /// failure.
     pub fn failure_group(&self) -> Option<u64> {
@@ -66,15 +96,17 @@ impl Task {
         self.failed.saturating_add(self.lost)
     }
 
-    /// Returns the beginning of the latest error, with `#` in place of IDs and numbers.
+    /// Returns the first line of the latest error, with `#` in place of IDs and numbers.
     pub(crate) fn error_pattern(&self) -> String {
+        let with_output = |error: &str| cause::with_output(error, self.output_line().map(pattern).as_deref());
         if let Some(note) = &self.note {
-            return pattern(note);
+            return with_output(&pattern(&without_item(note)));
         }
         match self.ended_attempts().next().and_then(|attempt| attempt.end.as_ref()) {
             Some(AttemptEnd::Failed { message } | AttemptEnd::Refused { message }) => pattern(message),
             Some(AttemptEnd::Lost { reason }) => pattern(reason),
-            // Exit codes and signals distinguish errors.
+            Some(end @ AttemptEnd::Exited { .. }) => with_output(&end.to_string()),
+            // A signal or a timeout interrupts the output at an arbitrary line.
             Some(end) => end.to_string(),
             None => UNKNOWN.to_owned(),
         }
@@ -95,19 +127,18 @@ pub(super) fn pattern(message: &str) -> String {
 
 fn mask(message: &str) -> String {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_' | '.' | '@');
-    let line = message.trim_start().lines().next().unwrap_or_default().trim_end_matches('…');
-    let mut pattern = String::with_capacity(2 * PATTERN_BYTES_MAX);
+    let line = message.trim_start().lines().next().unwrap_or_default();
+    let mut pattern = String::with_capacity(line.len());
+    let mut previous = "";
     for piece in line.split_inclusive(is_separator) {
         let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
         let is_type = pattern.is_empty() && matches!(separator, ":" | "") && is_type_name(word);
-        pattern.push_str(if is_variable(word) && !is_type { "#" } else { word });
+        let is_status = matches!(previous, "exit" | "signal") && word.parse::<u8>().is_ok();
+        previous = word;
+        pattern.push_str(if is_variable(word) && !is_type && !is_status { "#" } else { word });
         pattern.push_str(if separator.starts_with(char::is_control) { " " } else { separator });
-        if pattern.len() >= PATTERN_BYTES_MAX {
-            break;
-        }
     }
-    pattern.truncate(pattern.floor_char_boundary(PATTERN_BYTES_MAX));
-    pattern.truncate(pattern.trim_end().len());
+    let pattern = text::shorten(pattern.trim_end(), PATTERN_BYTES_MAX);
     if pattern.is_empty() { UNKNOWN.to_owned() } else { pattern }
 }
 
@@ -137,21 +168,27 @@ mod tests {
             ("psycopg2.Error: took 1.5s", "psycopg2.Error: took #"),
             ("order-17: commit deadbeef by ada@example.com", "#: commit # by #"),
             ("用户42不存在\tx\nsecond line", "用户#不存在 x"),
-            ("…", UNKNOWN),
+            ("step a failed for item 7: exit 23", "step a failed for item #: exit 23"),
             ("", UNKNOWN),
         ];
         for (message, expected) in rows {
             assert_eq!(pattern(message), expected);
         }
-        assert_eq!(pattern(&format!("x{}", "€".repeat(100))).len(), PATTERN_BYTES_MAX - 2);
+        assert_eq!(pattern(&format!("x{}", "€".repeat(100))).len(), PATTERN_BYTES_MAX);
+    }
+
+    #[test]
+    fn errors_with_a_long_common_prefix_have_different_patterns() {
+        let wrapped =
+            |error: &str| pattern(&format!("sqlalchemy.exc.OperationalError: (psycopg.errors.{error})"));
+        assert_ne!(wrapped("DiskFull"), wrapped("DeadlockDetected"));
     }
 
     #[test]
     fn a_truncated_message_keeps_its_pattern() {
-        let message =
-            |id: u64| format!("GatewayError: cannot charge order {id}: the payment service is unavailable");
+        let message = |id: u64| format!("cannot charge order {id}: {}", "service unavailable ".repeat(40));
         for id in [1, 1_000, 1_000_000_000_000] {
-            assert_eq!(pattern(&format!("{}…", &message(id)[..61])), pattern(&message(7)));
+            assert_eq!(pattern(&text::shorten(&message(id), 512)), pattern(&message(7)));
         }
     }
 }

@@ -62,6 +62,7 @@ pub(crate) fn purged_view(id: TaskId, state: TaskState) -> TaskView {
         acknowledged: None,
         archived: false,
         preview: None,
+        output_line: None,
         workflow: None,
     }
 }

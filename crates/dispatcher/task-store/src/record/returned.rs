@@ -43,8 +43,8 @@ pub enum Returned {
 impl Returned {
     /// Creates the record of an error, truncated to the limits.
     pub fn error(mut error: TaskError) -> Self {
-        error.type_name.truncate(error.type_name.floor_char_boundary(TYPE_BYTES_MAX));
-        error.message.truncate(error.message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        error.type_name = text::shorten(&error.type_name, TYPE_BYTES_MAX);
+        error.message = text::shorten(&error.message, MESSAGE_BYTES_MAX);
         if let Some(trace) = error.traceback.as_mut().filter(|trace| trace.len() > TRACEBACK_BYTES_MAX) {
             let half = (TRACEBACK_BYTES_MAX - ELISION.len()) / 2;
             trace.replace_range(
@@ -118,6 +118,6 @@ mod tests {
         let trace = error.traceback.expect("kept");
         assert!(trace.starts_with("first€") && trace.contains(ELISION) && trace.ends_with("€last"));
         assert!((TRACEBACK_BYTES_MAX - 8..=TRACEBACK_BYTES_MAX).contains(&trace.len()), "{}", trace.len());
-        assert_eq!((error.type_name.len(), error.message.len()), (TYPE_BYTES_MAX, MESSAGE_BYTES_MAX));
+        assert_eq!((error.type_name.len(), error.message.len()), (TYPE_BYTES_MAX - 1, MESSAGE_BYTES_MAX - 1));
     }
 }

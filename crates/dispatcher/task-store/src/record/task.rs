@@ -14,6 +14,7 @@ use proto::task::{Attempt, AttemptEnd, Dependency, TaskSpec, TaskState, TaskView
 use serde::{Deserialize, Serialize};
 
 pub use self::transition::Transition;
+use super::failure::OutputLine;
 use super::{Charge, Returned, RunRecord, compact};
 
 /// Number of attempts that a task's record keeps, so that it fits into a segment of the log.
@@ -82,6 +83,9 @@ pub struct Task {
     /// Reason for the task's final state, if its attempts do not show it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<Box<str>>,
+    /// See [`output_line`](Self::output_line). Release 0.5 drops this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) output_line: Option<Box<OutputLine>>,
     /// Last state that an attempt has saved, from which the next attempt can continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Box<Checkpoint>>,
@@ -150,6 +154,7 @@ impl Task {
             attempts: Vec::new(),
             waits_for: Vec::new(),
             note: None,
+            output_line: None,
             checkpoint: None,
             returned: None,
             acknowledged: None,
@@ -275,6 +280,7 @@ impl Task {
             attempts: self.attempts.clone(),
             waits_for: self.waits_for.clone(),
             note: self.note.as_deref().map(str::to_owned),
+            output_line: self.output_line().map(str::to_owned),
             steps: self.history.as_deref().filter(|_| payload).cloned().unwrap_or_default(),
             result,
             error,
@@ -297,9 +303,7 @@ fn shorten(mut end: AttemptEnd) -> AttemptEnd {
     | AttemptEnd::Refused { message: text } = &mut end
         && text.len() > MESSAGE_BYTES_MAX
     {
-        let cut = (0..=MESSAGE_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-        text.truncate(cut);
-        text.push('…');
+        *text = text::shorten(text, MESSAGE_BYTES_MAX);
     }
     end
 }

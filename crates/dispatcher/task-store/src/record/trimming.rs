@@ -2,11 +2,11 @@
 
 use proto::task::{Attempt, AttemptEnd};
 
-use super::failure::pattern;
+use super::failure::{PATTERN_BYTES_MAX, pattern};
 use super::history::decisive_steps;
 use super::{EndCause, Returned, Task};
 
-/// Maximum length of an error message in a trimmed record, in bytes, which suffices to distinguish errors.
+/// Maximum length of an error message in a trimmed record, in bytes, unless it determines the failure group.
 const MESSAGE_BYTES_MAX: usize = 64;
 
 impl Task {
@@ -18,17 +18,24 @@ impl Task {
         let newest = self.attempt_count;
         self.attempts.retain(|it| it.number == newest || Some(it.number) == started || may_succeed(it));
         self.attempts.shrink_to_fit();
-        for end in self.attempts.iter_mut().filter_map(|attempt| attempt.end.as_mut()) {
-            if let AttemptEnd::Lost { reason: text }
-            | AttemptEnd::Failed { message: text }
-            | AttemptEnd::Refused { message: text } = end
+        let grouped = self.last_ended_number();
+        for attempt in &mut self.attempts {
+            if let Some(
+                AttemptEnd::Lost { reason: message }
+                | AttemptEnd::Failed { message }
+                | AttemptEnd::Refused { message },
+            ) = &mut attempt.end
             {
-                shorten(text);
+                *message = if attempt.number == grouped {
+                    shorten_within_group(message)
+                } else {
+                    text::shorten(message, MESSAGE_BYTES_MAX)
+                };
             }
         }
         if let Some(Returned::Error(error)) = self.returned.as_deref_mut() {
             (error.traceback, error.log) = (None, None);
-            shorten(&mut error.message);
+            error.message = text::shorten(&error.message, MESSAGE_BYTES_MAX);
         }
         // `forgotten` is not increased, because it means that a final state may have been dropped.
         if let Some(history) = self.history.as_deref_mut() {
@@ -52,15 +59,10 @@ fn may_succeed(attempt: &Attempt) -> bool {
 }
 
 /// Truncates a message, or replaces it with its pattern if truncation would move the task to another failure group.
-fn shorten(text: &mut String) {
-    if text.len() > MESSAGE_BYTES_MAX {
-        let complete = pattern(text);
-        text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
-        if pattern(text) != complete {
-            *text = complete;
-        }
-    }
-    text.shrink_to_fit();
+fn shorten_within_group(message: &str) -> String {
+    let short = text::shorten(message, PATTERN_BYTES_MAX);
+    let complete = pattern(message);
+    if pattern(&short) == complete { short } else { complete }
 }
 
 #[cfg(test)]
@@ -99,11 +101,10 @@ mod tests {
     #[test]
     fn a_shortened_message_stays_in_its_failure_group() {
         let id = "7c9e6679-abcd-40de-944b-e07fc1f90ae7";
-        for padding in 0..64 {
+        for padding in 0..300 {
             let message = format!("order {id} of {id}: {} deadbeefs not found", "x".repeat(padding));
-            let mut short = message.clone();
-            shorten(&mut short);
-            assert!(short.len() <= MESSAGE_BYTES_MAX);
+            let short = shorten_within_group(&message);
+            assert!(short.len() <= PATTERN_BYTES_MAX);
             assert_eq!(pattern(&short), pattern(&message));
         }
     }

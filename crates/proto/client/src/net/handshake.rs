@@ -152,5 +152,5 @@ fn is_closed(error: &io::Error) -> bool {
 
 /// Removes control characters from a peer's text and shortens it, because the text may be printed on a terminal.
 fn printable(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(400).collect()
+    text::shorten_chars(&text.replace(char::is_control, ""), 400)
 }

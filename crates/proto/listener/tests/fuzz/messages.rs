@@ -163,6 +163,7 @@ fn leader() -> Vec<LeaderRpcRequest> {
         usage: None,
         result: None,
         tail: None,
+        output_line: None,
     };
     vec![
         LeaderRpcRequest::Heartbeat { beat },

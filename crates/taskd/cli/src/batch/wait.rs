@@ -92,8 +92,7 @@ impl<'a> Batch<'a> {
             let ids: BTreeSet<_> = window.iter().map(|index| self.ids[*index]).collect();
             let watch = || client.watch(ids.iter().map(|id| (*id, u64::MAX)).collect(), POLL);
             for task in retrying(watch).await?.into_iter().filter(|task| task.state.is_final()) {
-                let reason = task.note.clone().or_else(|| task.last_end().map(ToString::to_string));
-                let reason = reason.filter(|_| task.state != TaskState::Succeeded).unwrap_or_default();
+                let reason = proto::cause::of_task_with_output(&task).unwrap_or_default();
                 self.finished.insert(task.id, (task.state, output::shorten(&reason, REASON_CHARS_MAX)));
             }
             let mut pause = Duration::ZERO;

@@ -20,6 +20,8 @@ const ARGUMENTS_COLUMN: usize = 6;
 const DEFAULT_WIDTH: usize = 80;
 /// The number of characters below which a cell is not shortened.
 const CELL_CHARS_MIN: usize = 12;
+/// The width from which a terminal has room for a column of causes. Otherwise each follows its row.
+const CAUSE_COLUMN_WIDTH_MIN: usize = 120;
 
 type Row = (Tone, Vec<String>);
 
@@ -45,15 +47,41 @@ fn render_for(tasks: &[TaskView], layout: Layout, width: Option<usize>) -> Strin
         header[TIME_COLUMN] = "FINISHED";
     }
     let mut rows: Vec<_> = tasks.iter().map(|task| row(task, layout, width.is_some())).collect();
+    let cause = |task: &TaskView| proto::cause::of_task_with_output(task).map(|cause| output::clean(&cause));
+    let causes: Vec<_> = tasks.iter().map(cause).collect();
+    let longest = causes.iter().flatten().map(|cause| cause.chars().count().max(CELL_CHARS_MIN)).max();
+    let column = longest.filter(|_| width.is_none_or(|width| width >= CAUSE_COLUMN_WIDTH_MIN));
     match width {
         Some(width) => {
+            let width = width - column.map_or(0, |chars| (chars + 2).min(width / 3));
             fit(&header, &mut rows, ARGUMENTS_COLUMN, width);
             fit(&header, &mut rows, TITLE_COLUMN, width);
         }
         None if layout.history => {}
         None => fit(&header[..=TITLE_COLUMN], &mut rows, TITLE_COLUMN, DEFAULT_WIDTH),
     }
+    if column.is_none() {
+        return with_causes_below(&table(&header, &rows), &causes, width.unwrap_or(DEFAULT_WIDTH));
+    }
+    let header: Vec<_> = header.into_iter().chain(["CAUSE"]).collect();
+    for ((_, cells), cause) in rows.iter_mut().zip(causes) {
+        cells.push(cause.unwrap_or_else(|| "-".to_owned()));
+    }
+    if let Some(width) = width {
+        fit(&header, &mut rows, header.len() - 1, width);
+    }
     table(&header, &rows)
+}
+
+/// Inserts each cause as an indented line after its row of a table.
+fn with_causes_below(table: &str, causes: &[Option<String>], width: usize) -> String {
+    let mut rows = table.lines().map(str::to_owned);
+    let mut lines = Vec::from_iter(rows.next());
+    for (row, cause) in rows.zip(causes) {
+        lines.push(row);
+        lines.extend(cause.as_ref().map(|cause| output::shorten(&format!("  {cause}"), width)));
+    }
+    lines.join("\n")
 }
 
 /// Shortens the cells of one column, so that the columns in `header` fit into `width` characters.
@@ -140,10 +168,24 @@ mod tests {
     }
 
     #[test]
+    fn a_cause_is_a_column_or_follows_its_row() {
+        let task = json!({
+            "id": proto::TaskId::from_u128(1), "revision": 1, "spec": { "kind": "job" }, "state": "failed",
+            "submitted_ms": 1, "attempt_count": 0, "attempts": [], "note": "exit 3", "output_line": "disk full",
+        });
+        let tasks = [serde_json::from_value(task).unwrap()];
+        for (width, lines) in [(None, 2), (Some(132), 2), (Some(80), 3)] {
+            let text = render_for(&tasks, Layout { history: false, workflows: false }, width);
+            assert!(text.lines().count() == lines && text.contains("  exit 3; output: disk full"), "{text}");
+        }
+    }
+
+    #[test]
     fn a_terminal_gets_rows_of_its_width_and_a_script_gets_the_released_states() {
         for width in [80, 132] {
             let row = lines(false, Some(width)).remove(1);
-            assert!(row.chars().count() == width && row.contains(" waiting ") && row.ends_with('…'), "{row}");
+            assert!((width - 5..=width).contains(&row.chars().count()), "{row}");
+            assert!(row.contains(" waiting ") && row.ends_with('…'), "{row}");
         }
         let row = lines(false, None).remove(1);
         assert!(row.contains(" running ") && row.matches("4711").count() == 20, "{row}");

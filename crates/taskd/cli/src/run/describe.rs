@@ -1,5 +1,6 @@
 //! Formats a run and its steps as text.
 
+use proto::cause::with_output;
 use proto::gate::Gate;
 use proto::job::{RunView, StepState, StepTask, StepView};
 use proto::task::TaskState;
@@ -29,7 +30,7 @@ pub(crate) fn run(run: &RunView, all_items: bool) -> String {
     );
     rows.push(("state", task.state.to_string()));
     rows.extend(task.progress.as_ref().map(|progress| ("progress", progress.to_string())));
-    rows.extend(task.note.clone().map(|note| ("reason", note)));
+    crate::task::add_reason(&mut rows, task);
     rows.extend(run.workflow.as_deref().into_iter().flat_map(workflow_rows));
     rows.extend(run.params.iter().map(|(name, value)| ("parameter", format!("{name}={value}"))));
     rows.extend(task.spec.origin.as_ref().map(|origin| ("schedule", origin.schedule.to_string())));
@@ -103,10 +104,8 @@ fn task_rows(run: &RunView, step: &StepView, all_items: bool) -> Vec<Row> {
     let shown = step.tasks.iter().filter(|task| all_items || step.step.all_nodes || task.state.is_failure());
     let mut rows: Vec<Row> = shown
         .map(|task| {
-            let item = task.item.as_ref().filter(|_| step.step.for_each);
-            let item = item.map(|item| format!(" {}", output::shorten(item, ITEM_CHARS_MAX)));
             let cells = vec![
-                format!("  {}{}", label(run, step, task), item.unwrap_or_default()),
+                format!("  {}", label_with_item(run, step, task)),
                 task.state.to_string(),
                 String::new(),
                 elapsed(task.started_ms, task.finished_ms),
@@ -135,6 +134,13 @@ fn task_rows(run: &RunView, step: &StepView, all_items: bool) -> Vec<Row> {
         rows.push(waiting(format!("{unlisted} more"), none()));
     }
     rows
+}
+
+/// Returns the [`label`] of a step's task, followed by its item if it has one.
+pub(super) fn label_with_item(run: &RunView, step: &StepView, task: &StepTask) -> String {
+    let item = task.item.as_ref().filter(|_| step.step.for_each);
+    let item = item.map(|item| format!(" {}", output::shorten(item, ITEM_CHARS_MAX)));
+    label(run, step, task) + &item.unwrap_or_default()
 }
 
 /// Returns a step's state. A plain step whose task is waiting or has timed out has the more precise state of that task.
@@ -172,7 +178,8 @@ pub(super) fn counts(step: &StepView) -> String {
 pub(super) fn result(task: &StepTask) -> String {
     let progress = task.progress.as_ref().map(ToString::to_string);
     let gate = task.gate.as_ref().and_then(|it| gate(it, task.state, task.submitted_ms));
-    let text = task.reason.as_ref().or(gate.as_ref()).or(task.result.as_ref()).or(progress.as_ref());
+    let reason = task.reason.as_ref().map(|reason| with_output(reason, task.output_line.as_deref()));
+    let text = reason.as_ref().or(gate.as_ref()).or(task.result.as_ref()).or(progress.as_ref());
     text.map(|text| output::shorten(&output::clean(text), RESULT_CHARS_MAX)).unwrap_or_default()
 }
 

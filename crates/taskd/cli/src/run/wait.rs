@@ -11,7 +11,7 @@ use proto::job::{RunQuery, RunView, StepState, StepTask, StepView};
 use proto::task::{TaskState, TaskView};
 
 use super::logs::{self, Selection};
-use super::{describe, fans_out, is_all_nodes, is_finished, label, pause, read};
+use super::{describe, fans_out, is_all_nodes, is_finished, pause, read};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::follow::{self, From, Waits};
@@ -83,10 +83,12 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
             exit = shown.as_ref().map(submit::status).filter(|exit| *exit != Exit::Ok).unwrap_or(Exit::Own);
         }
         if with_output {
-            output::eprint_line(&failure(client, &label(run, step, task), task, shown.as_ref()).await);
+            let label = describe::label_with_item(run, step, task);
+            output::eprint_line(&failure(client, &label, task, shown.as_ref()).await);
         }
     }
-    let reason = run.task.note.as_ref().map(|note| format!(": {}", output::clean(note)));
+    let reason =
+        proto::cause::of_task_with_output(&run.task).map(|cause| format!(": {}", output::clean(&cause)));
     output::eprint_line(&format!("\ntaskd: run {id} {state}{}", reason.unwrap_or_default()));
     // The outcome is already known, so an error here only suppresses the hint.
     if let Some(hint) = client.why(&id.to_string()).await.ok().and_then(|why| why.remedy) {
@@ -134,8 +136,9 @@ impl Progress {
         changed.retain(|step| self.states.insert(step.step.name.clone(), step.state) != Some(step.state));
         changed.order_by_key(|step| (!is_finished(step), step.finished_ms.unwrap_or(u64::MAX)));
         for step in changed {
-            self.status
-                .suspend(|| output::eprint_line(&describe::tone(step).paint(&output::clean(&change(step)))));
+            self.status.suspend(|| {
+                output::eprint_line(&describe::tone(step).paint(&output::clean(&change(run, step))))
+            });
         }
         let running: Vec<_> = run.steps.iter().filter(|step| step.state == StepState::Running).collect();
         if running.is_empty() {
@@ -151,7 +154,7 @@ impl Progress {
 }
 
 /// Describes the new state of a step in one line.
-fn change(step: &StepView) -> String {
+fn change(run: &RunView, step: &StepView) -> String {
     let name = &step.step.name;
     if let Some(gate) = step.tasks.iter().find(|task| task.gate.is_some() && !task.state.is_final()) {
         return format!("{name}: {}", describe::result(gate));
@@ -169,7 +172,15 @@ fn change(step: &StepView) -> String {
         _ => String::new(),
     };
     let detail = if detail.is_empty() { detail } else { format!(" ({detail})") };
-    format!("{name}: {}{}{detail}", describe::state(step), after.unwrap_or_default())
+    let failed = step.tasks.iter().find(|task| fans_out(step) && task.state.is_failure());
+    let cause = failed
+        .map(|task| format!("; {}: {}", describe::label_with_item(run, step, task), describe::result(task)));
+    format!(
+        "{name}: {}{}{detail}{}",
+        describe::state(step),
+        after.unwrap_or_default(),
+        cause.unwrap_or_default()
+    )
 }
 
 /// Describes a running step for the status line.

@@ -43,6 +43,11 @@ impl Viewer<'_> {
         job_of(spec).is_some_and(|job| self.rights.grants.may_view(job.as_str()))
     }
 
+    /// Returns true if the caller may read the output of this task, or of the steps of this run.
+    fn reads_output(self, spec: &TaskSpec) -> bool {
+        self.owns(spec) || self.views(spec)
+    }
+
     /// Like [`reads`](Self::reads), for the summary of a run of `job`.
     fn reads_summary(self, job: &JobName, run: &RunSummary) -> bool {
         self.owner.is_some() && run.owner.as_deref() == self.owner
@@ -87,6 +92,9 @@ fn view(task: &mut TaskView, caller: Viewer<'_>) {
     }
     if !caller.owns(&task.spec) {
         private_options(&mut task.spec);
+    }
+    if !caller.reads_output(&task.spec) {
+        task.output_line = None;
     }
     if caller.reads(&task.spec) {
         return;
@@ -156,6 +164,9 @@ fn run(run: &mut RunView, caller: Viewer<'_>) {
     view(&mut run.task, caller);
     if !caller.owns(&run.task.spec) {
         run.steps.iter_mut().flat_map(|step| &mut step.tasks).for_each(|task| signal_key(&mut task.gate));
+    }
+    if !caller.reads_output(&run.task.spec) {
+        run.steps.iter_mut().flat_map(|step| &mut step.tasks).for_each(|task| task.output_line = None);
     }
     if caller.reads(&run.task.spec) {
         return;

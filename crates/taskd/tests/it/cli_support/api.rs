@@ -183,6 +183,7 @@ impl Fake {
                     acknowledged: None,
                     archived: false,
                     preview: None,
+                    output_line: None,
                     workflow: None,
                 };
                 known.insert(id, view);

@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod all_nodes;
 mod backfill;
 mod canary;
+mod causes;
 mod details;
 mod examples;
 mod gates;

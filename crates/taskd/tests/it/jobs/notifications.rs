@@ -208,7 +208,7 @@ async fn a_failure_and_a_recovery_are_delivered() {
     let task = failed["task"].as_str().unwrap();
     assert_eq!(failed["link"], format!("https://taskd.example.com/#task?id={task}"));
     let mail = message(&mails, 0).await;
-    assert!(mail.contains("Subject: [taskd] failed: job check\r\n") && mail.contains(task), "{mail}");
+    assert!(mail.contains("Subject: [taskd] failed: job check: step ") && mail.contains(task), "{mail}");
     assert!(
         mail.contains("    Bcc: eve") && !mail.contains("\nBcc:") && mail.contains("Sent by taskd"),
         "{mail}"

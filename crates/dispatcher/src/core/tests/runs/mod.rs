@@ -2,6 +2,7 @@
 
 mod alerts;
 mod backfills;
+mod causes;
 mod cleanup_faults;
 mod cleanups;
 mod clock_steps;

@@ -185,6 +185,7 @@ impl Machine {
                 usage: None,
                 result: None,
                 tail: None,
+                output_line: None,
             };
             self.spool.insert(attempt, outcome);
         }

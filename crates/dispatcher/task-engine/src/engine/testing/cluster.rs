@@ -95,6 +95,7 @@ pub fn outcome(attempt: AttemptId, end: AttemptEnd, ended_ms: u64) -> Outcome {
         usage: None,
         result: None,
         tail: None,
+        output_line: None,
     }
 }
 

@@ -200,7 +200,9 @@ fn fail_if_too_large(end: &mut WorkerEnd) {
 
 /// Returns the type and the first line of the message of an error.
 pub fn error_summary(error: &TaskError) -> String {
-    let parts = [&error.type_name, &error.message].map(|part| part.lines().next().unwrap_or_default());
+    let parts =
+        [&error.type_name, &error.message].map(|part| part.trim_start().lines().next().unwrap_or_default());
     let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-    one_line(&parts.join(": "))
+    // Failure groups depend on the beginning, so the end is omitted instead of the middle.
+    one_line(&text::shorten(&parts.join(": "), 512))
 }

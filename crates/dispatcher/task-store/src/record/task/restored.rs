@@ -7,7 +7,7 @@ use super::Task;
 impl Task {
     /// Rebuilds a finished task from its archived record, without its result, error and checkpoint.
     pub fn from_archive(view: TaskView) -> Self {
-        Self {
+        let mut task = Self {
             revision: view.revision,
             state: view.state,
             finished_ms: view.finished_ms,
@@ -17,7 +17,9 @@ impl Task {
             acknowledged: view.acknowledged,
             history: Some(Box::new(view.steps)),
             ..Self::new(view.id, view.spec, None, view.submitted_ms)
-        }
+        };
+        task.set_output_line(task.last_ended_number(), view.output_line.as_deref());
+        task
     }
 
     /// Returns true if the task may have been restored from the archive, and so may follow its dependents in submission order.

@@ -207,8 +207,7 @@ fn why_finished(task: &TaskView) -> String {
         (_, TaskState::Succeeded, None) => "the run succeeded".to_owned(),
         (_, TaskState::Succeeded, _) => format!("attempt {number} succeeded"),
         (_, TaskState::Cancelled, _) => "the task was cancelled".to_owned(),
-        (_, TaskState::Dead, Some(end)) => format!("the task exhausted its attempts; last result: {end}"),
-        (_, _, Some(end)) => format!("attempt {number} was unsuccessful ({end})"),
+        (_, state, Some(end)) => proto::cause::of_attempt(&task.spec, state, end),
         (_, state, None) => format!("the task finished in state {state}"),
     }
 }

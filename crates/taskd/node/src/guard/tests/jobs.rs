@@ -41,7 +41,7 @@ fn tasks() -> Vec<TaskView> {
         spec["owner"] = format!("cert:{owner}").into();
         let view = json!({
             "id": id(number), "revision": 1, "spec": spec, "state": "cancelled", "submitted_ms": 1,
-            "attempt_count": 0, "attempts": [], "note": "s3cret", "result": "s3cret",
+            "attempt_count": 0, "attempts": [], "note": "s3cret", "output_line": "s3cret 0utput", "result": "s3cret",
         });
         serde_json::from_value(view).unwrap()
     };
@@ -77,7 +77,7 @@ fn respond(request: ApiRequest) -> ApiResponse {
         ApiRequest::Run { id, .. } => {
             let task = json!({
                 "id": self::id(2), "index": 0, "state": "failed", "attempt_count": 1, "submitted_ms": 1,
-                "item": "s3cret", "result": "s3cret", "reason": "exit 1: s3cret",
+                "item": "s3cret", "result": "s3cret", "reason": "exit 1: s3cret", "output_line": "s3cret 0utput",
             });
             let outline =
                 json!({ "name": "copy", "kind": "exec", "after": [], "for_each": true, "all_nodes": false });
@@ -123,6 +123,17 @@ impl Scene {
             };
             assert!(is_expected, "{who}: {name} {arguments}: {error:?}, expected {expected:?}");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_line_of_output_requires_the_right_to_read_output() {
+    let rules = format!("{RULES}cert.viewer.view = 'backup'\ncert.approver.approve = 'backup'\n");
+    let scene = Scene::new(Mode::File("rules".into(), Box::new(Rules::parse(&rules).unwrap()))).await;
+    for (who, lines) in [("ops", 2), ("delegate", 2), ("viewer", 2), ("approver", 0), ("reader", 0)] {
+        let arguments = json!({ "id": id(1).to_string(), "query": proto::job::RunQuery::default() });
+        let ApiResponse::Run(Ok(run)) = scene.call(who, "Run", arguments).await else { panic!("{who}") };
+        assert_eq!(json!(run).to_string().matches("0utput").count(), lines, "{who}");
     }
 }
 
