@@ -51,7 +51,8 @@ async fn tasks_output_and_audit_entries_outlive_their_node() {
         ran.stdout.trim().to_owned()
     };
     let (failed, running) = (submit("echo broken; exit 3").await, submit("echo begun; exec sleep 60").await);
-    prints(&address, &["task", "why", &failed[..8]], 0, "(exit 3); the task is archived").await;
+    prints(&address, &["task", "why", &failed[..8]], 0, "failed: exit 3; ").await;
+    prints(&address, &["task", "why", &failed[..8]], 0, "; the task is archived").await;
     prints(&address, &["task", "retry", &failed], 1, "can no longer be retried").await;
     prints(&address, &["task", "show", &"f".repeat(32)], 4, "not found").await;
     until("the output and the audit entries are uploaded", SOON, async || {
