@@ -145,6 +145,26 @@ fn a_holder_of_its_own_that_nobody_knows_of_goes_whatever_the_term_says() {
 }
 
 #[test]
+fn a_restarted_node_does_not_wait_for_a_holder_that_has_released_the_service_and_left() {
+    for (releaser, takes) in [("n1", true), ("n3", false)] {
+        let mut core = Core::new(Settings { me: node("n2"), ..settings() }, GRACE);
+        let present = BTreeSet::from([node("n2")]);
+        for event in [
+            Event::Session(Some(1)),
+            Event::Health(None),
+            Event::Assigned(Some(Assigned { version: 0, mark: 7, order: vec![node("n1"), node("n2")] })),
+            Event::Holder(Some((node(releaser), false))),
+            Event::Peers { present: present.clone(), able: present, drained: false },
+            Event::Term(Some((4, Term::Free { node: Some(node(releaser)), release: None }))),
+        ] {
+            core.step(event, at(10_000));
+        }
+        let effects = core.step(Event::Holder(None), at(11_000));
+        assert_eq!(matches!(effects[..], [Effect::Take { .. }]), takes, "{releaser}: {effects:?}");
+    }
+}
+
+#[test]
 fn whoever_has_just_released_it_is_not_waited_for() {
     let n2 = Settings { me: node("n2"), ..settings() };
     let assigned = |mark| {

@@ -104,7 +104,8 @@ impl Core {
         let overtakes = order.iter().copied().take(place).any(is_able);
         let mut due = self.take_not_before.max(*gone);
         let turn = TURN * u32::try_from(place).unwrap_or(u32::MAX);
-        if order.iter().copied().take(place).any(|node| !self.present.contains(node)) {
+        let may_return = |node: &NodeId| gave_it_up != Some(node) && !self.present.contains(node);
+        if order.iter().copied().take(place).any(may_return) {
             due = due.max(self.session_since + RETURN + turn);
         }
         if overtakes {
