@@ -58,9 +58,9 @@ impl Command {
                  exits; write >FILE 2>&1",
             ),
             (
-                !self.stdin.is_empty() && script.trim_end_matches(['"', '\'']).ends_with('+'),
+                !self.stdin.is_empty() && !script.ends_with([' ', '\t']),
                 "as in cron, the command ends at the first unescaped %, and the rest is standard input; write \\% \
-                 in a date format",
+                 for a percent sign",
             ),
         ]
         .into_iter()

@@ -13,7 +13,7 @@ use crate::mail::Mail;
 use crate::name::{self, Names};
 use crate::section::{Section, comment};
 use crate::time::{self, REBOOT};
-use crate::{Conversion, Error, File, Finding, LINES_MAX, Machine, Options, Placement};
+use crate::{Conversion, Error, File, Finding, LINES_MAX, Machine, Options, Placement, incomplete};
 
 const SHELL: &str = "/bin/sh";
 const PATH: &str = "/usr/bin:/bin";
@@ -107,9 +107,12 @@ impl<'a> Converter<'a> {
         self.result.text.push_str(&comment(&format!(" Imported from {}", file.label)));
         self.blank_line();
         let jobs_before = self.result.jobs;
+        let (mut previous, mut following) = ("", line::split(&file.text).skip(1));
         for text in line::split(&file.text) {
             scope.line += 1;
-            self.line(&mut scope, text);
+            let parsed = incomplete::parse_between(previous, text, following.next().unwrap_or_default());
+            self.line(&mut scope, text, parsed);
+            previous = text;
             if self.result.text.len() > TEXT_BYTES_MAX {
                 return Err(Error::TooLarge);
             }
@@ -137,8 +140,8 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
-    fn line(&mut self, scope: &mut Scope<'a>, text: &'a str) {
-        let converted = match line::parse(text) {
+    fn line(&mut self, scope: &mut Scope<'a>, text: &str, parsed: Line<'a>) {
+        let converted = match parsed {
             Line::Blank => return self.blank_line(),
             Line::Comment(text) => return self.result.text.push_str(&comment(text)),
             Line::Variable(variable) => self.variable(scope, variable).map(|()| None),
@@ -225,6 +228,7 @@ impl<'a> Converter<'a> {
             ));
         }
         let shell = scope.variables.get("SHELL").copied().unwrap_or(SHELL);
+        incomplete::check(&command, shell)?;
         scope.warnings.extend(command.warnings(shell).into_iter().map(str::to_owned));
         let parts = [self.node(), scope.source.stem, &name::program(&command.script)];
         let name = self.names.assign(&parts, &[user, text.trim_end()]);

@@ -13,6 +13,7 @@
 mod command;
 mod convert;
 mod format;
+mod incomplete;
 mod line;
 mod mail;
 mod name;

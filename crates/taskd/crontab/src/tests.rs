@@ -167,6 +167,32 @@ fn rejected_lines_are_reported_and_kept_as_comments() {
 }
 
 #[test]
+fn a_part_of_a_command_is_never_imported() {
+    for (text, reason) in [
+        ("@daily root find /srv -delete \\\n  -mtime +30", "backslash"),
+        ("@daily root find /srv -delete \\ \r\n  -mtime +30", "backslash"),
+        ("@daily root a \\\n  DRY_RUN=1 b\n@daily root c", "backslash"),
+        ("DIR=/srv/\\\ntmp\n@daily root rm -r $DIR", "backslash"),
+        ("@daily root rsync --delete /a /b\n  --exclude=data", "next line"),
+        ("@daily root cp /a /b\n/backup", "next line"),
+        ("@daily root cp /a /b\n10.0.0.1:/backup", "next line"),
+        ("@daily root rsync /a /b\n  data/ --exclude=x", "next line"),
+        ("-0 3 * * * root a", ""),
+        ("@daily root a &&", "operator"),
+        ("@daily root a | # b", "operator"),
+        ("@daily root a 'b", "quotes"),
+        ("@daily root a $(date +%F)", "unescaped %"),
+        ("@daily root date +%F >file", "unescaped %"),
+        ("@daily root psql -c \"delete from t where a like 'b%'\"", "unescaped %"),
+    ] {
+        let Conversion { imported, findings, .. } =
+            import(&format!("# comment \\\nA=1\n@daily root whole\n{text}\n"));
+        assert_eq!((imported, findings[0].line, findings[0].is_rejection), (1, 4, true), "{text}");
+        assert!(findings[0].message.contains(reason), "{text}: {findings:?}");
+    }
+}
+
+#[test]
 fn surprising_jobs_are_imported_with_a_warning() {
     for (job, warning) in [
         ("root a >/dev/null 2>&1 && b 'c & d' e\\&f # g & h\n", None),
@@ -174,7 +200,9 @@ fn surprising_jobs_are_imported_with_a_warning() {
         ("root nohup a &\n", Some("background process")),
         ("root a &>/dev/null\n", Some("write >FILE 2>&1")),
         ("root [ -d /run/systemd/system ] || a\n", Some("systemd")),
-        ("root a $(date +%F)\n", Some("date format")),
+        ("root curl /a%20b\n", Some("percent sign")),
+        ("root a \"$(b \"it's\")\" $'\\'' \"${c:-it's}\" \\( \\| '(' `d` # it's\n", None),
+        ("root case $a in b) c;; esac\n", None),
         ("mail a\n", Some("runs in /")),
         ("bob a\n", Some("user bob does not exist")),
         ("root a", Some("no newline")),

@@ -106,6 +106,11 @@ impl Expander<'_> {
             self.report.reject(at, "~SEQ and ~LST are not expanded; write out the lines");
             return Ok(());
         }
+        if line.ends_with('\\') && !line.contains("auth_pass") {
+            self.report
+                .reject(at, "only the definition of a variable continues after a backslash; join the lines");
+            return Ok(());
+        }
         let Some(mut tokens) = syntax::tokens(line) else {
             self.report.reject(at, "the line has an unterminated quotation");
             return Ok(());

@@ -278,3 +278,10 @@ fn unusable_input_is_an_error() {
         Error::NodeName("b/n1.conf".to_owned())
     );
 }
+
+#[test]
+fn a_command_that_ends_in_a_backslash_is_not_imported() {
+    let text = everything(&[("n1=a.conf", &instance("notify_master /bin/promote \\\n--dry-run"))]);
+    assert_contains(&text, "join the lines");
+    assert!(!text.contains("/bin/promote"), "{text}");
+}

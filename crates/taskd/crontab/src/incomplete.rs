@@ -1,0 +1,88 @@
+//! Recognizes lines that contain only a part of a command. Such a part can do harm, so it is never imported.
+
+use crate::command::{Command, base_name};
+use crate::line::{self, Line};
+
+/// The shells whose syntax is checked.
+const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
+
+/// Parses a line, and rejects a job or an assignment that belongs together with an adjacent line.
+pub(crate) fn parse_between<'a>(previous: &str, text: &'a str, next: &str) -> Line<'a> {
+    let reject = |reason| format!("{reason}, but cron has no continuation lines; join the lines");
+    let backslash = "the line ends in a backslash";
+    match line::parse(text) {
+        Line::Job(Ok(_)) if ends_in_backslash(text) => Line::Job(Err(reject(backslash))),
+        Line::Job(Ok(_)) if continues(text, next) => {
+            Line::Job(Err(reject("the next line seems to continue the command")))
+        }
+        Line::Variable(Ok(_)) if ends_in_backslash(text) => Line::Variable(Err(reject(backslash))),
+        Line::Variable(Ok(_)) if ends_in_backslash(previous) || continues(previous, text) => {
+            Line::Variable(Err(reject("the line seems to continue the previous one")))
+        }
+        line => line,
+    }
+}
+
+fn ends_in_backslash(text: &str) -> bool {
+    text.trim_end().ends_with('\\') && !matches!(line::parse(text), Line::Comment(_))
+}
+
+/// Returns true if a line resembles the rest of a wrapped command more than a mistyped entry.
+fn continues(previous: &str, text: &str) -> bool {
+    let indentation = |line: &str| line.len() - line.trim_start().len();
+    let is_indented = indentation(text) > indentation(previous);
+    let text = text.trim_start();
+    // Other implementations of cron accept a leading `-`, and `~` for a random time.
+    let field = text.strip_prefix('-').unwrap_or(text).split_whitespace().next().unwrap_or_default();
+    let is_time = field.starts_with('@') || field.chars().all(|c| c.is_ascii_digit() || "*/,-~".contains(c));
+    match line::parse(text) {
+        Line::Job(Err(_)) => is_indented || !is_time,
+        Line::Variable(Err(_)) if is_indented => true,
+        Line::Variable(_) => text.starts_with(['-', '/', '|', '&', '<', '>']),
+        _ => false,
+    }
+}
+
+/// Checks that the shell receives a whole command.
+pub(crate) fn check(command: &Command, shell: &str) -> Result<(), String> {
+    let is_open = SHELLS.contains(&base_name(shell)) && is_open(&command.script);
+    if !command.stdin.is_empty() && (is_open || command.script.ends_with('+')) {
+        Err("the command is incomplete, because cron ends it at the first unescaped %; write \\%".to_owned())
+    } else if is_open {
+        Err("the command is incomplete: it ends within quotes or parentheses, or after an operator"
+            .to_owned())
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns true if a shell expects more text after the script.
+fn is_open(script: &str) -> bool {
+    // The characters that close the enclosing constructs. `$` stands for the end of `$'…'`.
+    let mut closers = Vec::new();
+    let (mut chars, mut previous, mut needs_operand) = (script.chars(), ' ', false);
+    while let Some(c) = chars.next() {
+        match (closers.last().copied(), c) {
+            (Some('\'' | '$'), '\'') => _ = closers.pop(),
+            (Some('\''), _) => {}
+            (_, '\\') => _ = chars.next(),
+            (Some('$'), _) => {}
+            (Some(closer), _) if c == closer => _ = closers.pop(),
+            (_, '`') => closers.push(c),
+            (_, '(') if previous == '$' => closers.push(')'),
+            (_, '{') if previous == '$' => closers.push('}'),
+            (Some('"'), _) => {}
+            (Some('}'), '\'' | '(') => {}
+            (_, '(') => closers.push(')'),
+            (_, '\'') if previous == '$' => closers.push('$'),
+            (_, '"' | '\'') => closers.push(c),
+            (None, '#') if " \t;&".contains(previous) => break,
+            _ => {}
+        }
+        if !c.is_whitespace() {
+            needs_operand = matches!((previous, c), (_, '|' | '<' | '>') | ('&', '&'));
+        }
+        previous = c;
+    }
+    needs_operand || !closers.is_empty()
+}
