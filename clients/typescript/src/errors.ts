@@ -138,7 +138,7 @@ export function messageOf(error: unknown): string {
 export function describeError(error: unknown): RemoteError {
   try {
     if (!(error instanceof Error) && !types.isNativeError(error)) {
-      return { type: typeof error, message: clip(typeof error === "string" ? error : inspect(error), 512) };
+      return { type: typeof error, message: clip(typeof error === "string" ? error : inspect(error), 520) };
     }
     // A subclass that does not set `name` inherits "Error".
     const type = error.name === "Error" ? error.constructor.name : error.name;
@@ -157,7 +157,8 @@ export function describeError(error: unknown): RemoteError {
     const traceback = clip(stacks.join("\nCaused by: "), 4096);
     // Node.js reports a failed connection to a host with several addresses as an `AggregateError` without a message.
     const message = error.message === "" ? messageOf(firstMember(error) ?? "") : String(error.message);
-    return { type: clip(String(type), 128), message: clip(message, 512), traceback };
+    // The message can exceed what the leader stores, so that it cuts between words and marks the cut.
+    return { type: clip(String(type), 128), message: clip(message, 520), traceback };
   } catch {
     return { message: "the handler threw a value that cannot be converted to text" };
   }

@@ -165,6 +165,29 @@ impl Wanted {
         });
         values.collect()
     }
+
+    /// Returns the versions of the files without reading them, or `None` if one is missing. Blocking.
+    pub(crate) fn versions(&self) -> Option<Vec<Version>> {
+        let versions = self.files.values().map(|file| {
+            let metadata = fs::metadata(self.dir.join(file)).ok()?;
+            Some(Version {
+                inode: metadata.ino(),
+                changed_s: metadata.ctime(),
+                changed_ns: metadata.ctime_nsec(),
+                bytes: metadata.len(),
+            })
+        });
+        versions.collect()
+    }
+}
+
+/// The attributes of a file that change when it is modified or replaced.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Version {
+    inode: u64,
+    changed_s: i64,
+    changed_ns: i64,
+    bytes: u64,
 }
 
 /// Reads a secret, without its trailing line break.

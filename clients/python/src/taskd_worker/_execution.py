@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 # The cluster's limits for an error.
 _TYPE_BYTES_MAX = 128
-_MESSAGE_BYTES_MAX = 512
+# Slightly more than the leader stores, so that it cuts between words and marks the cut.
+_MESSAGE_BYTES_MAX = 520
 _TRACEBACK_BYTES_MAX = 4096
 
 # The delay of an unknown task grows slowly, because it may reach several old workers before a new one.

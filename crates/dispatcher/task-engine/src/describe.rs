@@ -78,6 +78,35 @@ pub fn cause_of(task: &Task) -> String {
     }
 }
 
+/// Like [`why_finished`], for the errors that programs receive. The wording must not change, because each
+/// replay of a workflow derives the errors of its steps again.
+pub(crate) fn error_message(task: &Task) -> String {
+    if task.note.is_some() || !task.state().is_failure() {
+        return cause_of(task);
+    }
+    let end = last_end(task);
+    match task.state() {
+        TaskState::Dead => format!(
+            "the task exhausted its attempts ({} failed, {} lost); last result: {end}",
+            task.failed, task.lost
+        ),
+        TaskState::Lost => {
+            let what = if task.is_for_worker() { "attempt" } else { "node" };
+            format!("the task's {what} was lost, and its on-lost policy is fail ({end})")
+        }
+        TaskState::TimedOut => {
+            let end = task.attempts.last().and_then(|attempt| attempt.end.as_ref());
+            let timeout = if matches!(end, Some(AttemptEnd::NoProgress { .. })) { "progress" } else { "run" };
+            format!("the last attempt exceeded the {timeout} timeout")
+        }
+        _ if task.spec.retries.max > 0 => format!("the attempt failed with a non-retryable error ({end})"),
+        _ if matches!(latest_end(task), Some(AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. })) => {
+            format!("the attempt {end}; no retries are configured")
+        }
+        _ => format!("the attempt failed ({end}), and no retries are configured"),
+    }
+}
+
 /// Returns a clause about the leftover processes of the task's newest attempt, or an empty string if none were killed.
 pub fn leftovers_clause(task: &Task) -> String {
     let leftovers = task.attempts.last().and_then(|attempt| attempt.leftovers.as_ref());

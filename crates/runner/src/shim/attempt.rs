@@ -74,8 +74,8 @@ pub(super) fn run(
     let started_ms = clock.wall().0;
     let state = ShimState { started_ms: Some(started_ms), ..state };
     // Secrets are read before the task starts, because a blocked read must not delay the enforcement of its deadline.
-    let tail = Tail::masking(start.task.stage.secrets.clone());
-    let has_read_secrets = !start.task.stage.secrets.is_empty();
+    let secrets = start.task.stage.secrets.clone();
+    let tail = if start.wants_tail { Tail::masking(secrets) } else { Tail::masking_on_demand(secrets) };
     let mut capture = Capture::new(dir, start.output_bytes_max).with_tail(tail);
     let (mut left_alive, mut observed) = (None, Observed::default());
     let end = match Supervisor::start(shim, dir, &start, state, &mut control, &mut capture) {
@@ -99,7 +99,9 @@ pub(super) fn run(
         usage.output_bytes = capture.total();
     }
     let wants_line = output_line::explains(&end);
-    let tail = if start.wants_tail || wants_line { capture.take_tail() } else { None };
+    let needs_tail = start.wants_tail || wants_line;
+    let has_read_secrets = needs_tail && !start.task.stage.secrets.is_empty();
+    let tail = if needs_tail { capture.take_tail() } else { None };
     let outcome = Outcome {
         attempt: start.attempt,
         checkpoint: checkpoint.filter(|_| !end.is_success()),

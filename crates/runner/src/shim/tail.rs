@@ -9,7 +9,7 @@ use proto::runner::TAIL_BYTES_MAX;
 use super::capture;
 use super::mask::Mask;
 use super::wire::StartFile;
-use crate::secrets::{self, Wanted};
+use crate::secrets::{self, Version, Wanted};
 use crate::store;
 
 /// The number of bytes that are kept. The three additional bytes complete a character that the limit splits.
@@ -27,6 +27,8 @@ pub(super) struct Tail {
     bytes: VecDeque<u8>,
     secrets: Wanted,
     mask: Mask,
+    /// The versions of the secrets at the start, if they were not read then.
+    unread: Option<Vec<Version>>,
 }
 
 impl Tail {
@@ -40,11 +42,23 @@ impl Tail {
         tail
     }
 
-    fn read_secrets(&mut self) {
-        // A command does not start if one of its secrets is unreadable.
-        for (_, value) in self.secrets.read().unwrap_or_default() {
+    /// Like [`masking`](Self::masking), but reads the secrets only if the text is requested. There is no text
+    /// if one of them has changed by then. Blocking.
+    pub(super) fn masking_on_demand(secrets: Wanted) -> Self {
+        Self {
+            unread: Some(secrets.versions().unwrap_or_default()),
+            secrets,
+            ..Self::masking(Wanted::default())
+        }
+    }
+
+    /// Returns false if a secret is unreadable, in which case a command does not start.
+    fn read_secrets(&mut self) -> bool {
+        let Ok(values) = self.secrets.read() else { return false };
+        for (_, value) in values {
             self.mask.add(value.as_encoded_bytes());
         }
+        true
     }
 
     /// Returns the number of bytes to retain, which includes the start of a secret that extends into the tail.
@@ -62,7 +76,10 @@ impl Tail {
     /// Returns at most [`TAIL_BYTES_MAX`] bytes of text, or `None` if there was no output. Blocking.
     pub(super) fn into_text(mut self) -> Option<Box<str>> {
         // A secret may have been replaced between the first read and the command's own.
-        self.read_secrets();
+        let is_read = self.read_secrets();
+        if self.unread.is_some() && (!is_read || self.unread != self.secrets.versions()) {
+            return None;
+        }
         let masked = self.mask.end_of(self.bytes.make_contiguous(), KEPT_BYTES);
         let text = String::from_utf8_lossy(&masked);
         let start = text.ceil_char_boundary(text.len().saturating_sub(TAIL_BYTES_MAX));

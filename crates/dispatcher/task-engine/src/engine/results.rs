@@ -19,7 +19,7 @@ use task_store::{Database, Owner, Returned, Task, TaskEvent};
 
 use super::Engine;
 use super::operations::stamp;
-use crate::describe::why_finished;
+use crate::describe::error_message;
 use crate::incomplete::{InView, Incomplete};
 
 /// Size of a response from which no further result is added, in bytes.
@@ -271,9 +271,9 @@ fn error_of(task: &Task) -> TaskError {
     match task.returned.as_deref() {
         Some(Returned::Error(stored)) if is_raised || task.run.is_some() => error.clone_from(stored),
         Some(Returned::Error(stored)) if is_timeout => {
-            (error.message, error.traceback) = (why_finished(task), stored.traceback.clone());
+            (error.message, error.traceback) = (error_message(task), stored.traceback.clone());
         }
-        _ => error.message = why_finished(task),
+        _ => error.message = error_message(task),
     }
     error.log = None;
     error

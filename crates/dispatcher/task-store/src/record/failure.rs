@@ -7,7 +7,7 @@ use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskState};
 use serde::{Deserialize, Serialize};
 
 use super::keys::digest;
-use super::{EndCause, Task};
+use super::{EndCause, Returned, Task};
 
 /// Maximum length of an error pattern, in bytes. A pattern fits into a trimmed record.
 pub(super) const PATTERN_BYTES_MAX: usize = 256;
@@ -20,6 +20,24 @@ const EXECUTABLE_BYTES_MAX: usize = 64;
 
 /// The pattern of a task whose record has no error message.
 const UNKNOWN: &str = "unknown error";
+
+/// The words that distinguish an error from other output, in lowercase.
+const ERROR_WORDS: [&str; 14] = [
+    "error",
+    "exception",
+    "fatal",
+    "panic",
+    "failed",
+    "cannot",
+    "could not",
+    "unable to",
+    "denied",
+    "refused",
+    "no such",
+    "no space",
+    "not found",
+    "timed out",
+];
 
 /// The line of output that explains a failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,9 +114,26 @@ impl Task {
         self.failed.saturating_add(self.lost)
     }
 
+    /// Returns the texts that describe the latest error, for a search. A successful task has none.
+    pub fn error_texts(&self, with_output: bool) -> Vec<String> {
+        if self.state() == TaskState::Succeeded {
+            return Vec::new();
+        }
+        let end = self.ended_attempts().next().and_then(|attempt| attempt.end.as_ref());
+        let end = end.map(|end| cause::of_attempt(&self.spec, self.state(), end));
+        let line = self.output_line().filter(|_| with_output);
+        let causes = self.note.as_deref().into_iter().chain(end.as_deref());
+        let mut texts: Vec<_> = causes.map(|text| cause::with_output(text, line)).collect();
+        if let Some(Returned::Error(error)) = self.returned.as_deref() {
+            texts.push(error.message.clone());
+        }
+        texts
+    }
+
     /// Returns the first line of the latest error, with `#` in place of IDs and numbers.
     pub(crate) fn error_pattern(&self) -> String {
-        let with_output = |error: &str| cause::with_output(error, self.output_line().map(pattern).as_deref());
+        let line = self.output_line().filter(|line| is_error(line)).map(pattern);
+        let with_output = |error: &str| cause::with_output(error, line.as_deref());
         if let Some(note) = &self.note {
             return with_output(&pattern(&without_item(note)));
         }
@@ -140,6 +175,12 @@ fn mask(message: &str) -> String {
     }
     let pattern = text::shorten(pattern.trim_end(), PATTERN_BYTES_MAX);
     if pattern.is_empty() { UNKNOWN.to_owned() } else { pattern }
+}
+
+/// Returns true if a line of output reads like an error. A line of progress would split its group.
+fn is_error(line: &str) -> bool {
+    let lowercase = line.to_ascii_lowercase();
+    ERROR_WORDS.into_iter().any(|word| lowercase.contains(word))
 }
 
 /// Returns true for numbers, IDs, IP addresses and email addresses.

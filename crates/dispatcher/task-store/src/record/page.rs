@@ -34,6 +34,7 @@ impl Page {
         bytes += ACKNOWLEDGMENT * usize::from(task.acknowledged.is_some());
         bytes +=
             rules_bytes(spec) + task.waits_for.len() * DEPENDENCY + task.note.as_deref().map_or(0, str::len);
+        bytes += task.output_line().map_or(0, |line| "output_line".len() + 4 + line.len());
         for attempt in &task.attempts {
             bytes += ATTEMPT + attempt.node.as_str().len();
             bytes += LEFTOVERS * usize::from(attempt.leftovers.is_some());

@@ -32,3 +32,19 @@ async fn every_command_names_the_cause_in_its_first_line() {
         assert!(list.lines().any(|line| line.starts_with(&id) && line.contains(cause)), "{list}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_line_of_output_is_masked_or_omitted() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("key");
+    std::fs::write(&file, "swordfish\n").unwrap();
+    let cluster = Cluster::start_with(1, |config| config.set_quoted("exec.secrets", dir.path())).await;
+    let replace = format!("echo new >{}", file.display());
+    for (then, expected) in [("true", Some("bad key *********")), (replace.as_str(), None)] {
+        let script = format!("echo bad key $KEY; {then}; exit 1");
+        let id = cluster.submit(&["--secret", "KEY=key", "--", "sh", "-c", &script]).await;
+        cluster.reaches(&id, &["failed"]).await;
+        let task = cluster.cli(&["task", "show", &id, "-o", "json"]).await.json();
+        assert_eq!(task["output_line"].as_str(), expected);
+    }
+}

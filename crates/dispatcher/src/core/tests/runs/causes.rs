@@ -53,17 +53,17 @@ fn every_description_of_an_outcome_begins_with_its_cause() {
         let id =
             leader.submit(TaskSpec { on_lost: LostPolicy::Fail, run_timeout_ms: Some(300_000), ..named() });
         let attempt = leader.running()["t"];
-        leader.report(attempt, end, Some("disk full"));
+        leader.report(attempt, end, Some("no space"));
         leader.settle();
         leader.fail_over();
         let shown = of_task_with_output(&leader.task(id).view(false));
-        assert_eq!(shown, Some(format!("{cause}; output: disk full")));
+        assert_eq!(shown, Some(format!("{cause}; output: no space")));
         let why = leader.cluster.core.why(leader.cluster.now(), leader.task(id), false).reason;
         for (text, has_output) in
             [(why, false), (notice(&mut leader, "plain"), false), (notice(&mut leader, "full"), true)]
         {
             assert!(text.starts_with(cause), "{text}");
-            assert_eq!(text.contains("disk full"), has_output, "{text}");
+            assert_eq!(text.contains("no space"), has_output, "{text}");
         }
     }
 }
@@ -74,11 +74,11 @@ fn items_reach_only_targets_with_output_and_do_not_split_groups() {
     for item in ["home", "mail"] {
         let run = leader.submit(call());
         leader.exit("list", 0, Some(&format!("[{item:?}]")));
-        leader.exit("copy[0]", 3, Some("disk full"));
+        leader.exit("copy[0]", 3, Some("no space"));
         leader.exit("alert", 0, None);
         leader.exit("clean", 0, None);
         let full = format!(
-            "step copy failed for item 0 {item:?} (0 of 1 items succeeded): exit 3; output: disk full"
+            "step copy failed for item 0 {item:?} (0 of 1 items succeeded): exit 3; output: no space"
         );
         assert_eq!(notice(&mut leader, "full"), full);
         assert_eq!(of_task_with_output(&leader.task(run).view(false)), Some(full));
@@ -89,8 +89,37 @@ fn items_reach_only_targets_with_output_and_do_not_split_groups() {
     }
     assert_eq!(
         groups(&mut leader),
-        ["2 × step copy failed for item # (# of # items succeeded): exit 3; output: disk full"]
+        ["2 × step copy failed for item # (# of # items succeeded): exit 3; output: no space"]
     );
+}
+
+#[test]
+fn lines_of_progress_do_not_split_a_group() {
+    let mut leader = Leader::new(Workload::default());
+    for line in ["processing alice", "processing bob"] {
+        leader.submit(named());
+        leader.exit("t", 1, Some(line));
+    }
+    assert_eq!(groups(&mut leader), ["2 × exit 1"]);
+}
+
+#[test]
+fn errors_for_programs_have_the_released_wording() {
+    let lost = AttemptEnd::Lost { reason: "crash".to_owned() };
+    let rows = [
+        (AttemptEnd::Exited { code: 3 }, "the attempt failed (exit 3), and no retries are configured"),
+        (AttemptEnd::TimedOut, "the last attempt exceeded the run timeout"),
+        (AttemptEnd::NoProgress { after_ms: 1 }, "the last attempt exceeded the progress timeout"),
+        (lost, "the task's node was lost, and its on-lost policy is fail (lost: crash)"),
+    ];
+    for (end, expected) in rows {
+        let mut leader = Leader::new(Workload::default());
+        let id =
+            leader.submit(TaskSpec { on_lost: LostPolicy::Fail, run_timeout_ms: Some(300_000), ..named() });
+        let attempt = leader.running()["t"];
+        leader.report(attempt, end, Some("no space"));
+        assert_eq!(leader.core().engine.error_of_step(id).unwrap().message, expected);
+    }
 }
 
 #[test]
@@ -99,10 +128,12 @@ fn a_line_of_output_describes_only_its_attempt() {
     let mut spec = named();
     spec.retries.max = 1;
     let id = leader.submit(spec);
-    leader.exit("t", 3, Some("disk 7 is full"));
-    assert_eq!(groups(&mut leader), ["1 × exit 3; output: disk # is full"]);
+    leader.exit("t", 3, Some("disk 7 failed"));
+    assert_eq!(groups(&mut leader), ["1 × exit 3; output: disk # failed"]);
     leader.pass(2_000);
     leader.exit("t", 4, None);
     assert_eq!(groups(&mut leader), ["1 × exit 4"]);
     assert_eq!(task_engine::why_finished(leader.task(id)), "exit 4; the task exhausted its 2 attempts");
+    let error = leader.core().engine.error_of_step(id).unwrap();
+    assert_eq!(error.message, "the task exhausted its attempts (2 failed, 0 lost); last result: exit 4");
 }
