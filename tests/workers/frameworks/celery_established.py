@@ -17,7 +17,9 @@ def attach(sender, headers, **_):
 
 @signals.task_prerun.connect
 def activate(task, **_):
-    current["tenant"] = task.request.get("tenant")
+    if current.get("tenant") == "sticky" and not task.name.startswith("shop."):
+        raise LookupError(task.name)
+    current["tenant"] = app.tasks[task.name].request.get("tenant")
 
 
 @signals.task_revoked.connect

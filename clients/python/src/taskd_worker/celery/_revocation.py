@@ -60,7 +60,7 @@ def _revoke_waiting(cluster: Cluster, celery_ids: Sequence[str]) -> set[str]:
                 continue
             id = slots[-1].id
             if view := _cancel(cluster, id, "cancel-waiting"):
-                # The response omits a large payload.
+                # A leader of release 0.5 omits a large payload.
                 if payload := view["spec"].get("payload") or (cluster.view(id) or view)["spec"].get(
                     "payload"
                 ):
