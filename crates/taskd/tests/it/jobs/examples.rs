@@ -149,7 +149,7 @@ echo "$1 $(basename "$(readlink current)")" >>calls
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_upgrade_is_rolled_back_and_resuming_installs_it_again_without_another_dump() {
+async fn a_failed_upgrade_is_rolled_back_and_resuming_takes_another_dump() {
     let cluster = Cluster::start(2).await;
     let shop = cluster.dir.path().join("shop");
     let [old, new] = ["1.0.0", "1.1.0"].map(|version| shop.join("releases").join(version));
@@ -170,17 +170,14 @@ async fn a_failed_upgrade_is_rolled_back_and_resuming_installs_it_again_without_
     let ran = cluster.cli(&["job", "run", "upgrade", "--param", "version=1.1.0", "--wait"]).await;
     let id = ran.stdout.trim();
     ran.refused(1, &["step migrate failed"]);
-    assert_eq!(
-        take_calls(),
-        ["stop 1.0.0", "dump 1.0.0", "migrate 1.1.0", "try-restart 1.0.0", "start 1.0.0"]
-    );
+    assert_eq!(take_calls(), ["stop 1.0.0", "dump 1.0.0", "migrate 1.1.0", "restart 1.0.0", "start 1.0.0"]);
 
     // The check fails after the service has started, so the rollback comes last.
-    let upgraded = ["stop 1.0.0", "migrate 1.1.0", "start 1.1.0", "is-active 1.1.0"];
+    let upgraded = ["stop 1.0.0", "dump 1.0.0", "migrate 1.1.0", "start 1.1.0", "is-active 1.1.0"];
     fs::rename(shop.join("broken-migrate"), shop.join("broken-is-active")).unwrap();
     succeeds(&cluster, &["task", "retry", id]).await;
     cluster.cli(&["job", "status", id, "--wait"]).await.refused(1, &["step check failed"]);
-    assert_eq!(take_calls(), [&upgraded[..], &["try-restart 1.0.0"]].concat());
+    assert_eq!(take_calls(), [&upgraded[..], &["restart 1.0.0"]].concat());
 
     fs::remove_file(shop.join("broken-is-active")).unwrap();
     succeeds(&cluster, &["task", "retry", id]).await;

@@ -89,13 +89,13 @@ pub(super) fn roll_back(day: &mut Day<'_>) -> Result<()> {
     fs::write(shop.join("broken-migrate"), "")?;
     let run = day.start_run("upgrade", &["version=1.1.0"])?;
     day.await_run(&run, "failed", "step migrate failed")?;
-    expect(old, &[stop, "pg_dump shop", "manage migrate", "systemctl try-restart shop", start])?;
+    expect(old, &[stop, "pg_dump shop", "manage migrate", "systemctl restart shop", start])?;
     day.expect_healthy("after the rollback")?;
 
     fs::remove_file(shop.join("broken-migrate"))?;
     day.run(&["task", "retry", &run])?;
     day.await_run(&run, "succeeded", "")?;
-    expect(new, &[stop, "manage migrate", start, "systemctl is-active shop"])?;
+    expect(new, &[stop, "pg_dump shop", "manage migrate", start, "systemctl is-active shop"])?;
     apply(day, &day.config)
 }
 
