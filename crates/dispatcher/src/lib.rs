@@ -34,7 +34,7 @@ pub use config::{Config, Options};
 
 mod handle;
 pub use handle::Handle;
-pub use handle::restore::{failure_group, is_restorable};
+pub use handle::restore::{error_texts, failure_group, is_restorable};
 
 mod event;
 

@@ -76,8 +76,8 @@ declare_api! {
 
     /// Like [`list`](Self::list), for the tasks that also match `conditions`.
     #[rpc(
-        Search, need = ReadJobs, since = Leader(5, SEARCH), uses = uses::filter(filter), leader = Read,
-        audit = None
+        Search, need = ReadJobs, since = Leader(5, SEARCH), uses = uses::search(filter, conditions),
+        leader = Read, audit = None
     )]
     async fn search(via: Via, filter: ListFilter, conditions: Box<Conditions>) -> Result<TaskPage, ApiError>;
 
@@ -295,7 +295,8 @@ declare_api! {
 
     /// Like [`bulk`](Self::bulk), for the tasks that [`search`](Self::search) finds.
     #[rpc(
-        BulkSearch, need = OwnTasks, since = Leader(5, SEARCH), uses = uses::filter(&order.filter),
+        BulkSearch, need = OwnTasks, since = Leader(5, SEARCH),
+        uses = uses::search(&order.filter, conditions),
         leader = Write, audit = order.expect.map(|_| describe::bulk_search(order, conditions))
     )]
     async fn bulk_search(

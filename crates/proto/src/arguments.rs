@@ -9,11 +9,14 @@
 //!
 //! **Invariant:** the text contains no environment variable, secret or input of a command, and no header of a worker task.
 
+mod exact;
+
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+pub use self::exact::Exact;
 use crate::task::TaskSpec;
 use crate::workflow::is_decision;
 
@@ -39,10 +42,8 @@ pub fn preview(spec: &TaskSpec, payload: &[u8]) -> Option<String> {
     if str::from_utf8(payload).is_err() {
         return Some(size_preview(payload.len() as u64));
     }
-    let mut text = render(spec, payload, (PREVIEW_CHARS_MAX + 1) * size_of::<char>());
-    if text.chars().count() > PREVIEW_CHARS_MAX {
-        text = text.chars().take(PREVIEW_CHARS_MAX - 1).chain(['…']).collect();
-    }
+    let beginning = render(spec, payload, (PREVIEW_CHARS_MAX + 1) * size_of::<char>());
+    let text = text::shorten_chars(&beginning, PREVIEW_CHARS_MAX);
     (!text.is_empty()).then_some(text)
 }
 

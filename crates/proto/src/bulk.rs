@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::TaskId;
 use crate::api::{ApiError, ApiErrorKind, ListFilter};
+use crate::task::TaskState;
 
 /// The maximum number of rejected tasks listed in a [`BulkDone`].
 pub const REFUSED_MAX: usize = 100;
@@ -116,6 +117,14 @@ pub mod reason {
     pub const OTHER: &str = "other";
     /// The task is a step of a run.
     pub const STEP: &str = "step";
+}
+
+/// Returns true if the action can change a task in this state.
+pub fn applies_to(action: BulkAction, state: TaskState) -> bool {
+    match action {
+        BulkAction::Cancel => !state.is_final() && state != TaskState::Cancelling,
+        BulkAction::Retry => state.is_final() && state != TaskState::Succeeded,
+    }
 }
 
 /// Counts `count` omitted tasks.

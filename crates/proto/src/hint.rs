@@ -12,6 +12,12 @@ use std::fmt;
 use crate::message::ResumeAdvice;
 use crate::{NodeId, TaskId};
 
+/// The beginning of [`Hint::RetryFrom`].
+const KEPT_STEPS: &str = "a rollback can restore outdated data, because a retry does not repeat ";
+
+/// The number of steps above which [`Hint::RetryFrom`] leaves the choice to the operator.
+const FROM_STEPS_MAX: usize = 3;
+
 /// An action that changes the state of a task, or that shows more about it. `Display` prints a command or a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 pub enum Hint {
@@ -25,6 +31,15 @@ pub enum Hint {
         task: TaskId,
         /// Whether the retry also restores cancelled dependents.
         with_dependents: bool,
+    },
+    /// Resume a run from the successful steps that precede a rollback, which a plain retry would keep.
+    RetryFrom {
+        /// The run.
+        run: TaskId,
+        /// The names of the steps.
+        steps: Vec<String>,
+        /// Whether an attempt or a result was lost.
+        may_be_done: bool,
     },
     /// Show what the retry of a workflow would repeat if it were forced.
     PreviewForcedRetry(TaskId),
@@ -128,6 +143,11 @@ pub enum Hint {
     FixWorkflow(TaskId),
 }
 
+/// Returns true if the text is that of a [`Hint::RetryFrom`].
+pub fn names_kept_steps(hint: &str) -> bool {
+    hint.starts_with(KEPT_STEPS)
+}
+
 impl fmt::Display for Hint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const RELEASE: &str = "if the node is powered off, run taskd node release";
@@ -138,6 +158,16 @@ impl fmt::Display for Hint {
                 let retry =
                     if *with_dependents { Self::RetryWithDependents(*task) } else { Self::Retry(*task) };
                 write!(f, "the work may already have been done; if it is safe to repeat, run {retry}")
+            }
+            Self::RetryFrom { run, steps, may_be_done } => {
+                let from = if steps.len() > FROM_STEPS_MAX { "STEP" } else { &steps.join(" --from ") };
+                let lost = if *may_be_done { "; the failed work may already have been done" } else { "" };
+                write!(
+                    f,
+                    "{KEPT_STEPS}{}{lost}; if that is safe to repeat, an operator can \
+                     run taskd task retry {run} --from {from}; otherwise, omit --from",
+                    steps.join(", ")
+                )
             }
             Self::PreviewForcedRetry(run) => write!(f, "taskd task retry --force --dry-run {run}"),
             Self::ResumeRun(run, ResumeAdvice::StartOver) => {

@@ -26,6 +26,12 @@ pub const DISCARDED_WARNING: &str =
 pub struct Conditions {
     /// Matches tasks whose kind, name, job, keys or [arguments](crate::arguments) contain this text, ignoring case.
     pub text: Option<String>,
+    /// Matches tasks that [have this argument](crate::arguments::Exact). Release 0.5 rejects the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub argument: Option<String>,
+    /// Matches tasks whose latest error contains this text, ignoring case. Release 0.5 rejects the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
     /// Matches the members of this failure group.
     pub failure_group: Option<GroupId>,
     /// Matches only workflows.

@@ -420,6 +420,21 @@ pub struct WorkerList {
     /// The number of workflows that have started and not finished. They are `running` or `cancelling`, but use no slots.
     #[serde(default)]
     pub workflows: u64,
+    /// The minutes of the last hour in which tasks of any kind finished under the current leader, oldest first.
+    #[serde(default)]
+    pub finished: Vec<FinishedTasks>,
+}
+
+/// The numbers of tasks that finished in one minute.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct FinishedTasks {
+    /// The start of the minute, in Unix milliseconds.
+    pub at_ms: u64,
+    /// The number of tasks that succeeded.
+    pub succeeded: u64,
+    /// The number of tasks that failed, timed out or were lost.
+    pub failed: u64,
 }
 
 /// A worker session.

@@ -28,6 +28,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     test(&tests, "jobs.test.mjs", &[])?;
     test(&tests, "archive.test.mjs", &[])?;
     test(&tests, "oncall.test.mjs", &[])?;
+    test(&tests, "legibility.test.mjs", &[])?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_archive(cluster, &tests))?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
@@ -38,13 +39,14 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     Ok(())
 }
 
-/// Runs only the smoke test, and the tests of the incident controls and of an approval.
+/// Runs only the smoke test, and the tests of the incident controls, the overview and an approval.
 pub(crate) fn smoke(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     let (tests, interrupt) = prepare(workspace)?;
     with_cluster(single_node(args).start(workspace, &interrupt)?, |cluster| {
         let page = define_jobs(cluster, &tests)?;
         test(&tests, "smoke.test.mjs", &[("TASKD_PAGE", &page)])?;
-        test(&tests, "incident.test.mjs", &[("TASKD_PAGE", &page)])
+        test(&tests, "incident.test.mjs", &[("TASKD_PAGE", &page)])?;
+        test(&tests, "operator.test.mjs", &[("TASKD_PAGE", &page)])
     })?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_tokens(cluster, &tests, &[APPROVAL]))

@@ -18,6 +18,7 @@ const PARSERS: &[(&str, &str)] = &[
     // Texts of taskd that are stored, or that nodes of earlier releases send.
     ("dispatcher/task-store/src/record/end_cause.rs", "stored outcomes of attempts"),
     ("proto/src/arguments.rs", "the stored placeholder of a discarded payload"),
+    ("proto/src/hint.rs", "the hints of the leader"),
     ("proto/src/message.rs", "messages in released wire types"),
     ("runner/src/loss.rs", "outcomes that shims of earlier releases record"),
     ("taskd/diagnosis/src/message.rs", "the status of other nodes"),

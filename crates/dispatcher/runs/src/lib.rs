@@ -58,6 +58,7 @@ pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
 pub use self::gates::{signal, wake, why_gate};
 pub use self::nodes::{Health, NodeLoss};
 pub use self::reboots::why_reboot;
+pub use self::resume::kept_before_rollback;
 pub use self::views::{archived_run, job_list};
 pub use self::workflows::{ExceededLimit, next_replay, workflow_problems, workflow_status};
 pub use self::workspaces::workspace_states;

@@ -90,6 +90,21 @@ pub(crate) fn next_record(engine: &Engine, task: &Task) -> (RunRecord, bool) {
     (next.with_nodes(nodes), repeats)
 }
 
+/// Returns the steps that a plain retry of this task [would keep](ResumePlan::kept_before_rollback).
+pub fn kept_before_rollback(engine: &Engine, task: &Task) -> Vec<String> {
+    let definition = task.spec.rules().job.as_ref().and_then(|_| engine.definition(task.id()));
+    let Some(Definition { job, .. }) =
+        definition.filter(|it| it.job.steps.iter().any(|step| step.is_rollback))
+    else {
+        return Vec::new();
+    };
+    let kept = record_of(task).split().into_iter().flat_map(|part| {
+        let run = load_as(engine, task, &part, Mode::Abandoned);
+        run.kept_before_rollback(&Repetition::of(engine, task, &run, &part).repeated)
+    });
+    BTreeSet::from_iter(kept).into_iter().map(|step| job.steps[step].name.clone()).collect()
+}
+
 impl Runs {
     /// Resumes a run of a job or a workflow with options, or only returns the plan for doing so.
     ///
@@ -181,7 +196,8 @@ fn plan_resume(
     let mut cleanups: Vec<_> = plans.iter().flat_map(|plan| plan.run().pending_cleanups()).collect();
     cleanups.sort_unstable();
     cleanups.dedup();
-    let NodePlan { old, new, replacement, actions } = plans.swap_remove(0);
+    let kept: BTreeSet<_> = plans.iter().flat_map(|plan| &plan.kept_before_rollback).copied().collect();
+    let NodePlan { old, new, replacement, actions, .. } = plans.swap_remove(0);
     let run = new.as_ref().unwrap_or(&old);
     let visits = Visits::load(engine, id, &record);
     let remaining: Vec<_> = visits.remaining(&record).collect();
@@ -214,6 +230,7 @@ fn plan_resume(
         nodes: if run.job().node_by_node && !record.starts_over { pending_nodes } else { Vec::new() },
         outdated: engine.job(name).is_ok_and(|job| job != run.job()),
         risk: None,
+        kept_before_rollback: kept.into_iter().map(|step| run.job().steps[step].name.clone()).collect(),
     };
     Ok((plan, Resumption { id, record, replacement }))
 }
@@ -225,6 +242,7 @@ struct NodePlan {
     new: Option<Run>,
     replacement: Option<(Definition, NodeLists)>,
     actions: Vec<StepAction>,
+    kept_before_rollback: BTreeSet<StepId>,
 }
 
 impl NodePlan {
@@ -257,7 +275,8 @@ fn plan_node(
     let Repetition { failed, restart, repeated } = Repetition::of(engine, task, run, record);
     record.restart = restart;
     let actions = run.actions(&failed, &repeated);
-    Ok(NodePlan { old, new, replacement, actions })
+    let kept_before_rollback = run.kept_before_rollback(&repeated);
+    Ok(NodePlan { old, new, replacement, actions, kept_before_rollback })
 }
 
 fn step_in<'a>(run: &'a Run, name: &str) -> Option<&'a JobStep> {

@@ -61,13 +61,8 @@ impl Schedules {
             }
             ScheduleOrder::Remove(name) => {
                 let schedule = self.schedule_view(engine, now, &name)?;
-                if let Some(worker) = engine.db().schedule_at(key).and_then(|it| engine.declarer_of(now, it))
-                {
-                    let message = format!(
-                        "the connected worker {worker} declares the schedule {name}: remove it from the \
-                         application, or run taskd schedule pause {name}"
-                    );
-                    return Err(ApiError::new(ApiErrorKind::Conflict, message));
+                if let Some(stored) = engine.db().schedule_at(key) {
+                    engine.check_undeclared(now, stored)?;
                 }
                 self.remove_schedule(engine, key);
                 Ok(ScheduleDone { changed: true, schedule: Box::new(schedule), task: None })

@@ -26,11 +26,16 @@ impl Schedules {
             ),
             (StallCause::NoNode, Some(task)) if let Some(of) = task.step_of() => {
                 let (reason, hint) = engine.why_no_node(now, &task.spec);
-                let change = format!(
-                    "if the requirements are wrong, correct the job and run taskd task cancel {}",
-                    of.run
-                );
-                (format!("step {}: {reason}", of.step), format!("{}; {change}", bounded(hint.to_string())))
+                let fix = if of.versions.is_empty() {
+                    "if the requirements are wrong, correct the job"
+                } else {
+                    "if a removed version has declared the schedule, restart a remaining worker"
+                };
+                let problem = if task.is_decision() { reason } else { format!("step {}: {reason}", of.step) };
+                (
+                    problem,
+                    format!("{}; {fix} and run taskd task cancel {}", bounded(hint.to_string()), of.run),
+                )
             }
             (StallCause::NoNode, run) => {
                 let spec = run.map_or_else(|| run_spec(schedule), |run| run.spec.clone());

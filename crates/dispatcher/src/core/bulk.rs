@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
-use proto::bulk::{BulkAction, BulkDone, BulkOrder, REFUSED_MAX, omit, reason, reject};
+use proto::bulk::{BulkAction, BulkDone, BulkOrder, REFUSED_MAX, applies_to, omit, reason, reject};
 use proto::failures::{GroupAction, GroupScope};
 use proto::level::Feature;
 use proto::operate::Annotation;
@@ -25,6 +25,9 @@ use super::cancellation::Selection;
 
 /// Number of tasks that one slice changes. A slice blocks the leader for a few milliseconds.
 const SLICE: usize = 1_000;
+
+/// Number of runs whose steps a retry examines in advance. Each has to be loaded.
+const CHECKED_RUNS_MAX: usize = 20;
 
 /// A bulk request in progress.
 #[derive(Debug)]
@@ -49,6 +52,8 @@ pub(crate) struct Bulk {
     dependents_from: u64,
     /// Number of tasks that began to match after the count on which a cancellation is based.
     joined: u64,
+    /// The first matching runs of jobs in a retry.
+    runs: Vec<TaskId>,
     /// The counted tasks whose cancellation can affect others.
     selection: Selection,
     done: BulkDone,
@@ -115,6 +120,7 @@ impl Bulk {
             deferred: BTreeSet::new(),
             dependents_from: u64::MAX,
             joined: 0,
+            runs: Vec::new(),
             selection: Selection::default(),
             done,
         }
@@ -237,7 +243,7 @@ impl Core {
     fn search(&self, bulk: &mut Bulk, after: Option<Cursor>) -> Option<Result<BulkDone, ApiError>> {
         let keeps = bulk.order.expect.is_some();
         let (mut found, mut matched) = (std::mem::take(&mut bulk.found), bulk.done.matched);
-        let (mut steps, mut joined) = (0, bulk.joined);
+        let (mut steps, mut joined, mut runs) = (0, bulk.joined, std::mem::take(&mut bulk.runs));
         let cancelled_group = bulk.cancelled_group();
         let acknowledges = bulk.scope.as_ref().is_some_and(|scope| scope.acknowledge.is_some());
         let predicts = !keeps && bulk.order.action == BulkAction::Cancel && !acknowledges;
@@ -259,6 +265,9 @@ impl Core {
                 steps += 1;
             } else {
                 matched += 1;
+                if bulk.order.action == BulkAction::Retry && runs.len() <= CHECKED_RUNS_MAX {
+                    runs.extend(task.spec.rules().job.as_ref().map(|_| task.id()));
+                }
                 if keeps {
                     found.insert(task.order(), task.id());
                 } else if predicts {
@@ -274,12 +283,13 @@ impl Core {
             None => self.db().search(&filter, &bulk.states, after, visit),
         };
         (bulk.found, bulk.done.matched, bulk.joined) = (found, matched, joined);
-        bulk.selection = selection;
+        (bulk.selection, bulk.runs) = (selection, runs);
         omit(&mut bulk.done, reason::STEP, steps);
         if next.is_some() || bulk.selected.as_ref().is_some_and(|ids| !ids.is_empty()) {
             bulk.stage = Stage::Search(next);
             return None;
         }
+        bulk.done.warnings.extend(self.rollback_warning(&bulk.runs));
         let Some(expect) = bulk.order.expect else {
             return Some(Ok(BulkDone {
                 effects: self.cancellation_effects(&bulk.selection),
@@ -305,6 +315,22 @@ impl Core {
         }
         bulk.stage = Stage::Act;
         None
+    }
+
+    /// Returns a warning if the retry of these runs may keep steps that precede a rollback.
+    fn rollback_warning(&self, ids: &[TaskId]) -> Option<String> {
+        let outdated = ids.iter().take(CHECKED_RUNS_MAX).find_map(|id| {
+            let steps = runs::kept_before_rollback(&self.engine, self.db().get(*id)?).join(", ");
+            (!steps.is_empty()).then(|| {
+                format!(
+                    "a rollback can restore outdated data, because run {id} does not repeat {steps}; retry such \
+                     runs individually"
+                )
+            })
+        });
+        let unchecked =
+            || format!("only {CHECKED_RUNS_MAX} runs were checked for kept steps that precede a rollback");
+        outdated.or_else(|| (ids.len() > CHECKED_RUNS_MAX).then(unchecked))
     }
 
     fn apply(&mut self, now: Now, bulk: &mut Bulk, id: TaskId) {
@@ -377,13 +403,10 @@ pub(crate) fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet
     if filter.after.is_some() || filter.limit.is_some() {
         return invalid(format!("{action} by filter applies to all matching tasks; omit limit and cursor"));
     }
-    let (fits, those): (fn(TaskState) -> bool, _) = match action {
-        BulkAction::Cancel => {
-            (|state| !state.is_final() && state != TaskState::Cancelling, "unfinished tasks")
-        }
-        BulkAction::Retry => {
-            (|state| state.is_final() && state != TaskState::Succeeded, "tasks that finished unsuccessfully")
-        }
+    let fits = |state| applies_to(action, state);
+    let those = match action {
+        BulkAction::Cancel => "unfinished tasks",
+        BulkAction::Retry => "tasks that finished unsuccessfully",
     };
     let requested: BTreeSet<_> = filter.state.iter().chain(&filter.states).copied().collect();
     if let Some(never) = requested.iter().find(|state| !fits(**state)) {
@@ -402,7 +425,7 @@ pub(crate) fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet
     })
 }
 
-/// Returns true if a task may have entered the failure group, the workflow state or the version of a search after `as_of_ms`.
+/// Returns true if a task may have begun to match the error, failure group, workflow state or version of a search after `as_of_ms`.
 fn may_have_joined(db: &Database, task: &Task, conditions: &Conditions, as_of_ms: u64) -> bool {
     let is_later = |ms: Option<u64>| ms.is_some_and(|ms| ms > as_of_ms);
     let changes_state = |step: &Task| match conditions.workflow_state {
@@ -418,7 +441,7 @@ fn may_have_joined(db: &Database, task: &Task, conditions: &Conditions, as_of_ms
         let decided_ms = if step.is_decision() { step.finished_ms } else { Some(step.submitted_ms) };
         decided_ms.is_some_and(|ms| ms <= as_of_ms)
     };
-    conditions.failure_group.is_some() && is_later(db.failing_since_ms(task))
+    (conditions.failure_group.is_some() || conditions.error.is_some()) && is_later(db.failing_since_ms(task))
         || conditions.workflow_version.is_some() && !db.steps_of(task).any(proves_version)
         || conditions.workflow_state.is_some() && db.steps_of(task).any(changes_state)
 }

@@ -51,8 +51,12 @@ impl Core {
             return None;
         }
         let note_of_job = task.note.as_deref().filter(|_| task.spec.rules().job.is_some());
+        let kept = runs::kept_before_rollback(&self.engine, task);
         Some(match note_of_job.and_then(ResumeAdvice::find) {
             Some(advice) => Hint::ResumeRun(id, advice),
+            None if !kept.is_empty() => {
+                Hint::RetryFrom { run: id, steps: kept, may_be_done: self.may_be_done(task) }
+            }
             None if self.may_be_done(task) => Hint::RetryIfRepeatable { task: id, with_dependents },
             None if with_dependents => Hint::RetryWithDependents(id),
             None => Hint::Retry(id),

@@ -25,7 +25,8 @@ const LABEL_BYTES_SHOWN: usize = 1_024;
 impl Core {
     /// Returns the backlog of each kind, the outboxes, the relays and the number of workers. `with_workers` adds the workers themselves.
     pub(crate) fn workers(&self, now: Now, with_workers: bool) -> WorkerList {
-        let mut list = WorkerList::default();
+        let mut list =
+            WorkerList { finished: self.throughput.last_hour(now.wall_ms), ..WorkerList::default() };
         let mut kinds: BTreeMap<&str, KindView> = BTreeMap::new();
         for (kind, backlog) in self.db().backlog().take(LISTED_MAX) {
             let view = kinds.entry(kind).or_default();

@@ -47,9 +47,7 @@ impl Handle {
             Request::PreviewCancel { id, .. } => Response::PreviewCancel(
                 self.query(move |driver, now| driver.core.preview_cancel(now, &id)).await,
             ),
-            Request::CancelWaiting { id, .. } => Response::CancelWaiting(
-                self.change(move |driver, now| driver.core.engine.cancel_waiting(now, &id)).await,
-            ),
+            Request::CancelWaiting { id, .. } => Response::CancelWaiting(self.cancel_waiting(id).await),
             Request::CancelWithoutCleanup { id, .. } => Response::CancelWithoutCleanup(
                 self.change(move |driver, now| driver.core.engine.cancel_without_cleanup(now, &id)).await,
             ),

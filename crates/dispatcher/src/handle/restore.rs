@@ -30,6 +30,13 @@ pub fn failure_group(task: &TaskView) -> Option<u64> {
     Task::from_archive(task.clone()).failure_group()
 }
 
+/// Returns the texts that describe the latest error of an archived task.
+pub fn error_texts(view: &TaskView, with_output: bool) -> Vec<String> {
+    let mut task = Task::from_archive(view.clone());
+    task.returned = view.error.as_deref().cloned().map(|error| Box::new(task_store::Returned::Error(error)));
+    task.error_texts(with_output)
+}
+
 impl Handle {
     /// Retries the archived tasks in `listed` that have not changed since they were listed. `read` returns the newest archived
     /// records of tasks, with their payloads.

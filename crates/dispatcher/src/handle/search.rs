@@ -233,6 +233,9 @@ impl Handle {
 fn examine(search: &Search, slice: Slice) -> (Vec<Candidate>, bool) {
     let (mut candidates, mut has_discarded) = (Vec::new(), false);
     for (position, task) in lifecycle::yielding(slice.into_tasks(&search.filter)) {
+        if !search.matcher.matches_error(&task.spec, |with_output| task.error_texts(with_output)) {
+            continue;
+        }
         let id = task.id();
         match search.matcher.examine(&task.spec, task.has_large_payload(), || task.failure_group()) {
             Verdict::Match => candidates.push(Candidate { position, id, undecided: None }),

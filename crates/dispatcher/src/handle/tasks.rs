@@ -115,6 +115,16 @@ impl Handle {
             .await
     }
 
+    /// Cancels a task unless it is running. The response includes a large payload if it can be read.
+    pub(crate) async fn cancel_waiting(&self, id: String) -> Result<TaskView, ApiError> {
+        let view = self.change(move |driver, now| driver.core.engine.cancel_waiting(now, &id)).await?;
+        if !view.spec.payload.is_empty() {
+            return Ok(view);
+        }
+        let spec = self.show(view.id.to_string()).await.map(|shown| shown.spec);
+        Ok(TaskView { spec: spec.unwrap_or(view.spec), ..view })
+    }
+
     /// Requeues a task that has finished unsuccessfully.
     ///
     /// # Errors

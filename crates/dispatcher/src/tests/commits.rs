@@ -71,6 +71,20 @@ async fn a_payload_is_kept_until_it_is_committed_that_nobody_needs_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cancel_waiting_returns_a_large_payload() {
+    let (log, clock) = (MemoryLog::new(), TokioClock::start());
+    let runners = [FakeRunner::new("n1", 1)];
+    let term = lead(&log, clock, 1, &runners).await;
+    let running = submit(&term.handle, task(1, "wait")).await;
+    until(&term.handle, &runners, running, |_| runners[0].state().started.len() == 1).await;
+    let mut large = task(2, "wait");
+    large.spec.payload = vec![7; 200];
+    let id = submit(&term.handle, large).await;
+    let view = term.handle.cancel_waiting(id.to_string()).await.expect("cancelled");
+    assert_eq!((view.state, view.spec.payload), (TaskState::Cancelled, vec![7; 200]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_log_is_said_and_leaves_nobody_in_the_dark() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());
     let term = lead(&log, clock, 1, &[]).await;

@@ -185,12 +185,15 @@ pub(super) fn bulk_search(order: &BulkOrder, search: &Conditions) -> Description
     let states: BTreeSet<_> = filter.state.iter().chain(&filter.states).collect();
     let states: Vec<_> = states.into_iter().map(ToString::to_string).collect();
     let named = |name: &str, value: Option<String>| value.map(|value| format!("{name} {value}"));
+    let bounded = |text: &String| format!("{text:.TEXT_BYTES_MAX$}");
     let conditions = [
         named("state", (!states.is_empty()).then(|| states.join(","))),
         named("kind", filter.kind.clone()),
         named("name", filter.name.clone()),
         named("name prefix", filter.name_prefix.clone()),
-        named("search", search.text.as_ref().map(|text| format!("{text:.TEXT_BYTES_MAX$}"))),
+        named("search", search.text.as_ref().map(bounded)),
+        named("argument", search.argument.as_ref().map(bounded)),
+        named("error", search.error.as_ref().map(bounded)),
         named("failure group", search.failure_group.as_ref().map(ToString::to_string)),
         search.workflows.then(|| "workflows".to_owned()),
         named("workflow state", search.workflow_state.map(|state| state.to_string())),

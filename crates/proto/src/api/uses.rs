@@ -3,6 +3,7 @@
 use super::{ListFilter, Submission};
 use crate::level::{self, Feature};
 use crate::schedule::ScheduleOrder;
+use crate::search::Conditions;
 
 pub(super) fn tasks(tasks: &[Submission]) -> Option<Feature> {
     level::of_tasks(tasks.iter().map(|task| &task.spec))
@@ -20,4 +21,9 @@ pub(super) fn filter(filter: &ListFilter) -> Option<Feature> {
         return Some(Feature::Archive);
     }
     (filter.job.is_some() || filter.run.is_some()).then_some(Feature::Jobs)
+}
+
+pub(super) fn search(list: &ListFilter, conditions: &Conditions) -> Option<Feature> {
+    let is_new = conditions.argument.is_some() || conditions.error.is_some();
+    is_new.then_some(Feature::SearchFilters).or_else(|| filter(list))
 }

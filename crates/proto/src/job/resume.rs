@@ -41,6 +41,10 @@ pub struct ResumePlan {
     /// The reason why the retry of a workflow has to be forced, if it has to be.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub risk: Option<String>,
+    /// The successful steps that are not repeated although they precede a rollback. If the rollback restores what
+    /// they have saved, it discards all changes since then.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_before_rollback: Vec<String>,
 }
 
 /// One step of a [`ResumePlan`].

@@ -133,6 +133,7 @@ features! {
     Fifo = 6, "fifo tasks";
     InheritedCleanups = 6, "cleanups of a workflow's predecessor and children";
     QuorumGuard = 6, "checks of the ZooKeeper quorum before a maintenance";
+    SearchFilters = 6, "filters by argument or error";
     SendOrStart = 6, "messages that start a workflow";
     /// An earlier release would drop the time, so that it would change between replays.
     WorkflowStartTimes = 6, "recorded start times of workflows";
@@ -185,7 +186,7 @@ mod tests {
             LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues,
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
-        (6, &[BulkAuditFiles, CompactBoots, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SendOrStart, WorkflowStartTimes]),
+        (6, &[BulkAuditFiles, CompactBoots, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SearchFilters, SendOrStart, WorkflowStartTimes]),
     ];
 
     #[test]

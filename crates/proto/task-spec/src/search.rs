@@ -4,6 +4,8 @@
 //! warnings, nor the point at which a search reaches its limits.
 
 use proto::api::{ApiError, ApiErrorKind};
+use proto::arguments::Exact;
+use proto::job::JobName;
 use proto::search::{Conditions, TEXT_BYTES_MAX};
 use proto::task::TaskSpec;
 use proto::{arguments, workflow};
@@ -36,21 +38,35 @@ pub struct Matcher {
     conditions: Conditions,
     /// The search text after case folding.
     text: Option<String>,
+    /// The text of the error after case folding.
+    error: Option<String>,
+    argument: Option<Exact>,
 }
 
 impl Matcher {
     /// Validates the conditions.
     ///
     /// # Errors
-    /// The text is blank or too long. A blank text, such as an unset shell variable, must not select all tasks.
+    /// A text is blank, too long or malformed. A blank text, such as an unset shell variable, must not select all tasks.
     pub fn new(conditions: Conditions) -> Result<Self, ApiError> {
-        let text = conditions.text.as_deref().map(|text| text.replace(char::is_control, " "));
-        if text.as_ref().is_some_and(|text| text.trim().is_empty() || text.len() > TEXT_BYTES_MAX) {
-            let message =
-                format!("invalid search text: expected 1 to {TEXT_BYTES_MAX} bytes, not only spaces");
-            return Err(ApiError::new(ApiErrorKind::Invalid, message));
+        let invalid = |message| ApiError::new(ApiErrorKind::Invalid, message);
+        let Conditions { text, argument, error, .. } = &conditions;
+        for (name, text) in [("search text", text), ("argument", argument), ("error text", error)] {
+            if text
+                .as_ref()
+                .is_some_and(|text| text.len() > TEXT_BYTES_MAX || fold_line(text).trim().is_empty())
+            {
+                return Err(invalid(format!(
+                    "invalid {name}: expected 1 to {TEXT_BYTES_MAX} bytes, not only spaces"
+                )));
+            }
         }
-        Ok(Self { conditions, text: text.as_deref().map(fold) })
+        Ok(Self {
+            text: text.as_deref().map(fold_line),
+            error: error.as_deref().map(fold_line),
+            argument: argument.as_deref().map(Exact::parse).transpose().map_err(invalid)?,
+            conditions,
+        })
     }
 
     /// Returns the conditions.
@@ -58,7 +74,17 @@ impl Matcher {
         &self.conditions
     }
 
-    /// Applies all conditions except those on the status of workflows. `failure_group` returns the digest of the task's group.
+    /// Applies the condition on the error. `errors` returns the texts that describe the task's latest one, and receives
+    /// whether they may quote output. A viewer's `jobs` do not show that right, so only the owner and operators have it.
+    pub fn matches_error(&self, spec: &TaskSpec, errors: impl FnOnce(bool) -> Vec<String>) -> bool {
+        self.error.as_deref().is_none_or(|text| {
+            (self.owns(spec) || self.is_granted(spec))
+                && errors(self.owns(spec)).iter().any(|it| fold_line(it).contains(text))
+        })
+    }
+
+    /// Applies all conditions except those on errors and the status of workflows.
+    /// `failure_group` returns the digest of the task's group.
     pub fn examine(
         &self,
         spec: &TaskSpec,
@@ -74,9 +100,7 @@ impl Matcher {
         {
             return Verdict::Mismatch;
         }
-        if names(spec).any(|name| self.is_in(name))
-            || readable >= Readable::Keys && keys(spec).any(|key| self.is_in(key))
-        {
+        if self.argument.is_none() && self.is_in_names_or_keys(spec) {
             Verdict::Match
         } else if readable < Readable::Arguments {
             Verdict::Mismatch
@@ -93,9 +117,18 @@ impl Matcher {
         }
     }
 
-    /// Returns true if the arguments in a task's payload contain the text.
+    /// Returns true if the arguments in a task's payload complete the match.
     pub fn matches_payload(&self, spec: &TaskSpec, payload: &[u8]) -> bool {
-        self.is_in(&arguments::text(spec, payload))
+        match &self.argument {
+            Some(argument) if !argument.matches(spec, payload) => false,
+            Some(_) if self.is_in_names_or_keys(spec) => true,
+            _ => self.is_in(&arguments::text(spec, payload)),
+        }
+    }
+
+    fn is_in_names_or_keys(&self, spec: &TaskSpec) -> bool {
+        names(spec).any(|name| self.is_in(name))
+            || self.readable(spec) >= Readable::Keys && keys(spec).any(|key| self.is_in(key))
     }
 
     /// Returns true if `field` contains the text, or if there is no condition on text.
@@ -109,23 +142,29 @@ impl Matcher {
         viewer.is_none_or(|viewer| viewer.owner.is_some() && viewer.owner.as_deref() == spec.owner.as_deref())
     }
 
+    /// Returns true if the task is a run or a step of a job in the caller's grants.
+    fn is_granted(&self, spec: &TaskSpec) -> bool {
+        let mut patterns = self.conditions.viewer.iter().flat_map(|viewer| &viewer.jobs);
+        let job = spec.rules().job.as_ref().or_else(|| job_of_step(spec));
+        job.is_some_and(|job| patterns.any(|pattern| text::matches_pattern(pattern, job.as_str())))
+    }
+
     /// Applies the rules by which the node's guard redacts a task.
     fn readable(&self, spec: &TaskSpec) -> Readable {
         let Some(viewer) = &self.conditions.viewer else { return Readable::Keys };
-        let rules = spec.rules();
-        let job_of_step = rules.step.as_ref().and_then(|step| step.job.as_ref());
-        let is_granted = rules.job.as_ref().or(job_of_step).is_some_and(|job| {
-            viewer.jobs.iter().any(|pattern| text::matches_pattern(pattern, job.as_str()))
-        });
-        match (self.owns(spec), is_granted) {
+        match (self.owns(spec), self.is_granted(spec)) {
             (false, false) if !viewer.has_role => Readable::Nothing,
             (false, false) => Readable::Names,
             // The description of a job's step comes from the cluster configuration.
-            _ if job_of_step.is_some() => Readable::Names,
+            _ if job_of_step(spec).is_some() => Readable::Names,
             (false, true) => Readable::Arguments,
             (true, _) => Readable::Keys,
         }
     }
+}
+
+fn job_of_step(spec: &TaskSpec) -> Option<&JobName> {
+    spec.rules().step.as_ref()?.job.as_ref()
 }
 
 /// Returns true if a task has no payload, although its kind takes one. The success of a task on a node deletes a large payload.
@@ -146,6 +185,11 @@ fn keys(spec: &TaskSpec) -> impl Iterator<Item = &str> {
     let queue_keys = rules.keys.iter().flat_map(|keys| [&keys.unique, &keys.fair, &keys.rate_key]);
     let locks = rules.limits.iter().map(|limit| limit.key.as_str());
     queue_keys.chain([&spec.idempotency_key]).filter_map(Option::as_deref).chain(locks)
+}
+
+/// Like [`fold`], and replaces line breaks and other control characters with spaces.
+fn fold_line(text: &str) -> String {
+    fold(&text.replace(char::is_control, " "))
 }
 
 /// Removes differences of case. The conversion through upper case also equates `ß` with `ss`, and both forms of sigma.
@@ -234,6 +278,11 @@ mod tests {
             found.retain(|part| verdict(part, false) == Verdict::Match);
             assert_eq!(found.join(" "), expected, "{viewer:?} {}", spec.kind);
             assert_eq!(verdict("other", true) == Verdict::NeedsPayload, found.contains(&"argument"));
+
+            let error = Conditions { error: Some("DISK full".to_owned()), viewer, ..Conditions::default() };
+            let is_match =
+                Matcher::new(error).unwrap().matches_error(spec, |_| vec!["disk\nfull".to_owned()]);
+            assert_eq!(is_match, found.contains(&"argument") || *spec == step, "{expected}");
         }
     }
 

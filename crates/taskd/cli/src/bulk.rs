@@ -1,5 +1,7 @@
 //! `taskd task cancel` and `taskd task retry` for all tasks that match a filter.
 
+mod previews;
+
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -25,6 +27,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct Request {
     pub(super) action: GroupAction,
     pub(super) order: BulkOrder,
+    /// The conditions with which a list finds the same tasks.
+    pub(super) conditions: Conditions,
     pub(super) yes: bool,
     pub(super) dry_run: bool,
 }
@@ -51,8 +55,9 @@ pub(super) async fn run(
         search::bulk(client, order.clone(), &conditions, ignore_dependencies && order.expect.is_some()).await
     };
     let schedule = order.filter.schedule.clone().filter(|_| retry.is_none());
-    let exit = count_and_apply(output, Request { action, order, yes: args.yes, dry_run: args.dry_run }, send)
-        .await?;
+    let request =
+        Request { action, order, conditions: conditions.clone(), yes: args.yes, dry_run: args.dry_run };
+    let exit = count_and_apply(client, output, request, send).await?;
     if let Some(name) = schedule {
         super::backfill::report_unfinished(client, &name).await;
     }
@@ -77,6 +82,7 @@ async fn report_steps(client: &Client, order: &BulkOrder, conditions: &Condition
 
 /// Counts the tasks, prompts for confirmation, and changes them.
 pub(super) async fn count_and_apply(
+    client: &Client,
     output: Output,
     args: Request,
     send: impl AsyncFn(&BulkOrder) -> Result<BulkDone, CallError>,
@@ -84,6 +90,9 @@ pub(super) async fn count_and_apply(
     let (mut order, action) = (args.order, args.action.as_str());
     let counted = all_pages(&order, async |order| Ok(send(order).await?)).await?;
     let matching = tasks(counted.matched);
+    if counted.matched > 0 && !args.yes && !(args.dry_run && output.is_json()) {
+        Box::pin(previews::print(client, &order, &args.conditions, &counted)).await;
+    }
     if args.dry_run || counted.matched == 0 {
         let text = || match counted.matched {
             0 if !counted.omitted.is_empty() => format!("no tasks to {action}"),
@@ -161,12 +170,17 @@ fn command_with(flag: &str) -> String {
     super::hint::command(&typed, Some(flag), &[])
 }
 
+/// Returns true if a user can see a prompt and respond to it.
+pub(super) fn can_prompt() -> bool {
+    io::stdin().is_terminal() && output::progress_is_seen()
+}
+
 /// Prompts for confirmation of `action`, which starts with a verb.
 ///
 /// # Errors
 /// The user declines, or there is no terminal.
 pub(super) fn confirm(action: &str) -> Result<(), Failure> {
-    if !(io::stdin().is_terminal() && output::progress_is_seen()) {
+    if !can_prompt() {
         let line = command_with("--yes");
         return Err(Failure::new(
             Exit::Usage,

@@ -20,6 +20,8 @@ fn samples() -> Vec<Hint> {
         Hint::RetryWithDependents(task),
         Hint::RetryIfRepeatable { task, with_dependents: false },
         Hint::RetryIfRepeatable { task, with_dependents: true },
+        Hint::RetryFrom { run: task, steps: vec!["dump".to_owned(); 2], may_be_done: false },
+        Hint::RetryFrom { run: task, steps: vec!["dump".to_owned(); 4], may_be_done: true },
         Hint::PreviewForcedRetry(task),
         Hint::ResumeRun(task, ResumeAdvice::StartOver),
         Hint::ResumeRun(task, ResumeAdvice::CurrentDefinition),

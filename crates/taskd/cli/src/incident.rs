@@ -3,6 +3,7 @@
 use client::{Client, incidents};
 use proto::bulk::BulkOrder;
 use proto::failures::{FailureGroup, FailureList, GroupAction};
+use proto::search::Conditions;
 use proto::task::TaskState;
 
 use super::args::{FailureCommand, GroupArgs, KindCommand};
@@ -50,7 +51,9 @@ pub(super) async fn failure(
     let (mut order, scope) = action.request(group.clone(), reason);
     order.filter.history = matches!(command, FailureCommand::Retry { history: true, .. });
     let send = async |order: &BulkOrder| incidents::bulk_group(client, order, &scope).await;
-    bulk::count_and_apply(output, bulk::Request { action, order, yes: *yes, dry_run: *dry_run }, send).await
+    let conditions = Conditions { failure_group: Some(group.clone()), ..Conditions::default() };
+    let request = bulk::Request { action, order, conditions, yes: *yes, dry_run: *dry_run };
+    bulk::count_and_apply(client, output, request, send).await
 }
 
 pub(super) async fn run_now(client: &Client, output: Output, id: &str) -> Result<Exit, Failure> {

@@ -87,9 +87,8 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
     if output.is_json() {
         return Ok(Exit::Ok);
     }
-    if filter.without_steps
-        && (conditions.text.is_some() || tasks.is_empty() && Box::pin(has_steps(client, filter)).await)
-    {
+    let is_search = conditions.text.is_some() || conditions.argument.is_some() || conditions.error.is_some();
+    if filter.without_steps && (is_search || tasks.is_empty() && Box::pin(has_steps(client, filter)).await) {
         output::eprint_line("hint: add --steps to include the steps of jobs and workflows");
     }
     if args.history {
@@ -97,7 +96,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
     } else if run.is_none()
         && next.is_none()
         && !only_unfinished
-        && (tasks.is_empty() || has_period || conditions.text.is_some())
+        && (tasks.is_empty() || has_period || is_search)
     {
         archive::hint(client, "add --history to include finished tasks that have been purged").await;
     }
@@ -145,7 +144,7 @@ pub(super) async fn pages(client: &Client, filter: ListFilter, limit: u32) -> Re
 }
 
 /// Like [`pages`], for the tasks that also match `conditions`. An incomplete search is continued until `timeout`.
-async fn matching_pages(
+pub(super) async fn matching_pages(
     client: &Client,
     mut filter: ListFilter,
     conditions: &Conditions,

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use client::{Client, JobCalls as _};
+use client::{CallError, Client, JobCalls as _};
+use proto::api::ApiErrorKind;
 use proto::audit::AuditEntry;
+use proto::cause;
 use proto::gate::Signal;
 use proto::job::{RunQuery, is_run};
 use proto::placement::Placing;
@@ -113,9 +115,7 @@ fn describe(task: &TaskView) -> String {
     rows.extend(usage(task));
     rows.extend(awaited(task));
     rows.extend(options(spec));
-    if let Some(note) = &task.note {
-        rows.push(("reason", output::clean(note).to_string()));
-    }
+    add_reason(&mut rows, task);
     rows.extend(task.acknowledged.as_ref().map(|annotation| ("acknowledged", node::attribution(annotation))));
     let waits = matches!(task.state, TaskState::Scheduled | TaskState::Retrying);
     if let Some(ms) = task.not_before_ms.filter(|_| waits) {
@@ -132,6 +132,14 @@ fn describe(task: &TaskView) -> String {
     }
     text.extend(worker::traceback(task).map(|traceback| format!("\n\n{traceback}")));
     text
+}
+
+/// Adds the cause of a failure as the first row, or any other note as the last one.
+pub(super) fn add_reason(rows: &mut Vec<(&'static str, String)>, task: &TaskView) {
+    match cause::of_task_with_output(task) {
+        Some(cause) => rows.insert(0, ("reason", output::clean(&cause))),
+        None => rows.extend(task.note.as_deref().map(|note| ("reason", output::clean(note)))),
+    }
 }
 
 /// Returns the row that marks a task or run that exists only in the archive.
@@ -299,8 +307,8 @@ fn payload(payload: &[u8]) -> String {
         Ok("") => "-".to_owned(),
         Ok(text) if text.chars().count() <= CHARS_MAX => text.to_owned(),
         Ok(text) => {
-            let beginning: String = text.chars().take(CHARS_MAX).collect();
-            format!("{beginning}… ({}; see -o json)", output::bytes(payload.len() as u64))
+            let beginning = output::shorten(text, CHARS_MAX);
+            format!("{beginning} ({}; see -o json)", output::bytes(payload.len() as u64))
         }
         Err(_) => format!("{} of binary data", output::bytes(payload.len() as u64)),
     }
@@ -309,19 +317,32 @@ fn payload(payload: &[u8]) -> String {
 pub(super) async fn why(client: &Client, output: Output, args: &TaskId) -> Result<Exit, Failure> {
     let why = client.why(&args.id).await?;
     let task = if output.is_json() { None } else { client.show(&why.id.to_string()).await.ok() };
-    let steps = match task {
-        Some(task) => steps(client, &task).await,
+    let steps = match &task {
+        Some(task) => steps(client, task).await,
         None => String::new(),
     };
+    let failed = match why.cause {
+        Some(id) if task.is_some() => client.show(&id.to_string()).await.ok(),
+        _ => task,
+    };
+    let reason =
+        failed.and_then(|task| with_output(&why.reason, &task)).unwrap_or_else(|| why.reason.clone());
     let text = || {
         let mut text =
-            format!("{}: {}", Tone::of(why.state).paint(why.state.as_str()), output::clean(&why.reason));
+            format!("{}: {}", Tone::of(why.state).paint(why.state.as_str()), output::clean(&reason));
         if let Some(hint) = &why.remedy {
             text.push_str(&format!("\nhint: {}", output::clean(hint)));
         }
         text + &steps
     };
     output.finish(|| json(&why), text)
+}
+
+/// Inserts a task's line of output after its cause in an explanation. Returns `None` if it has no cause.
+fn with_output(explanation: &str, task: &TaskView) -> Option<String> {
+    let cause = cause::of_task(task)?;
+    let end = explanation.rfind(&cause).map_or(explanation.len(), |start| start + cause.len());
+    Some(cause::with_output(&explanation[..end], task.output_line.as_deref()) + &explanation[end..])
 }
 
 pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -> Result<Exit, Failure> {
@@ -351,9 +372,10 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
         // Include steps in the filter: the leader does not retry them, but reports those that match.
         return bulk::run(client, output, &args.tasks.many, true, Some(args)).await;
     };
-    if args.force || args.tasks.many.dry_run {
+    if args.force || args.tasks.many.dry_run || !args.from.is_empty() {
         return crate::workflow::retry(client, output, id, args).await;
     }
+    confirm_kept_steps(client, id, args.tasks.many.yes || output.is_json()).await?;
     if args.with_dependents {
         let ids = if args.ignore_dependencies {
             client.retry_ignoring_dependencies(id, true).await?
@@ -400,6 +422,23 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
         ));
     }
     Ok(Exit::Ok)
+}
+
+/// Names the steps that precede a rollback and that a retry would keep. Only a user at a terminal has to confirm.
+async fn confirm_kept_steps(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
+    let hint = match client.why(id).await {
+        Ok(why) => why.remedy.filter(|hint| proto::hint::names_kept_steps(hint)),
+        // The retry has a more specific error, or needs no permission to read the task.
+        Err(CallError::Api(error)) if error.kind != ApiErrorKind::NoLeader => None,
+        Err(error) => return Err(error.into()),
+    };
+    let Some(hint) = hint else { return Ok(()) };
+    output::eprint_line(&format!("warning: {}", output::clean(&hint)));
+    if is_confirmed || !bulk::can_prompt() {
+        Ok(())
+    } else {
+        bulk::confirm("retry without repeating these steps")
+    }
 }
 
 pub(super) async fn acknowledge(client: &Client, output: Output, args: &AckArgs) -> Result<Exit, Failure> {

@@ -36,6 +36,7 @@ pub(super) async fn retry(
     let options = Resume { from: args.from.clone(), force: args.force, dry_run, ..Resume::default() };
     let plan = client.resume_run(id, options).await?;
     output.either(|| json(&plan), || describe(&plan))?;
+    crate::job::warn_about_kept_steps(&plan);
     if !output.is_json() {
         if let Some(risk) = &plan.risk {
             output::eprint_line(&format!("warning: {}; the retry undoes none of this", output::clean(risk)));
@@ -43,7 +44,8 @@ pub(super) async fn retry(
         output::eprint_line(&match dry_run {
             true => "nothing was retried (--dry-run)".to_owned(),
             false => format!(
-                "the workflow was retried; to follow it: taskd job status --wait {}",
+                "the {} was retried; to follow it: taskd job status --wait {}",
+                if args.force { "workflow" } else { "run" },
                 output::short(plan.run)
             ),
         });

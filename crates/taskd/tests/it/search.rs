@@ -153,6 +153,58 @@ async fn a_caller_finds_and_changes_exactly_the_tasks_whose_content_it_may_read(
 }
 
 #[tokio::test]
+async fn exact_arguments_and_errors_select_only_their_tasks() {
+    let site = Site::start(|config, dir| {
+        archive_and_purge(config, &dir.path().join("archive"));
+        config.set_quoted("tasks.retention_age", "1s");
+    })
+    .await;
+    let [ops, ada, bob] = site.callers();
+    let receipt = |customer: u32, bytes: usize| {
+        mail(&json!({ "kwargs": { "customer": customer, "text": "x".repeat(bytes) } }).to_string())
+    };
+    let mut retried = receipt(4711, 1);
+    (retried["retries"], retried["backoff"]) = (json!(1), json!("1h"));
+    let failed = submit(ada, retried).await;
+    let message = format!("delivery failed\n{}mailbox is full", "detail ".repeat(50));
+    work(
+        ops,
+        "shop.mail",
+        json!({ "outcome": "failed", "error": { "type": "SmtpError", "message": message } }),
+    )
+    .await;
+    let large = submit(ada, receipt(4711, 9_000)).await;
+    let other = submit(ada, receipt(47110, 1)).await;
+
+    let check = async |scope: &str| {
+        for (query, mut expected) in [
+            ("argument=customer%3D4711", vec![&failed, &large]),
+            ("argument=4711&search=shop", vec![&failed, &large]),
+            ("argument=4711&search=xxx", vec![&large]),
+            ("argument=47110", vec![&other]),
+            ("error=MAILBOX+is+full", vec![&failed]),
+            ("error=SmtpError&argument=47110", vec![]),
+            ("error=4711", vec![]),
+        ] {
+            let mut found = ids(ada, &format!("{scope}&{query}")).await;
+            found.sort();
+            expected.sort();
+            assert_eq!(Vec::from_iter(&found), expected, "{scope} {query}");
+            assert_eq!(ids(bob, &format!("{scope}&{query}")).await, [""; 0], "{scope} {query}");
+        }
+    };
+    check("history=false").await;
+    let unconfirmed = site.cluster.cli(&["task", "cancel", "--search", "customer=4711"]).await;
+    unconfirmed.refused(2, &["customer=4711, text=x", "customer=47110, text=x", "3 tasks"]);
+    site.task("cancel --argument customer=4711 --yes").await;
+    assert_eq!(ids(ops, "state=queued,retrying").await, [other.as_str()]);
+    site.task("cancel --argument 47110 --yes").await;
+    until("all tasks are purged", SOON, async || ids(ops, "limit=9").await.is_empty().then_some(())).await;
+    check("history=true").await;
+    assert_eq!(site.task("retry --error mailbox --history --yes").await, "requeued 1 task\n");
+}
+
+#[tokio::test]
 async fn a_search_that_reaches_its_limit_reports_how_to_continue() {
     let site = Site::start(|_, _| ()).await;
     let [ops, _, bob] = site.callers();

@@ -1,9 +1,12 @@
 //! The dependencies of rollbacks, and the validation of `on` and `once`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use proto::job::{Job, JobStep};
 use proto::task::Condition;
 
 use super::{Report, cleanups};
+use crate::StepId;
 use crate::run::descendants;
 
 /// Parts of the names of steps that probably restore an earlier state.
@@ -60,4 +63,34 @@ pub(super) fn warning(step: &JobStep) -> Option<&'static str> {
         "\"failure\" does not run this step after a cancellation or a timeout, and a resumed run does not repeat what it \
          has undone; use undoes = \"STEP\" and on = \"failure\" instead",
     )
+}
+
+/// Returns the steps that may save a state for a rollback: those on which its setup depends, except cleanups and gates.
+pub(crate) fn before_rollbacks(job: &Job) -> BTreeSet<StepId> {
+    let ids: BTreeMap<_, _> = job.steps.iter().enumerate().map(|(id, step)| (&step.name, id)).collect();
+    let setups = job.steps.iter().filter(|step| step.is_rollback).filter_map(|step| step.undoes.as_ref());
+    let mut stack: Vec<_> = setups.filter_map(|name| ids.get(name).copied()).collect();
+    let mut found = BTreeSet::new();
+    while let Some(id) = stack.pop() {
+        let earlier = job.steps[id].after.iter().filter_map(|it| ids.get(&it.step).copied());
+        stack.extend(earlier.filter(|id| found.insert(*id)));
+    }
+    found.retain(|id| job.steps[*id].undoes.is_none() && job.steps[*id].gate.is_none());
+    found
+}
+
+/// Returns the steps whose `once` probably does not work as intended, each with a warning.
+pub fn once_warnings(job: &Job) -> Vec<(&str, &'static str)> {
+    let stale = "a resumed run does not repeat this step, so a rollback that restores what it has saved discards all \
+                 changes since the first attempt; for a dump, remove once, run it after a setup that stops the \
+                 service, and write a new file each time";
+    let on_each_node = "with node_by_node, this step still runs on every node, and once only keeps a resumed run from \
+                        repeating it there; to run it a single time, move it to a job without node_by_node";
+    let before_rollbacks = before_rollbacks(job);
+    let mut warnings = Vec::new();
+    for (id, step) in job.steps.iter().enumerate().filter(|(_, step)| step.once) {
+        warnings.extend(before_rollbacks.contains(&id).then_some((step.name.as_str(), stale)));
+        warnings.extend(job.node_by_node.then_some((step.name.as_str(), on_each_node)));
+    }
+    warnings
 }

@@ -31,6 +31,14 @@ impl Run {
         }
     }
 
+    /// Returns the successful steps that precede a rollback, and that are not in `repeated`. The rollback need not have
+    /// run yet: what they have saved is just as old when it runs in a later round.
+    pub fn kept_before_rollback(&self, repeated: &BTreeSet<StepId>) -> BTreeSet<StepId> {
+        let mut steps = crate::check::before_rollbacks(&self.job);
+        steps.retain(|id| self.steps[*id].counts.succeeded > 0 && !repeated.contains(id));
+        steps
+    }
+
     /// Returns true if only an operator's request repeats the successful tasks of a step.
     fn is_retained(&self, id: StepId) -> bool {
         self.job.steps[id].once && self.steps[id].counts.succeeded > 0

@@ -265,5 +265,6 @@ fn describe(history: &History<'_>, repeated: &[Step<'_>], is_forced: bool) -> Re
         nodes: Vec::new(),
         outdated: false,
         risk: history.run.retry_blocker().map(str::to_owned).or_else(cleaned_up),
+        kept_before_rollback: Vec::new(),
     }
 }

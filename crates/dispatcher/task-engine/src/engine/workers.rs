@@ -39,6 +39,9 @@ use super::log_space::LogState;
 use crate::effect::Effect;
 use crate::errors::superseded;
 
+/// The end of the kind of Celery's ticks. Workers remove these schedules without an operator.
+const BEAT_KIND_SUFFIX: &str = ".taskd.beat";
+
 /// Divisor of the lease for the longest wait, so that a worker can retry several times before its lease expires.
 const WAITS_PER_LEASE: u32 = 4;
 
@@ -156,8 +159,32 @@ impl Engine {
         Ok(())
     }
 
+    /// Checks that a schedule can be removed.
+    ///
+    /// # Errors
+    /// A worker declares it, or may do so once it has reached this leader.
+    pub fn check_undeclared(&self, now: Now, schedule: &task_store::Schedule) -> Result<(), ApiError> {
+        let name = schedule.name();
+        let message = if let Some(worker) = self.declarer_of(now, schedule) {
+            format!(
+                "the connected worker {worker} declares the schedule {name}: remove it from the \
+                 application, or run taskd schedule pause {name}"
+            )
+        } else if schedule.spec.task.kind.ends_with(BEAT_KIND_SUFFIX) && !self.knows_workers(now) {
+            format!("a worker that declares the schedule {name} may still be reconnecting; try again shortly")
+        } else {
+            return Ok(());
+        };
+        Err(ApiError::new(ApiErrorKind::Conflict, message))
+    }
+
+    /// Returns true if every worker has had the time to reach this leader.
+    fn knows_workers(&self, now: Now) -> bool {
+        self.attempts.fence().serving_for(now.at) > self.worker_silence_max()
+    }
+
     /// Returns a connected worker that declares a schedule. Only workers of its owner or of its kind count.
-    pub fn declarer_of(&self, now: Now, schedule: &task_store::Schedule) -> Option<&NodeId> {
+    fn declarer_of(&self, now: Now, schedule: &task_store::Schedule) -> Option<&NodeId> {
         let task = &schedule.spec.task;
         let runs_kind = |name| self.fleet.get(name).is_some_and(|it| it.capacity.kinds.contains(&task.kind));
         self.sessions
@@ -305,7 +332,7 @@ impl Engine {
     /// Marks silent workers as absent, and removes those whose leases have expired.
     pub(super) fn expire_sessions(&mut self, now: Now) {
         // Silence during this leader's own outage is no evidence of a failure.
-        let knows_workers = self.attempts.fence().serving_for(now.at) > self.worker_silence_max();
+        let knows_workers = self.knows_workers(now);
         self.fleet.set_knows_workers(knows_workers);
         for (name, silence) in self.sessions.silent(now.at, self.worker_silence_max()) {
             self.fleet.set_seat(&name, Seat::Absent, now.at);

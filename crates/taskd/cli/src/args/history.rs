@@ -54,6 +54,12 @@ pub(crate) struct FilterArgs {
     /// Select tasks whose kind, name, job, keys or arguments contain this text, ignoring case
     #[arg(long, value_name = "TEXT")]
     pub(crate) search: Option<String>,
+    /// Select tasks with an argument that has exactly this value; NAME is a keyword, a parameter or a position from 0
+    #[arg(long, value_name = "[NAME=]VALUE")]
+    pub(crate) argument: Option<String>,
+    /// Select tasks whose latest error contains this text, ignoring case
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) error: Option<String>,
     /// Select tasks of this kind
     #[arg(long)]
     pub(crate) kind: Option<String>,
@@ -106,6 +112,8 @@ impl FilterArgs {
     pub(crate) fn conditions(&self) -> Conditions {
         Conditions {
             text: self.search.clone(),
+            argument: self.argument.clone(),
+            error: self.error.clone(),
             failure_group: self.failure_group.clone(),
             workflows: self.workflows,
             workflow_state: self.workflow_state,

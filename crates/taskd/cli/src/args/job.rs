@@ -31,6 +31,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   runs                {\"runs\": [SUMMARY with \"job\"…]}
   status, run --wait  RUN
   resume              {\"run\", \"cleanups\": [NAME…], \"outdated\": bool,
+                       \"kept_before_rollback\": [NAME…] if there are any,
                        \"steps\": [{\"name\", \"action\", \"changed\": bool}…]}
   JOB      {\"name\", \"description\", \"params\": [PARAM…], \"steps\": [OUTLINE…],
             \"timeout_ms\", \"schedules\": [NAME…], \"recent\": [SUMMARY…],

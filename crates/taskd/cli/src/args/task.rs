@@ -138,6 +138,7 @@ any. Tasks that are skipped because of a condition in \"after\" do not count.")]
 Examples:
   taskd task list --state failed,dead,lost --since 1d
   taskd task list --search 4711
+  taskd task list --error 'connection refused'
   taskd task list --search ada@example.com --history --since 1d
   taskd task list --workflow-state suspended
   taskd task list --failure-group shop.mail:cd705b79d8328a86
@@ -175,20 +176,20 @@ Examples:
   taskd task cancel 3f2a
   taskd task cancel 3f2a --dry-run
   taskd task cancel --state queued --name-prefix scrub
-  taskd task cancel --kind shop.mail --search customer=4711
+  taskd task cancel --kind shop.mail --argument customer=4711
   taskd task cancel --schedule nightly --yes -o json
 
 The filters are the same as for `taskd task list`. The command counts the
 matching tasks and prompts for confirmation; without a terminal, --yes is
 required. Tasks that begin to match after the count are not affected. The
-prompt and --dry-run name the effects on workflows, runs, cleanups and dependent
-tasks.
+prompt and --dry-run list the distinct arguments of the tasks, and name the
+effects on workflows, runs, cleanups and dependent tasks.
 
 With a filter or --dry-run, and -o json:
   {\"matched\", \"done\", \"refused\": [{\"id\", \"message\"}…],
    \"refused_more\": number of rejections not listed, \"as_of_ms\",
    \"effects\": [SENTENCE…] if a count has found any}")]
-    Cancel(CancelArgs),
+    Cancel(Box<CancelArgs>),
     /// Wait for tasks to finish; exits with code 1 unless all of them succeed
     Wait(WaitArgs),
     /// Requeue an unsuccessful task, or all tasks that match a filter, and reset the retry count
@@ -206,8 +207,11 @@ included; with -o json, see \"omitted\" and \"warnings\".
 
 A run of a job resumes at its failed steps. A task on all nodes runs again only
 on the nodes where it has not succeeded. A workflow repeats its failed steps;
-with its ID, --dry-run lists them.")]
-    Retry(RetryArgs),
+with its ID, --dry-run lists them.
+
+If a run would keep steps that precede a rollback, such as a dump, the command
+names them. On a terminal, it then prompts for confirmation unless --yes is set.")]
+    Retry(Box<RetryArgs>),
     /// Start a scheduled or retrying task without waiting for its delay
     #[command(after_help = "\
 The task still needs a free slot, and its locks, quotas and rate limits apply.
@@ -332,8 +336,9 @@ pub(crate) struct RetryArgs {
     /// Continue a workflow although later steps or its cleanups may have compensated for the failure; requires the operator role
     #[arg(long, conflicts_with_all = ["filter", "with_dependents", "ignore_dependencies"])]
     pub(crate) force: bool,
-    /// With --force, also repeat this step and the later ones, or let this cleanup run again, even if they have succeeded (repeatable)
-    #[arg(long, value_name = "STEP", requires = "force")]
+    /// Also repeat this step and the later ones, or let this cleanup of a workflow run again, even if they have succeeded
+    /// (repeatable); requires the operator role, and for a workflow --force
+    #[arg(long, value_name = "STEP", conflicts_with_all = ["filter", "with_dependents", "ignore_dependencies"])]
     pub(crate) from: Vec<String>,
 }
 

@@ -236,3 +236,18 @@ fn a_failure_step_as_a_rollback_and_a_step_after_only_a_cleanup_cause_warnings()
         assert!(warnings.concat().contains(expected.unwrap_or_default()), "{warnings:?}");
     }
 }
+
+#[test]
+fn once_causes_a_warning_before_a_rollback_and_on_each_node() {
+    let job = "[job.j]\nstep.dump = { command = ['a'], once = true }\nstep.b = { command = ['b'], after = ['dump'] }\n\
+               step.c = { command = ['c'], after = ['b'] }\n";
+    for (line, expected) in [
+        ("step.d = { command = ['d'], undoes = 'c', on = 'failure' }", Some("dump.once: a resumed run")),
+        ("step.d = { command = ['d'], undoes = 'c' }", None),
+        ("node_by_node = true", Some("dump.once: with node_by_node")),
+    ] {
+        let warnings = good(&format!("{job}{line}")).job_warnings();
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{line}: {warnings:?}");
+        assert!(warnings.concat().contains(expected.unwrap_or_default()), "{warnings:?}");
+    }
+}

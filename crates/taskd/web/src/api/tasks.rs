@@ -50,6 +50,12 @@ struct Conditions {
     /// Only tasks whose kind, name, job, keys or arguments contain this text, ignoring case.
     #[cfg_attr(feature = "schema", param(min_length = 1), schema(min_length = 1))]
     search: Option<String>,
+    /// Only tasks with an argument that has exactly this value: `NAME=VALUE`, or `VALUE` for any argument.
+    #[cfg_attr(feature = "schema", param(min_length = 1), schema(min_length = 1))]
+    argument: Option<String>,
+    /// Only tasks whose latest error contains this text, ignoring case.
+    #[cfg_attr(feature = "schema", param(min_length = 1), schema(min_length = 1))]
+    error: Option<String>,
     /// Only the members of the group with this `id` from `GET /v1/failures`.
     #[cfg_attr(
         feature = "schema",
@@ -120,6 +126,8 @@ impl Conditions {
         let workflow_state = self.workflow_state.as_deref().map(str::parse).transpose();
         Ok(Box::new(search::Conditions {
             text: self.search.clone(),
+            argument: self.argument.clone(),
+            error: self.error.clone(),
             failure_group: failure_group.map_err(Problem::invalid)?,
             workflows: self.workflows.0,
             workflow_state: workflow_state.map_err(Problem::invalid)?,

@@ -58,6 +58,9 @@ pub(super) fn execute(core: &mut Core, now: Now, command: &str) -> Result<String
         ["task", "signal", id, name, "--value", "JSON"] => {
             dump(core.signal(now, id, &signal(name, "true"))?)
         }
+        ["task", "retry", id, "--from", step] => {
+            dump(core.resume_run(now, id, &Resume { from: vec![step.to_string()], ..no_options })?)
+        }
         ["cluster", "resume"] => dump(core.operate(now, OperateOrder::Resume)?),
         ["kind", "resume", kind] => dump(core.pause_kind(now, kind, None)?),
         ["node", "undrain", node] => {

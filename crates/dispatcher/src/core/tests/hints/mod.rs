@@ -56,6 +56,7 @@ macro_rules! rows {
 const ROWS: &[Row] = rows![
     retries::failure: ANYWHERE,
     retries::failure_with_rollback: IN_JOBS,
+    retries::kept_step_before_rollback: IN_JOBS,
     retries::failure_with_compensation: IN_WORKFLOWS,
     retries::lost_attempt: ANYWHERE,
     retries::forgotten_dependents: IN_CHAINS,

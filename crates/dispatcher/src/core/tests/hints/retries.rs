@@ -49,6 +49,15 @@ pub(super) fn failure_with_rollback(world: &mut World) {
     world.expected_effects.extend(["undo", "first"]);
 }
 
+/// The first step may have saved what the rollback of the subject restores.
+pub(super) fn kept_step_before_rollback(world: &mut World) {
+    world.application.rollback.as_mut().unwrap().undoes = Some(SUBJECT.to_owned());
+    let subject = fail(world, AttemptEnd::Exited { code: 1 });
+    let hint = Hint::RetryFrom { run: world.root(), steps: vec!["first".to_owned()], may_be_done: false };
+    follow_from_both(world, subject, hint);
+    world.expected_effects.extend(["undo", "first"]);
+}
+
 /// The hint only previews the retry, which the operator has to request separately.
 pub(super) fn failure_with_compensation(world: &mut World) {
     let subject = fail(world, AttemptEnd::Exited { code: 1 });

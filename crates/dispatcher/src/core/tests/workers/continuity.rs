@@ -41,3 +41,20 @@ fn a_schedule_is_not_removed_while_a_worker_of_its_application_declares_it() {
     leader.sync(&mut stranger);
     run(&mut leader, ScheduleOrder::Remove(name)).unwrap();
 }
+
+#[test]
+fn a_new_leader_keeps_a_beat_schedule_until_its_workers_can_have_reconnected() {
+    let mut leader = Leader::new();
+    let name: ScheduleName = "report".parse().unwrap();
+    let run = |leader: &mut Leader, order| leader.core.schedule_order(leader.now(), order, &mut 1_000_000);
+    let id = ScheduleId::from_u128(1);
+    let tick = TaskSpec { kind: "shop.taskd.beat".to_owned(), ..task(&[]) };
+    let spec = Box::new(ScheduleSpec::new("0 0 * * *", tick));
+    run(&mut leader, ScheduleOrder::Add { name: name.clone(), id, spec, replace: false }).unwrap();
+    leader.pass(20_000);
+    leader.fail_over();
+    let error = run(&mut leader, ScheduleOrder::Remove(name.clone())).unwrap_err();
+    assert!(error.message.contains("may still be reconnecting"), "{error}");
+    leader.pass(20_000);
+    run(&mut leader, ScheduleOrder::Remove(name)).unwrap();
+}

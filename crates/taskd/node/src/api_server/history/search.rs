@@ -40,7 +40,9 @@ impl History {
 
 /// Applies the conditions of a search to an archived task with its payload.
 pub(super) fn examine(matcher: &Matcher, task: &TaskView) -> Verdict {
-    if !matcher.conditions().matches_workflow(task.workflow.as_deref()) {
+    if !matcher.conditions().matches_workflow(task.workflow.as_deref())
+        || !matcher.matches_error(&task.spec, |with_output| dispatcher::error_texts(task, with_output))
+    {
         return Verdict::Mismatch;
     }
     matcher.examine(&task.spec, false, || dispatcher::failure_group(task))
