@@ -1,10 +1,14 @@
 """Unwinding at a restart, and the cleanups of restarts and children, in test mode."""
 
 import cProfile
+import io
 import itertools
+import logging
+import sqlite3
 import sys
+import traceback
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from typing import Any
 
 import pytest
@@ -108,19 +112,37 @@ def except_inside_finally(flow: Flow) -> None:
         run(flow, "b")
 
 
-def bare_except(flow: Flow) -> None:
+def unrelated_clauses(flow: Flow) -> None:
+    errors = (KeyError, OSError)
     try:
         generators(flow)
-    except:  # noqa: E722
+    except errors:
         run(flow, "refund")
+    except (sqlite3.Error, KeyboardInterrupt):
+        run(flow, "refund")
+    finally:
+        logging.getLogger(__name__).warning("leaving", exc_info=True)  # noqa: LOG014
+        flow.sleep("pause", "1h")
 
 
-def blocks_inside_except(flow: Flow) -> None:
+def exposed_afterwards(flow: Flow) -> None:
     try:
-        generators(flow)
+        with io.StringIO(), machine(flow, "b"), machine(flow, "a"):
+            flow.restart()
     except BaseException:  # noqa: BLE001
-        with Guard(flow, "commit"):
-            nested_finally(flow)
+        return
+
+
+def counts_in_a_loop(flow: Flow) -> None:
+    count = 0
+    try:
+        while True:
+            if count == 2:
+                flow.restart()
+            count += 1
+    finally:
+        for name in "abc"[:count]:
+            run(flow, name)
 
 
 def return_in_finally(flow: Flow) -> str:
@@ -149,8 +171,9 @@ def restart_in_finally(flow: Flow) -> None:
         exit_stack,
         inside_except,
         except_inside_finally,
-        bare_except,
-        blocks_inside_except,
+        unrelated_clauses,
+        exposed_afterwards,
+        counts_in_a_loop,
         return_in_finally,
         restart_in_finally,
     ],
@@ -291,6 +314,97 @@ def fails_after_reading(flow: Flow) -> None:
             raise Fail("wrapped")
 
 
+def swallow(flow: Flow) -> None:
+    try:  # noqa: SIM105
+        flow.restart()
+    except BaseException:  # noqa: BLE001, S110
+        pass
+    with committing(flow, "commit"):
+        run(flow, "unreachable")
+
+
+def wrap(flow: Flow) -> None:
+    try:
+        flow.restart()
+    except (ValueError, BaseException) as error:
+        raise Fail("wrapped") from error
+
+
+def loop(flow: Flow) -> None:
+    while True:
+        try:
+            flow.restart()
+        except:  # noqa: E722, S112
+            continue
+
+
+def blocks_inside_except(flow: Flow) -> None:
+    try:
+        flow.restart()
+    except:  # noqa: E722
+        with Guard(flow, "commit"):
+            nested_finally(flow)
+
+
+def native_exit(flow: Flow) -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("CREATE TABLE paid (id)")
+        try:
+            with database:
+                database.execute("INSERT INTO paid VALUES (1)")
+                flow.restart()
+        finally:
+            if not database.execute("SELECT * FROM paid").fetchall():
+                run(flow, "refund")
+
+
+def aliased_class(flow: Flow) -> None:
+    anything = (ValueError, BaseException)
+    errors = []
+    try:
+        flow.restart()
+    except anything as error:
+        errors.append(error)
+        raise
+    finally:
+        if errors:
+            run(flow, "refund")
+
+
+def computed_class(flow: Flow) -> None:
+    try:
+        flow.restart()
+    except Exception.mro()[1]:  # type: ignore[misc]
+        run(flow, "refund")
+
+
+def reads_in_a_helper(flow: Flow) -> None:
+    try:
+        flow.restart()
+    finally:
+        if "Traceback" in traceback.format_exc():
+            run(flow, "refund")
+
+
+def skips_a_flag(flow: Flow) -> None:
+    ok = False
+    try:
+        if flow.version:
+            flow.restart()
+        ok = True
+    finally:
+        if not ok:
+            run(flow, "refund")
+
+
+def skips_the_result_of_a_helper(flow: Flow, helper: Body = lambda flow: flow.restart()) -> None:
+    result = None
+    try:
+        result = helper(flow)
+    finally:
+        run(flow, "commit" if result else "refund")
+
+
 @pytest.mark.parametrize(
     "body",
     [
@@ -300,11 +414,27 @@ def fails_after_reading(flow: Flow) -> None:
         sets_a_flag,
         catches_in_a_helper,
         fails_after_reading,
+        swallow,
+        wrap,
+        loop,
+        blocks_inside_except,
+        native_exit,
+        aliased_class,
+        computed_class,
+        reads_in_a_helper,
+        skips_a_flag,
+        skips_the_result_of_a_helper,
     ],
 )
-def test_a_restart_that_differs_from_a_return_suspends_the_workflow(body: Body) -> None:
-    with pytest.raises(RuntimeError, match=r"suspended.*call flow.restart\(\) after"):
-        start(body).result()
+def test_an_exposed_restart_compensates_nothing(
+    body: Body, edition: object, caplog: pytest.LogCaptureFixture
+) -> None:
+    if edition == "0.6":
+        with pytest.raises(RuntimeError, match=r"suspended.*call flow.restart\(\) after"):
+            start(body).result()
+    else:
+        assert (start(body).result(), calls) == ("restarted", [])
+        assert "call flow.restart() after" in caplog.text
     assert not calls
 
 
@@ -334,41 +464,11 @@ def test_earlier_hooks_are_restored() -> None:
     assert restored == [True, True]
 
 
-def swallow(flow: Flow) -> None:
-    try:  # noqa: SIM105
-        flow.restart()
-    except BaseException:  # noqa: BLE001, S110
-        pass
-    with committing(flow, "commit"):
-        run(flow, "unreachable")
-
-
-def wrap(flow: Flow) -> None:
-    try:
-        flow.restart()
-    except (ValueError, BaseException) as error:
-        raise Fail("wrapped") from error
-
-
-def loop(flow: Flow) -> None:
-    while True:
-        try:
-            flow.restart()
-        except:  # noqa: E722, S112
-            continue
-
-
-@pytest.mark.parametrize("body", [swallow, wrap, loop])
-def test_a_caught_restart_still_applies(body: Body, caplog: pytest.LogCaptureFixture) -> None:
-    assert (start(body).result(), calls) == ("restarted", [])
-    assert ("catch only Exception" in caplog.text) == (body is not wrap)
-
-
 @pytest.mark.usefixtures("edition")
 def test_an_error_while_unwinding_replaces_the_restart() -> None:
     def body(flow: Flow) -> None:
         try:
-            with machine(flow, "broken"):
+            with io.StringIO(), machine(flow, "broken"):
                 flow.restart()
         except TaskFailed:
             run(flow, "alert")

@@ -64,12 +64,8 @@ class Audit:
         message = f"the restart cancels the unfinished steps {listed}: wait for them before flow.restart()"
         self._warn("cancelled", message)
 
-    def report_caught_restart(self) -> None:
-        self._warn(
-            "caught",
-            "the function catches the exception of flow.restart(), so its further flow calls are ignored: "
-            "catch only Exception",
-        )
+    def report_exposed_restart(self, problem: str) -> None:
+        self._warn("exposed", f"{problem}; until then, its further flow calls and errors are ignored")
 
     def report_changed(self, name: str) -> None:
         self._warn(

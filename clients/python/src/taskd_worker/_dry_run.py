@@ -10,11 +10,11 @@ from typing import Any, Literal, NoReturn
 
 from . import _execution, _payload, _replay_log
 from ._context import Context, current
+from ._exits import is_application
 from ._handle import FINAL_STATES
 from ._handler import Declined
 from ._history import History
 from ._replay import Replay, place
-from ._restart import is_application
 from ._submit import Call
 from ._workflow import Workflow
 

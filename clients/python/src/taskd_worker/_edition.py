@@ -21,6 +21,8 @@ class Defaults(NamedTuple):
     """True if each attempt has an OpenTelemetry span."""
     discard_arguments: bool = False
     """True if the cluster deletes the large arguments of a workflow's steps after their success."""
+    strict_restart: bool = False
+    """True if a reaction to the exception of a restart suspends the workflow, instead of being ignored."""
 
 
 _EDITIONS = {
@@ -36,7 +38,7 @@ _EDITIONS = {
         spans=True,
     )
 }
-_EDITIONS["0.6"] = _EDITIONS["0.5"]._replace(discard_arguments=True)
+_EDITIONS["0.6"] = _EDITIONS["0.5"]._replace(discard_arguments=True, strict_restart=True)
 
 
 def defaults_of(edition: object) -> Defaults:

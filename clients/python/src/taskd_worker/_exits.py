@@ -9,7 +9,6 @@ from __future__ import annotations
 import dis
 import inspect
 import sys
-from collections.abc import Iterable
 from types import FrameType
 from typing import Any, NoReturn
 
@@ -23,8 +22,10 @@ class Exits:
     def __init__(self, exception: BaseException) -> None:
         self.frames: set[FrameType] = set()
         """The calls whose arguments were replaced."""
+        self.statements: set[tuple[FrameType, int]] = set()
+        """The positions of those calls. The hook cannot intercept a native `__exit__`."""
         self._exception = exception
-        self._readers: set[FrameType] = set()
+        self._reader: str | None = None
         self._previous: Any = sys.getprofile()
         sys.setprofile(self)
 
@@ -36,10 +37,10 @@ class Exits:
         if not callable(self._previous) and hasattr(self._previous, "enable"):
             self._previous.enable()
 
-    def leak(self, frames: Iterable[FrameType]) -> str | None:
-        """Returns the reason why one of the frames may have seen the exception."""
-        if not self._readers.isdisjoint(frames):
-            return "the block reads sys.exc_info()"
+    def exposure(self) -> str | None:
+        """Returns the reason why code may have seen the exception despite the hook."""
+        if self._reader:
+            return f"{self._reader}() has read it with sys.exc_info()"
         return None if sys.getprofile() is self else "sys.setprofile() has replaced its hook"
 
     def __call__(self, frame: FrameType, event: str, argument: object) -> None:
@@ -50,14 +51,19 @@ class Exits:
         if event == "call" and not frame.f_code.co_flags & inspect.CO_GENERATOR:
             # `ExitStack` passes on an exception that one of its callbacks has raised.
             if _is_leaving_with(caller) or "__exit__" in (frame.f_code.co_name, caller.f_code.co_name):
-                self._replace_arguments(frame)
+                self._replace_arguments(frame, caller)
         elif event == "return":
             if frame in self.frames and _is_leaving_with(caller) and argument:
                 self._raise_in(caller)
         elif event == "c_call" and argument in _READERS and sys.exc_info()[1] is self._exception:
-            self._readers.add(frame)
+            self._note_reader(frame)
 
-    def _replace_arguments(self, frame: FrameType) -> None:
+    def _note_reader(self, frame: FrameType) -> None:
+        # `logging` does not return the exception to its caller.
+        if is_application(frame) and frame.f_globals.get("__name__") != "logging":
+            self._reader = frame.f_code.co_name
+
+    def _replace_arguments(self, frame: FrameType, caller: FrameType) -> None:
         exception = self._exception
         details = {id(type(exception)), id(exception), id(exception.__traceback__)}
         names, variadic, _, values = inspect.getargvalues(frame)
@@ -65,6 +71,7 @@ class Exits:
         if not any(value is exception for value in (*map(values.get, names), *rest)):
             return
         self.frames.add(frame)
+        self.statements.add((caller, caller.f_lasti))
         for name in names:
             if id(values[name]) in details:
                 values[name] = None
@@ -83,6 +90,10 @@ class Exits:
         caller.f_trace = reinstall
         sys.settrace(lambda *_: None)
         raise self._exception
+
+
+def is_application(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__", "").partition(".")[0] not in (__package__, "contextlib")
 
 
 def _is_leaving_with(frame: FrameType) -> bool:

@@ -23,10 +23,11 @@ from ._decision import UPGRADE_HINT, Decision, Exceeded
 from ._edition import Defaults
 from ._errors import Fail, LimitExceeded, MessageTimeout, SignalTimeout, TaskdError, TaskFailed, failure_of
 from ._execution import application_frames, describe_error
+from ._exits import is_application
 from ._handle import check_step_name
 from ._history import LEVEL, History
 from ._log import warn_once
-from ._restart import Restart, is_application
+from ._restart import Restart
 from ._submit import Call
 from ._transport import replaying
 
@@ -213,10 +214,9 @@ class Replay:
         try:
             result = function()
         except BaseException as error:
-            is_restart = self._restart and (error is self._restart or self._restart.is_caught())
-            if not (self._is_final or is_restart) or isinstance(error, KeyboardInterrupt):
-                if isinstance(error, Fail) and self._restart and (problem := self._restart.problem()):
-                    raise problem from error
+            if isinstance(error, KeyboardInterrupt):
+                raise
+            if not (self._is_final or error is self._restart or self._is_restart_exposed()):
                 raise
         finally:
             self._is_final = True
@@ -314,11 +314,24 @@ class Replay:
             self._suspend()
         if self._is_in_value:
             self.abort(RuntimeError("the function of flow.value() cannot use the flow"))
-        if self._restart and (problem := self._restart.problem()):
-            self.abort(problem)
-        if self._restart and self._restart.is_caught():
-            self.audit.report_caught_restart()
-            self._unwind(self._restart)
+        try:
+            if self._restart and self._is_restart_exposed():
+                self._unwind(self._restart)
+        except RuntimeError as error:
+            self.abort(error)
+
+    def _is_restart_exposed(self) -> bool:
+        """Returns true if a flow call or an error must be ignored. A strict restart raises instead."""
+        if not (reason := self._restart and self._restart.exposure()):
+            return False
+        problem = (
+            f"the function may mistake the exception of flow.restart() for a failure, because {reason}: "
+            "call flow.restart() after the block"
+        )
+        if self._defaults.strict_restart:
+            raise RuntimeError(problem)
+        self.audit.report_exposed_restart(problem)
+        return True
 
     def _wait(self, mode: Literal["all", "any"], names: Sequence[str]) -> NoReturn:
         self._set_wait(mode, names)
