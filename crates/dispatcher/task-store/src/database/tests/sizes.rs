@@ -54,6 +54,7 @@ fn stuffed(n: u64) -> Task {
         attempts: vec![],
         waits_for: spec.rules().after.clone(),
         note: Some("n".repeat(512).into()),
+        output_line: None,
         checkpoint: Checkpoint::new(vec![7; CHECKPOINT_BYTES_MAX]).ok().map(Box::new),
         returned: Some(Box::new(Returned::Result("r".repeat(5_000).into()))),
         left: None,
@@ -100,6 +101,7 @@ fn stuffed(n: u64) -> Task {
         task.end_attempt(number, AttemptEnd::Failed { message: "m".repeat(2_000) }, u64::MAX);
     }
     task.left = Some("l".repeat(500).into());
+    task.set_output_line(task.attempt_count, Some(&"o".repeat(2_000)));
     task
 }
 
