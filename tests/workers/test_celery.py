@@ -89,6 +89,15 @@ class Site:
     def open(self, gate: str) -> None:
         (self.directory / gate).touch()
 
+    def remove_schedule(self, name: str) -> None:
+        """Retries, because a new leader first waits for the workers to reconnect."""
+
+        def is_removed() -> bool:
+            self.node.cli("schedule", "remove", name, check=False)
+            return all(each["name"] != name for each in self.node.get("/v1/schedules")["schedules"])
+
+        poll("the removal", is_removed)
+
     def task(self, result: Any) -> Any:
         return self.node.get(f"/v1/tasks/{result.id.replace('-', '')}")
 
@@ -263,7 +272,7 @@ def test_revoking_a_list_takes_one_request_per_waiting_task(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, fixture: str
 ) -> None:
     site = request.getfixturevalue(fixture)
-    results = [shop.echo.apply_async(["x" * size], countdown=3600) for size in [*range(19), 10_000]]
+    results = [shop.echo.apply_async(["x" * size], countdown=3600) for size in [1, 10_000] * 10]
     cluster = shop.app.backend._cluster
     monkeypatch.setattr(cluster, "_send", send := Mock(wraps=cluster._send))
     shop.app.control.revoke([result.id for result in results])
@@ -783,7 +792,7 @@ def test_queues_beat_signals_and_warnings(other: Site) -> None:
     ]
     assert other.events("worker_") == [f"worker_{name}" for name in lifecycle]
     for schedule in other.node.get("/v1/schedules")["schedules"]:
-        other.node.cli("schedule", "remove", schedule["name"])
+        other.remove_schedule(schedule["name"])
     assert shop.app.control.purge() > 1
     assert ordinary.state == "REVOKED"
 
@@ -941,10 +950,41 @@ def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Si
     [schedule] = poll("the schedule", lambda: other.node.get("/v1/schedules")["schedules"])
     other.node.cli("schedule", "trigger", schedule["name"])
     assert other.wait_for("tick") == ["tick None yearly"]
+    assert "a hook failed" not in worker.output()
+
+    # After this tenant, the application's receiver fails for the stand-in.
+    get(call("headers", tenant="sticky").delay())
+    other.node.cli("schedule", "trigger", schedule["name"])
+    assert other.wait_for("tick", 2) == ["tick None yearly"] * 2
+    mixed = [call("headers", tenant=tenant, step=1) for tenant in ("a", "sticky")]
+    assert get(celery.chord(mixed, call("headers", "tenant", "step"))()) == [None, 1]
     worker.signal(signal.SIGTERM)
     assert "another broker" not in worker.finish()
     assert "celery.exceptions.ChordError" in worker.output()
-    other.node.cli("schedule", "remove", schedule["name"])
+    other.remove_schedule(schedule["name"])
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_the_context_of_a_base_class_is_replaced_or_omitted(stack: contextlib.ExitStack, fails: bool) -> None:
+    from taskd_worker.celery import _delivery, _propagation
+
+    current = {"tenant": "earlier"}
+
+    class Base(celery.Task):
+        def before_start(self, *_: object) -> None:
+            current["tenant"] = self.request.tenant if fails else "public"
+
+    def attach(headers: dict[str, str], **_: object) -> None:
+        headers.update(current)
+
+    publishing = celery.signals.before_task_publish
+    stack.callback(publishing.disconnect, publishing.connect(attach))
+    headers = {"id": "1", "explicit": "kept"}
+    with _delivery.running(_delivery.Delivery(Mock(), origin="tick")):
+        _propagation.clear(celery.Celery(task_cls=Base, set_as_current=False))
+        publishing.send("task", headers=headers)
+        sent = _propagation.outgoing(headers)
+    assert (sent.get("tenant"), sent["explicit"]) == (None if fails else "public", "kept")
 
 
 def test_a_queue_keeps_its_order_across_task_names(other: Site) -> None:
@@ -1129,7 +1169,7 @@ def test_a_schedule_exists_while_a_connected_worker_declares_it(
     node.stop(signal.SIGTERM)
     node.start()
     node.wait_until_ready()
-    node.cli("schedule", "remove", schedule["name"])
+    site.remove_schedule(schedule["name"])
     new.signal(signal.SIGCONT)
     poll("the restored schedule", lambda: node.get("/v1/schedules")["schedules"])
 
