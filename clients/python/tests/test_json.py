@@ -40,3 +40,11 @@ def test_whitespace_is_accepted(text: str) -> None:
 def test_incomplete_and_extra_text_is_rejected(text: str) -> None:
     with pytest.raises(json.JSONDecodeError):
         _json.loads(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "bytes_max", "expected"),
+    [("no space left", 13, "no space left"), ("no space left", 10, "no…"), ("ééééé", 8, "éé…")],
+)
+def test_a_message_is_cut_between_words(text, bytes_max, expected):
+    assert _json.shortened(text, bytes_max) == expected

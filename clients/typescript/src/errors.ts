@@ -1,7 +1,7 @@
 import { inspect, types } from "node:util";
 
 import type { Handle } from "./handle.js";
-import { clip } from "./json.js";
+import { clip, shorten } from "./json.js";
 import type { RemoteError } from "./protocol.js";
 import { type Duration, milliseconds } from "./time.js";
 
@@ -138,7 +138,7 @@ export function messageOf(error: unknown): string {
 export function describeError(error: unknown): RemoteError {
   try {
     if (!(error instanceof Error) && !types.isNativeError(error)) {
-      return { type: typeof error, message: clip(typeof error === "string" ? error : inspect(error), 520) };
+      return { type: typeof error, message: shorten(typeof error === "string" ? error : inspect(error), 512) };
     }
     // A subclass that does not set `name` inherits "Error".
     const type = error.name === "Error" ? error.constructor.name : error.name;
@@ -152,13 +152,12 @@ export function describeError(error: unknown): RemoteError {
       const stack = String(cause.stack ?? cause);
       const message = String(cause.message);
       // A long message must not displace the frames.
-      if (stacks.push(stack.replace(message, () => clip(message, 512))) === 5) break;
+      if (stacks.push(stack.replace(message, () => shorten(message, 512))) === 5) break;
     }
     const traceback = clip(stacks.join("\nCaused by: "), 4096);
     // Node.js reports a failed connection to a host with several addresses as an `AggregateError` without a message.
     const message = error.message === "" ? messageOf(firstMember(error) ?? "") : String(error.message);
-    // The message can exceed what the leader stores, so that it cuts between words and marks the cut.
-    return { type: clip(String(type), 128), message: clip(message, 520), traceback };
+    return { type: clip(String(type), 128), message: shorten(message, 512), traceback };
   } catch {
     return { message: "the handler threw a value that cannot be converted to text" };
   }

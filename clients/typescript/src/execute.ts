@@ -7,7 +7,7 @@ import { type Definition, isRetryable } from "./definition.js";
 import type { Defaults } from "./edition.js";
 import { describeError, Fail, messageOf, Retry, Snooze } from "./errors.js";
 import { Flow } from "./flow.js";
-import { clip, encode, type Json } from "./json.js";
+import { encode, type Json, shorten } from "./json.js";
 import { argumentsOf, failureOf, inputOf, parsePayload, traceparentOf } from "./payload.js";
 import {
   CHECKPOINT_BYTES_MAX,
@@ -71,7 +71,7 @@ export function execute(
     checkpoint = start.checkpoint ? (JSON.parse(start.checkpoint) as Json) : undefined;
   } catch (error) {
     withScope(start, () => captureError(error));
-    const message = clip(`invalid input: ${messageOf(error)}`, 512);
+    const message = shorten(`invalid input: ${messageOf(error)}`, 512);
     if (defaults.spans) {
       const now = Date.now();
       const times = { startedMs: now, endedMs: now };
@@ -220,7 +220,7 @@ function createContext(
       }
       controls.report({
         percent: percent === undefined ? undefined : Math.floor(percent),
-        message: message === undefined ? undefined : clip(String(message), 256),
+        message: message === undefined ? undefined : shorten(String(message), 256),
       });
     },
     saveCheckpoint(value) {

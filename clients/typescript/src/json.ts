@@ -102,6 +102,15 @@ export function clip(text: string, bytesMax: number): string {
   return bytes.toString("utf8", 0, end);
 }
 
+/** Like `clip`, for a message: a cut lies between words, and is marked with an ellipsis. */
+export function shorten(text: string, bytesMax: number): string {
+  const start = clip(text, bytesMax + 4);
+  if (Buffer.byteLength(start) <= bytesMax) return start;
+  const head = clip(start, bytesMax - 3);
+  const splitsWord = /^[\p{L}\p{N}]/u.test(start.slice(head.length));
+  return `${(splitsWord ? head.replace(/(?<=[^\p{L}\p{N}])[\p{L}\p{N}]{1,32}$/u, "") : head).trimEnd()}…`;
+}
+
 /** Like `clip`, but keeps the end of the text. */
 export function tail(text: string, bytesMax: number): string {
   const bytes = Buffer.from(text.slice(-bytesMax));

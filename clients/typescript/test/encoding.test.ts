@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { it } from "node:test";
 
 import { randomId } from "../dist/id.js";
+import { shorten } from "../dist/json.js";
 import type { End, Outcome } from "../dist/protocol.js";
 import { Ledger } from "../dist/worker/ledger.js";
 import { type Event, formatEvent, parseEvent } from "../dist/worker/messages.js";
@@ -48,4 +49,10 @@ it("generates distinct IDs across refills of its buffer", () => {
   const ids = new Set(Array.from({ length: 1000 }, randomId));
   assert.equal(ids.size, 1000);
   for (const id of ids) assert.match(id, /^[0-9a-f]{32}$/);
+});
+
+it("cuts a message between words", () => {
+  assert.equal(shorten("no space left", 13), "no space left");
+  assert.equal(shorten("no space left", 10), "no…");
+  assert.equal(shorten("ééééé", 8), "éé…");
 });

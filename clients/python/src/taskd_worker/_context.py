@@ -129,7 +129,7 @@ class Context:
         if percent is not None and not 0 <= percent <= 100:
             raise ValueError(f"invalid percent {percent!r}: expected a number from 0 to 100")
         if message is not None:
-            message = " ".join(_json.truncated(message, _MESSAGE_BYTES_MAX).splitlines())
+            message = " ".join(_json.shortened(message, _MESSAGE_BYTES_MAX).splitlines())
         self._report(self, {"percent": None if percent is None else int(percent), "message": message})
 
     def _set_time_limit(self, seconds: float) -> None:

@@ -22,8 +22,7 @@ if TYPE_CHECKING:
 
 # The cluster's limits for an error.
 _TYPE_BYTES_MAX = 128
-# Slightly more than the leader stores, so that it cuts between words and marks the cut.
-_MESSAGE_BYTES_MAX = 520
+_MESSAGE_BYTES_MAX = 512
 _TRACEBACK_BYTES_MAX = 4096
 
 # The delay of an unknown task grows slowly, because it may reach several old workers before a new one.
@@ -185,7 +184,7 @@ class _Attempt:
             "outcome": "declined",
             "retry_after_ms": 1000
             * min(1 + self._context.attempt // _DECLINES_PER_STEP, _DECLINE_SECONDS_MAX),
-            "error": {"type": "", "message": _json.truncated(str(error), _MESSAGE_BYTES_MAX)},
+            "error": {"type": "", "message": _json.shortened(str(error), _MESSAGE_BYTES_MAX)},
         }
 
     def _fail(self, error: BaseException) -> None:
@@ -237,7 +236,7 @@ def describe_error(error: BaseException) -> dict[str, str]:
         message = "(the exception cannot be converted to a string)"
     return {
         "type": _json.truncated(type_name(error), _TYPE_BYTES_MAX),
-        "message": _json.truncated(message, _MESSAGE_BYTES_MAX),
+        "message": _json.shortened(message, _MESSAGE_BYTES_MAX),
         "traceback": _shortened("".join(traceback.format_exception(type(error), error, frames))),
     }
 

@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -108,6 +109,17 @@ def limited(text: str, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str:
 def truncated(text: str, bytes_max: int) -> str:
     """Returns the beginning of `text`, with lone surrogates escaped."""
     return text[:bytes_max].encode(errors="backslashreplace")[:bytes_max].decode(errors="ignore")
+
+
+def shortened(text: str, bytes_max: int) -> str:
+    """Like `truncated`, for a message: a cut lies between words, and is marked with an ellipsis."""
+    text = truncated(text, bytes_max + 4)
+    if len(text.encode()) <= bytes_max:
+        return text
+    head = truncated(text, bytes_max - 3)
+    if text[len(head)].isalnum():
+        head = re.sub(r"(?<=\W)\w{1,32}\Z", "", head)
+    return head.rstrip() + "…"
 
 
 def _check(value: object, depth: int) -> None:

@@ -266,7 +266,7 @@ class Replay:
             outcome["step"] = name
         if isinstance(error, TaskFailed):
             message = f"step {name} failed: {error.message or error.state}"
-            outcome["error"].update(type=error.type, message=_json.truncated(message, 512))
+            outcome["error"].update(type=error.type, message=_json.shortened(message, 512))
         failed = filter(self.history.has_failed, self.history.finished)
         # The losers of races are neither required nor consumed.
         awaited = (self.required | self.history.consumed) - self._handled

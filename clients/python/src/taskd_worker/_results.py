@@ -50,7 +50,7 @@ def _converted(value: object, subject: str) -> object:
         raise Fail(f"{subject} {error}") from None
     except Exception as error:  # noqa: BLE001 - the application defines containers and serializers
         reason = "it is circular or nested too deeply" if isinstance(error, RecursionError) else error
-        problem = _json.truncated(f"{subject} was not stored: {reason}", 512)
+        problem = _json.shortened(f"{subject} was not stored: {reason}", 512)
         warn_once(problem)
         return {_UNSERIALIZABLE: problem}
     return value

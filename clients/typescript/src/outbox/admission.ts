@@ -1,7 +1,7 @@
 // The cluster's checks of a task that depend on neither its state nor its configuration. A row reaches the cluster only after its
 // commit, so `add` applies them first. `tests/workers/admission.json` compares them with the daemon.
 
-import { clip } from "../json.js";
+import { shorten } from "../json.js";
 import { optionOf } from "../options.js";
 import type { TaskDocument } from "../protocol.js";
 
@@ -192,5 +192,5 @@ function bytes(text: string): number {
 }
 
 function quote(text: string): string {
-  return JSON.stringify(clip(text, 80));
+  return JSON.stringify(shorten(text, 80));
 }

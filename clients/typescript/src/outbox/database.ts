@@ -2,7 +2,7 @@
 // prepared statement is used, which suits PgBouncer, and a frozen process cannot hold a lock.
 
 import { messageOf, RequestError } from "../errors.js";
-import { clip } from "../json.js";
+import { shorten } from "../json.js";
 import { startTimer } from "../time.js";
 import * as sql from "./sql.js";
 
@@ -126,7 +126,7 @@ export class Database {
       if (wasIdle && remainingMs > 0 && isDisconnection(error)) return this.run(statement, remainingMs);
       const isMissing = (error as { code?: string } | undefined)?.code === "42P01";
       const hint = isMissing ? "; create it with a migration or with createTable()" : "";
-      throw new DatabaseError(`cannot use the outbox: ${clip(messageOf(error), 400)}${hint}`);
+      throw new DatabaseError(`cannot use the outbox: ${shorten(messageOf(error), 400)}${hint}`);
     } finally {
       cancelTimer();
     }

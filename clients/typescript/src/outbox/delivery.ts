@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import type { Connection } from "../client/connection.js";
 import { IDS_MAX, Waiter } from "../client/waiter.js";
 import { messageOf, RequestError } from "../errors.js";
-import { clip } from "../json.js";
+import { shorten } from "../json.js";
 import type { Level } from "../worker/log.js";
 import * as sql from "./sql.js";
 import { type Cancelling, type Claimed, type Table, UNCANCELLED, UNKNOWN } from "./table.js";
@@ -308,7 +308,7 @@ export class Delivery {
   async #markInvalid(errors: [string, string][], isCancelling = false): Promise<void> {
     // PostgreSQL rejects NUL and lone surrogates.
     const clean = errors.map(
-      ([id, error]) => [id, clip(error.replace(/\0|\p{Surrogate}/gu, ""), 1024)] as const,
+      ([id, error]) => [id, shorten(error.replace(/\0|\p{Surrogate}/gu, ""), 1024)] as const,
     );
     await this.#table.markInvalid(Object.fromEntries(clean), isCancelling);
     for (const [id, error] of clean.slice(0, 3)) this.#log("error", `outbox row ${id} is invalid: ${error}`);

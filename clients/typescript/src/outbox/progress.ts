@@ -3,7 +3,7 @@
 
 import { isDeepStrictEqual } from "node:util";
 
-import { clip } from "../json.js";
+import { clip, shorten } from "../json.js";
 import { isLocal, machineIds } from "./identity.js";
 import * as sql from "./sql.js";
 import { lagMs, type Survey, type Table } from "./table.js";
@@ -93,7 +93,7 @@ export class Progress {
       lag_ms: Math.round(this.#lagMs),
       invalid: this.#invalid,
       stalled_ms: longest ? Math.round(Math.max(Math.min(this.#nowMs - longest[1], this.#lagMs), 0)) : 0,
-      stalled_reason: reason && clip(reason, 256),
+      stalled_reason: reason && shorten(reason, 256),
       ...(!this.isReadable && { unreadable: true, lag_ms: Math.max(Math.round(this.#lagMs + unknownMs), 1) }),
     };
   }

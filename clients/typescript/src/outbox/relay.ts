@@ -7,7 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Connection } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";
 import { RequestError } from "../errors.js";
-import { clip } from "../json.js";
+import { shorten } from "../json.js";
 import { backoffMs } from "../time.js";
 import { Cancellations } from "./cancellation.js";
 import { DatabaseError } from "./database.js";
@@ -270,7 +270,7 @@ export class Relay {
 
   #problems(): string[] {
     const problems = [this.#error ?? [], [...this.#rejections().values()].slice(0, 7)];
-    return problems.flat().map((problem) => clip(problem, 512));
+    return problems.flat().map((problem) => shorten(problem, 512));
   }
 
   /** Logs a message, unless a similar one was logged recently. */

@@ -1,7 +1,7 @@
 // The errors of failed steps, and the outcome that follows if the function does not catch one.
 
 import { describeError, Fail, MessageTimeout, SignalTimeout, TaskFailed } from "../errors.js";
-import { clip } from "../json.js";
+import { shorten } from "../json.js";
 import type { FailedOutcome, StepRecord } from "../protocol.js";
 import { unwrapLimit } from "./limits.js";
 
@@ -41,7 +41,7 @@ export class Failures {
     if (step === undefined && !(cause instanceof Fail)) throw thrown;
     const error = describeError(cause);
     if (!(cause instanceof TaskFailed)) return { error, step };
-    const message = clip(`step ${step} failed: ${cause.message}`, 512);
+    const message = shorten(`step ${step} failed: ${cause.message}`, 512);
     return { error: { ...error, type: cause.type, message }, step };
   }
 

@@ -4,7 +4,7 @@
 // after an upgrade of the cluster. It is therefore recorded as a value.
 
 import { LimitExceeded } from "../errors.js";
-import { clip, OverLimit } from "../json.js";
+import { OverLimit, shorten } from "../json.js";
 import { type Additions, TooManySteps } from "./additions.js";
 
 const PREFIX = "taskd:limit:";
@@ -40,7 +40,7 @@ export class Limits {
     // The number of steps never falls, so this error recurs without a record.
     if (error instanceof TooManySteps) return new LimitExceeded(error.message, { cause: error });
     if (!(error instanceof OverLimit)) return undefined;
-    const message = clip(error.message, 512);
+    const message = shorten(error.message, 512);
     if (name !== undefined)
       this.#additions.addInternalValue(
         PREFIX + this.#count++,

@@ -4,7 +4,7 @@ import { randomBytes } from "node:crypto";
 
 import { type Connection, isTransient, RESPONSE_TIMEOUT_MS } from "../client/connection.js";
 import { RequestError } from "../errors.js";
-import { clip } from "../json.js";
+import { shorten } from "../json.js";
 import { attemptKey, type End, type Report, type SyncResponse, type Versions } from "../protocol.js";
 import { backoffMs } from "../time.js";
 import { Lease } from "./lease.js";
@@ -108,7 +108,8 @@ export class Session implements PoolListener {
 
   /** Adds a message that `taskd cluster status` prints while this worker is connected. */
   addProblem(message: string): void {
-    this.#problems = [...(this.#problems ?? []), clip(message, PROBLEM_BYTES_MAX)].slice(0, PROBLEMS_MAX);
+    const problem = shorten(message, PROBLEM_BYTES_MAX);
+    this.#problems = [...(this.#problems ?? []), problem].slice(0, PROBLEMS_MAX);
     this.#interrupt();
   }
 

@@ -85,7 +85,7 @@ class Database:
             message = " ".join(str(error).partition("\nLINE ")[0].split()) or type(error).__name__
             if _MISSING_TABLE.search(message):
                 message += "; create it with a migration or with create_table()"
-            raise DatabaseError(f"cannot use the outbox: {_json.truncated(message, 400)}") from error
+            raise DatabaseError(f"cannot use the outbox: {_json.shortened(message, 400)}") from error
         return future.result()
 
     def disconnect(self) -> None:

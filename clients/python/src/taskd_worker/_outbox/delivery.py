@@ -227,7 +227,7 @@ class Delivery:
         self._completed |= {row["kind"] for row, *_ in tasks if row["id"] in sent or row["id"] in invalid}
 
     def _mark_invalid(self, errors: dict[str, str], is_cancelling: bool = False) -> None:
-        errors = {id: _json.truncated(error.replace("\0", ""), 1024) for id, error in errors.items()}
+        errors = {id: _json.shortened(error.replace("\0", ""), 1024) for id, error in errors.items()}
         self._table.mark_invalid(errors, is_cancelling)
         for id, error in list(errors.items())[:3]:
             logger().error("outbox row %s is invalid: %s", id, error)

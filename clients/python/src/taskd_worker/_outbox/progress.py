@@ -94,7 +94,7 @@ class Progress:
             kind = min(self._stalls, key=self._stalls.__getitem__)
             report["stalled_ms"] = round(max(min(self._now_ms - self._stalls[kind], self._lag_ms), 0))
             if kind in self._reasons:
-                report["stalled_reason"] = _json.truncated(self._reasons[kind], 256)
+                report["stalled_reason"] = _json.shortened(self._reasons[kind], 256)
         return report
 
 

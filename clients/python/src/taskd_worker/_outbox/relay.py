@@ -242,7 +242,7 @@ class Relay:
 
     def _problems(self) -> list[str]:
         problems = [self._error, *list(self._rejections().values())[:7]]
-        return [_json.truncated(problem, 512) for problem in problems if problem]
+        return [_json.shortened(problem, 512) for problem in problems if problem]
 
     def _problem(self) -> str | None:
         return next(iter(self._problems()), None)

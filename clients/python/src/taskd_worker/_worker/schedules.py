@@ -57,7 +57,7 @@ class Schedules:
                 if name in pending or (self.are_retained and self._is_missing(name)):
                     self._apply(name, pending)
             problems = list(pending.values())[:_PROBLEMS_MAX]
-            self.problems = [_json.truncated(problem, _PROBLEM_BYTES_MAX) for problem in problems]
+            self.problems = [_json.shortened(problem, _PROBLEM_BYTES_MAX) for problem in problems]
             self._wakeup.wait(_RETRY_SECONDS if pending else _VERIFY_SECONDS)
             self._wakeup.clear()
 

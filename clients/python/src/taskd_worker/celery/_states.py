@@ -109,7 +109,7 @@ def save_failure(cluster: Cluster, backend: Any, delivery: Delivery, error: str)
         save_checkpoint(cluster, delivery, **fields)
     except RequestError as problem:
         logger().error("cannot store the exception of the task %s: %s", delivery.context.id, problem)
-        text = _json.truncated(f"cannot store the task's exception: {error}", _SUMMARY_BYTES_MAX)
+        text = _json.shortened(f"cannot store the task's exception: {error}", _SUMMARY_BYTES_MAX)
         kept = {key: value for key, value in (delivery.entry or {}).items() if key in ("at", "hidden")}
         entry = {**_derived(backend, states.FAILURE, BackendStoreError(text)), **kept}
         delivery.context.save_checkpoint({**fields, "entry": entry})
