@@ -153,6 +153,8 @@ pub(super) const SUITES: &[Suite] = &[
         "200 generated workflows in test mode and on a node, with and without the cache; trees with restarts, cancellations and two versions"),
     suite("workflow-burst", 3, 150, Production, "test --workers --long test_workflow_burst.py",
         "450 workflows with 100 parallel steps of 6 KB, while a schedule runs"),
+    suite("examples", 2, 100, Production, "test --workers --long test_cleanup_examples.py",
+        "The manual's jobs with cleanups, failing before and after each command"),
     suite("frameworks", 5, 120, Production, "test --workers --long test_frameworks.py",
         "Flask, Django, FastAPI and NestJS through a PostgreSQL restart and a rolling deployment"),
     suite("celery", 25, 100, Production, "test --workers --long test_celery_upstream.py",
