@@ -46,7 +46,7 @@ test("a user with a run grant starts a job, sees a step fail, reads its log and 
   await page.locator("#output", { hasText: "preparing v7" }).waitFor();
   const prepared = await page.getByRole("link", { name: "Task details" }).getAttribute("href");
 
-  await writeFile(join(archive, "v7"), '{"bytes":7}', { mode: 0o644 });
+  await writeFile(join(archive, "v7"), '"bytes": 7', { mode: 0o644 });
   await button("Resume").click();
   await page.locator("article header .state", { hasText: "succeeded" }).waitFor(); // by polling
   await step("verify", "succeeded").waitFor();

@@ -9,12 +9,13 @@ import { setTimeout as pause } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
 import { archived, historyPage, trends } from "./archive.mjs";
+import { busy } from "./busy.mjs";
 import { oncall } from "./oncall.mjs";
 import { pipelines, runView } from "./pipelines.mjs";
 import { scenes as plainScenes, task as newTask } from "./scenes.mjs";
 import { effectsOf, failureList, groupAction, matchesSearch, NEW_FILTERS, previewOf } from "./search.mjs";
 
-const scenes = { ...plainScenes, pipelines, archived, oncall };
+const scenes = { ...plainScenes, pipelines, archived, oncall, busy };
 
 const FOLDER = new URL("../../crates/taskd/web/page/", import.meta.url);
 const TYPES = { html: "text/html; charset=utf-8", js: "text/javascript", css: "text/css", svg: "image/svg+xml" };
@@ -105,7 +106,7 @@ class Cluster {
     for (; at < this.tasks.length && found.length < limit && at - from < VISITS_MAX; at++) {
       if (this.matches(this.tasks[at], query)) found.push({ ...brief(this.tasks[at]), preview: previewOf(this.tasks[at]) });
     }
-    const bare = !query.name && !query.node && !query.kind && !query.schedule && !NEW_FILTERS.some((name) => name in query);
+    const bare = !query.name && !query.node && !query.kind && !query.schedule && !query.job && !query.run && !query.without_decisions && !NEW_FILTERS.some((name) => name in query);
     const total = bare ? this.tasks.filter((task) => this.matches(task, query)).length : null;
     return { tasks: found, total, next: at < this.tasks.length ? `s${at}` : null };
   }

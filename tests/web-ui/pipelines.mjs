@@ -12,13 +12,13 @@ const COLORS = [
   swatches(["38;5;226", "38;5;17", "38:5:255", "38;2;255;255;255", "38:2::0:0:0", "30;48;2;0;0;90", "97;107", "7", "2", "4"].map((code) => `${code};03`)),
 ];
 
-const outline = (name, after = [], more = {}) => ({
+export const outline = (name, after = [], more = {}) => ({
   name, kind: "exec", for_each: false, all_nodes: false, ...more,
   after: after.map((one) => (typeof one === "string" ? { step: one, on: "success" } : one)),
 });
 
 /** Returns a run followed by the tasks of its steps. Each step is its outline, its state, and the states of its tasks. */
-function run(job, state, params, steps) {
+export function run(job, state, params, steps) {
   const parent = task(job, state, { ago: 30, run_started_ms: Date.now() - 30 * 60_000 });
   Object.assign(parent.spec, { kind: "job", payload: JSON.stringify(params), rules: { job } });
   const made = steps.map(([step, state, states], position) => ({
@@ -40,13 +40,14 @@ function run(job, state, params, steps) {
 /** Answers `GET /v1/runs/ID`. */
 export function runView({ run, output, why, ...task }, query) {
   const steps = run.steps.map(({ step, state, tasks }) => {
-    const all = tasks.map(({ id, state, submitted_ms, finished_ms, attempts: [{ node, assigned_ms }] }, index) => ({
+    const all = tasks.map(({ id, state, submitted_ms, finished_ms, gate, output_line, attempts: [{ node, assigned_ms }] }, index) => ({
       id, index, state, node, submitted_ms, started_ms: assigned_ms, finished_ms: finished_ms ?? undefined, attempt_count: 1,
+      gate, may_signal: Boolean(gate), output_line,
       item: step.for_each ? `part-${index}` : undefined, reason: state === "failed" ? "exit 23" : undefined,
     }));
     const having = (state) => all.filter((one) => one.state === state);
     const offset = Number(query.offset ?? 0);
-    const listed = query.step ? all.slice(offset, step.name === query.step ? offset + 1_000 : 0) : ["failed", "retrying", "queued", "running", "succeeded"].flatMap(having).slice(0, 20);
+    const listed = query.step ? all.slice(offset, step.name === query.step ? offset + 1_000 : 0) : ["failed", "retrying", "blocked", "queued", "running", "succeeded"].flatMap(having).slice(0, 20);
     const [running, succeeded, failed] = ["running", "succeeded", "failed"].map((state) => having(state).length);
     return { step, state, total: all.length, running, succeeded, failed, started_ms: all[0]?.started_ms, finished_ms: all.at(-1)?.finished_ms, tasks: listed };
   });

@@ -5,7 +5,7 @@ const FAILED = ["failed", "dead", "timed_out", "lost"];
 const GROUPS_PER_KIND_MAX = 10;
 
 /** The filters that a leader rejects before release 0.5. */
-export const NEW_FILTERS = ["search", "failure_group", "workflows", "workflow_state", "workflow_version"];
+export const NEW_FILTERS = ["search", "argument", "error", "failure_group", "workflows", "workflow_state", "workflow_version"];
 
 /** Returns the arguments of a task on one line. */
 export function previewOf({ spec: { payload } }) {
@@ -26,7 +26,7 @@ function groupOf(task) {
   const { state, spec, attempts, note, acknowledged } = task;
   if (state !== "retrying" && (!FAILED.includes(state) || acknowledged || spec.rules?.step)) return undefined;
   const { exited, failed } = attempts.at(-1)?.end ?? {};
-  const error = exited ? `exit ${exited.code}` : (note ?? failed?.message ?? "unknown error").replace(/\d+/g, "#").slice(0, 48);
+  const error = exited ? `exit ${exited.code}` : (note ?? failed?.message ?? "unknown error").replace(/\d+/g, "#");
   const identity = { kind: spec.kind, source: sourceOf(task), owner: spec.owner, error };
   return { id: `${spec.kind}:${createHash("sha1").update(JSON.stringify(identity)).digest("hex").slice(0, 16)}`, ...identity };
 }

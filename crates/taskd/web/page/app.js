@@ -20,6 +20,7 @@ import { areTrendsLive, currentChart, trends } from "./trends.js";
 import { vip } from "./vip.js";
 import { workers } from "./workers.js";
 import { workflows } from "./workflows.js";
+import { measureGraph } from "./zoom.js";
 import { render } from "./vendor/lit-html.js";
 
 const REFRESH = 10_000; // what no change names, such as when a node was heard
@@ -37,6 +38,7 @@ painter(() => {
   $("main").className = s.lost ? "stale" : led() ? "" : "leaderless";
   showOutput();
   showCharts(currentChart());
+  measureGraph();
   revealStep();
   say($("sentence")?.textContent.trim() ?? "");
 });

@@ -2,11 +2,12 @@
 import { Decoder } from "./ansi.js";
 import { now } from "./api.js";
 import { searchField } from "./find.js";
-import { bytes, clock, end, precise, span, succeeded } from "./format.js";
+import { bytes, clock, end, firstLine, precise, span, succeeded } from "./format.js";
 import { snoozed } from "./messages.js";
 import { partialRemark } from "./output.js";
-import { bar, head, last, named } from "./parts.js";
+import { bar, head, last, named, words } from "./parts.js";
 import { delegated, granted, s } from "./store.js";
+import { result } from "./values.js";
 import { html, nothing } from "./vendor/lit-html.js";
 
 /** Returns the number of the attempt whose output is shown.
@@ -40,7 +41,7 @@ export function tries({ submitted_ms, finished_ms, attempts, spec }) {
       return html`<tr>
         <td>${number}</td>
         <td>${node}</td>
-        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${!how ? "running" : onWorker && succeeded(how) ? "succeeded" : named(end(how))}${killed(leftovers)}</td>
+        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${!how ? "running" : onWorker && succeeded(how) ? "succeeded" : html`<span class=${bad ? "clamp" : ""}>${words(firstLine(end(how)))}</span>`}${killed(leftovers)}</td>
         <td class="number">${span(ended - began)}</td>
         ${measured ? html`<td class="number">${usage ? precise(usage.cpu_ms) : "–"}</td><td class="number">${usage ? bytes(usage.peak_memory_bytes) : "–"}</td>` : nothing}
         <td class="bar">${bar(at(began), at(ended), bad, at(attempts[index - 1]?.ended_ms ?? from))}</td>
@@ -58,20 +59,11 @@ const output = ({ id, attempts }) => html`<section>
   <pre id="output" tabindex="0" role="region" aria-label="Output of attempt ${chosen(attempts)}"></pre>
 </section>`;
 
-const RESULT_MAX = 20_000; // characters that are shown
-
 /** @type {(id: string, name: string, content: unknown) => Html} */
 const box = (id, name, content) => html`<pre id=${id} class="outcome" tabindex="0" role="region" aria-label=${name}>${content}</pre>`;
 
 /** @type {(text: string) => (Html | string)[]} */
 const colored = (text) => new Decoder().decode(text).map(({ text, style }) => (style ? html`<span class=${style.classes} .style=${style.css}>${text}</span>` : text));
-
-/** The result of a task or a run, if it has one.
- * @type {(task: TaskView, name?: string) => Html} */
-export const result = ({ id, result: json }, name = "Result") => (typeof json !== "string" ? nothing : html`<section>
-  <h2>${name} <a class="raw" href="v1/tasks/${id}" target="_blank">View as JSON</a></h2>
-  ${box(name.toLowerCase().replaceAll(" ", "-"), name, json.length > RESULT_MAX ? `${json.slice(0, RESULT_MAX)}…` : json)}
-</section>`);
 
 /** The error of a worker task.
  * @type {(task: TaskView) => Html} */

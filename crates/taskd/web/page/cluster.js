@@ -1,7 +1,7 @@
 // Keeps what is known of the cluster up to date: the stream says what has changed, and only that is asked for, once a second at most.
 import { plain } from "./ansi.js";
 import { get, now } from "./api.js";
-import { title } from "./format.js";
+import { cause, firstLine, title } from "./format.js";
 import { isRequeued, suspensionCause } from "./messages.js";
 import { delegated, draw, s } from "./store.js";
 import { BAD } from "./states.js";
@@ -70,7 +70,7 @@ export const pointed = (selector) => matchMedia("(hover: hover)").matches && doc
 export const later = (name) => setTimeout(want, PACE, name);
 
 /** Lists that the overview shows. */
-export const OVERVIEW = ["vips", "nodes", "schedules", "failed", "maintenance", "workflowCounts"];
+export const OVERVIEW = ["vips", "nodes", "schedules", "failed", "maintenance", "workflowCounts", "approvals", "throughput"];
 
 /** Other modules add what they show: the list of tasks, one task. */
 export const reads = (name, read) => (LISTS[name] = read);
@@ -118,7 +118,8 @@ export async function readOne(name) {
   try {
     await LISTS[name]();
     s.known[name] = now();
-    s.refused = null;
+    // A read can succeed without a request, so only a status shows that access has been granted.
+    if (delegated() || (s.status && !s.lost)) s.refused = null;
     if (delegated()) Object.assign(s, { lost: null, unavailable: null });
   } catch (error) {
     if (error.status === 401 || error.status === 403) s.refused = error.message;
@@ -147,6 +148,8 @@ export function changed(change) {
   else if (isNews(change)) remember([change]);
   if (s.view === "") want(...(NAMED[change.what] ?? []));
   if (change.what !== "task") return;
+  const isApproval = s.approvals?.gates.some(({ task }) => task.id === change.task);
+  if (s.view === "" && (isApproval || change.state === "blocked")) want("approvals");
   const failed = s.failed?.find((task) => task.id === change.task);
   if (failed) failed.state = change.state ?? failed.state;
   if (s.view === "" && (failed || change.state === "retrying" || BAD.includes(change.state))) want("failed");
@@ -167,8 +170,11 @@ function remember(changes) {
 function past(tasks) {
   const told = new Set(s.changes.map(({ task, state }) => `${task} ${state}`));
   const ended = tasks.filter(({ id, state }) => !told.has(`${id} ${state}`));
-  remember([...s.changes, ...ended.map(({ id, state, spec, finished_ms }) => (
-    { id, at_ms: finished_ms, what: "task", task: id, state, words: `${title(spec, id)} ${state.replace("_", " ")}` }))]);
+  remember([...s.changes, ...ended.map((task) => {
+    const { id, state, spec, finished_ms } = task;
+    const words = `${title(spec, id)} ${state.replace("_", " ")}${BAD.includes(state) ? `: ${cause(task)}` : ""}`;
+    return { id, at_ms: finished_ms, what: "task", task: id, state, words };
+  })]);
 }
 
 const details = new Map();
@@ -187,9 +193,9 @@ function detail(key, load) {
 /** The error of a suspended workflow, which only its run reports. It is read again after the workflow has made progress. */
 export const suspensionError = ({ id, progress }) => detail(`${id} suspended ${progress?.message}`, async () => suspensionCause((await get(`runs/${id}`)).task.note ?? ""));
 
-/** The last line that a task wrote, which often says what went wrong. */
-export const lastLine = ({ id, attempts, spec }) =>
-  attempts.length > 0 && !spec.rules?.worker && detail(`${id} ${attempts.length}`, async () => {
+/** The last line of a task's output, if the server has not selected a line that explains the failure. */
+export const lastLine = ({ id, attempts, spec, output_line }) =>
+  !output_line && attempts.length > 0 && !spec.rules?.worker && detail(`${id} ${attempts.length}`, async () => {
     const response = await fetch(`v1/tasks/${id}/output?tail=3`, { signal: AbortSignal.timeout(5_000) });
-    return response.ok ? plain(await response.text()).trim().split("\n").pop().slice(0, 300) : "";
+    return response.ok ? firstLine(plain(await response.text()).trim().split("\n").pop()) : "";
   });

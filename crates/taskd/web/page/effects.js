@@ -1,7 +1,7 @@
-// The effects of a cancellation on other work, which every confirmation shows.
-import { get } from "./api.js";
+// The side effects of a cancellation or a retry, which its confirmation shows.
+import { get, post } from "./api.js";
 import { count } from "./format.js";
-import { sentence } from "./messages.js";
+import { keptStepsWarning, sentence } from "./messages.js";
 import { named } from "./parts.js";
 import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
@@ -37,6 +37,42 @@ export async function previewEffects(ids) {
   /** @type {(tasks: number) => string} */
   const scope = (tasks) => (ids.length === 1 ? "" : `for ${tasks > 1 ? "each of " : ""}${count(tasks)} of these tasks: `);
   return [...[...tasksByEffect].map(([effect, tasks]) => scope(tasks) + effect), ...(hasFailed ? [UNKNOWN] : [])];
+}
+
+/** @type {(steps: string[]) => string} */
+export const describeKept = (steps) =>
+  `a rollback can restore outdated data, because resuming does not repeat ${steps.join(", ")}`;
+
+/** Returns a warning if resuming a run keeps steps that precede a rollback. Only operators may request the
+ * plan. If the request is rejected, the retry reports the reason.
+ * @type {(id: string) => Promise<string | undefined>} */
+export async function rollbackWarning(id) {
+  try {
+    if (s.me?.role !== "operator") {
+      return keptStepsWarning(/** @type {Why} */ (await get(`tasks/${id}/why`)).remedy ?? "");
+    }
+    /** @type {ResumePlan} */
+    const { kept_before_rollback: kept } = await post(`runs/${id}/resume`, { dry_run: true });
+    return kept?.length ? describeKept(kept) : undefined;
+  } catch (error) {
+    if ([400, 404, 409].includes(/** @type {Problem} */ (error).status)) return undefined;
+    throw error;
+  }
+}
+
+/** Returns a warning about rollbacks for each job whose runs among these tasks need one.
+ * @type {(tasks: Match[]) => Promise<string[]>} */
+export async function retryEffects(tasks) {
+  const effects = [];
+  for (const job of new Set(tasks.flatMap((task) => task.job ?? []))) {
+    for (const { id } of tasks.filter((task) => task.job === job)) {
+      const warning = await rollbackWarning(id);
+      if (!warning) continue;
+      effects.push(`in job ${job}, ${warning}; to repeat steps, resume each run from its page`);
+      break;
+    }
+  }
+  return effects;
 }
 
 /** @type {(effects: string[]) => Html} */

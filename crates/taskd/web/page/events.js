@@ -1,6 +1,6 @@
 // What happens, as it happens. The reader can hold it.
 import { brief, clock } from "./format.js";
-import { named, toTask } from "./parts.js";
+import { toTask, words } from "./parts.js";
 import { BAD, sign } from "./states.js";
 import { feed, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
@@ -28,7 +28,7 @@ export function events() {
       return html`<li>
         <time>${clock(change.at_ms)}</time>
         ${sort ? sign(sort) : html`<span class="sign"></span>`}
-        <span class="clamp ${sort ? "" : "dim"}">${change.task ? html`<a href=${toTask(change.task)}>${named(brief(change.words))}</a>` : named(change.words)}</span>
+        <span class="clamp ${sort ? "" : "dim"}" title=${change.words}>${change.task ? html`<a href=${toTask(change.task)}>${words(brief(change.words))}</a>` : words(change.words)}</span>
       </li>`;
     })}</ol>
   </section>`;

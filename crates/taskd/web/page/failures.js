@@ -4,9 +4,10 @@ import { omissions } from "./bulk.js";
 import { pointed } from "./cluster.js";
 import { countedEffects } from "./effects.js";
 import { count, plural, when } from "./format.js";
+import { matchList, readMatches } from "./matches.js";
 import { agreed, attempt, became, orders, tell } from "./orders.js";
 import { head, named, order, some, toTask, toTasks } from "./parts.js";
-import { BAD } from "./states.js";
+import { BAD, CAN } from "./states.js";
 import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
@@ -17,6 +18,9 @@ const ACTIONS = {
   cancel: ["Cancel", "Tasks that are waiting for a retry or running one are cancelled."],
   acknowledge: ["Acknowledge", "Failed tasks will no longer be listed as needing attention. Their state does not change."],
 };
+
+/** The states of the members to which each action applies. */
+const STATES = { retry: [...BAD, "retrying"], cancel: CAN.cancel, acknowledge: BAD };
 
 /** The kinds that many unrelated jobs, schedules and commands share. */
 const SHARED_KINDS = ["job", "exec"];
@@ -60,7 +64,9 @@ async function apply(action, id) {
   const group = s.failures?.groups.find((one) => one.id === id);
   const request = { group: id, action };
   /** @type {BulkPage} */
-  const withHistory = (cursor, fields) => post("failures/bulk", { ...request, history: true, cursor, ...fields });
+  const send = (cursor, fields) => post("failures/bulk", { ...request, history: true, cursor, ...fields });
+  const filter = { failure_group: id, state: STATES[action].join() };
+  const withHistory = { send, filter };
   /** @type {BulkDone} */
   const counted = await post("failures/bulk", request);
   const { matched, as_of_ms } = counted;
@@ -69,7 +75,9 @@ async function apply(action, id) {
   const [verb, effect] = ACTIONS[action];
   const label = `${verb} ${plural(matched, "task")}`;
   const details = html`<b>${named(groupName(group))}</b>: ${named(group.error)}<br />${effect}`;
-  if (!(await agreed(`${label}?`, details, label, action === "cancel", action === "cancel" ? countedEffects(counted) : []))) return;
+  const tasks = await readMatches(filter, counted);
+  const effects = action === "cancel" ? countedEffects(counted) : counted.warnings;
+  if (!(await agreed(`${label}?`, details, label, action === "cancel", effects, matchList(tasks, matched)))) return;
   tell(`Processing ${plural(matched, "task")}…`);
   /** @type {BulkDone} */
   const result = await post("failures/bulk", { ...request, expect: matched, as_of_ms });

@@ -2,6 +2,7 @@
 import { snoozed } from "./messages.js";
 
 const DAY = 86_400_000;
+const LINE_MAX = 400; // characters of an error in a list
 
 const grouped = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 export const count = (number) => grouped.format(number);
@@ -87,6 +88,27 @@ export function end(how) {
   if (kind === "no_progress") return `no progress reported for ${span(more.after_ms)}`;
   if (kind === "refused") return `failed permanently: ${more.message}`;
   return `${kind}: ${more.reason ?? more.message}`;
+}
+
+/** Shortens a text between words, and marks the cut. Only a word of more than 40 characters can be split. */
+export function shorten(text, lengthMax) {
+  if (text.length <= lengthMax) return text;
+  return `${text.slice(0, lengthMax).replace(/\s\S{0,40}$|[\ud800-\udbff]$/, "").trimEnd()}…`;
+}
+
+/** Returns the first line of a text, and marks that more follows. */
+export const firstLine = (text) => shorten(text.trim().replace(/\r?\n.*/s, " …"), LINE_MAX);
+
+/** Appends the line of output that explains a failure, if there is one. */
+export const withOutput = (reason, line) => (line ? `${reason}; output: ${line}` : reason);
+
+/** Returns the cause of a task's latest failure as one line. */
+export function cause({ state, note, attempts, spec, output_line }) {
+  const how = attempts.findLast((attempt) => attempt.end)?.end;
+  const isOverdue = how === "timed_out" || (state === "timed_out" && !how?.no_progress);
+  const timeout = isOverdue && spec.run_timeout_ms && `exceeded the run timeout of ${precise(spec.run_timeout_ms)}`;
+  const message = (how?.failed ?? how?.refused)?.message ?? how?.lost?.reason;
+  return withOutput(firstLine(note || timeout || message || end(how)), output_line);
 }
 
 export const succeeded = (how) => how?.exited?.code === 0;

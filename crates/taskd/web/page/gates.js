@@ -3,7 +3,7 @@ import { now, part, put } from "./api.js";
 import { seek } from "./cluster.js";
 import { moment, span } from "./format.js";
 import { confirmed, orders, tell } from "./orders.js";
-import { named } from "./parts.js";
+import { factList, named } from "./parts.js";
 import { isFinal, sign } from "./states.js";
 import { s } from "./store.js";
 import { html, nothing, render } from "./vendor/lit-html.js";
@@ -19,7 +19,7 @@ const isWorkflow = () => Boolean(s.run?.task.spec.rules?.workflow);
 
 /** Returns the time that is left of a sleep or until a timeout.
  * @type {(task: StepTask) => string} */
-const timeLeft = ({ gate, submitted_ms }) => (typeof gate?.wait_ms === "number" ? span(submitted_ms + gate.wait_ms - now()) : "");
+export const timeLeft = ({ gate, submitted_ms }) => (typeof gate?.wait_ms === "number" ? span(submitted_ms + gate.wait_ms - now()) : "");
 
 /** @type {(received: Received) => string} */
 const verb = ({ rejected }) => (rejected ? "rejected" : isWorkflow() ? "sent" : "approved");
@@ -53,13 +53,17 @@ export function gateDetails(task) {
   return html`Waiting for signal <code>${named(signal)}</code>${until ? ` until ${until}` : ""}.`;
 }
 
-/** Returns the run's steps that have a signal, each with its task.
- * @type {() => { name: string, task: StepTask }[]} */
-const signalSteps = () => (s.run?.steps ?? []).flatMap(({ step, tasks }) => tasks.filter(({ gate }) => gate?.signal).map((task) => ({ name: step.name, task })));
+/** Returns a run's steps that have a signal, each with its task.
+ * @type {(run: RunView | null) => SignalStep[]} */
+const signalSteps = (run) => run?.steps.flatMap(({ step, tasks }) =>
+  tasks.filter(({ gate }) => gate?.signal).map((task) => ({ run, name: step.name, task }))) ?? [];
+
+/** @type {(run: RunView | null) => SignalStep[]} */
+export const openGates = (run) => signalSteps(run).filter(({ task }) => isOpen(task));
 
 /** Returns the facts about the signals that a job's run has received.
  * @type {() => [string, Html][]} */
-export const approvalFacts = () => signalSteps().flatMap(({ name, task }) => (task.gate?.received && !isWorkflow() ? [["Approval", html`${name}: ${decision(task.gate.received)}`]] : []));
+export const approvalFacts = () => signalSteps(s.run).flatMap(({ name, task }) => (task.gate?.received && !isWorkflow() ? [["Approval", html`${name}: ${decision(task.gate.received)}`]] : []));
 
 /** Returns the facts about a workflow's version, key and unread events.
  * @type {() => [string, unknown][]} */
@@ -78,33 +82,35 @@ export function workflowFacts() {
 }
 
 /** Explains why the caller has no buttons.
- * @type {(task: StepTask) => string} */
-function whoApproves({ gate }) {
+ * @type {(step: SignalStep) => string} */
+export function whoApproves({ run, task: { gate } }) {
   if (isWorkflow()) return "The workflow's owner or an operator can send it.";
-  const isExcluded = gate?.excludes_owner && s.run?.task.spec.owner === s.me?.who;
+  const isExcluded = gate?.excludes_owner && run.task.spec.owner === s.me?.who;
   return isExcluded ? "Another user must approve a run that you started." : "Approving requires the operator role or an approve grant.";
 }
+
+/** @type {(task: StepTask) => Html} */
+export const decisionButtons = ({ id }) => html`
+  <button class=${isWorkflow() ? "" : "primary"} data-do="approve" value=${id}>${isWorkflow() ? "Send signal…" : "Approve"}</button>
+  <button data-do="reject" value=${id}>Reject</button>`;
 
 /** Shows the open approvals at the top of a run. The server marks those that the caller may decide.
  * @type {() => Html} */
 export function openSignals() {
-  const open = signalSteps().filter(({ task }) => isOpen(task)).slice(0, OPEN_SHOWN);
-  return html`${open.map(({ name, task }) => html`<div class="gate ${isWorkflow() ? "" : "approval"}">
+  const open = openGates(s.run).slice(0, OPEN_SHOWN);
+  return html`${open.map(({ run, name, task }) => html`<div class="gate ${isWorkflow() ? "" : "approval"}">
     <p>
       ${isWorkflow() ? html`${sign("blocked")}<b>Waiting for signal ${named(name)}</b>` : html`${sign("approval")}<b>Step ${name} needs approval${task.node ? ` for ${task.node}` : ""}</b>`}
-      <span class="dim">Open for ${span(now() - task.submitted_ms)}${timeLeft(task) ? `; times out in ${timeLeft(task)}` : ""}. ${task.may_signal ? nothing : whoApproves(task)}</span>
+      <span class="dim">Open for ${span(now() - task.submitted_ms)}${timeLeft(task) ? `; times out in ${timeLeft(task)}` : ""}. ${task.may_signal ? nothing : whoApproves({ run, name, task })}</span>
     </p>
-    ${task.may_signal ? html`<span class="acts">
-      <button class=${isWorkflow() ? "" : "primary"} data-do="approve" value=${task.id}>${isWorkflow() ? "Send signal…" : "Approve"}</button>
-      <button data-do="reject" value=${task.id}>Reject</button>
-    </span>` : nothing}
+    ${task.may_signal ? html`<span class="acts">${decisionButtons(task)}</span>` : nothing}
   </div>`)}`;
 }
 
 /** Asks for a confirmation, and sends the signal to the step's task, so that it cannot apply to a later round or node.
  * @type {(reject: boolean) => (id: string) => Promise<void>} */
 const decide = (reject) => async (id) => {
-  const found = signalSteps().find(({ task }) => task.id === id);
+  const found = (s.run ? openGates(s.run) : s.approvals?.gates)?.find(({ task }) => task.id === id);
   if (!found?.task.gate?.signal) return;
   const hasValue = isWorkflow() && !reject;
   const action = reject ? "Reject" : hasValue ? "Send" : "Approve";
@@ -121,6 +127,7 @@ const decide = (reject) => async (id) => {
   render(nothing, dialog); // discards the values of an earlier dialog
   render(html`<h2 id="ask-title"><span>${action} ${isWorkflow() ? "signal" : "step"} ${named(found.name)}?</span></h2>
     <p>${reject ? "The step fails" : "The run continues"}, and your name is recorded. This cannot be undone.</p>
+    ${isWorkflow() ? nothing : factList([["Job", found.run.task.spec.rules?.job], ["Node", found.task.node], ...Object.entries(found.run.params)])}
     <form method="dialog" class="stacked">
       ${hasValue ? html`<label>Value (JSON, optional) <input name="value" autocomplete="off" spellcheck="false" @input=${validate} /></label>` : nothing}
       <div class="buttons"><button type="button" @click=${() => dialog.close()}>Go back</button> <button value="yes" class=${reject ? "bad" : ""}>${action}</button></div>
@@ -128,8 +135,9 @@ const decide = (reject) => async (id) => {
   if (!(await confirmed(dialog))) return;
   // The value is sent as it was typed, which preserves the digits of large numbers.
   const body = `{"reject":${reject},"value":${dialog.querySelector("input")?.value || "null"}}`;
-  await put(`tasks/${id}/signals/${part(found.task.gate.signal)}`, body).finally(() => seek("task"));
-  tell(`${isWorkflow() ? "Signal" : "Step"} ${found.name} was ${verb({ rejected: reject, at_ms: 0 })}`);
+  await put(`tasks/${id}/signals/${part(found.task.gate.signal)}`, body).finally(() => seek("task", "approvals"));
+  found.decision = verb({ rejected: reject, at_ms: 0 });
+  tell(`${isWorkflow() ? "Signal" : "Step"} ${found.name} was ${found.decision}`);
 };
 
 orders.approve = decide(false);

@@ -1,35 +1,51 @@
-// Draws the steps of a job or a run as a dependency graph: from left to right, or from top to bottom on a narrow screen.
+// Draws the steps of a job or a run as a dependency graph, in the arrangement that fits its frame best.
 import { layout, lookup } from "./layout.js";
+import { words } from "./parts.js";
 import { s } from "./store.js";
+import { fittingScale, narrow, room, zoomable } from "./zoom.js";
 import { html, nothing, svg } from "./vendor/lit-html.js";
 
 /** @typedef {import("./layout.js").Point} Point */
 /** @typedef {{ name: string, x: number, y: number }} Box */
 /** @typedef {import("./layout.js").Link & { d: string }} Edge */
-/** @typedef {{ key: string, width: number, boxes: Box[], arrows: string, size: Point, edges: Edge[] }} Geometry */
+/** @typedef {{ width: number, boxes: Box[], grids: string, arrows: string, size: Point, edges: Edge[] }} Geometry */
 /** @typedef {{ detail: string, icon?: Html, state?: string, href?: string }} Description */
 
 const HEIGHT = 50; // of a step
 const ARROW = 5;
+const FITTED_MAX = 50; // steps; a larger graph does not wrap, and initially scrolls to stay legible
+const LEGIBLE_SCALE = 0.75;
+const GAIN_MIN = 1.12; // by which an arrangement must enlarge the graph to replace a simpler one
 /** @type {Partial<Record<string, string>>} */
 const CONDITIONS = { failure: "on failure", always: "always" };
 /** @type {Partial<Record<string, Point>>} */
 const DIRECTIONS = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };
 
-const narrow = matchMedia("(max-width: 700px)");
-
-/** @type {Geometry | null} */
+/** @type {Geometry & { key: string } | null} */
 let cached = null;
 
-/** Returns the geometry of the graph. It is computed again only if the steps or the direction have changed.
+/** Tries arrangements, from the simplest to the most compact. Only a narrow screen prefers top to bottom.
+ * @type {(steps: StepOutline[], width: number) => import("./layout.js").Layout & { down: boolean }} */
+function arrange(steps, width) {
+  const directions = narrow.matches ? [true, false] : [false];
+  const candidates = directions.flatMap((down) => (steps.length > FITTED_MAX ? [1] : [1, 2, 3, 4, 5, 6, 7])
+    .flatMap((bands) => [Infinity, 4, 6, 8, 3, 2].map((abreast) => {
+      const sizes = down ? { length: HEIGHT, breadth: width, gap: 22 } : { length: width, breadth: HEIGHT, gap: 40 };
+      const placed = layout(steps, { ...sizes, spacing: 8, abreast, bands });
+      const [main, cross] = placed.size;
+      return { ...placed, down, scale: fittingScale(down ? [cross, main] : [main, cross]) };
+    })));
+  return candidates.reduce((best, other) => (other.scale > best.scale * GAIN_MIN ? other : best));
+}
+
+/** Returns the geometry of the graph. It is computed again only if the steps or the frame have changed.
  * @type {(steps: StepOutline[]) => Geometry} */
 function geometry(steps) {
-  const down = narrow.matches;
-  const key = JSON.stringify([down, steps]);
+  const key = JSON.stringify([room(), steps]);
   if (key === cached?.key) return cached;
-  const width = down ? 160 : 196;
-  const sizes = down ? { length: HEIGHT, breadth: width, gap: 30, spacing: 8 } : { length: width, breadth: HEIGHT, gap: 44, spacing: 10 };
-  const { centers, edges, main, cross } = layout(steps, sizes);
+  const nameWidth = 48 + 8 * Math.max(...steps.map(({ name }) => name.length));
+  const width = Math.min(300, Math.max(narrow.matches ? 160 : 184, nameWidth));
+  const { centers, grids, edges, size, down } = arrange(steps, width);
   /** @type {(along: number, across: number) => Point} */
   const xy = (along, across) => (down ? [across, along] : [along, across]);
   /** @type {(points: Point[]) => string} */
@@ -43,13 +59,17 @@ function geometry(steps) {
   };
   /** @type {(tip: Point) => string} */
   const arrow = ([tip, across]) => `M${xy(tip - ARROW - 1, across - 3.5)}L${xy(tip, across)}L${xy(tip - ARROW - 1, across + 3.5)}Z`;
-  // The order of the document is the reading order: by layer, then by position.
-  const boxes = [...centers].sort(([, one], [, two]) => one.main - two.main || one.cross - two.cross).map(([name, center]) => {
-    const [x, y] = xy(center.main, center.cross);
+  /** @type {(grid: import("./layout.js").Area) => string} */
+  const outline = ({ main, cross, length, breadth }) =>
+    `M${xy(main, cross - breadth / 2)}l${xy(length, 0)} ${xy(0, breadth)} ${xy(-length, 0)}Z`;
+  const boxes = [...centers].map(([name, center]) => {
+    const [x, y] = xy(...center);
     return { name, x: x - width / 2, y: y - HEIGHT / 2 };
   });
   const arrows = [...new Set(edges.map(({ points }) => arrow(points[points.length - 1])))].join("");
-  return (cached = { key, width, boxes, arrows, size: xy(main, cross), edges: edges.map((edge) => ({ ...edge, d: path(edge.points) })) });
+  const paths = edges.map((edge) => ({ ...edge, d: path(edge.points) }));
+  cached = { key, width, boxes, arrows, grids: grids.map(outline).join(""), size: xy(...size), edges: paths };
+  return cached;
 }
 
 /** Moves the focus to the nearest step in the direction of an arrow key.
@@ -85,7 +105,7 @@ export const role = ({ undoes, rollback, conditional, allow_failure }) => [undoe
  * single tab stop, which is the `selected` step or else the first one.
  * @type {(steps: StepOutline[], describe: (step: StepOutline) => Description, selected?: string) => Html} */
 export function graph(steps, describe, selected) {
-  const { width, boxes, edges, arrows, size } = geometry(steps);
+  const { width, boxes, grids, edges, arrows, size } = geometry(steps);
   const byName = new Map(steps.map((step) => [step.name, step]));
   const tabStop = selected && byName.has(selected) ? selected : boxes[0]?.name;
   /** @type {(box: Box) => Html} */
@@ -95,15 +115,17 @@ export function graph(steps, describe, selected) {
     const label = [name, detail, dependencies(step)].filter(Boolean).join("; ");
     return svg`<foreignObject x=${x} y=${y} width=${width} height=${HEIGHT}>${html`
       <a class="step ${href ? "open select" : ""} ${state} ${fanOut(step) ? "many" : ""}" href=${href ?? nothing} role=${href ? nothing : "img"} tabindex=${name === tabStop ? 0 : -1}
-        aria-label=${href ? nothing : label} title=${label} aria-current=${name === selected ? "step" : nothing}><b>${icon ?? nothing}${name}</b> <small>${detail}</small></a>`}
+        aria-label=${href ? nothing : label} title=${label} aria-current=${name === selected ? "step" : nothing}><b>${icon ?? nothing}${name}</b> <small>${words(detail)}</small></a>`}
     </foreignObject>`;
   };
   /** @type {(edge: Edge) => Html} */
-  const edge = ({ from, to, on, d }) => svg`<path class="edge ${on} ${from === selected || to === selected ? "near" : ""}" d=${d} />`;
+  const edge = ({ names, on, d }) => svg`<path class="edge ${on} ${selected && names.includes(selected) ? "near" : ""}" d=${d} />`;
   const conditions = Object.keys(CONDITIONS).filter((name) => edges.some(({ on }) => on === name));
-  return html`<div class="graph" role="group" aria-label="Dependency graph. Use the arrow keys to move between steps." @keydown=${move}>
-      <svg width=${size[0]} height=${size[1]}><g aria-hidden="true">${edges.map(edge)}<path class="arrows" d=${arrows} /></g>${boxes.map(box)}</svg>
-    </div>
-    ${conditions.length > 0 ? html`<p class="legend dim">${["success", ...conditions].map((on) => html`<span>
-      <svg width="24" height="8" aria-hidden="true"><path class="edge ${on}" d="M0 4H24" /></svg>${CONDITIONS[on] ?? "on success"}</span>`)}</p>` : nothing}`;
+  const legend = html`<p class="legend dim">${conditions.length === 0 ? nothing : ["success", ...conditions].map((on) => html`<span>
+    <svg width="24" height="8" aria-hidden="true"><path class="edge ${on}" d="M0 4H24" /></svg>${CONDITIONS[on] ?? "on success"}</span>`)}</p>`;
+  const content = svg`<g aria-hidden="true">
+      <path class="grids" d=${grids} />${edges.map(edge)}<path class="arrows" d=${arrows} />
+    </g>
+    <g @keydown=${move}>${boxes.map(box)}</g>`;
+  return zoomable(content, size, steps.length > FITTED_MAX ? LEGIBLE_SCALE : 0, legend);
 }

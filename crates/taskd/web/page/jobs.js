@@ -5,7 +5,7 @@ import { quote } from "./command.js";
 import { runForm } from "./form.js";
 import { bytes, count, duration, plural, span, when } from "./format.js";
 import { fanOut, graph, role } from "./graph.js";
-import { archiveLinks, bar, factList, head, loading, named, nothing as empty, paramList, some, toJob, toSchedule, toTask, toTasks, toView } from "./parts.js";
+import { archiveLinks, bar, factList, head, loading, named, nothing as empty, paramList, some, toJob, toSchedule, toTask, toTasks, toView, words } from "./parts.js";
 import { history, schedules } from "./schedules.js";
 import { BAD, sign, state } from "./states.js";
 import { delegated, granted, jobGrants, s } from "./store.js";
@@ -139,7 +139,7 @@ function table(all) {
 function row({ name, description, schedules: names, recent, awaiting_approval }) {
   const [last] = recent;
   return html`<tr>
-    <th scope="row"><a class="open" href=${toJob(name)}>${name}</a>${description ? html`<span class="clamp dim">${named(description)}</span>` : nothing}</th>
+    <th scope="row"><a class="open" href=${toJob(name)}>${name}</a>${description ? html`<span class="clamp dim">${words(description)}</span>` : nothing}</th>
     <td>${last ? html`<a href=${toTask(last.id)}>${runState(last, awaiting_approval)}</a>${paramList(last.params)}` : state("never", delegated() ? "no runs" : "never run")}</td>
     <td class="wide dim">${last ? when(last.started_ms ?? last.submitted_ms, now()) : nothing}</td>
     <td class="number">${last ? duration(last, now()) : nothing}</td>

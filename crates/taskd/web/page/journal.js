@@ -1,6 +1,6 @@
 // The events of a run's steps in chronological order, including the signals and messages that a workflow has received.
 import { calendar, clock, count, precise } from "./format.js";
-import { head, named } from "./parts.js";
+import { head, named, words } from "./parts.js";
 import { state } from "./states.js";
 import { selectedStep, toSelection } from "./step.js";
 import { s } from "./store.js";
@@ -41,7 +41,7 @@ export function journal() {
     <th scope="row"><a class="open select" href=${toSelection({ step: event.step, item: "", from: "" })}
       aria-current=${event.step === selected ? "step" : nothing}>${named(event.step)}</a></th>
     <td>${label(event)}</td>
-    <td class="dim" title=${event.detail ?? nothing}>${named(event.detail ?? "")}${event.by ? html` from ${named(event.by)}` : nothing}</td>
+    <td class="dim" title=${event.detail ?? nothing}>${words(event.detail ?? "")}${event.by ? html` from ${named(event.by)}` : nothing}</td>
     <td class="wide number dim">${event.at_ms > startedAt ? `+${precise(event.at_ms - startedAt)}` : nothing}</td>
   </tr>`;
   return html`${shown.length < all.length ? html`<button class="quiet more" data-do="whole" value="journal">Show ${count(all.length - shown.length)} earlier events</button>` : nothing}

@@ -4,6 +4,7 @@ import { orders } from "./orders.js";
 import { toView } from "./parts.js";
 import { found } from "./rows.js";
 import { delegated, drawNow, isList, s } from "./store.js";
+import { zoomIn, zoomOut, zoomToFit } from "./zoom.js";
 
 const TYPING = 200; // a search waits until the typist pauses
 
@@ -85,6 +86,10 @@ const keys = {
   f: () => document.getElementById("find")?.select(),
   n: () => stepMatch(1),
   N: () => stepMatch(-1),
+  "+": zoomIn,
+  "=": zoomIn,
+  "-": zoomOut,
+  0: zoomToFit,
   "?": () => orders.keys(),
   Escape: leave,
 };

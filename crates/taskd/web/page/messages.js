@@ -44,6 +44,15 @@ export const isCleanupEffect = (effect) => /\bcleanups?\b/.test(effect);
  * @type {(hint?: string) => boolean} */
 export const isRunNow = (hint = "") => hint.includes("taskd task run-now ");
 
+/** Returns the warning in a hint that names the steps that a retry keeps although they precede a rollback.
+ * @type {(hint: string) => string | undefined} */
+export const keptStepsWarning = (hint) =>
+  /a rollback can restore outdated data, because a retry does not repeat [^;]+/.exec(hint)?.[0];
+
+/** Returns true if a warning of a bulk retry concerns rollbacks, and not tasks that may be missing.
+ * @type {(warning: string) => boolean} */
+export const isRollbackWarning = (warning) => /\ba rollback\b/.test(warning);
+
 /** Returns true if a hint is a command, and not a sentence.
  * @type {(hint: string) => boolean} */
 export const isCommand = (hint) => hint.startsWith("taskd ");

@@ -2,8 +2,10 @@
 import { get, part, post } from "./api.js";
 import { allPages, omissions } from "./bulk.js";
 import { OVERVIEW, seek } from "./cluster.js";
-import { countedEffects, effectList, previewEffects } from "./effects.js";
+import { countedEffects, effectList, previewEffects, retryEffects, rollbackWarning } from "./effects.js";
 import { count, isRun, plural, title } from "./format.js";
+import { matchList, readMatches } from "./matches.js";
+import { isRollbackWarning } from "./messages.js";
 import { named, toJob, toTask } from "./parts.js";
 import { able, found, mark, renew, searchFurther, unmark } from "./rows.js";
 import { CAN } from "./states.js";
@@ -38,15 +40,16 @@ export async function attempt(work, job) {
 }
 
 /** Asks before something is ended or begun in numbers. The first button is the harmless one, since it has the focus.
- * `effects` are sentences about other work that would also end. */
-export async function agreed(question, words, yes, bad, effects = []) {
+ * `effects` are sentences about side effects, and `matches` lists the affected tasks. */
+export async function agreed(question, words, yes, bad, effects = [], matches = nothing) {
   const dialog = $("ask");
   // A second request can finish its count while the first is being confirmed.
   if (dialog.open) return false;
   render(html`<h2 id="ask-title">${question}</h2>
     <p>${words}</p>
+    ${matches}
     ${effectList(effects)}
-    <form method="dialog"><button>Go back</button> <button value="yes" class=${bad ? "bad" : ""}>${yes}</button></form>`, dialog);
+    <form method="dialog"><button autofocus>Go back</button> <button value="yes" class=${bad ? "bad" : ""}>${yes}</button></form>`, dialog);
   return confirmed(dialog);
 }
 
@@ -75,9 +78,9 @@ const copies = (id) => [s.task?.view, s.step?.task, ...(s.failed ?? []), found.i
 
 const jobOf = (id) => copies(id).map((task) => task.job ?? task.spec?.rules?.job ?? task.spec?.rules?.step?.job).find(Boolean);
 
-const sure = (what, tasks, effects) => {
+const sure = (what, tasks, effects, matches) => {
   const verb = what === "cancel" ? "Cancel" : "Retry";
-  return agreed(`${verb} ${tasks}?`, (s.view === "workflows" ? WORKFLOW_WORDS : WORDS)[what], `${verb} ${tasks}`, what === "cancel", effects);
+  return agreed(`${verb} ${tasks}?`, (s.view === "workflows" ? WORKFLOW_WORDS : WORDS)[what], `${verb} ${tasks}`, what === "cancel", effects, matches);
 };
 
 /** Asks before one task, run or workflow is cancelled. `task` is its view or its row, if one is loaded. */
@@ -88,11 +91,24 @@ async function sureOfOne(id, task) {
   return agreed("Cancel this run?", "Running steps are terminated, and no further steps start, except for cleanups. You can resume the run later.", "Cancel this run", true, effects);
 }
 
-async function sureOfSelected(chosen) {
+/** Confirms an action on the selected rows. A retry needs that only if it has side effects. */
+async function sureOfSelected(what, chosen) {
   tell(`Checking ${listed(chosen.length)}…`);
-  const effects = await previewEffects(chosen.map(({ id }) => id));
+  const effects = await (what === "cancel" ? previewEffects(chosen.map(({ id }) => id)) : retryEffects(chosen));
   tell(null);
-  return sure("cancel", listed(chosen.length), effects);
+  return (what === "retry" && effects.length === 0) || sure(what, listed(chosen.length), effects, matchList(chosen));
+}
+
+/** Returns true if a plain retry of the run should proceed. If that would keep steps that precede a rollback,
+ * an operator continues in the dialog that can repeat them. */
+async function sureOfResume(id) {
+  const warning = await rollbackWarning(id);
+  if (!warning) return true;
+  if (s.me.role !== "operator") {
+    return agreed("Resume this run?", "Only an operator can repeat successful steps.", "Resume anyway", true, [warning]);
+  }
+  await orders.resumeWithOptions(id);
+  return false;
 }
 
 /** Retries or cancels one task, all that match, or what is selected and can have it. */
@@ -100,7 +116,7 @@ async function change(what, id) {
   if (id) return one(what, id);
   if (found.every) return all(what);
   const chosen = able(what);
-  if (chosen.length === 0 || (what === "cancel" && !(await sureOfSelected(chosen)))) return;
+  if (chosen.length === 0 || (what !== "run-now" && !(await sureOfSelected(what, chosen)))) return;
   const refused = [];
   // Dependencies are retried before their dependents, which would be rejected otherwise.
   const ordered = what === "retry" && chosen.some(({ after }) => after.length > 0);
@@ -135,6 +151,7 @@ async function one(what, id, options = {}) {
   if (known[0]?.archived) return tell(`Cannot ${what} this task: it exists only in the archive`);
   if (known[0] && !CAN[what].includes(known[0].state)) return tell(`Cannot ${what} this task: its state is ${known[0].state.replace("_", " ")}`);
   if (what === "cancel" && !(await sureOfOne(id, known[0]))) return;
+  if (what === "retry" && jobOf(id) && !(await sureOfResume(id))) return;
   let changed;
   try {
     changed = await post(`tasks/${id}/${what}`, options);
@@ -166,12 +183,16 @@ function bulkRequest(action) {
 
 async function all(what) {
   const order = bulkRequest(what);
-  const withHistory = (cursor, more) => post("tasks/bulk", { ...order, filter: { ...order.filter, history: true, cursor }, ...more });
+  const filter = { ...order?.filter, state: order?.filter.state ?? CAN[what].join() };
+  const send = (cursor, more) => post("tasks/bulk", { ...order, filter: { ...order.filter, history: true, cursor }, ...more });
+  const withHistory = { send, filter };
   const counted = order ? await post("tasks/bulk", order) : { matched: 0 };
   const { matched, as_of_ms } = counted;
   if (matched === 0 && omissions(counted).length > 0) return became(what, counted, withHistory);
   if (matched === 0) return tell(`No matching tasks can be ${what === "retry" ? "retried" : "cancelled"}`);
-  if (!(await sure(what, listed(matched), what === "cancel" ? countedEffects(counted) : []))) return;
+  const tasks = await readMatches(filter, counted);
+  const effects = what === "cancel" ? countedEffects(counted) : counted.warnings;
+  if (!(await sure(what, listed(matched), effects, matchList(tasks, matched)))) return;
   tell(`Processing ${listed(matched)}…`);
   became(what, await post("tasks/bulk", { ...order, expect: matched, as_of_ms }), withHistory);
 }
@@ -179,11 +200,12 @@ async function all(what) {
 /** Repeats a bulk retry with the archive included. Its `as_of_ms` excludes the tasks that it has already retried. */
 async function retryArchived({ withHistory, as_of_ms }) {
   tell("Searching the archive…");
-  const counted = await allPages(withHistory, { as_of_ms });
+  const counted = await allPages(withHistory.send, { as_of_ms });
   if (counted.matched === 0) return became("retry", counted);
-  if (!(await sure("retry", plural(counted.matched, "task")))) return tell(null);
+  const matches = matchList(await readMatches({ ...withHistory.filter, history: "true" }, counted), counted.matched);
+  if (!(await sure("retry", plural(counted.matched, "task"), [], matches))) return tell(null);
   tell(`Processing ${plural(counted.matched, "task")}…`);
-  became("retry", await allPages(withHistory, { as_of_ms, expect: counted.matched }));
+  became("retry", await allPages(withHistory.send, { as_of_ms, expect: counted.matched }));
 }
 
 /** Reports the result of a bulk action. With `withHistory`, offers to retry the archived tasks that it has omitted. */
@@ -192,7 +214,7 @@ export function became(what, result, withHistory) {
   unmark();
   const notes = omissions(result);
   const hint = dependents?.length ? ["Dependent tasks remain cancelled and must be retried separately"] : [];
-  const mayBeArchived = omitted?.archived || (warnings && s.status?.archive);
+  const mayBeArchived = omitted?.archived || (warnings?.some((warning) => !isRollbackWarning(warning)) && s.status?.archive);
   const offer = what === "retry" && withHistory && mayBeArchived ? { action: "retryArchived", id: "", label: "Retry archived tasks", withHistory, as_of_ms } : null;
   tell([`${listed(done)} ${DONE[what]}`, ...hint, ...notes].join(". "), { refused, others, offer, bad: done === 0, stays: notes.length > 0 });
 }
@@ -254,18 +276,31 @@ function enter(dialog) {
   document.dispatchEvent(new Event("entered"));
 }
 
-/** Browsers give the clipboard to https and to this machine only; elsewhere the text is selected. */
+/** Copies without the Clipboard API, which browsers provide only with HTTPS and on localhost. */
+function copyFromField(text, button) {
+  const field = Object.assign(document.createElement("textarea"), { value: " ", className: "unseen", readOnly: true });
+  field.addEventListener("copy", (event) => {
+    event.clipboardData.setData("text/plain", text);
+    event.preventDefault();
+  });
+  button.after(field);
+  field.select();
+  const isCopied = document.execCommand("copy");
+  field.remove();
+  button.focus();
+  if (!isCopied) throw new Error("The browser denied access to the clipboard");
+}
+
 async function copy(text, button) {
-  const name = button.textContent;
   try {
     await navigator.clipboard.writeText(text);
-    button.textContent = "Copied";
-    setTimeout(() => (button.textContent = name), 1_500);
   } catch {
-    const shown = button.previousElementSibling;
-    shown.classList.remove("unseen");
-    getSelection().selectAllChildren(shown);
+    copyFromField(text, button);
   }
+  const name = button.textContent;
+  if (name === "Copied") return;
+  button.textContent = "Copied";
+  setTimeout(() => (button.textContent = name), 1_500);
 }
 
 const onSchedule = (verb, words) => (name) => attempt(async () => {

@@ -1,5 +1,6 @@
 // The overview: what waits for a person, what goes on by itself, and the figures.
 import { now } from "./api.js";
+import { allApprovals, approvalRows } from "./approvals.js";
 import { PROBLEMS_SHOWN as SHOWN } from "./cluster.js";
 import { events } from "./events.js";
 import { count, plural, span, when } from "./format.js";
@@ -10,16 +11,20 @@ import { failureRows, latestFailure } from "./problems.js";
 import { schedules } from "./schedules.js";
 import { BAD, ofVip, sign } from "./states.js";
 import { led, s } from "./store.js";
+import { throughput } from "./throughput.js";
 import { suspendedRows } from "./workflows.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
+
+/** Returns the URL of the tasks that the status counts in these states, which include steps and decisions. */
+const toCounted = (state) => toTasks({ state, steps: "1", decisions: "1" });
 
 export const overview = () => html`
   <h1 class="unseen">Overview</h1>
   <div class="columns">
     <div>
       ${problems()}
-      ${Object.values(s.status.tasks).some(Boolean) ? figures() : led() ? noTask() : nothing}
+      ${Object.values(s.status.tasks).some(Boolean) ? [figures(), throughput()] : led() ? noTask() : nothing}
       ${nodes()} ${vips()} ${ensemble()} ${schedules()}
     </div>
     ${events()}
@@ -28,10 +33,11 @@ export const overview = () => html`
 /** What is wrong besides the sentence: first what waits for a person, then what goes on by itself. */
 const problems = () => {
   const yours = [...orders(), ...troubles(), ...suspendedRows(), ...failureRows("open")];
-  const allFailed = html`<a class="all" href=${toTasks({ state: BAD.join() })}>View all ${count(sum(...BAD))} failed tasks</a>`;
+  const allFailed = html`<a class="all" href=${toCounted(BAD.join())}>View all ${count(sum(...BAD))} failed tasks</a>`;
   const itself = [...fences(), ...moves(), ...waits()];
   return html`<section class="wrong">
     ${list("Needs attention", yours, s.hasOlderFailures && allFailed)}
+    ${list("Waiting for approval", approvalRows(), allApprovals())}
     ${list("In progress", itself)}
     ${list("Failed, but a later run succeeded", failureRows("recovered"))}
     ${s.status.notes.length > 0 ? html`<h2>Notes</h2><ul class="problems">${s.status.notes.map((note) => html`<li class="note">${named(note)}</li>`)}</ul>` : nothing}
@@ -79,7 +85,7 @@ const moves = () => [
 const waits = () => {
   const { retrying } = s.status.tasks;
   if (!retrying || !s.problems || s.problems.some(({ group }) => group)) return failureRows("retrying");
-  return [{ id: "retrying", sign: "retrying", subject: html`<a class="open" href=${toTasks({ state: "retrying" })}>${plural(retrying, "task")}</a>`, what: "failed and will be retried after a delay" }];
+  return [{ id: "retrying", sign: "retrying", subject: html`<a class="open" href=${toCounted("retrying")}>${plural(retrying, "task")}</a>`, what: "failed and will be retried after a delay" }];
 };
 
 function list(name, items, others) {
@@ -108,10 +114,10 @@ function figures() {
   // The status counts a started workflow as running, although it uses no slot.
   const workflows = s.workflowCounts?.started ?? 0;
   return html`<ul class="figures" aria-label="Tasks">
-    ${figure(Math.max(0, sum("running", "cancelling") - workflows), "running", toTasks({ state: "running,cancelling" }), ready.length > 0 && `${count(slots("used"))} of ${count(slots("slots"))} slots`)}
-    ${figure(sum("queued"), "queued", toTasks({ state: "queued" }), waiting > 0 && `${count(waiting)} waiting`)}
-    ${figure(failed, "failed", toTasks({ state: BAD.join() }), failed > 0 && latest > 0 && `latest ${when(latest, now())}`, "bad")}
-    ${figure(sum("succeeded"), "succeeded", toTasks({ state: "succeeded" }), log && `task log ${Math.round((100 * log.live_bytes) / log.budget_bytes)}% full`)}
+    ${figure(Math.max(0, sum("running", "cancelling") - workflows), "running", toCounted("running,cancelling"), ready.length > 0 && `${count(slots("used"))} of ${count(slots("slots"))} slots`)}
+    ${figure(sum("queued"), "queued", toCounted("queued"), waiting > 0 && `${count(waiting)} waiting`)}
+    ${figure(failed, "failed", toCounted(BAD.join()), failed > 0 && latest > 0 && `latest ${when(latest, now())}`, "bad")}
+    ${figure(sum("succeeded"), "succeeded", toCounted("succeeded"), log && `task log ${Math.round((100 * log.live_bytes) / log.budget_bytes)}% full`)}
     ${workflows > 0 ? figure(workflows, workflows === 1 ? "workflow" : "workflows", "#workflows", "open, using no slots") : nothing}
   </ul>`;
 }

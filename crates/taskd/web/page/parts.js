@@ -1,5 +1,5 @@
 // Small pieces that several views share.
-import { count, end, isRun, moment } from "./format.js";
+import { cause, count, end, isRun, moment } from "./format.js";
 import { capitalized, explainedTask, isCommand } from "./messages.js";
 import { CAN } from "./states.js";
 import { led, may, s } from "./store.js";
@@ -22,12 +22,18 @@ export const toSchedule = (name) => `#schedule?${new URLSearchParams({ name })}`
 /** What people named: it cannot turn the words around it, whatever direction it is written in. */
 export const named = (text) => html`<bdi>${text}</bdi>`;
 
+const WORD_MAX = 30; // characters; hiding a longer word entirely could leave its line almost empty
+
+/** Like `named`, for text that the style sheet may truncate. The ellipsis then replaces whole words. */
+export const words = (text) => named(text.split(/(\s+)/).map((part, at) =>
+  (at > 0 && at % 2 === 0 && part.length <= WORD_MAX ? html`<span class="word">${part}</span>` : part)));
+
 /** The parameters of a run on one line, for lists. The tick of a backfill precedes them. */
 export const paramList = (params = {}, tick_ms = 0) =>
   preview([tick_ms && `for ${moment(tick_ms)}`, ...Object.entries(params).map((pair) => pair.join("="))].filter(Boolean).join(" "));
 
 /** The arguments of a task on one line. */
-export const preview = (text) => (text ? html`<span class="params dim" title=${text}>${named(text)}</span>` : none);
+export const preview = (text) => (text ? html`<span class="params dim" title=${text}>${words(text)}</span>` : none);
 
 /** Column heads: `["Last seen", "wide number"]` is a name and its classes. */
 export const head = (...columns) =>
@@ -62,8 +68,12 @@ export const loading = (what) => html`<p class="empty dim">${led() ? "Loading…
 
 /** A text with a button that copies it; a button with a name of its own does not show the text. */
 export const copy = (text, name = "") => html`<span class="copy">
-  <code class=${name && "unseen"}>${text}</code><button data-do="copy" .value=${text} aria-label=${name ? none : `Copy ${text}`}>${name || "Copy"}</button>
+  <code ?hidden=${Boolean(name)}>${text}</code><button data-do="copy" .value=${text} aria-label=${name ? none : `Copy ${text}`}>${name || "Copy"}</button>
 </span>`;
+
+/** A button that copies a value that is shown next to it. */
+export const copyButton = (text, name) =>
+  html`<button class="copies" data-do="copy" .value=${text} aria-label="Copy the ${name}">Copy</button>`;
 
 /** From and to in percent; red is its end, for that is what went wrong. Inline styles are forbidden. */
 export const bar = (from, to, bad, waited = from) => html`<svg width="100%" height="8" aria-hidden="true">
@@ -78,11 +88,12 @@ export const progress = ({ percent, message }) => html`${percent === undefined |
   </svg>${percent}%`} <span class="dim">${message ? named(message) : none}</span>`;
 
 /** How a task ended, behind its state: " after 3 attempts with exit 1: No space left on device". */
-export function ended({ attempts, attempt_count, note }, tail) {
+export function ended(task, tail) {
+  const { state, attempts, attempt_count, note, output_line } = task;
   const tries = attempt_count > 1 ? ` after ${count(attempt_count)} attempts` : "";
   const how = attempts.findLast((attempt) => attempt.end)?.end;
-  const exit = how?.exited ?? how?.signaled;
-  const more = exit ? tail : how === "timed_out" ? "" : how ? ((how.failed ?? how.refused)?.message ?? end(how)) : note;
+  const exit = !note && state !== "timed_out" && (how?.exited ?? how?.signaled);
+  const more = exit ? output_line ?? tail : cause(task);
   return named(`${tries}${exit ? ` with ${end(how)}` : ""}${more ? `: ${more}` : ""}`);
 }
 

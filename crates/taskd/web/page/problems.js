@@ -98,7 +98,7 @@ function groupRow(group, example, showsOutput) {
     id: groupKey(group),
     sign: failed > 0 ? "failed" : numbers ? "retrying" : "succeeded",
     subject: html`<a class="open" href=${toTask(group.example)} title="Open the latest task">${named(groupName(group))}</a>`,
-    what: numbers ? html`<span class="clamp"><a class="all ${failed > 0 ? "bad" : ""}" href=${toMembers(group)}>${numbers}</a>${error}</span>` : "has no open failures",
+    what: numbers ? html`<a class="all ${failed > 0 ? "bad" : ""}" href=${toMembers(group)}>${numbers}</a>${error}` : "has no open failures",
     at: failed_ms ? when(failed_ms, now()) : "",
     act: id !== null && numbers !== "" && (failed > 0
       ? html`${order("retryGroup", id, "Retry", owner)} ${order("acknowledgeGroup", id, "Acknowledge", owner)}`

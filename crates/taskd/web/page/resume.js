@@ -1,7 +1,7 @@
 // An operator's controls for a run: resuming it with options, and cancelling it without its cleanups.
-import { post } from "./api.js";
-import { previewEffects } from "./effects.js";
-import { isCleanupEffect } from "./messages.js";
+import { get, post } from "./api.js";
+import { describeKept, previewEffects } from "./effects.js";
+import { isCleanupEffect, sentence } from "./messages.js";
 import { agreed, attempt, orders, tell } from "./orders.js";
 import { head, named, order } from "./parts.js";
 import { CAN, isFinal, sign } from "./states.js";
@@ -11,15 +11,15 @@ import { html, nothing, render } from "./vendor/lit-html.js";
 /** @type {Partial<Record<string, string>>} */
 const ACTIONS = { keep: "keep", continue: "run the remaining items or nodes", conditional: "run if its conditions are met" };
 
-/** @type {() => boolean} */
-const hasCleanups = () => Boolean(s.run?.steps.some(({ step }) => step.undoes));
+/** @type {(run: RunView | null) => boolean} */
+const hasCleanups = (run) => Boolean(run?.steps.some(({ step }) => step.undoes));
 
 /** Returns the buttons that apply to the run. They require the operator role.
  * @type {(view: TaskView) => Html} */
 export function operatorActions({ id, state, spec, archived }) {
   if (s.me?.role !== "operator" || !spec.rules?.job || archived) return nothing;
   if (CAN.retry.includes(state)) return order("resumeWithOptions", id, "Resume from…");
-  return hasCleanups() && !isFinal(state) ? order("cancelWithoutCleanup", id, "Cancel without cleanup") : nothing;
+  return hasCleanups(s.run) && !isFinal(state) ? order("cancelWithoutCleanup", id, "Cancel without cleanup") : nothing;
 }
 
 orders.cancelWithoutCleanup = (id) => attempt(async () => {
@@ -44,9 +44,25 @@ function planTable({ steps, cleanups, nodes, outdated }) {
     </table></div>`;
 }
 
+/** Offers to repeat the steps that precede a rollback. None is preselected, because repeating a step can
+ * overwrite the only good backup. `kept` has those that the current options still keep.
+ * @type {(offered: string[], kept: string[]) => Html} */
+const rollbackChoices = (offered, kept) => (offered.length === 0 ? nothing : html`<div class="effects kept">
+  ${offered.map((name) => html`<label class="choice">
+    <input type="checkbox" name="from" value=${name} /> Repeat from ${name}
+  </label>`)}
+  <p role="status">${kept.length > 0 ? sentence(describeKept(kept)) : "All steps before the rollback are repeated."}
+    Repeat a step only if it cannot overwrite data that you still need.</p>
+</div>`);
+
 orders.resumeWithOptions = (id) => attempt(async () => {
   const dialog = /** @type {HTMLDialogElement} */ (document.getElementById("ask"));
-  const names = (s.run?.steps ?? []).filter(({ step }) => !step.undoes).map(({ step }) => step.name);
+  /** @type {RunView} */
+  const run = await get(`runs/${id}`);
+  if (dialog.open) return;
+  /** @type {string[]} */
+  let offered = [];
+  const names = run.steps.filter(({ step }) => !step.undoes).map(({ step }) => step.name);
   /** @type {{ options: object, plan: ResumePlan | null, problem: string }} */
   let current = { options: {}, plan: null, problem: "" };
   /** @param {object} options */
@@ -57,6 +73,7 @@ orders.resumeWithOptions = (id) => attempt(async () => {
     const form = dialog.querySelector("form");
     try {
       request.plan = await post(`runs/${id}/resume`, { ...options, dry_run: true });
+      offered = [...new Set([...offered, ...(request.plan?.kept_before_rollback ?? [])])];
     } catch (error) {
       request.problem = /** @type {Problem} */ (error).message;
     }
@@ -65,7 +82,7 @@ orders.resumeWithOptions = (id) => attempt(async () => {
   /** @param {On<HTMLFormElement>} event */
   const change = (event) => {
     const data = new FormData(event.currentTarget);
-    preview({ from: data.getAll("from").filter(Boolean), current_definition: data.has("current"), start_over: data.has("over") || undefined, skip_cleanup: data.has("skip") || undefined });
+    preview({ from: [...new Set(data.getAll("from"))].filter(Boolean), current_definition: data.has("current"), start_over: data.has("over") || undefined, skip_cleanup: data.has("skip") || undefined });
   };
   /** @param {Event} event */
   const submit = (event) => {
@@ -80,15 +97,16 @@ orders.resumeWithOptions = (id) => attempt(async () => {
   const show = () => render(html`<h2 id="ask-title">Resume this run</h2>
     <p>Failed steps and their dependents always run again.</p>
     <form class="stacked" @change=${change} @submit=${submit}>
+      ${rollbackChoices(offered, current.plan ? current.plan.kept_before_rollback ?? [] : offered)}
       <label>Also repeat from <select name="from"><option value="">No other step</option>${names.map((name) => html`<option>${name}</option>`)}</select></label>
       <label class="choice"><input type="checkbox" name="current" /> Use the job's current definition</label>
       <label class="choice"><input type="checkbox" name="over" /> Start over: repeat all steps, on newly selected nodes</label>
-      ${hasCleanups() ? html`<label class="choice"><input type="checkbox" name="skip" /> Treat pending cleanups as done</label>` : nothing}
+      ${hasCleanups(run) ? html`<label class="choice"><input type="checkbox" name="skip" /> Treat pending cleanups as done</label>` : nothing}
       <div class="plan">${current.plan ? planTable(current.plan) : current.problem
         ? html`<p class="bad" role="alert">${sign("failed")}${named(current.problem)}</p>` : html`<p class="dim">Loading…</p>`}</div>
       <div class="buttons">
         <button type="button" @click=${() => dialog.close()}>Go back</button>
-        <button class="primary" aria-disabled=${current.plan ? nothing : "true"}>Resume</button>
+        <button class="primary" aria-disabled=${current.plan ? nothing : "true"}>${current.plan?.kept_before_rollback?.length ? "Resume anyway" : "Resume"}</button>
       </div>
     </form>`, dialog);
   render(nothing, dialog); // discards the values of an earlier dialog

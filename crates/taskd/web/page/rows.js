@@ -1,8 +1,8 @@
 // The tasks that match a filter: pages that are fetched as one scrolls, and what is selected among them.
 import { get, now } from "./api.js";
-import { hasNewFilters, later, listTasks, pointed, reads, want } from "./cluster.js";
+import { hasNewFilters, later, listTasks, pointed, reads, seek, want } from "./cluster.js";
 import { dateRange } from "./dates.js";
-import { end, title } from "./format.js";
+import { cause, title } from "./format.js";
 import { CAN } from "./states.js";
 import { draw, isList, s } from "./store.js";
 
@@ -34,13 +34,11 @@ export const found = {
   anchor: "", // the row that was selected last, from which a range begins
 };
 
-/** Describes how an attempt ended. A failure needs only its message, because the row shows the state. */
-const outcome = (how) => how?.failed?.message ?? end(how);
-
 /** What a row shows; the whole task would fill the memory at a hundred thousand rows. */
-const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finished_ms, not_before_ms, progress, note, run_started_ms, acknowledged, archived, params, preview, workflow }) => ({
+const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finished_ms, not_before_ms, progress, note, run_started_ms, acknowledged, archived, params, preview, workflow, output_line }) => ({
   id, state, submitted_ms, finished_ms, not_before_ms, progress, archived, params, preview, workflow,
   title: title(spec, id),
+  kind: spec.kind,
   isGate: Boolean(spec.rules?.step?.gate),
   owner: spec.owner,
   job: spec.rules?.job,
@@ -49,11 +47,11 @@ const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finishe
   node: attempts.at(-1)?.node,
   tries: attempt_count,
   began: run_started_ms ?? attempts[0]?.started_ms ?? attempts[0]?.assigned_ms,
-  end: outcome(attempts.findLast((attempt) => attempt.end)?.end) || note || "",
+  end: cause({ state, note, attempts, spec, output_line }),
 });
 
-const conditions = ({ q, state, node, kind, schedule, job, run, group, workflow_state, version }) => ({
-  search: q?.trim(), state, node, kind, schedule, job, run,
+const conditions = ({ q, argument, error, state, node, kind, schedule, job, run, group, workflow_state, version }) => ({
+  search: q?.trim(), argument: argument?.trim(), error: error?.trim(), state, node, kind, schedule, job, run,
   failure_group: group,
   ...(s.view === "workflows" && { workflows: true, workflow_state, workflow_version: version ? Number(version) : undefined }),
 });
@@ -70,8 +68,11 @@ function historyFilter() {
 /** True if the filter selects by something that steps have and runs lack. Such a list always includes steps. */
 export const selectsSteps = () => Boolean(s.view === "workflows" || s.filter.node || s.filter.kind || s.filter.run || s.filter.group);
 
+/** True if the filter examines the arguments or errors of tasks. */
+export const isSearch = () => ["q", "argument", "error"].some((name) => s.filter[name]?.trim());
+
 /** True if the list includes steps. A search does so by default, because it would otherwise miss their arguments. */
-export const showsSteps = () => selectsSteps() || (s.filter.steps ? s.filter.steps === "1" : Boolean(s.filter.q?.trim()));
+export const showsSteps = () => selectsSteps() || (s.filter.steps ? s.filter.steps === "1" : isSearch());
 
 /** True if the list can contain decisions, and the user has not requested them. A failing decision is a member of its group.
  * A leader before release 0.5 would reject a bulk action with this filter. */
@@ -124,11 +125,12 @@ async function page(cursor) {
     if (incomplete) Object.assign(found, { searchedMs: found.searchedMs + Date.now() - startedAt, isSlow: true });
     found.warnings = [...new Set([...(cursor ? found.warnings : []), ...warnings])];
     Object.assign(found, { next, total: named ? null : total, problem: "", fresh: true });
+    if (!cursor) seek("tabs");
   } catch (error) {
     if (abort.signal.aborted) return;
     found.problem = error.message;
     // The rows of the previous filter would look like the result of this one.
-    if (!found.fresh) Object.assign(found, { rows: [], ids: new Map(), warnings: [], marked: new Map(), every: null });
+    if (!found.fresh) Object.assign(found, { rows: [], ids: new Map(), total: null, warnings: [], marked: new Map(), every: null });
   } finally {
     if (found.busy === abort) found.busy = null;
     draw();
@@ -179,7 +181,7 @@ async function refresh() {
   if (s.filter.group) want("failed");
   if (!found.fresh) return page();
   if (found.problem) return retry();
-  if (isSnapshot() || (found.filter.search && now() - found.readAt < SEARCH_INTERVAL_MS)) return;
+  if (isSnapshot() || (isSearch() && now() - found.readAt < SEARCH_INTERVAL_MS)) return;
   const selected = found.marked.size > 0 || found.every;
   found.waits = selected || scrollY > 200 || pointed(".tasks tbody") || document.querySelector(".tasks tbody :focus") !== null;
   if (!found.waits) await page();

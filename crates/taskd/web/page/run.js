@@ -5,7 +5,7 @@ import { bytes, clock, count, duration, plural } from "./format.js";
 import { fanOut, graph, role } from "./graph.js";
 import { journal, stepEvents } from "./journal.js";
 import { depths, lookup } from "./layout.js";
-import { factList, head, loading, named } from "./parts.js";
+import { copyButton, factList, head, loading, named } from "./parts.js";
 import { isFinal, sign, state } from "./states.js";
 import { counts, selectedStep, stepState, timeScale, toSelection } from "./step.js";
 import { s } from "./store.js";
@@ -155,7 +155,7 @@ function timeline(all) {
 export function parameters() {
   const all = Object.entries(s.run?.params ?? {});
   if (all.length === 0) return nothing;
-  return html`<section class="parameters"><h2>Parameters</h2>
+  return html`<section class="parameters"><h2>Parameters ${copyButton(JSON.stringify(s.run?.params), "parameters")}</h2>
     ${factList(all.map(([name, value]) => [name, value ? html`<code><bdi>${value}</bdi></code>` : html`<span class="dim">empty</span>`]))}
   </section>`;
 }

@@ -100,7 +100,7 @@ export function schedule() {
           <tbody>${runs.map((run) => html`<tr>
             <td><a class="open" href=${toTask(run.task)}>${when(run.tick_ms, now())}</a></td>
             <td>${state(run.state)}</td>
-            <td class="dim">${run.detail ?? nothing}</td>
+            <td class="dim end">${named(run.detail ?? "")}</td>
             <td class="number">${span(took(run))}</td>
             <td class="bar">${bar(0, (100 * took(run)) / longest, BAD.includes(run.state))}</td>
           </tr>`)}</tbody>

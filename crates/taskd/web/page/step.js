@@ -3,14 +3,15 @@
 // The URL contains the selection: `step` is the step's name, `item` the index of an item or node, and `from` the index at which the
 // page of items starts. Indexes are used instead of task IDs, so that the selection follows the new task when the run is resumed.
 import { get, now } from "./api.js";
-import { outcome, result, tries } from "./attempts.js";
+import { outcome, tries } from "./attempts.js";
 import { reads } from "./cluster.js";
-import { count, duration, plural } from "./format.js";
+import { count, duration, plural, withOutput } from "./format.js";
 import { gateDetails, gateState } from "./gates.js";
 import { fanOut, role } from "./graph.js";
-import { advice, bar, head, isDelayed, named, progress, runNow, toTask } from "./parts.js";
+import { advice, bar, head, isDelayed, named, progress, runNow, toTask, words } from "./parts.js";
 import { BAD, isFinal, state } from "./states.js";
 import { delegated, s } from "./store.js";
+import { payload, result } from "./values.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
@@ -153,7 +154,8 @@ function taskPanel({ step, tasks }, task) {
       <h2><small>${step.all_nodes ? "Node" : "Item"}</small> ${step.all_nodes ? listed?.node ?? task.spec.rules?.step?.node : named(listed?.item ?? index)}</h2> ${state(task.state)} ${details(task)}
     </div>` : nothing}
     ${task.progress && !task.finished_ms ? html`<p>${progress(task.progress)}</p>` : nothing}
-    ${listed?.gate ? html`<p>${gateDetails(listed)}</p> ${task.result === "null" ? nothing : result(task)}` : task.attempts.length > 0 ? html`${tries(task)} ${outcome(task)}` : html`<p>${advice(why?.reason ?? task.note ?? "")}</p>`}`;
+    ${listed?.gate ? html`<p>${gateDetails(listed)}</p> ${task.result === "null" ? nothing : result(task)}` : task.attempts.length > 0 ? html`${tries(task)} ${outcome(task)}` : html`<p>${advice(why?.reason ?? task.note ?? "")}</p>`}
+    ${listed?.gate ? nothing : payload(task, "Step arguments")}`;
 }
 
 /** @type {(view: StepView) => Html} */
@@ -170,9 +172,10 @@ function items(view) {
   /** @type {(task: StepTask) => Html} */
   const row = (task) => html`<tr class=${task.index === selected ? "on" : ""}>
     <th scope="row"><a class="open select" href=${toSelection({ step: view.step.name, item: task.index })} aria-current=${task.index === selected ? "step" : nothing}>
-      ${all_nodes ? task.node : html`<span class="dim">[${task.index}]</span> ${named(task.item ?? "")}`}</a></th>
+      ${all_nodes ? task.node : html`<span class="dim">[${task.index}]</span> ${words(task.item ?? "")}`}</a>
+      ${task.reason ? html`<span class="cause narrow dim">${named(withOutput(task.reason, task.output_line))}</span>` : nothing}</th>
     <td>${state(task.state)}</td>
-    <td class="wide dim" title=${task.reason ?? task.result ?? nothing}>${task.gate ? gateDetails(task) : task.reason ? named(task.reason) : task.progress ? progress(task.progress) : task.result ? html`<code>${task.result}</code>` : nothing}</td>
+    <td class="wide dim" title=${task.reason ?? task.result ?? nothing}>${task.gate ? gateDetails(task) : task.reason ? html`<span class="cause">${named(withOutput(task.reason, task.output_line))}</span>` : task.progress ? progress(task.progress) : task.result ? html`<code>${words(task.result)}</code>` : nothing}</td>
     <td class="number">${duration(task, now())}</td>
     <td class="bar wide">${barOf(task)}</td>
   </tr>`;

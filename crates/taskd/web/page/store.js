@@ -11,6 +11,8 @@ export const s = {
   failed: null, // the tasks that have been read for them
   hasOlderFailures: false, // true if `problems` is incomplete
   workflowCounts: null, // the started and the suspended workflows
+  finished: null, // the tasks that have finished under this leader, by minute
+  approvals: null, // the open approvals of the oldest runs, and the number of runs that wait for one
   changes: [], // what happened, newest first
   decisions: [], // the routine decisions of workflows, newest first
   showsDecisions: false, // true if the events include them

@@ -1,19 +1,23 @@
 // One task or run: the reason for its state, its attempts or steps, and its history.
 import { get, now } from "./api.js";
-import { chosen, outcome, result, tries } from "./attempts.js";
+import { chosen, outcome, tries } from "./attempts.js";
 import { reads, seek } from "./cluster.js";
 import { again, command, quote } from "./command.js";
-import { clock, duration, isReboot, isRun, moment, plural, span, title, when } from "./format.js";
+import { clock, duration, isReboot, isRun, moment, plural, shorten, span, title, when, withOutput } from "./format.js";
 import { approvalFacts, openSignals, workflowFacts } from "./gates.js";
 import { isRunAction, isRunNow, splitSuspensionHint } from "./messages.js";
 import { show } from "./output.js";
-import { advice, archivedTag, copy, factList, isDelayed, loading, named, nothing as empty, order, progress, retry, runNow, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
+import { advice, archivedTag, copy, copyButton, factList, isDelayed, loading, named, nothing as empty, order, progress, retry, runNow, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
 import { operatorActions } from "./resume.js";
 import { isSuspended, parameters, runNote, steps, workspace } from "./run.js";
 import { BAD, CAN, state } from "./states.js";
 import { stepPanel, stepTask } from "./step.js";
 import { canStart, delegated, s } from "./store.js";
+import { payload, result } from "./values.js";
 import { html, nothing } from "./vendor/lit-html.js";
+
+const DEPENDENCIES_SHOWN = 20;
+const EVENTS_SHOWN = 60;
 
 reads("task", async () => {
   const { id } = s.filter;
@@ -33,18 +37,19 @@ export function task() {
   const run = isRun(spec);
   // The page of a run already offers what these commands do.
   const redundant = run && isRunAction(why.remedy ?? "");
+  const hasFailed = CAN.retry.includes(view.state) || view.state === "retrying";
   return html`<article data-id=${id}>
     <header>
       <h1 tabindex="-1"><small>${spec.rules?.workflow ? "Workflow" : run ? "Run" : spec.rules?.step ? "Step" : "Task"}</small> ${named(called(view))}</h1> ${state(shownState(view))} ${view.archived ? archivedTag : nothing}
       <span class="acts">${actions(view)}</span>
     </header>
-    ${isSuspended() ? suspension(why) : why.reason ? html`<p class="why">${advice(why.reason, redundant ? null : why.remedy)}</p>` : nothing}
+    ${isSuspended() ? suspension(why) : why.reason ? html`<p class="why">${advice(withOutput(why.reason, hasFailed && view.output_line), redundant ? null : why.remedy)}</p>` : nothing}
     ${acknowledgment(view)}
     ${run ? html`${runNote(why.reason)} ${openSignals()}` : nothing}
     ${view.archived ? html`<p class="acknowledged dim">This ${run ? "run" : "task"} exists only in the archive and can no longer be changed.</p>` : nothing}
     ${run ? steps() : nothing}
     <div class="columns">
-      <div>${run ? html`${stepPanel()} ${result(view, "Run result")}` : attempts(view)}</div>
+      <div>${run ? html`${stepPanel()} ${result(view, "Run result")}` : attempts(view)} ${payload(view)}</div>
       <div>${run ? parameters() : nothing} ${facts(view)} ${story(run)}</div>
     </div>
   </article>`;
@@ -107,7 +112,7 @@ function attempts(view) {
 /** A task without a name is called by its command, if the reader may see that. */
 function called({ spec, id }) {
   const run = spec.name ? null : command(spec);
-  return run ? quote(run.argv).slice(0, 80) : title(spec, id);
+  return run ? shorten(quote(run.argv), 80) : title(spec, id);
 }
 
 /** After the view is drawn: its output is written into the box by itself. */
@@ -121,13 +126,11 @@ function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_, 
   const { retries, origin, labels, rules } = spec;
   const { job, step } = rules ?? {};
   const rest = [spec.run_timeout_ms && `${span(spec.run_timeout_ms)} per ${job || rules?.workflow ? "run" : "attempt"}`, spec.priority && `priority ${spec.priority}`, ...(rules?.limits ?? []).map(({ key, max }) => `${key} ≤ ${max}`)];
-  const payload = !run && !job && typeof spec.payload === "string" && spec.payload;
   const jobName = job ?? step?.job;
   return factList([
     ["Job", jobName && html`<a href=${toJob(jobName)}>${jobName}</a>`],
     ["Run", step && html`<a href=${toStep(step)}><code>${step.run.slice(0, 12)}</code></a>, ${step.step ? html`step ${named(step.step)}` : "decision"}`],
-    ["Command", run && html`<code>${quote(run.argv)}</code>`],
-    ["Payload", payload && html`<code>${payload.slice(0, 2_000)}</code>`],
+    ["Command", run && html`<code class="outcome">${quote(run.argv)}</code> ${copyButton(quote(run.argv), "command")}`],
     ["Kind", !job && (rules?.workflow || step?.gate ? spec.kind : `${spec.kind}, ${retries.max ? `up to ${retries.max + 1} attempts` : "no retries"}`)],
     ["Schedule", origin && html`${delegated() ? origin.schedule : html`<a href=${toSchedule(origin.schedule)}>${origin.schedule}</a>`}${origin.backfill ? ", backfill" : origin.triggered ? ", triggered manually" : ""}`],
     ["Scheduled for", origin?.backfill && moment(origin.tick_ms)],
@@ -139,7 +142,8 @@ function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_, 
     ["Resumed", s.run?.round > 0 && plural(s.run.round, "time")],
     ["Tasks", isRun(spec) && !delegated() && html`<a href=${(finished_ms && s.status?.archive ? toHistory : toTasks)({ run: id })}>All tasks of this run</a>`],
     ["Not before", ["scheduled", "retrying"].includes(now_) && not_before_ms && `${clock(not_before_ms)}, in ${span(not_before_ms - now())}`],
-    ["Waiting for", waits_for.length > 0 && waits_for.slice(0, 20).map(({ task }) => html`<a href=${toTask(task)}><code>${task.slice(0, 12)}</code></a> `)],
+    ["Waiting for", waits_for.length > 0 && html`${waits_for.slice(0, DEPENDENCIES_SHOWN).map(({ task }) => html`<a href=${toTask(task)}><code>${task.slice(0, 12)}</code></a> `)}
+      ${waits_for.length > DEPENDENCIES_SHOWN ? `and ${waits_for.length - DEPENDENCIES_SHOWN} more` : nothing}`],
     [rules?.worker ? "Worker labels" : "Node labels", Object.keys(labels).length > 0 && named(Object.entries(labels).map((pair) => pair.join("=")).join(" "))],
     ["Limits", rest.filter(Boolean).join(", ")],
     ["Environment", run && Object.keys(run.env ?? {}).length > 0 && html`<code>${quote(archived ? Object.keys(run.env) : Object.entries(run.env).map((pair) => pair.join("=")))}</code>${archived ? " (values are not archived)" : ""}`],
@@ -159,9 +163,11 @@ const WHAT = {
 function story(run) {
   const { timeline, gaps } = s.task;
   if (timeline.length === 0) return nothing;
+  const shown = s.whole.has("timeline") ? timeline : timeline.slice(-EVENTS_SHOWN);
   return html`<section class="events">
     <h2>${run ? "History" : "Timeline"}</h2>
-    <ol>${timeline.slice(-60).map(({ at_ms, what, attempt, node, detail, by, through }) => html`<li>
+    ${shown.length < timeline.length ? html`<button class="quiet more" data-do="whole" value="timeline">Show earlier events</button>` : nothing}
+    <ol>${shown.map(({ at_ms, what, attempt, node, detail, by, through }) => html`<li>
       <time>${clock(at_ms)}</time>
       <span class=${by ? "" : "dim"}>${attempt ? `attempt ${attempt} ` : ""}${WHAT[what] ?? what}${node ? ` on ${node}` : ""}${detail ? html`: ${named(detail)}` : nothing}${by ? html` by ${named(by)}` : nothing}${through ? ` via ${through}` : ""}</span>
     </li>`)}</ol>

@@ -4,10 +4,11 @@ import { hasNewFilters, suspensionError } from "./cluster.js";
 import { dateFields } from "./dates.js";
 import { groupHeading } from "./failures.js";
 import { clock, count, moment, plural, span, when } from "./format.js";
-import { archivedTag, named, nothing as empty, noTask, order, paramList, preview, progress, toList, toTask, toView } from "./parts.js";
-import { able, found, isHistory, isSnapshot, isSuspended, matchesFilter, need, selectsSteps, showsSteps } from "./rows.js";
+import { archivedTag, named, nothing as empty, noTask, order, paramList, preview, progress, toList, toTask, toView, words } from "./parts.js";
+import { able, found, isHistory, isSearch, isSnapshot, isSuspended, matchesFilter, need, selectsSteps, showsSteps } from "./rows.js";
 import { BAD, CAN, isFinal, state } from "./states.js";
 import { draw, isList, s } from "./store.js";
+import { TASK_TABS, tab } from "./tabs.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
@@ -15,15 +16,7 @@ const SPARE = 8; // rows above and below the window, so that scrolling and stepp
 
 const TASKS = {
   noun: "task",
-  choices: [
-    { label: "All" },
-    { label: "Failed", state: BAD.join() },
-    { label: "Running", state: "running,cancelling" },
-    { label: "Queued", state: "queued" },
-    { label: "Waiting", state: "scheduled,blocked,retrying" },
-    { label: "Succeeded", state: "succeeded" },
-    { label: "Cancelled", state: "cancelled" },
-  ],
+  choices: TASK_TABS,
   fields: () => html`${select("node", "All nodes", (s.nodes ?? []).map(({ node }) => node))}
     ${select("kind", "All kinds", [...(s.nodes ?? []).flatMap((node) => node.kinds), ...(s.workflowCounts?.kinds ?? [])].sort())}
     ${select("schedule", "All schedules", (s.schedules ?? []).map(({ name }) => name))}
@@ -37,11 +30,14 @@ export const tasks = () => list(TASKS);
 
 const heading = ({ noun }) => `${noun[0].toUpperCase()}${noun.slice(1)}`;
 
+/** True if the filter selects failures. Rows must be equally high, so only such lists have two lines for causes. */
+const selectsFailures = ({ state: states, group, error }) => Boolean(group || error || states === BAD.join());
+
 /** Renders a list. The layout has what differs between tasks and workflows. */
 export function list(layout) {
   const [first, till] = windowed();
   need(till + 100);
-  return html`<section class="tasks ${isHistory() ? "history" : ""}">
+  return html`<section class="tasks ${isHistory() ? "history" : ""} ${selectsFailures(s.filter) ? "failing" : ""}">
     <h1 class="unseen">${heading(layout)}s</h1>
     ${s.filter.group ? groupHeading(s.filter.group) : modes(layout)}
     <div class="bar-top">${filters(layout)} ${selection(layout)}</div>
@@ -77,19 +73,18 @@ export const select = (name, all, values) => values.length > 1 || s.filter[name]
   ${[...new Set([...values, s.filter[name]].filter(Boolean))].map((value) => html`<option value=${value} .selected=${s.filter[name] === value}>${value}</option>`)}
 </select>` : nothing;
 
+const textFilter = (name, label, example) => html`<input type="search" name=${name} .value=${s.filter[name] ?? ""}
+  placeholder=${label} aria-label=${label} title="For example, ${example}" autocomplete="off" autocapitalize="off" spellcheck="false" />`;
+
 function filters(layout) {
-  const counts = s.status?.tasks ?? {};
-  const sum = (names) => names.reduce((all, name) => all + (counts[name] ?? 0), 0);
-  // The status counts all tasks, which would read as the number of matches.
-  const hasCounts = layout === TASKS && !isHistory() && !s.filter.q && !s.filter.group;
-  const choice = ({ label, state: states = "", workflow_state = "" }) => html`<a href=${toList({ state: states, workflow_state })}
-    aria-current=${(s.filter.state ?? "") === states && (s.filter.workflow_state ?? "") === workflow_state ? "true" : "false"}>
-    ${label} ${hasCounts ? html`<small>${count(sum(states ? states.split(",") : Object.keys(counts)))}</small>` : nothing}</a>`;
   return html`<form class="filters" role="search">
     <span class="search">
       <input id="search" type="search" name="q" .value=${s.filter.q ?? ""} placeholder="Argument, name, key or ID" aria-label="Search ${layout.noun}s" autocomplete="off" spellcheck="false" /><kbd class="wide">/</kbd>
     </span>
-    <nav aria-label="State">${layout.choices.filter((one) => !isHistory() || canBeFinal(one)).map(choice)}</nav>
+    <span class="conditions">
+      ${textFilter("argument", "Exact argument", "customer=4711")} ${textFilter("error", "Error contains", "connection refused")}
+    </span>
+    <nav aria-label="State">${layout.choices.filter((one) => !isHistory() || canBeFinal(one)).map(tab)}</nav>
     <span class="selects">${layout.fields()}</span>
   </form>`;
 }
@@ -176,11 +171,11 @@ const shownState = (task) => (task.state === "running" && ["waiting", "suspended
 function details(task) {
   const { id, end, workflow, not_before_ms } = task;
   const shown = shownState(task);
-  if (BAD.includes(shown)) return html`${task.acknowledged ? html`<span class="dim">(acknowledged)</span> ` : nothing}${named(end)}`;
-  if (shown === "suspended") return named(suspensionError(task) ?? "");
-  if (shown === "waiting" && workflow.waiting_for) return html`for ${named(workflow.waiting_for)}${workflow.until_ms ? html`<span class="dim">, until ${when(workflow.until_ms, now())}</span>` : nothing}`;
+  if (BAD.includes(shown)) return html`<span class="clamp">${task.acknowledged ? html`<span class="dim">(acknowledged)</span> ` : nothing}${words(end)}</span>`;
+  if (shown === "suspended") return words(suspensionError(task) ?? "");
+  if (shown === "waiting" && workflow.waiting_for) return html`for ${words(workflow.waiting_for)}${workflow.until_ms ? html`<span class="dim">, until ${when(workflow.until_ms, now())}</span>` : nothing}`;
   if (CAN["run-now"].includes(shown) && !task.isGate) {
-    return html`${order("runNow", id, "Run now", task.owner, task.job)} ${not_before_ms > now() ? html`<span class="dim">due in ${span(not_before_ms - now())}</span>` : nothing} ${named(end)}`;
+    return html`${order("runNow", id, "Run now", task.owner, task.job)} ${not_before_ms > now() ? html`<span class="dim">due in ${span(not_before_ms - now())}</span>` : nothing} ${words(end)}`;
   }
   return task.progress && !task.finished_ms ? progress(task.progress) : nothing;
 }
@@ -191,12 +186,12 @@ const row = (layout, first) => (task, at) => {
   return html`<tr data-id=${id} aria-rowindex=${first + at + 2} class=${on ? "on" : ""}>
     <td>${task.archived ? nothing : html`<input type="checkbox" data-do="mark" value=${id} aria-label="Select ${task.title}" .checked=${on} />`}</td>
     <td>${state(shownState(task))}</td>
-    <td><span class="title"><a class="open" href=${toTask(id)} title=${id}>${named(task.title)}</a>${task.preview && task.preview !== task.title ? preview(task.preview) : paramList(task.params)}${
+    <td><span class="title"><a class="open" href=${toTask(id)} title=${id}>${words(task.title)}</a>${task.preview && task.preview !== task.title ? preview(task.preview) : paramList(task.params)}${
       task.isIdMatch ? html`<span class="tag">ID match</span>` : nothing}${task.archived ? archivedTag : nothing}</span></td>
     ${layout.cells(task)}
     <td class="number">${isHistory() ? finished_ms && moment(finished_ms) : when(task.submitted_ms, now())}</td>
     <td class="wide number">${began ? span((finished_ms ?? now()) - began) : nothing}</td>
-    <td class="wide" title=${(task.state !== "succeeded" && task.end) || nothing}>${details(task)}</td>
+    <td class="details" title=${(task.state !== "succeeded" && task.end) || nothing}>${details(task)}</td>
   </tr>`;
 };
 
@@ -204,7 +199,7 @@ function none(layout) {
   if (found.busy || !found.fresh || found.next) return nothing;
   const filtered = Object.entries(s.filter).some(([name, value]) => value && !["steps", "decisions", "history"].includes(name));
   if (!filtered) return isHistory() ? empty(`No ${layout.noun}s have finished yet.`) : layout.none();
-  const mayBeArchived = s.filter.q && !isHistory() && s.status?.archive;
+  const mayBeArchived = isSearch() && !isHistory() && s.status?.archive;
   return empty(`No matching ${layout.noun}s.`, mayBeArchived ? html`<a href=${toListHistory()}>Search the archive</a>`
     : html`<a href=${toView(s.view, { history: s.filter.history })}>Show all</a>`);
 }

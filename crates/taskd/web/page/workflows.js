@@ -1,7 +1,7 @@
 // The list of workflows, and their numbers on the overview.
 import { get } from "./api.js";
 import { reads, suspensionError } from "./cluster.js";
-import { count, plural } from "./format.js";
+import { count, firstLine, plural } from "./format.js";
 import { named, nothing as empty, toView } from "./parts.js";
 import { BAD } from "./states.js";
 import { s } from "./store.js";
@@ -27,7 +27,8 @@ let searchedAt = 0;
 
 reads("workflowCounts", async () => {
   /** @type {WorkerList} */
-  const { workflows: started = 0, kinds } = await get("workers");
+  const { workflows: started = 0, kinds, finished } = await get("workers");
+  s.finished = finished ?? null;
   let { suspended = [], hasMore = false } = (started > 0 && s.workflowCounts) || {};
   if (started > 0 && Date.now() - searchedAt >= SUSPENDED_INTERVAL_MS) {
     /** @type {TaskPage} */
@@ -51,7 +52,7 @@ export function suspendedRows() {
     id: "suspended",
     sign: "suspended",
     subject: html`<a class="open" href=${toView("workflows", { workflow_state: "suspended" })}>${subject}</a>`,
-    what: html`<span class="clamp"><span class="warn">suspended</span> in ${kinds.join(", ")}${error ? html`${suspended.length > 1 ? ", the latest" : ""}: ${named(error)}` : nothing}</span>`,
+    what: html`<span class="warn">suspended</span> in ${kinds.join(", ")}${error ? html`${suspended.length > 1 ? ", the latest" : ""}: ${named(firstLine(error))}` : nothing}`,
   }];
 }
 

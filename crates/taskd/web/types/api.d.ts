@@ -34,6 +34,7 @@ interface Attempt {
 }
 
 interface TaskSpec {
+  payload?: string | number[];
   kind: string;
   idempotency_key?: string | null;
   origin?: { schedule: string; tick_ms: number; backfill?: boolean } | null;
@@ -49,6 +50,7 @@ interface TaskView {
   submitted_ms: number;
   run_started_ms?: number | null;
   params?: Record<string, string>;
+  preview?: string | null;
   archived?: boolean;
   acknowledged?: object | null;
   finished_ms?: number | null;
@@ -60,6 +62,7 @@ interface TaskView {
 
 interface TaskPage {
   tasks: TaskView[];
+  total?: number | null;
   next?: string | null;
   warnings?: string[];
 }
@@ -76,6 +79,7 @@ interface StepEvent {
 
 interface Why {
   reason: string;
+  remedy?: string | null;
 }
 
 interface ScheduleView {
@@ -110,6 +114,7 @@ interface ResumePlan {
   steps: { name: string; action: string; changed: boolean }[];
   nodes?: string[];
   outdated: boolean;
+  kept_before_rollback?: string[];
 }
 
 interface Param {
@@ -170,6 +175,7 @@ interface Received {
 interface StepTask extends Timed {
   submitted_ms: number;
   gate?: { signal?: string; topic?: string; wait_ms?: number; excludes_owner?: boolean; received?: Received };
+  output_line?: string;
   may_signal?: boolean;
   id: string;
   index: number;
@@ -199,10 +205,13 @@ interface RunView {
   workflow?: { version?: number; restarts: number; unread_signals: string[]; unread_messages: Record<string, number> };
 }
 
-interface Figures {
+interface FinishedTasks {
   at_ms: number;
   succeeded: number;
   failed: number;
+}
+
+interface Figures extends FinishedTasks {
   cancelled: number;
   p50_ms?: number | null;
   p95_ms?: number | null;
@@ -317,6 +326,7 @@ interface WorkerList {
   workers: WorkerView[];
   total: number;
   workflows?: number;
+  finished?: FinishedTasks[];
   oldest_result_ms?: number | null;
 }
 

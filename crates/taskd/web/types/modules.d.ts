@@ -43,21 +43,24 @@ declare module "*/format.js" {
   export function count(number: number): string;
   export function duration(timed: Timed, now: number): string;
   export function end(how: AttemptEnd): string;
+  export function firstLine(text: string): string;
   export function hour(ms: number): string;
   export function moment(ms: number): string;
   export function plural(number: number, word: string, words?: string): string;
   export function precise(ms: number): string;
+  export function shorten(text: string, lengthMax: number): string;
   export function span(ms: number): string;
   export function succeeded(how: AttemptEnd): boolean;
   export function title(spec: TaskSpec, id: string): string;
   export function when(ms: number, now: number): string;
+  export function withOutput(reason: string, line?: string): string;
 }
 
 declare module "*/orders.js" {
   export const orders: Record<string, (value: string) => unknown>;
-  export function agreed(question: string, details: string | Html, yes: string, bad: boolean, effects?: string[]): Promise<boolean>;
+  export function agreed(question: string, details: string | Html, yes: string, bad: boolean, effects?: string[], matches?: Html): Promise<boolean>;
   export function attempt(work: () => Promise<void>): Promise<void>;
-  export function became(action: string, result: BulkDone, withHistory?: BulkPage): void;
+  export function became(action: string, result: BulkDone, withHistory?: { send: BulkPage; filter: Query }): void;
   export function confirmed(dialog: HTMLDialogElement): Promise<boolean>;
   export function tell(words: string, more?: { bad?: boolean }): void;
 }
@@ -70,6 +73,7 @@ declare module "*/parts.js" {
   export function advice(reason: string, remedy?: string): Html;
   export function archiveLinks(by: string, name: string): Html;
   export function bar(from: number, to: number, bad: unknown, waited?: number): Html;
+  export function copyButton(text: string, name: string): Html;
   export function ended(task: TaskView, lastLine?: string | false): Html;
   export function factList(all: [name: string, fact: unknown][]): Html;
   export function head(...columns: (string | Html)[][]): Html;
@@ -86,15 +90,21 @@ declare module "*/parts.js" {
   export function some<T>(name: string, all: T[], urgent: (one: T) => boolean): [shown: T[], more: Html];
   export function toHistory(filter: Query): string;
   export function toJob(name: string): string;
+  export function toList(change: Query): string;
   export function toSchedule(name: string): string;
   export function toTask(id: string): string;
   export function toTasks(filter: Query): string;
   export function toTrends(filter: Query): string;
   export function toView(view: string, filter: Query): string;
+  export function words(text: string): Html;
 }
 
 declare module "*/places.js" {
   export function slots(of: { slots: number; used: number }): Html | string;
+}
+
+declare module "*/rows.js" {
+  export const found: { filter: Query; total: number | null };
 }
 
 declare module "*/schedules.js" {
@@ -152,6 +162,22 @@ interface ProblemRow {
   what: Html | string;
   at?: string;
   act?: Html | false;
+}
+
+/** A step with a signal. `decision` is set once this page has approved or rejected it. */
+interface SignalStep {
+  run: RunView;
+  name: string;
+  task: StepTask;
+  decision?: string;
+}
+
+/** A task that a bulk action matches. */
+interface Match {
+  id: string;
+  kind: string;
+  job?: string | null;
+  preview?: string | null;
 }
 
 /** A scheduled run that a new run repeats. */
@@ -220,6 +246,8 @@ declare module "*/store.js" {
     failed: TaskView[] | null;
     hasOlderFailures: boolean;
     workflowCounts: { started: number; suspended: TaskView[]; hasMore: boolean; kinds: string[] } | null;
+    finished: FinishedTasks[] | null;
+    approvals: { gates: SignalStep[]; total: number } | null;
     whole: Set<string>;
     trends: LoadedTrends | null;
     jobs: OrFailure<JobList> | null;
