@@ -17,6 +17,30 @@ const SIGNALS: [&str; 25] = [
     "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ",
 ];
 
+/// The words that distinguish an error from other output, in lowercase.
+const ERROR_WORDS: [&str; 14] = [
+    "error",
+    "exception",
+    "fatal",
+    "panic",
+    "failed",
+    "cannot",
+    "could not",
+    "unable to",
+    "denied",
+    "refused",
+    "no such",
+    "no space",
+    "not found",
+    "timed out",
+];
+
+/// Returns true if a line of output reads like an error.
+pub fn is_error(line: &str) -> bool {
+    let lowercase = line.to_ascii_lowercase();
+    ERROR_WORDS.into_iter().any(|word| lowercase.contains(word))
+}
+
 /// Returns the reason why a task has failed, is waiting for a retry, or was cancelled by the leader.
 pub fn of_task(task: &TaskView) -> Option<String> {
     if !task.state.is_failure() && task.state != TaskState::Retrying {

@@ -1,18 +1,28 @@
 //! Selects the line of a failed command's output that most likely explains the failure.
 
-use proto::cause::OUTPUT_LINE_BYTES_MAX;
+use proto::cause::{OUTPUT_LINE_BYTES_MAX, is_error};
 use proto::runner::TAIL_BYTES_MAX;
 use proto::task::AttemptEnd;
 
 /// The beginnings of lines that programs print after their error, in lowercase.
-const TRAILERS: [&str; 9] =
-    ["note:", "hint:", "detail:", "usage:", "try '", "see '", "node.js v", "make: ***", "exit status"];
+const TRAILERS: [&str; 10] = [
+    "note:",
+    "hint:",
+    "detail:",
+    "usage:",
+    "try '",
+    "see '",
+    "node.js v",
+    "make: ***",
+    "exit status",
+    "tar: exiting",
+];
 
 /// The labels that mark a line as an error, in lowercase.
 const LABELS: [&str; 4] = ["error:", "exception:", "fatal:", "panic:"];
 
-/// The number of final lines among which a labeled one is preferred. A script may clean up after its error.
-const CANDIDATES_MAX: usize = 3;
+/// The number of final lines among which an error is preferred. A script may clean up after its error.
+const CANDIDATES_MAX: usize = 5;
 
 /// Returns true if the output can add to this outcome. Other failures have a message of their own.
 pub(super) const fn explains(end: &AttemptEnd) -> bool {
@@ -27,7 +37,9 @@ pub(super) fn select(tail: &str) -> Option<Box<str>> {
     let lines = tail.rsplit(['\n', '\r']).map(printable);
     let lines: Vec<_> = lines.filter(|line| line.contains(char::is_alphanumeric)).collect();
     let candidates = || lines.iter().filter(|line| !is_trailer(line)).take(CANDIDATES_MAX);
-    let line = candidates().find(|line| has_label(line)).or_else(|| candidates().next()).or(lines.first())?;
+    let error =
+        candidates().find(|line| has_label(line)).or_else(|| candidates().find(|line| is_error(line)));
+    let line = error.or_else(|| candidates().next()).or(lines.first())?;
     Some(text::shorten(line.trim(), OUTPUT_LINE_BYTES_MAX).into())
 }
 
@@ -64,7 +76,10 @@ mod tests {
             ("Error: refused\n    at main (a.js:1)\n}\n\nNode.js v22.1.0\n", Some("Error: refused")),
             ("ls: invalid option\nTry 'ls --help' for more information.\n", Some("ls: invalid option")),
             ("FATAL: no such role\nremoving the lock\n", Some("FATAL: no such role")),
-            ("error: retrying\none\ntwo\ndisk full\n", Some("disk full")),
+            ("error: retrying\n1\n2\n3\n4\ndisk full\n", Some("disk full")),
+            ("cp: cannot stat 'a'\nFinished\n", Some("cp: cannot stat 'a'")),
+            ("tar: a: Cannot stat\ntar: Exiting due to previous errors\n", Some("tar: a: Cannot stat")),
+            ("ValueError: bad\na\nb\nbackup failed\n", Some("ValueError: bad")),
             ("usage: backup VOLUME\n", Some("usage: backup VOLUME")),
             (" \n---\n", None),
         ];

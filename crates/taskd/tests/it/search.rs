@@ -164,7 +164,7 @@ async fn exact_arguments_and_errors_select_only_their_tasks() {
         mail(&json!({ "kwargs": { "customer": customer, "text": "x".repeat(bytes) } }).to_string())
     };
     let mut retried = receipt(4711, 1);
-    (retried["retries"], retried["backoff"]) = (json!(1), json!("1h"));
+    retried["retries"] = json!(1);
     let failed = submit(ada, retried).await;
     let message = format!("delivery failed\n{}mailbox is full", "detail ".repeat(50));
     work(

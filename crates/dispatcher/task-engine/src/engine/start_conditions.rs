@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use placement::{Completion, Now, Place};
+use placement::{Completion, Need, Now, Place};
 use proto::TaskId;
 use proto::task::{Condition, Dependency, TaskState};
 use task_store::{Task, TaskEvent, Transition};
@@ -193,6 +193,8 @@ impl Engine {
             "the kind is paused, and the task could not start"
         } else if task.run.is_some() {
             "the run could not start"
+        } else if self.fleet.available(&Need::of(&task.spec), now.at).next().is_none() {
+            "no node or worker that can run the task became available"
         } else {
             "no slot became available"
         };

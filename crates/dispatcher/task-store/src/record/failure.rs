@@ -1,6 +1,6 @@
 //! The error by which a failing task is grouped.
 
-use proto::cause::{self, OUTPUT_LINE_BYTES_MAX};
+use proto::cause::{self, OUTPUT_LINE_BYTES_MAX, is_error};
 use proto::message::without_item;
 use proto::schedule::ScheduleSpec;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskState};
@@ -20,24 +20,6 @@ const EXECUTABLE_BYTES_MAX: usize = 64;
 
 /// The pattern of a task whose record has no error message.
 const UNKNOWN: &str = "unknown error";
-
-/// The words that distinguish an error from other output, in lowercase.
-const ERROR_WORDS: [&str; 14] = [
-    "error",
-    "exception",
-    "fatal",
-    "panic",
-    "failed",
-    "cannot",
-    "could not",
-    "unable to",
-    "denied",
-    "refused",
-    "no such",
-    "no space",
-    "not found",
-    "timed out",
-];
 
 /// The line of output that explains a failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,12 +157,6 @@ fn mask(message: &str) -> String {
     }
     let pattern = text::shorten(pattern.trim_end(), PATTERN_BYTES_MAX);
     if pattern.is_empty() { UNKNOWN.to_owned() } else { pattern }
-}
-
-/// Returns true if a line of output reads like an error. A line of progress would split its group.
-fn is_error(line: &str) -> bool {
-    let lowercase = line.to_ascii_lowercase();
-    ERROR_WORDS.into_iter().any(|word| lowercase.contains(word))
 }
 
 /// Returns true for numbers, IDs, IP addresses and email addresses.

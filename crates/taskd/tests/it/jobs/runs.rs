@@ -64,7 +64,7 @@ async fn a_failed_pipeline_resumes_at_the_failed_item() {
     let ran =
         cluster.cli(&["job", "run", "backup", "--param", &param, "--param", "volume=$v 2", "--wait"]).await;
     let id = ran.stdout.trim();
-    ran.refused(7, &["copy[1] failed", "\n  disk full\n", &format!("taskd task retry {id}")]);
+    ran.refused(7, &["copy[1] b failed", "\n  disk full\n", &format!("taskd task retry {id}")]);
     assert!(!ran.stderr.contains('\x1b'), "{ran:?}");
     assert_eq!(row(&ran.stderr, "copy")[1..3], ["failed", "2/3"]);
     assert_eq!(states(&cluster, id).await, ["succeeded", "skipped", "succeeded", "failed"]);

@@ -115,7 +115,7 @@ fn a_requested_retry_delay_survives_a_leader_change() {
     (end.permanent, end.error) = (true, Some(error.clone()));
     leader.sync(&mut worker);
     assert_eq!((leader.state(id), leader.result(id).error), (TaskState::Failed, Some(error)));
-    assert!(leader.why(id).ends_with("ValueError: no [2J card)"), "{}", leader.why(id));
+    assert!(leader.why(id).starts_with("ValueError: no [2J card;"), "{}", leader.why(id));
 }
 
 #[test]
