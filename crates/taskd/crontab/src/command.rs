@@ -58,7 +58,7 @@ impl Command {
                  exits; write >FILE 2>&1",
             ),
             (
-                !self.stdin.is_empty() && !script.ends_with([' ', '\t']),
+                !self.stdin.is_empty(),
                 "as in cron, the command ends at the first unescaped %, and the rest is standard input; write \\% \
                  for a percent sign",
             ),

@@ -1,10 +1,17 @@
 //! Recognizes lines that contain only a part of a command. Such a part can do harm, so it is never imported.
 
-use crate::command::{Command, base_name};
+use crate::command::{Command, base_name, without_quotes};
 use crate::line::{self, Line};
 
 /// The shells whose syntax is checked.
 const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
+
+/// The programs whose input usually follows a word directly, as in `mail joe%Hello`.
+const READERS: [&str; 7] = ["cat", "mail", "mailx", "sendmail", "tee", "wall", "write"];
+
+/// The words that begin and end a compound command.
+const COMPOUNDS: [(&str, &str); 6] =
+    [("if", "fi"), ("case", "esac"), ("for", "done"), ("while", "done"), ("until", "done"), ("{", "}")];
 
 /// Parses a line, and rejects a job or an assignment that belongs together with an adjacent line.
 pub(crate) fn parse_between<'a>(previous: &str, text: &'a str, next: &str) -> Line<'a> {
@@ -45,11 +52,22 @@ fn continues(previous: &str, text: &str) -> bool {
 
 /// Checks that the shell receives a whole command.
 pub(crate) fn check(command: &Command, shell: &str) -> Result<(), String> {
-    let is_open = SHELLS.contains(&base_name(shell)) && is_open(&command.script);
-    if !command.stdin.is_empty() && (is_open || command.script.ends_with('+')) {
-        Err("the command is incomplete, because cron ends it at the first unescaped %; write \\%".to_owned())
+    if !SHELLS.contains(&base_name(shell)) {
+        return Ok(());
+    }
+    let bare = without_quotes(&command.script);
+    let commands = bare.split([';', '&', '|', '(', ')']);
+    let programs: Vec<_> = commands.filter_map(|it| it.split_whitespace().next()).map(base_name).collect();
+    let is_open = is_open(&command.script)
+        || COMPOUNDS.iter().any(|(start, end)| programs.contains(start) && !bare.contains(end))
+        || bare.replace("<<<", "").contains("<<") && !bare.contains("((");
+    let splits_word = !command.script.ends_with([' ', '\t', '"', '\'', ')'])
+        && !programs.iter().any(|program| READERS.contains(program));
+    if !command.stdin.is_empty() && (is_open || splits_word) {
+        Err("the command is incomplete, because cron ends it at the first unescaped %; write \\%, or put a space \
+             before a % that starts the input".to_owned())
     } else if is_open {
-        Err("the command is incomplete: it ends within quotes or parentheses, or after an operator"
+        Err("the command is incomplete: it ends within quotes or a compound command, or after an operator"
             .to_owned())
     } else {
         Ok(())
