@@ -165,7 +165,7 @@ impl fmt::Display for Hint {
                 write!(
                     f,
                     "{KEPT_STEPS}{}{lost}; if that is safe to repeat, an operator can \
-                     run taskd task retry {run} --from {from}; otherwise, omit --from",
+                     run taskd task retry {run} --from {from}",
                     steps.join(", ")
                 )
             }

@@ -19,7 +19,7 @@ use proto::task::{Rules, check_keys, check_run_options};
 pub use self::cleanups::warnings;
 pub use self::nodes::{NODES_MAX, required_feature};
 pub(crate) use self::rollbacks::before_rollbacks;
-pub use self::rollbacks::once_warnings;
+pub use self::rollbacks::repetition_warnings;
 use crate::params;
 use crate::placeholder::{is_param_name, is_step_name};
 

@@ -197,6 +197,7 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
         },
     )?;
     warn(output, &applied.warnings);
+    warn(output, &new.job_warnings());
     print_pending(output, applied.pending.as_deref());
     let concerns =
         |section| applied.changes.iter().any(|change| ConfigSection::of_change(change) == Some(section));

@@ -20,7 +20,7 @@ use super::follow::{self, From};
 use super::outage::retrying;
 use super::output::{self, Output, json};
 use super::run::logs::Selection;
-use super::{archive, list, run, submit};
+use super::{archive, kept_steps, list, run, submit};
 use crate::exit::Exit;
 
 /// How long the submission of a run is retried while no leader responds. Equal to the default of `task submit`.
@@ -254,19 +254,8 @@ async fn resume(client: &Client, output: Output, args: &ResumeArgs) -> Result<Ex
         force: false,
         dry_run,
     };
-    let prompts = !dry_run && !output.is_json() && args.from.is_empty() && crate::bulk::can_prompt();
-    if prompts {
-        let preview = client.resume_run(&args.run, Resume { dry_run: true, ..options.clone() }).await?;
-        warn_about_kept_steps(&preview);
-        if !preview.kept_before_rollback.is_empty() {
-            crate::bulk::confirm("resume without repeating these steps")?;
-        }
-    }
-    let plan = client.resume_run(&args.run, options).await?;
+    let plan = kept_steps::resume(client, &args.run, options, args.yes || output.is_json()).await?;
     output.either(|| json(&plan), || describe::plan(&plan))?;
-    if !prompts {
-        warn_about_kept_steps(&plan);
-    }
     if !output.is_json() {
         if plan.outdated {
             output::eprint_line(
@@ -282,17 +271,6 @@ async fn resume(client: &Client, output: Output, args: &ResumeArgs) -> Result<Ex
         });
     }
     Ok(Exit::Ok)
-}
-
-/// Names the steps that precede a rollback and that the plan does not repeat.
-pub(super) fn warn_about_kept_steps(plan: &proto::job::ResumePlan) {
-    if !plan.kept_before_rollback.is_empty() {
-        output::eprint_line(&format!(
-            "warning: a rollback can restore outdated data, because the run does not repeat {}; --from STEP \
-             repeats a step",
-            output::clean(&plan.kept_before_rollback.join(", "))
-        ));
-    }
 }
 
 async fn logs(client: &Client, output: Output, args: &StepLogsArgs) -> Result<Exit, Failure> {

@@ -32,6 +32,7 @@ mod import;
 mod incident;
 mod job;
 mod keeper;
+mod kept_steps;
 mod list;
 mod machines;
 mod maintenance;

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use client::{CallError, Client, JobCalls as _};
-use proto::api::ApiErrorKind;
+use client::{Client, JobCalls as _};
 use proto::audit::AuditEntry;
 use proto::cause;
 use proto::gate::Signal;
@@ -15,7 +14,7 @@ use view::Timeline;
 use super::args::{AckArgs, CancelArgs, RetryArgs, ShowArgs, SignalArgs, TaskId};
 use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, date, fields, json, span, span_cell, table};
-use super::{bulk, node, run, worker};
+use super::{bulk, kept_steps, node, run, worker};
 use crate::exit::Exit;
 
 /// The timeout for searching the audit log. A timeline is still useful without the callers.
@@ -375,7 +374,7 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
     if args.force || args.tasks.many.dry_run || !args.from.is_empty() {
         return crate::workflow::retry(client, output, id, args).await;
     }
-    confirm_kept_steps(client, id, args.tasks.many.yes || output.is_json()).await?;
+    kept_steps::confirm_retry(client, id, args.tasks.many.yes || output.is_json()).await?;
     if args.with_dependents {
         let ids = if args.ignore_dependencies {
             client.retry_ignoring_dependencies(id, true).await?
@@ -422,23 +421,6 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
         ));
     }
     Ok(Exit::Ok)
-}
-
-/// Names the steps that precede a rollback and that a retry would keep. Only a user at a terminal has to confirm.
-async fn confirm_kept_steps(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
-    let hint = match client.why(id).await {
-        Ok(why) => why.remedy.filter(|hint| proto::hint::names_kept_steps(hint)),
-        // The retry has a more specific error, or needs no permission to read the task.
-        Err(CallError::Api(error)) if error.kind != ApiErrorKind::NoLeader => None,
-        Err(error) => return Err(error.into()),
-    };
-    let Some(hint) = hint else { return Ok(()) };
-    output::eprint_line(&format!("warning: {}", output::clean(&hint)));
-    if is_confirmed || !bulk::can_prompt() {
-        Ok(())
-    } else {
-        bulk::confirm("retry without repeating these steps")
-    }
 }
 
 pub(super) async fn acknowledge(client: &Client, output: Output, args: &AckArgs) -> Result<Exit, Failure> {

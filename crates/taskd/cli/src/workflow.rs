@@ -34,9 +34,9 @@ pub(super) async fn retry(
 ) -> Result<Exit, Failure> {
     let dry_run = args.tasks.many.dry_run;
     let options = Resume { from: args.from.clone(), force: args.force, dry_run, ..Resume::default() };
-    let plan = client.resume_run(id, options).await?;
+    let plan =
+        crate::kept_steps::resume(client, id, options, args.tasks.many.yes || output.is_json()).await?;
     output.either(|| json(&plan), || describe(&plan))?;
-    crate::job::warn_about_kept_steps(&plan);
     if !output.is_json() {
         if let Some(risk) = &plan.risk {
             output::eprint_line(&format!("warning: {}; the retry undoes none of this", output::clean(risk)));

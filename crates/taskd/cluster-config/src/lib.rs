@@ -62,9 +62,9 @@ impl ClusterConfig {
     /// Returns warnings about steps that are valid but probably do not work as intended, each beginning with its key.
     pub fn job_warnings(&self) -> Vec<String> {
         let warnings = self.workload.jobs.iter().flat_map(|(name, job)| {
-            let after = jobs::warnings(job).into_iter().map(|warning| ("after", warning));
-            let once = jobs::once_warnings(job).into_iter().map(|warning| ("once", warning));
-            after.chain(once).map(move |(key, (step, text))| format!("job.{name}.step.{step}.{key}: {text}"))
+            let after = jobs::warnings(job).into_iter().map(|(step, text)| (step, "after", text));
+            let all = after.chain(jobs::repetition_warnings(job));
+            all.map(move |(step, key, text)| format!("job.{name}.step.{step}.{key}: {text}"))
         });
         warnings.collect()
     }

@@ -165,6 +165,10 @@ mod tests {
             (SNOOZED.to_owned(), SNOOZED),
             (Hint::JobStatus(id).to_string(), "job status "),
             (Hint::Retry(id).to_string(), "task retry "),
+            (
+                Hint::RetryFrom { run: id, steps: Vec::new(), may_be_done: false }.to_string(),
+                "a rollback can restore",
+            ),
             (Hint::Signal { gate: id, name: None }.to_string(), "task signal "),
             (Hint::FixWorkflow(id).to_string(), "; see taskd task show "),
             (Hint::UpgradeWorkers(id).to_string(), "; see taskd task show "),

@@ -12,6 +12,9 @@ use crate::run::descendants;
 /// Parts of the names of steps that probably restore an earlier state.
 const ROLLBACK_WORDS: [&str; 6] = ["rollback", "roll-back", "roll_back", "revert", "restore", "undo"];
 
+/// Parts of the names of steps that probably save a state.
+const DUMP_WORDS: [&str; 4] = ["dump", "backup", "snapshot", "save"];
+
 /// Makes each rollback wait for the steps that its outer cleanups wait for, so that it reacts to their failures before those run.
 pub(super) fn complete(job: &mut Job) {
     for (_, rollback) in
@@ -79,18 +82,26 @@ pub(crate) fn before_rollbacks(job: &Job) -> BTreeSet<StepId> {
     found
 }
 
-/// Returns the steps whose `once` probably does not work as intended, each with a warning.
-pub fn once_warnings(job: &Job) -> Vec<(&str, &'static str)> {
+/// Returns the steps that probably run more or less often than intended, each with a key and a warning.
+pub fn repetition_warnings(job: &Job) -> Vec<(&str, &'static str, &'static str)> {
     let stale = "a resumed run does not repeat this step, so a rollback that restores what it has saved discards all \
-                 changes since the first attempt; for a dump, remove once, run it after a setup that stops the \
-                 service, and write a new file each time";
+                 changes since the first attempt; a dump has to follow a setup that stops the service, have no \
+                 once, and write a new file each time";
     let on_each_node = "with node_by_node, this step still runs on every node, and once only keeps a resumed run from \
                         repeating it there; to run it a single time, move it to a job without node_by_node";
     let before_rollbacks = before_rollbacks(job);
+    let setups: Vec<_> = cleanups::pairs(job).into_iter().map(|(setup, _)| setup).collect();
+    let mut repeated = descendants(job, setups.iter().copied());
+    repeated.extend(setups);
     let mut warnings = Vec::new();
-    for (id, step) in job.steps.iter().enumerate().filter(|(_, step)| step.once) {
-        warnings.extend(before_rollbacks.contains(&id).then_some((step.name.as_str(), stale)));
-        warnings.extend(job.node_by_node.then_some((step.name.as_str(), on_each_node)));
+    for (id, step) in job.steps.iter().enumerate() {
+        let is_dump = DUMP_WORDS.iter().any(|word| step.name.to_ascii_lowercase().contains(word));
+        if before_rollbacks.contains(&id) && (step.once || is_dump && !repeated.contains(&id)) {
+            warnings.push((step.name.as_str(), if step.once { "once" } else { "after" }, stale));
+        }
+        if step.once && job.node_by_node {
+            warnings.push((step.name.as_str(), "once", on_each_node));
+        }
     }
     warnings
 }

@@ -320,6 +320,7 @@ pub(crate) struct CancelArgs {
 #[command(mut_arg("dry_run", |arg| {
     arg.requires(Resettable::Reset).help("Count the matching tasks, or list the steps that a workflow or run would repeat, without changing them")
 }))]
+#[command(mut_arg("yes", |arg| arg.requires(Resettable::Reset)))]
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     pub(crate) tasks: TasksArgs,

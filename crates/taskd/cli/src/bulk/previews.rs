@@ -54,6 +54,9 @@ fn describe(mut tasks: Vec<TaskView>, counted: &BulkDone) -> String {
         let others = ranked.iter().skip(ROWS_MAX).map(|(Reverse(number), _)| number).sum();
         lines.push(format!("and {} with other arguments", output::tasks(others)));
     }
+    if ranked.iter().any(|(Reverse(number), (_, preview))| *number > 1 && preview.ends_with('…')) {
+        lines.push("the tasks of a row can differ after the …; --argument selects an exact value".to_owned());
+    }
     if (1..counted.matched).contains(&(tasks.len() as u64)) {
         lines.push(format!(
             "this list covers {} of {} tasks",

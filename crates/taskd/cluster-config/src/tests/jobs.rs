@@ -250,4 +250,6 @@ fn once_causes_a_warning_before_a_rollback_and_on_each_node() {
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{line}: {warnings:?}");
         assert!(warnings.concat().contains(expected.unwrap_or_default()), "{warnings:?}");
     }
+    let job = job.replace(", once = true", "") + "step.d = { command = ['d'], undoes = 'c', on = 'failure' }";
+    assert!(good(&job).job_warnings().concat().contains("dump.after: a resumed run"));
 }
