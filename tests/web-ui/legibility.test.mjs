@@ -99,11 +99,6 @@ test("the overview has the chart, the approvals and complete causes", options, a
   }
 });
 
-test("the archive supplies the minutes that the leader has not counted", options, async () => {
-  const page = await browser.page(browser.at("oncall"));
-  await page.locator(".throughput rect.used").nth(10).waitFor();
-});
-
 test("a phone lists the cause of every outcome, and cuts long ones between words", options, async () => {
   const outcomes = [
     ["failed", { end: { exited: { code: 3 } }, output_line: "disk full" }, /^exit 3; output: disk full$/],

@@ -70,7 +70,7 @@ export const pointed = (selector) => matchMedia("(hover: hover)").matches && doc
 export const later = (name) => setTimeout(want, PACE, name);
 
 /** Lists that the overview shows. */
-export const OVERVIEW = ["vips", "nodes", "schedules", "failed", "maintenance", "workflowCounts", "approvals", "throughput"];
+export const OVERVIEW = ["vips", "nodes", "schedules", "failed", "maintenance", "workflowCounts", "approvals"];
 
 /** Other modules add what they show: the list of tasks, one task. */
 export const reads = (name, read) => (LISTS[name] = read);

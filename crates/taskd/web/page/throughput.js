@@ -1,7 +1,5 @@
-// The chart of finished tasks on the overview. The leader counts them, and the archive, if there is one,
-// supplies the minutes before that leader's first count.
-import { get, now } from "./api.js";
-import { reads, want } from "./cluster.js";
+// The chart of finished tasks on the overview, as the current leader has counted them.
+import { now } from "./api.js";
 import { count, hour } from "./format.js";
 import { draw, s } from "./store.js";
 import { html, nothing, svg } from "./vendor/lit-html.js";
@@ -11,38 +9,16 @@ const MINUTES = 60;
 const HEIGHT = 64;
 const BAR_MIN = 2; // keeps one failure visible among thousands of tasks
 
-/** @type {FinishedTasks[]} */
-let archived = [];
-let archivedAt = 0;
-
 /** The index of the minute under the pointer. */
 let pointedAt = -1;
-
-/** @type {() => number} */
-const firstMinute = () => (Math.floor(now() / MINUTE) - MINUTES + 1) * MINUTE;
-
-/** @type {() => number} */
-const firstCounted = () => s.finished?.[0]?.at_ms ?? Infinity;
-
-reads("throughput", async () => {
-  if (!s.status) return want("throughput");
-  if (!s.status.archive || firstCounted() <= firstMinute() || Date.now() - archivedAt < MINUTE) return;
-  archivedAt = Date.now();
-  /** @type {Trends} */
-  const { all, step_ms } = await get("trends", { since_ms: firstMinute(), step_ms: MINUTE });
-  archived = all && step_ms === MINUTE ? all.points : [];
-});
 
 /** @type {(minute: FinishedTasks) => number} */
 const total = ({ succeeded, failed }) => succeeded + failed;
 
 /** @type {() => FinishedTasks[]} */
 function lastHour() {
-  const known = [...archived.filter(({ at_ms }) => at_ms <= firstCounted()), ...(s.finished ?? [])];
-  // In the minute of a leader change, either source can be incomplete. The larger count is used.
-  known.sort((one, two) => total(one) - total(two));
-  const byStart = new Map(known.map((minute) => [minute.at_ms, minute]));
-  const first = firstMinute();
+  const byStart = new Map(s.finished?.map((minute) => [minute.at_ms, minute]));
+  const first = (Math.floor(now() / MINUTE) - MINUTES + 1) * MINUTE;
   return Array.from({ length: MINUTES }, (_, index) => first + index * MINUTE)
     .map((at_ms) => byStart.get(at_ms) ?? { at_ms, succeeded: 0, failed: 0 });
 }
@@ -56,7 +32,8 @@ function point({ type, clientX, currentTarget }) {
 
 /** @type {() => Html} */
 export function throughput() {
-  if (!s.finished && archived.length === 0) return nothing;
+  // A leader before release 0.6 reports no counts, which must not read as zero.
+  if (!s.finished?.length) return nothing;
   const minutes = lastHour();
   const peak = Math.max(...minutes.map(total));
   const pointed = minutes[pointedAt];
@@ -68,7 +45,6 @@ export function throughput() {
     const height = Math.max(BAR_MIN, (HEIGHT * tasks) / peak);
     return svg`<rect class=${style} x=${index + 0.1} y=${HEIGHT - height} width="0.8" height=${height} />`;
   };
-  const period = s.status?.archive ? "Last hour" : "Last hour, under this leader";
   return html`<section class="throughput">
     <div class="heading">
       <h2>Tasks per minute</h2> <span class="dim">peak ${count(peak)}</span>
@@ -85,7 +61,7 @@ export function throughput() {
     </svg>
     <p class="axis dim">
       <time>${hour(minutes[0].at_ms)}</time>
-      <span>${pointed ? `At ${hour(pointed.at_ms)}` : period}</span>
+      <span>${pointed ? `At ${hour(pointed.at_ms)}` : "Last hour, under this leader"}</span>
       <time>${hour(now())}</time>
     </p>
   </section>`;
