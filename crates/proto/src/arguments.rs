@@ -37,7 +37,7 @@ pub fn text(spec: &TaskSpec, payload: &[u8]) -> String {
     render(spec, payload, usize::MAX)
 }
 
-/// Returns the beginning of [`text`], or `None` if there are no arguments.
+/// Returns the beginning of [`text()`], or `None` if there are no arguments.
 pub fn preview(spec: &TaskSpec, payload: &[u8]) -> Option<String> {
     if str::from_utf8(payload).is_err() {
         return Some(size_preview(payload.len() as u64));
