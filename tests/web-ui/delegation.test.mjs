@@ -46,13 +46,13 @@ test("a user with a run grant starts a job, sees a step fail, reads its log and 
   await page.locator("#output", { hasText: "preparing v7" }).waitFor();
   const prepared = await page.getByRole("link", { name: "Task details" }).getAttribute("href");
 
-  await writeFile(join(archive, "v7"), '"bytes": 7', { mode: 0o644 });
+  await writeFile(join(archive, "v7"), '{"bytes":7}', { mode: 0o644 });
   await button("Resume").click();
   await page.locator("article header .state", { hasText: "succeeded" }).waitFor(); // by polling
   await step("verify", "succeeded").waitFor();
   assert.equal(await page.getByRole("link", { name: "Task details" }).getAttribute("href"), prepared, "a successful step does not run again");
   await step("fetch", "succeeded").click();
-  await page.locator("#result", { hasText: '{"bytes":7}' }).waitFor();
+  await page.locator("#result", { hasText: '"bytes": 7' }).waitFor();
   await step("verify", "succeeded").click();
   await page.locator(".items").getByRole("link", { name: "index" }).click();
   await page.locator("#output", { hasText: "verified index" }).waitFor();
