@@ -138,7 +138,8 @@ export function messageOf(error: unknown): string {
 export function describeError(error: unknown): RemoteError {
   try {
     if (!(error instanceof Error) && !types.isNativeError(error)) {
-      return { type: typeof error, message: shorten(typeof error === "string" ? error : inspect(error), 512) };
+      const text = typeof error === "string" ? error : inspect(error);
+      return { type: typeof error, message: shorten(text, 512) };
     }
     // A subclass that does not set `name` inherits "Error".
     const type = error.name === "Error" ? error.constructor.name : error.name;

@@ -84,7 +84,7 @@ export function itRunsTasks(): void {
         { type: "AggregateError", message: "refused", traceback: /Caused by: Error: refused/ },
       ],
       ["result", 1, { type: "RangeError", message: /^result exceeds/ }],
-      ["surrogate", 2, { message: /^\ufffd😀+$/u, traceback: /at decline/ }],
+      ["surrogate", 2, { message: /^\ufffd😀+…$/u, traceback: /at decline/ }],
     ];
     for (const [how, attempts, expected] of cases) {
       const handle = await fail.submit(how);
