@@ -257,8 +257,15 @@ pub(super) fn differences(
             }
         }
         _ if was == now => {}
+        (Value::String(was), Value::String(now)) if path == "preview" && drops_split_word(was, now) => {}
         _ => missed.push(format!("{what} has the field {path} changed from {was} to {now}")),
     }
+}
+
+/// Returns true if a shortened preview only lacks the part of a word with which it ended in release 0.5.
+fn drops_split_word(was: &str, now: &str) -> bool {
+    let dropped = || was.strip_suffix('…')?.strip_prefix(now.strip_suffix('…')?);
+    dropped().is_some_and(|part| part.trim_start().chars().all(char::is_alphanumeric))
 }
 
 /// `HOSTS/ROOT` of a cluster.
