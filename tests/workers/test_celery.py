@@ -965,9 +965,13 @@ def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Si
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_the_context_of_a_base_class_is_replaced_or_omitted(stack: contextlib.ExitStack, fails: bool) -> None:
+def test_the_context_of_a_base_class_is_replaced_or_omitted(
+    stack: contextlib.ExitStack, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, fails: bool
+) -> None:
     from taskd_worker.celery import _delivery, _propagation
 
+    # The shop's receiver of task_failure writes to the working directory.
+    monkeypatch.chdir(tmp_path)
     current = {"tenant": "earlier"}
 
     class Base(celery.Task):
