@@ -31,6 +31,10 @@ pub(super) enum Contender {
     Noop,
     /// taskd's TypeScript worker, on a cluster with three ZooKeeper servers
     WorkerEnsemble,
+    /// graphile-worker, on PostgreSQL with two standbys and a synchronous quorum
+    GraphileQuorum,
+    /// The same, with the concurrency of graphile-worker's own benchmark
+    GraphileQuorum24,
     /// taskd's Rust worker, on one node with an embedded keeper and no archive
     RustEmbedded,
     /// apalis, on Redis with `appendfsync always`
@@ -67,6 +71,7 @@ pub(super) enum Store {
     Taskd(Layout),
     Redis { is_durable: bool },
     Postgres,
+    PostgresQuorum,
 }
 
 /// A deployment of taskd: a single node, or a cluster with an archive.
@@ -93,6 +98,8 @@ impl Contender {
             Self::WorkerKeeper => "TypeScript worker on a keeper",
             Self::Noop => "In-daemon `noop` on ZooKeeper (no worker)",
             Self::WorkerEnsemble => "TypeScript worker on an ensemble",
+            Self::GraphileQuorum => "graphile-worker with two standbys",
+            Self::GraphileQuorum24 => "graphile-worker with two standbys, concurrency 24",
             Self::RustEmbedded => "Rust worker on one node",
             Self::ApalisRedis => "apalis on Redis",
             Self::ApalisPostgres => "apalis on PostgreSQL",
@@ -106,7 +113,7 @@ impl Contender {
             Self::WorkerEmbedded | Self::BullmqMemory | Self::BullmqFsync | Self::Graphile => Group::OneNode,
             Self::WorkerDefaults | Self::BullmqDefaults | Self::GraphileDefaults => Group::Defaults,
             Self::WorkerZookeeper | Self::WorkerKeeper | Self::Noop => Group::Cluster,
-            Self::WorkerEnsemble => Group::Ensemble,
+            Self::WorkerEnsemble | Self::GraphileQuorum | Self::GraphileQuorum24 => Group::Ensemble,
             Self::RustEmbedded | Self::ApalisRedis | Self::ApalisPostgres | Self::GraphileRust => {
                 Group::RustOneNode
             }
@@ -142,6 +149,7 @@ impl Contender {
             Self::WorkerZookeeper | Self::Noop | Self::RustZookeeper => Store::Taskd(Layout::ZooKeeper),
             Self::WorkerKeeper => Store::Taskd(Layout::Keeper),
             Self::WorkerEnsemble => Store::Taskd(Layout::Ensemble),
+            Self::GraphileQuorum | Self::GraphileQuorum24 => Store::PostgresQuorum,
             Self::BullmqMemory | Self::BullmqDefaults => Store::Redis { is_durable: false },
             Self::BullmqFsync | Self::ApalisRedis => Store::Redis { is_durable: true },
             Self::Graphile | Self::GraphileDefaults | Self::ApalisPostgres | Self::GraphileRust => {
@@ -160,7 +168,7 @@ impl Contender {
             (Self::Noop, _) => &["taskd.mjs", "noop"],
             (_, Store::Taskd(_)) => &["taskd.mjs", "worker"],
             (_, Store::Redis { .. }) => &["bullmq.mjs", "submit"],
-            (_, Store::Postgres) => &["graphile.mjs", "submit"],
+            (_, Store::Postgres | Store::PostgresQuorum) => &["graphile.mjs", "submit"],
         }
     }
 
@@ -174,7 +182,7 @@ impl Contender {
             (Self::Noop, _) => None,
             (_, Store::Taskd(_)) => Some(&[WORKER, "run", "taskd-app.mjs"]),
             (_, Store::Redis { .. }) => Some(&["bullmq.mjs", "worker"]),
-            (_, Store::Postgres) => Some(&["graphile.mjs", "worker"]),
+            (_, Store::Postgres | Store::PostgresQuorum) => Some(&["graphile.mjs", "worker"]),
         }
     }
 }
@@ -194,7 +202,7 @@ impl Group {
         }
     }
 
-    /// Returns the references for throughput, if the group has no peer of its own.
+    /// Returns the references for throughput, which are peers from other groups.
     fn references(self) -> &'static [Contender] {
         match self {
             Self::OneNode | Self::Defaults | Self::RustOneNode => &[],
@@ -224,7 +232,11 @@ impl Store {
     }
 
     pub(super) fn durability(self) -> &'static str {
-        if self.is_durable() { "fsync" } else { "Periodic snapshots" }
+        match self {
+            Self::Taskd(Layout::Ensemble) | Self::PostgresQuorum => "fsync on 2 of 3",
+            _ if self.is_durable() => "fsync",
+            _ => "Periodic snapshots",
+        }
     }
 }
 
@@ -242,7 +254,7 @@ mod tests {
     #[test]
     fn the_reference_joins_only_the_groups_that_run() {
         let select = |only: &[Contender]| Group::ALL.map(|group| group.contenders(only));
-        assert_eq!(select(&[]).map(|contenders| contenders.len()), [4, 3, 4, 2, 4, 4]);
+        assert_eq!(select(&[]).map(|contenders| contenders.len()), [4, 3, 4, 4, 4, 4]);
         assert_eq!(select(&[Noop]), [vec![], vec![], vec![Noop], vec![], vec![], vec![]]);
         let expected = [vec![Graphile], vec![], vec![], vec![WorkerEnsemble, Graphile], vec![], vec![]];
         assert_eq!(select(&[WorkerEnsemble, Graphile]), expected);

@@ -13,6 +13,7 @@ use tooling::workspace::Workspace;
 
 use super::contender::{Contender, Group, Layout, Store};
 use super::nodes::Nodes;
+use super::replication::Quorum;
 use super::report::Row;
 use super::server::Server;
 use super::tools::Tools;
@@ -24,8 +25,11 @@ use crate::owned::Owned;
 const WARM_UP: Duration = Duration::from_secs(3);
 /// The warm-up on ZooKeeper. Its JVM compiles a method after about 15,000 calls, and occupies a core for milliseconds to do so.
 const JVM_WARM_UP: Duration = Duration::from_secs(7);
-/// The warm-up on an ensemble, whose three JVMs compile on the same cores.
+/// The warm-up on an ensemble, whose three JVMs compile on the same cores, and on the replicated peers.
 const ENSEMBLE_WARM_UP: Duration = Duration::from_secs(15);
+/// The number of single submissions that precede that warm-up. Batches cause too few writes for the JVMs to
+/// compile their code.
+const ENSEMBLE_WARM_UP_WRITES: u32 = 15_000;
 const QUICK_WARM_UP: Duration = Duration::from_millis(500);
 /// The factor by which `noop` runs more tasks than the others, so that its rounds take a similar time.
 const NOOP_FACTOR: u32 = 3;
@@ -50,8 +54,17 @@ impl Load {
         match contender.store() {
             _ if self.is_quick => QUICK_WARM_UP,
             Store::Taskd(Layout::ZooKeeper) => JVM_WARM_UP,
-            Store::Taskd(Layout::Ensemble) => ENSEMBLE_WARM_UP,
+            Store::Taskd(Layout::Ensemble) | Store::PostgresQuorum => ENSEMBLE_WARM_UP,
             _ => WARM_UP,
+        }
+    }
+
+    /// Returns the concurrency of a contender, unless it uses its default.
+    fn concurrency_of(self, contender: Contender) -> Option<u32> {
+        match contender {
+            Contender::GraphileQuorum24 => Some(24),
+            _ if contender.has_defaults() => None,
+            _ => Some(self.concurrency),
         }
     }
 
@@ -77,6 +90,7 @@ impl Load {
 enum Backend {
     Taskd(Box<Nodes>),
     Peer(Server),
+    Quorum(Box<Quorum>),
 }
 
 impl Backend {
@@ -84,13 +98,16 @@ impl Backend {
         match self {
             Self::Taskd(nodes) => nodes.pids(),
             Self::Peer(server) => Ok(vec![server.process.pid()]),
+            Self::Quorum(quorum) => Ok(quorum.pids()),
         }
     }
 
-    fn wait_archived(&mut self, tasks: u32) -> Result<()> {
+    /// Waits for the work that the servers have deferred for `tasks` more tasks.
+    fn settle(&mut self, tasks: u32) -> Result<()> {
         match self {
             Self::Taskd(nodes) => nodes.wait_archived(tasks),
             Self::Peer(_) => Ok(()),
+            Self::Quorum(quorum) => quorum.wait_replayed(),
         }
     }
 }
@@ -148,7 +165,7 @@ impl Entrant {
         let tasks = load.tasks_of(self.row.contender);
         let request = format!("throughput {tasks}");
         let (took_s, cpu_us): (f64, _) =
-            self.turn(&request, tasks, backend, |it| it.wait_archived(tasks), interrupt)?;
+            self.turn(&request, tasks, backend, |it| it.settle(tasks), interrupt)?;
         let per_s = f64::from(tasks) / took_s;
         println!("  {}: {per_s:.0} tasks/s, {cpu_us:.0} µs of CPU time each", self.row.contender.name());
         self.row.per_s.push(per_s);
@@ -227,12 +244,13 @@ impl<'a> Bench<'a> {
                 nodes.probe_log().filter(|_| contender == Contender::Noop),
             ),
             Backend::Peer(server) => (server.url.clone(), None),
+            Backend::Quorum(quorum) => (quorum.primary.url.clone(), None),
         };
         let client = |args: &[&str]| {
             let mut command = tools.command(contender)?;
             process::without_settings(&mut command).args(args);
-            if !contender.has_defaults() {
-                command.args(["--concurrency", &self.load.concurrency.to_string()]);
+            if let Some(concurrency) = self.load.concurrency_of(contender) {
+                command.args(["--concurrency", &concurrency.to_string()]);
             }
             command.env("PEERS_URL", &url).env("PEERS_STARTS", log.unwrap_or(&file));
             // graphile-worker logs each job by default.
@@ -273,13 +291,21 @@ impl<'a> Bench<'a> {
     fn warm_up(&mut self) -> Result<()> {
         println!("warming up");
         for entrant in &mut self.entrants {
-            let (begun, time) = (Instant::now(), self.load.warm_up(entrant.row.contender));
-            let (batch, mut tasks) = (self.load.tasks_of(entrant.row.contender) / 2, 0);
+            let contender = entrant.row.contender;
+            let mut tasks = 0;
+            if contender == Contender::WorkerEnsemble && !self.load.is_quick {
+                while tasks < ENSEMBLE_WARM_UP_WRITES {
+                    tasks += entrant.ask::<u32>("singles 2000", self.interrupt)?;
+                }
+            }
+            let batch = self.load.tasks_of(contender) / 2;
+            let time = self.load.warm_up(contender);
+            let begun = Instant::now();
             while begun.elapsed() < time {
                 entrant.ask::<f64>(&format!("throughput {batch}"), self.interrupt)?;
                 tasks += batch;
             }
-            self.backends[entrant.backend].wait_archived(tasks)?;
+            self.backends[entrant.backend].settle(tasks)?;
         }
         Ok(())
     }
@@ -332,9 +358,10 @@ fn start_backend(
             let base_port =
                 plan.base_port.saturating_add(if layout == Layout::Keeper { plan.nodes } else { 0 });
             let plan = Plan { base_port, ..plan.clone() };
-            Backend::Taskd(Box::new(Nodes::start(workspace, &plan, layout, interrupt)?))
+            Backend::Taskd(Box::new(Nodes::start(workspace, &plan, dir, layout, interrupt)?))
         }
         Store::Redis { is_durable } => Backend::Peer(Server::redis(dir, is_durable, interrupt)?),
-        Store::Postgres => Backend::Peer(Server::postgres(dir, interrupt)?),
+        Store::Postgres => Backend::Peer(Server::postgres(dir, &[], interrupt)?),
+        Store::PostgresQuorum => Backend::Quorum(Box::new(Quorum::start(dir, interrupt)?)),
     })
 }

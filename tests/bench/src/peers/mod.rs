@@ -6,6 +6,7 @@
 //!
 //! - [`contender`] lists the contenders, their groups and their scripts, and [`tools`] installs them.
 //! - [`server`] starts Redis and PostgreSQL, and [`nodes`] starts taskd.
+//! - [`replication`] and [`zookeeper`] start the servers that keep three copies.
 //! - [`measure`] lets the contenders of a group take turns, and [`report`] compares them.
 //!
 //! The load is in `scripts/load.mjs` and `rust/src/load.rs`. This process only coordinates, so its build
@@ -16,9 +17,11 @@
 mod contender;
 mod measure;
 mod nodes;
+mod replication;
 mod report;
 mod server;
 mod tools;
+mod zookeeper;
 
 // A crate outside the workspace. This declaration only makes `cargo fmt` format and check it.
 #[cfg(false)]

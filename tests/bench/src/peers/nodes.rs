@@ -1,19 +1,19 @@
 //! The taskd nodes of a contender. The first node is the leader.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use harness::cluster::{Choice, Cluster, Host, Kind, Node, NodeConfig, STOP_WITHIN, Service, Settings};
-use harness::{Interrupt, free_ports};
-use tooling::install;
+use harness::Interrupt;
+use harness::cluster::{Choice, Cluster, Kind, Node, NodeConfig, STOP_WITHIN};
 use tooling::local::Plan;
 use tooling::workspace::Workspace;
 
 use super::contender::{Language, Layout};
+use super::zookeeper::Ensemble;
 use crate::cluster::requests::{has_archived, status};
 use crate::cpu;
+use crate::owned::Owned;
 
 const WITHIN: Duration = Duration::from_secs(120);
 /// The archive's flush interval while throughput is measured. With the default of 30 s, the nodes would archive and index
@@ -23,6 +23,8 @@ const FLUSH_INTERVAL: &str = "500ms";
 #[derive(Debug)]
 pub(super) struct Nodes {
     cluster: Cluster,
+    // After the cluster, so that the nodes are dropped first.
+    ensemble: Option<Ensemble>,
     layout: Layout,
     /// The number of tasks that have finished.
     finished: u64,
@@ -33,25 +35,28 @@ impl Nodes {
     pub(super) fn start(
         workspace: &Workspace,
         plan: &Plan,
+        dir: &Path,
         layout: Layout,
         interrupt: &Interrupt,
     ) -> Result<Self> {
+        let ensemble =
+            (layout == Layout::Ensemble).then(|| Ensemble::start(workspace, dir, interrupt)).transpose()?;
         let coordination = match layout {
             Layout::Keeper => Choice::Own(Kind::Keeper),
             Layout::ZooKeeper => Choice::Own(Kind::ZooKeeper),
-            // These layouts provide their service below.
-            Layout::Embedded | Layout::Defaults | Layout::Ensemble => Choice::Hosts(String::new()),
+            // A single node embeds its service.
+            Layout::Embedded | Layout::Defaults | Layout::Ensemble => {
+                Choice::Hosts(ensemble.as_ref().map(|it| it.hosts.clone()).unwrap_or_default())
+            }
         };
         let nodes = if layout.is_single() { 1 } else { plan.nodes };
         let mut cluster = Plan { nodes, coordination, ..plan.clone() }.prepare(workspace, interrupt)?;
-        match layout {
-            Layout::Defaults => use_defaults(&mut cluster.nodes[0]),
-            Layout::Ensemble => cluster.service = start_ensemble(cluster.dir(), interrupt)?,
-            Layout::Embedded | Layout::Keeper | Layout::ZooKeeper => {}
+        if layout == Layout::Defaults {
+            use_defaults(&mut cluster.nodes[0]);
         }
         let (hosts, archive) = (cluster.service.hosts().to_owned(), cluster.dir().join("archive"));
         std::fs::create_dir(&archive).with_context(|| format!("failed to create {}", archive.display()))?;
-        let mut nodes = Self { cluster, layout, finished: 0 };
+        let mut nodes = Self { cluster, ensemble, layout, finished: 0 };
         nodes.start_with(|config| {
             if layout.is_single() {
                 config.embed();
@@ -100,7 +105,9 @@ impl Nodes {
     }
 
     pub(super) fn pids(&self) -> Result<Vec<i32>> {
-        cpu::servers(&self.cluster)
+        let mut pids = cpu::servers(&self.cluster)?;
+        pids.extend(self.ensemble.iter().flat_map(|it| &it.servers).map(Owned::pid));
+        Ok(pids)
     }
 
     /// Waits until `tasks` more tasks are archived, and indexed on every node of a cluster. A single node has no archive, or
@@ -137,17 +144,4 @@ fn use_defaults(node: &mut Node) {
     node.typed(&["serve", "--embedded", "--open", "--listen", &listen, "--http", &http, "--data-dir", &dir]);
     node.environment.insert("TASKD_COORDINATION__EMBEDDED_LISTEN".to_owned(), "127.0.0.1:0".to_owned());
     node.environment.insert("TASKD_VIP__BACKEND".to_owned(), "dry-run".to_owned());
-}
-
-/// Starts three ZooKeeper servers with the settings of the single one.
-fn start_ensemble(dir: &Path, interrupt: &Interrupt) -> Result<Service> {
-    install::zookeeper()?;
-    // Each server uses three consecutive ports.
-    let first = free_ports(Ipv4Addr::LOCALHOST, 9)?;
-    let places =
-        [0, 3, 6].map(|offset| (Host::Loopback, SocketAddrV4::new(Ipv4Addr::LOCALHOST, first + offset)));
-    let settings = Settings { heap_mib: 512, is_optimized: true, ..Settings::DEFAULT };
-    let mut service = Service::zookeeper(dir, &places, Host::Loopback, settings)?;
-    service.start(interrupt)?;
-    Ok(service)
 }

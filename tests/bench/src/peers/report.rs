@@ -155,6 +155,10 @@ fn goals(rows: &[Row]) -> Vec<Goal> {
         (Figure::Rate, Contender::WorkerZookeeper, Contender::Graphile, Bound::AtLeast(1.0)),
         (Figure::P99, Contender::WorkerEmbedded, Contender::BullmqFsync, Bound::AtMost(1.0)),
     ];
+    let replicated = rows.iter().filter(|row| row.contender.store() == Store::PostgresQuorum);
+    if let Some(best) = Figure::Rate.best(replicated) {
+        goals.push((Figure::Rate, Contender::WorkerEnsemble, best.contender, Bound::AtLeast(1.5)));
+    }
     for (figure, bound) in [(Figure::Rate, Bound::AtLeast(3.0)), (Figure::P99, Bound::Below(1.0))] {
         let peers = rows.iter().filter(|row| row.is_peer() && row.group == Group::RustOneNode);
         goals.extend(figure.best(peers).map(|best| (figure, Contender::RustEmbedded, best.contender, bound)));
@@ -232,6 +236,19 @@ mod tests {
         ];
         assert_rows_end_with(&table::goals(&goals(&rows())), &endings);
         assert!(goals(&rows()[..2]).is_empty());
+    }
+
+    #[test]
+    fn the_ensemble_is_compared_with_the_faster_replicated_peer() {
+        let row = |contender, per_s| Row { per_s: vec![per_s], ..Row::new(Group::Ensemble, contender) };
+        let rows = [
+            row(Contender::WorkerEnsemble, 6_000.0),
+            row(Contender::GraphileQuorum, 3_000.0),
+            row(Contender::GraphileQuorum24, 5_000.0),
+            row(Contender::Graphile, 8_000.0),
+        ];
+        let ending = "concurrency 24 | 1.20 | At least 1.5, **missed** |";
+        assert_rows_end_with(&table::goals(&goals(&rows)), &[ending]);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Redis and PostgreSQL as child processes, on a free loopback port and in a new directory.
 
-use std::fs;
+use std::fs::{self, DirBuilder};
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::chown;
+use std::os::unix::fs::{DirBuilderExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -45,12 +45,34 @@ impl Server {
         Ok(Self { process, url: format!("redis://127.0.0.1:{port}/0") })
     }
 
-    /// PostgreSQL with its defaults (`fsync` and `synchronous_commit` are on).
-    pub(super) fn postgres(dir: &Path, interrupt: &Interrupt) -> Result<Self> {
+    /// Starts PostgreSQL with its defaults (`fsync` and `synchronous_commit` are on), apart from `options`.
+    pub(super) fn postgres(dir: &Path, options: &[&str], interrupt: &Interrupt) -> Result<Self> {
+        let args = ["-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C"];
+        Self::start_postgres(dir, "initdb", &args, options, interrupt)
+    }
+
+    /// Starts a standby of this PostgreSQL server, which streams from a new replication slot.
+    pub(super) fn standby(&self, dir: &Path, slot: &str, interrupt: &Interrupt) -> Result<Self> {
+        let args =
+            ["--write-recovery-conf", "--checkpoint=fast", "--create-slot", "--slot", slot, "-d", &self.url];
+        Self::start_postgres(dir, "pg_basebackup", &args, &[], interrupt)
+    }
+
+    /// Fills a new data directory with `tool`, and starts a server with `options` on it.
+    fn start_postgres(
+        dir: &Path,
+        tool: &str,
+        tool_args: &[&str],
+        options: &[&str],
+        interrupt: &Interrupt,
+    ) -> Result<Self> {
         let programs = postgres_programs().context("PostgreSQL is not installed")?;
         let port = free_port()?.to_string();
         let data = dir.join(format!("postgres-{port}"));
-        fs::create_dir(&data).with_context(|| format!("failed to create {}", data.display()))?;
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&data)
+            .with_context(|| format!("failed to create {}", data.display()))?;
         let user = unprivileged()?;
         if let Some(user) = &user {
             chown(&data, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
@@ -58,10 +80,10 @@ impl Server {
         }
         let as_user = user.as_ref().map(|user| user.name.as_str());
         let log = data.with_extension("log");
-        let mut init = process::tied_to_us(programs.join("initdb"), Signal::SIGKILL, as_user);
-        init.args(["-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "-D"]).arg(&data);
+        let mut init = process::tied_to_us(programs.join(tool), Signal::SIGKILL, as_user);
+        init.args(tool_args).arg("-D").arg(&data);
         init.current_dir("/");
-        Owned::start("initdb", init, &log, Signal::SIGTERM)?.succeed(READY_WITHIN, interrupt).with_context(
+        Owned::start(tool, init, &log, Signal::SIGTERM)?.succeed(READY_WITHIN, interrupt).with_context(
             || {
                 let who = as_user.unwrap_or("this user");
                 format!(
@@ -72,6 +94,7 @@ impl Server {
         )?;
         let mut command = process::tied_to_us(programs.join("postgres"), Signal::SIGINT, as_user);
         command.arg("-D").arg(&data).args(["-p", &port, "-h", "127.0.0.1", "-k", ""]).current_dir("/");
+        command.args(options);
         // SIGINT ends it without waiting for its clients.
         let mut process = Owned::start("postgres", command, &log, Signal::SIGINT)?;
         interrupt.poll("an answer from postgres", READY_WITHIN, || {

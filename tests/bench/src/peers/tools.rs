@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use harness::{Interrupt, process};
 use serde_json::Value;
-use tooling::install::npm_project;
+use tooling::install::{ZooKeeperJars, npm_project};
 use tooling::shell;
 use tooling::workspace::{self, Workspace};
 
@@ -41,7 +41,8 @@ impl Tools {
     ) -> Result<Self> {
         let run = install::fresh_run(&workspace.target.join("peers/run"))?;
         let uses_redis = contenders.iter().any(|it| matches!(it.store(), Store::Redis { .. }));
-        let uses_postgres = contenders.iter().any(|it| it.store() == Store::Postgres);
+        let uses_postgres =
+            contenders.iter().any(|it| matches!(it.store(), Store::Postgres | Store::PostgresQuorum));
         let missing = || {
             let redis = (uses_redis && process::find("redis-server").is_none()).then_some("redis-server");
             let postgres = (uses_postgres && postgres_programs().is_none()).then_some("postgresql");
@@ -65,6 +66,11 @@ impl Tools {
         }
         if let Some(programs) = postgres_programs().filter(|_| uses_postgres) {
             versions.push(version(&programs.join("postgres"))?);
+        }
+        if contenders.contains(&Contender::WorkerEnsemble) {
+            // Debian's package provides Java.
+            tooling::install::zookeeper()?;
+            versions.push(format!("ZooKeeper {} in the ensemble", ZooKeeperJars::ensure(workspace)?.version));
         }
         let concurrency_default = scripts.as_deref().map(concurrency_default).transpose()?;
         Ok(Self { scripts, rust_peers, run, versions, concurrency_default })
