@@ -1,4 +1,4 @@
-"""The relays of release 0.4, from the compatibility fixtures."""
+"""The relays of an earlier release, from the compatibility fixtures."""
 
 import contextlib
 import itertools
@@ -13,10 +13,11 @@ from .sdks import NPM_PACKAGE, Project, unpack
 class ReleasedRelays:
     """Starts relays for the outbox of a ledger."""
 
-    def __init__(self, stack: contextlib.ExitStack, ledger: Ledger) -> None:
+    def __init__(self, stack: contextlib.ExitStack, ledger: Ledger, release: int = 4) -> None:
         self._stack = stack
         self._ledger = ledger
-        self._clients = unpack(ROOT / "tests/released/4/sdks.tar.gz", ledger.directory.with_name("released"))
+        archive = ROOT / f"tests/released/{release}/sdks.tar.gz"
+        self._clients = unpack(archive, ledger.directory.with_name("released"))
         self._directory = Project(stack, self._clients, self._clients).directory
         (self._directory / "node_modules/pg").symlink_to(NPM_PACKAGE / "node_modules/pg")
         self._numbers = itertools.count(1)

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::vips::ground::Ground;
 
-/// The name of the application's token.
+/// The name of the application's token and certificate.
 pub(crate) const APPLICATION: &str = "app";
 const ROLES: &str =
     "operator = [\"user:root\", \"cert:admin\"]\nreader = [\"user:*\", \"token:prometheus\"]\n";
@@ -47,6 +47,7 @@ impl Credentials {
         let mut this = Self { application, prometheus, dir: dir.to_owned(), taskd: taskd.to_owned(), kinds };
         this.run(taskd, "cert ca --dir ca")?;
         this.run(taskd, "cert client --dir ca admin")?;
+        this.run(taskd, &format!("cert client --dir ca {APPLICATION}"))?;
         let addresses: Vec<_> = ground.nodes.iter().map(|(_, ip)| format!("IP:{ip}")).collect();
         let request = format!(
             "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj /CN=taskd -keyout http.key -out http.crt \
@@ -72,10 +73,12 @@ impl Credentials {
     /// Writes the access rules. `hashes` is the TOML value of the application's `sha256`.
     pub(crate) fn write_rules(&self, hashes: &str) -> Result<()> {
         let Self { kinds, prometheus: Secret { sha256, .. }, .. } = self;
-        let tokens = format!(
-            "[token.prometheus]\nsha256 = {sha256:?}\n[token.{APPLICATION}]\nsha256 = {hashes}\nwork = {kinds:?}\nsubmit = {kinds:?}\n"
+        let grant = format!("work = {kinds:?}\nsubmit = {kinds:?}\n");
+        let callers = format!(
+            "[token.prometheus]\nsha256 = {sha256:?}\n[cert.{APPLICATION}]\n{grant}\
+             [token.{APPLICATION}]\nsha256 = {hashes}\n{grant}"
         );
-        Ok(fs::write(self.rules(), format!("{ROLES}{tokens}"))?)
+        Ok(fs::write(self.rules(), format!("{ROLES}{callers}"))?)
     }
 
     /// Issues or renews a node's certificate, and installs it.
@@ -96,6 +99,11 @@ impl Credentials {
     /// Returns the path of the operator's bundle.
     pub(crate) fn operator(&self) -> PathBuf {
         self.dir.join("tls/admin.pem")
+    }
+
+    /// Returns the path of the application's bundle, which Rust workers use instead of its token.
+    pub(crate) fn application_bundle(&self) -> PathBuf {
+        self.dir.join(format!("tls/{APPLICATION}.pem"))
     }
 
     /// Returns the path of the HTTP API's self-signed certificate.

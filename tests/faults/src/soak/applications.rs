@@ -11,7 +11,7 @@ use harness::{Daemon, Interrupt, process};
 use nix::sys::signal::Signal;
 use serde::Deserialize;
 use tooling::install::Unpacked;
-use tooling::workspace::Workspace;
+use tooling::workspace::{Profile, Workspace};
 
 use super::checks::Counts;
 use super::history::COPY;
@@ -19,8 +19,8 @@ use super::sdks::{CURRENT, Sdks};
 
 /// The name of the process, its log and its directory.
 const NAME: &str = "applications";
-const OLD_PYTHON_RELAY: &str = "rows of the 0.4.0 Python relay";
-const OLD_TYPESCRIPT_RELAY: &str = "rows of the 0.4.0 TypeScript relay";
+const OLD_PYTHON_RELAY: &str = "rows of the 0.5.0 Python relay";
+const OLD_TYPESCRIPT_RELAY: &str = "rows of the 0.5.0 TypeScript relay";
 /// The counts that the program must report.
 const COUNTS: [&str; 19] = [
     "recoveries from a backlog",
@@ -54,22 +54,25 @@ pub(super) struct Applications {
     dir: PathBuf,
 }
 
-/// An interpreter with psycopg and Celery, and the PostgreSQL server.
+/// An interpreter with psycopg and Celery, the PostgreSQL server, and the Rust worker.
 #[derive(Debug)]
 pub(super) struct Tools {
     python: PathBuf,
     postgres: Unpacked,
+    pub(super) rust_worker: PathBuf,
 }
 
 impl Tools {
     pub(super) fn install(workspace: &Workspace) -> Result<Self> {
         let python = tooling::sdk::python(workspace)?;
-        Ok(Self { python, postgres: Unpacked::postgres(workspace)? })
+        let rust_worker = workspace.build("suite-worker", Profile::Dev)?;
+        ensure!(rust_worker.exists(), "{} has not been built", rust_worker.display());
+        Ok(Self { python, postgres: Unpacked::postgres(workspace)?, rust_worker })
     }
 }
 
 impl Applications {
-    /// Starts the outbox, and waits until both relays of 0.4.0 have submitted rows.
+    /// Starts the outbox, and waits until both relays of 0.5.0 have submitted rows.
     pub(super) fn start(sdks: &Sdks, tools: &Tools, seed: u64, interrupt: &Interrupt) -> Result<Self> {
         let (dir, mut command) = (sdks.dir.clone(), sdks.command(CURRENT, &tools.python));
         File::options().create(true).append(true).open(dir.join(COPY))?;
@@ -82,7 +85,7 @@ impl Applications {
         command.env("TMPDIR", &dir);
         let mut daemon = sdks.daemon(NAME);
         daemon.start(&mut command)?;
-        interrupt.poll("rows from the relays of 0.4.0", START_WITHIN, || {
+        interrupt.poll("rows from the relays of 0.5.0", START_WITHIN, || {
             ensure!(daemon.ended()?.is_none(), "{NAME} exited: {}", daemon.last_words());
             let (counts, _) = results(&dir);
             let is_idle =

@@ -40,7 +40,7 @@ enum Ending {
 /// The files and the configuration of the jobs.
 #[derive(Debug)]
 pub(super) struct Cancellations {
-    /// The cluster configuration, which needs feature level 4.
+    /// The cluster configuration of the jobs.
     pub(super) config: String,
     history: PathBuf,
 }

@@ -9,9 +9,9 @@ use checkers::journal;
 use checkers::tasks::{self, Evidence, Rule, ScheduleView, View, facts};
 use harness::lock;
 
-use super::applications;
 use super::history::Record;
 use super::loads::{Loads, PRINTER};
+use super::{applications, workers};
 use crate::files::children;
 use crate::installed::journal::Journal;
 use crate::tasks::pipelines::check as jobs;
@@ -128,7 +128,7 @@ impl Checks<'_> {
 
     fn workers(&self) -> Result<Counts> {
         let records = self.loads.submissions.records()?;
-        let archived = self.archived.values().filter(|record| record.kind.starts_with("soak."));
+        let archived = self.archived.values().filter(|record| workers::KINDS.contains(&record.kind.as_str()));
         // The checker's rules for the outcomes of attempts are about commands.
         let views: Vec<_> =
             archived.clone().map(|record| View { attempts: Vec::new(), ..record.view() }).collect();

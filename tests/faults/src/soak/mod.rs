@@ -105,13 +105,13 @@ fn play(
 ) -> Result<TaskResults> {
     let archive_age = (options.length / 7).max(ARCHIVE_AGE_MIN);
     let mut site = site::start(dir, &root.join(OLD_RELEASE), program, archive_age, interrupt)?;
-    let sdks = Sdks::copy(root, &site)?;
+    let sdks = Sdks::copy(root, &tools.rust_worker, &site)?;
     let (mut workers, submissions) = workers::prepare(&sdks)?;
     let journal = &Journal::create(dir)?;
     journal.say(&format!("three nodes run 0.5.0; logs and samples are in {}", dir.display()));
     let loads = &Loads::start(&site, submissions, options.seed)?;
     let monitor = &Monitor::new(&site, loads, journal, options.length)?;
-    monitor.follow(&site);
+    monitor.follow(&site, &workers);
     let (ground, seed) = (&site.ground.clone(), options.seed);
     let [is_complete, stop_loads, stop] = &[(); 3].map(|()| Interrupt::default());
     let schedules = thread::scope(|scope| {
@@ -137,7 +137,7 @@ fn play(
         site::upgrade(&mut site, (options.length / 180).max(UPGRADE_PAUSE_MIN), journal)
             .context("the upgrade failed")?;
         journal.say("all nodes are upgraded, and the upgrade is finished");
-        monitor.follow(&site);
+        monitor.follow(&site, &workers);
 
         site::apply(&site, &format!("{}\n{}", loads.jobs_config, loads.cancellations.config))?;
         let _worker = loads.cancellations.start_worker(&sdks)?;
@@ -188,7 +188,7 @@ fn inject(
         {
             monitor.faults.fetch_add(1, Ordering::Relaxed);
         }
-        monitor.follow(site);
+        monitor.follow(site, workers);
         site.lab.interrupt.sleep(Duration::from_secs(1))?;
     }
     Ok(())
@@ -275,9 +275,8 @@ fn conclude(
     }
     journal.tolerate("repeat the inconclusive stops", site.repeat_stops(journal));
     let levels = &lock(&monitor.resources).levels;
-    for name in
-        ["n1 memory (MiB)", "ZooKeeper znodes"].into_iter().filter(|name| levels.latest(name).is_nan())
-    {
+    let required = ["n1 memory (MiB)", "steady-rust memory (MiB)", "ZooKeeper znodes"];
+    for name in required.into_iter().filter(|name| levels.latest(name).is_nan()) {
         journal.violation(format!("Growth: {name} was never sampled"));
     }
     let (growing, deleted) = (levels.violations(), lock(&loads.history).deleted_files());

@@ -12,6 +12,7 @@ use super::checks::{self, Counts, Schedules};
 use super::leaders::Leaders;
 use super::loads::Loads;
 use super::resources::Resources;
+use super::workers::Workers;
 use crate::installed::journal::Journal;
 use crate::installed::{self, Site};
 use crate::vips::observer::Observer;
@@ -43,9 +44,10 @@ impl<'a> Monitor<'a> {
         Ok(Self { leaders, resources, faults, loads, journal, eyes: Arc::clone(&site.eyes), daemons, held })
     }
 
-    /// Records the current process IDs of the daemons.
-    pub(super) fn follow(&self, site: &Site) {
+    /// Records the current process IDs of the daemons and the Rust workers.
+    pub(super) fn follow(&self, site: &Site, workers: &Workers) {
         *lock(&self.daemons) = site.lab.nodes.iter().map(|node| node.pid()).collect();
+        lock(&self.resources).workers = workers.rust_pids();
     }
 
     /// Samples the resources until `stop` is set.

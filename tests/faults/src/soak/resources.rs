@@ -1,5 +1,7 @@
-//! Samples the resource usage of the nodes, ZooKeeper and the archive, and appends it to `samples.csv`.
+//! Samples the resource usage of the nodes, the Rust workers, ZooKeeper and the archive, and appends it to
+//! `samples.csv`.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -11,6 +13,7 @@ use harness::usage::{self, Stat};
 use super::leaders::{exchange, figure};
 use super::levels::{Levels, Tolerance};
 use super::site::STEADY;
+use super::workers::STEADY_WORKER;
 use crate::files::{MIB, children, size_mib};
 use crate::lab::{PEOPLE, ZOOKEEPER_PORT};
 use crate::vips::ground::Ground;
@@ -18,6 +21,8 @@ use crate::vips::ground::Ground;
 const ZOOKEEPER_WITHIN: Duration = Duration::from_secs(1);
 
 const MEMORY: Tolerance = Tolerance { share: 0.1, amount: 4.0 };
+/// A worker is much smaller than a node.
+const WORKER_MEMORY: Tolerance = Tolerance { share: 0.1, amount: 1.0 };
 const DESCRIPTORS: Tolerance = Tolerance { share: 0.0, amount: 10.0 };
 const THREADS: Tolerance = Tolerance { share: 0.0, amount: 5.0 };
 /// The helpers include the running commands, whose number varies.
@@ -30,6 +35,8 @@ const STORAGE: Tolerance = Tolerance { share: 0.15, amount: 0.25 };
 #[derive(Debug)]
 pub(super) struct Resources {
     pub(super) levels: Levels,
+    /// The process ID of each Rust worker.
+    pub(super) workers: BTreeMap<&'static str, i32>,
     dir: PathBuf,
     ground: Ground,
     file: File,
@@ -39,7 +46,13 @@ impl Resources {
     pub(super) fn create(dir: &Path, ground: &Ground, length: Duration) -> Result<Self> {
         let mut file = File::create(dir.join("samples.csv"))?;
         file.write_all(b"seconds,resource,value\n")?;
-        Ok(Self { levels: Levels::new(length), dir: dir.to_owned(), ground: ground.clone(), file })
+        Ok(Self {
+            levels: Levels::new(length),
+            workers: BTreeMap::new(),
+            dir: dir.to_owned(),
+            ground: ground.clone(),
+            file,
+        })
     }
 
     /// Takes one sample of each resource that is available. `daemons` has the process ID of each node.
@@ -67,7 +80,6 @@ impl Resources {
                 continue;
             }
             let judged = |tolerance| (index == STEADY).then_some(tolerance);
-            let count = |kind: &str| children(Path::new(&format!("/proc/{daemon}/{kind}"))).len() as f64;
             // A zombie belongs to no namespace.
             let helpers = parents.iter().filter(|(pid, parent)| {
                 *pid != daemon && (members.contains(pid) || members.contains(parent))
@@ -75,10 +87,20 @@ impl Resources {
             let helper_memory =
                 helpers.clone().filter_map(|(pid, _)| usage::memory_mib(*pid, "RssAnon").ok());
             add("memory (MiB)", memory, judged(MEMORY));
-            add("descriptors", count("fd"), judged(DESCRIPTORS));
-            add("threads", count("task"), judged(THREADS));
+            add("descriptors", count(daemon, "fd"), judged(DESCRIPTORS));
+            add("threads", count(daemon, "task"), judged(THREADS));
             add("child processes", helpers.count() as f64, judged(HELPERS));
             add("memory of children (MiB)", helper_memory.sum(), judged(HELPERS));
+        }
+        for (&name, &pid) in &self.workers {
+            let Ok(memory) = usage::memory_mib(pid, "RssAnon") else { continue };
+            for (what, value, tolerance) in [
+                ("memory (MiB)", memory, WORKER_MEMORY),
+                ("descriptors", count(pid, "fd"), DESCRIPTORS),
+                ("threads", count(pid, "task"), THREADS),
+            ] {
+                found.push((format!("{name} {what}"), value, (name == STEADY_WORKER).then_some(tolerance)));
+            }
         }
         if let Some((bytes, znodes)) = self.zookeeper()? {
             found.push(("ZooKeeper data (MiB)".to_owned(), bytes / MIB, Some(STORAGE)));
@@ -102,4 +124,9 @@ impl Resources {
             })
         })
     }
+}
+
+/// Returns the number of entries in `/proc/PID/DIRECTORY`.
+fn count(pid: i32, directory: &str) -> f64 {
+    children(Path::new(&format!("/proc/{pid}/{directory}"))).len() as f64
 }

@@ -22,19 +22,26 @@ pub(super) struct Sdks {
     host: Host,
     urls: String,
     token: String,
+    /// The RPC addresses of the nodes.
+    addresses: String,
+    /// The client certificate for those addresses.
+    bundle: PathBuf,
     /// The certificate of the HTTP API.
     pub(super) certificate: PathBuf,
 }
 
 impl Sdks {
-    pub(super) fn copy(root: &Path, site: &Site) -> Result<Self> {
+    pub(super) fn copy(root: &Path, rust_worker: &Path, site: &Site) -> Result<Self> {
         let (dir, mut copy) = (site.lab.dir.clone(), Command::new("sh"));
-        process::run(copy.args(["-c", include_str!("copy_sdks.sh"), "sh"]).arg(root).current_dir(&dir), "")?;
+        copy.args(["-c", include_str!("copy_sdks.sh"), "sh"]).args([root, rust_worker]);
+        process::run(copy.current_dir(&dir), "")?;
         Ok(Self {
             dir,
             host: Host::on(&site.ground.net, CLIENT),
             urls: site.urls(),
             token: site.credentials.application.token.clone(),
+            addresses: site.lab.client.addresses.join(","),
+            bundle: site.credentials.application_bundle(),
             certificate: site.credentials.http_certificate(),
         })
     }
@@ -46,6 +53,13 @@ impl Sdks {
         command.env("PYTHONPATH", tree.join("clients/python/src"));
         command.env("TASKD_URL", &self.urls).env("TASKD_BEARER", &self.token);
         command.env("TASKD_CA_FILE", &self.certificate);
+        command
+    }
+
+    /// Returns a command that runs `tests/workers/rust` on the workers' host.
+    pub(super) fn rust_worker(&self) -> Command {
+        let mut command = self.host.command(self.dir.join(CURRENT).join("rust-worker"));
+        command.args(["--address", &self.addresses]).env("TASKD_CERT", &self.bundle);
         command
     }
 

@@ -24,8 +24,16 @@ const ADDRESS_INTERVAL: Duration = Duration::from_millis(25);
 /// so both limits delete files, and neither does so before the suite has read them.
 const ARCHIVE_BYTES_PER_S: u64 = 16_000;
 /// The kinds that the workers and their clients may run and submit.
-const KINDS: &[&str] =
-    &["soak.*", "maintenance.*", "incidents.*", "flows.*", "conversations.*", "canvas.*", "ledger*"];
+const KINDS: &[&str] = &[
+    "soak.*",
+    "rust.*",
+    "maintenance.*",
+    "incidents.*",
+    "flows.*",
+    "conversations.*",
+    "canvas.*",
+    "ledger*",
+];
 
 /// Starts ZooKeeper and three nodes of the release in the LZMA file `packed`, and applies the virtual IPs. The archive
 /// retains its files for `archive_age`.

@@ -1,4 +1,7 @@
-//! A worker and a client of each current and released SDK, which run the programs in `tests/workers/apps`, and the check of their records.
+//! The workers and clients of the current and released SDKs, and the check of their records.
+//!
+//! Python and TypeScript run the programs in `tests/workers/apps`. Their clients also submit the tasks of the
+//! Rust workers, which have a kind of their own but share the locks and the records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,6 +17,7 @@ use harness::{Daemon, Interrupt, lock};
 use nix::sys::signal::Signal;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 use serde_json::{Value, json};
 
 use super::checks::{Counts, complete_lines};
@@ -61,6 +65,13 @@ const SDKS: [Sdk; 4] = [
         counts: ["0.5.0 TypeScript tasks", "0.5.0 TypeScript submissions"],
     },
 ];
+/// The Rust worker that is never restarted, so that its leaks accumulate.
+pub(super) const STEADY_WORKER: &str = "steady-rust";
+/// The name of each Rust worker, and the name under which its returned handlers are counted.
+const RUST_WORKERS: [(&str, &str); 2] = [("rust", "Rust tasks"), (STEADY_WORKER, "steady Rust tasks")];
+/// The kinds of the submitted tasks.
+pub(super) const KINDS: [&str; 2] = ["soak.work", "rust.work"];
+const STOP_FLAGS: [&str; 4] = ["--shutdown-timeout", "2s", "--kill-grace", "1s"];
 /// The deadline of a worker's shutdown, whose own timeouts add up to 3 s.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 const START_WITHIN: Duration = Duration::from_secs(60);
@@ -68,8 +79,18 @@ const START_WITHIN: Duration = Duration::from_secs(60);
 /// The processes of all SDKs. Dropping this kills them.
 #[derive(Debug)]
 pub(super) struct Workers {
-    /// The workers in the order of [`SDKS`], followed by the clients.
-    processes: Vec<(Daemon, Command)>,
+    /// The workers in the order of [`SDKS`] and [`RUST_WORKERS`], followed by the clients.
+    processes: Vec<Process>,
+    /// For each signal, the indices of the workers that receive it next.
+    victims: BTreeMap<Signal, Vec<usize>>,
+}
+
+#[derive(Debug)]
+struct Process {
+    daemon: Daemon,
+    command: Command,
+    /// The text that a worker logs when it has connected.
+    ready: Option<&'static str>,
 }
 
 /// The submissions to the clients.
@@ -111,23 +132,38 @@ pub(super) fn prepare(sdks: &Sdks) -> Result<(Workers, Submissions)> {
             true => format!("-m taskd_worker run {module}:app"),
             false => format!("node_modules/taskd-worker/dist/cli.js run {module}.mjs"),
         };
-        let line = format!("{run} --name {name} --label sdk={name} --shutdown-timeout 2s --kill-grace 1s");
-        processes.push((sdks.daemon(&format!("{name}-worker")), command(sdk, &line)));
+        let mut command = command(sdk, &format!("{run} --name {name} --label sdk={name}"));
+        command.args(STOP_FLAGS);
+        let daemon = sdks.daemon(&format!("{name}-worker"));
+        processes.push(Process { daemon, command, ready: Some("connected") });
+    }
+    for (name, _) in RUST_WORKERS {
+        let mut command = sdks.rust_worker();
+        command.args(["--name", name, "--app", name, "--concurrency", "32"]).args(STOP_FLAGS);
+        command.env("SUITE_RECORDS", &records).env("SUITE_WORKER", name);
+        let daemon = sdks.daemon(&format!("{name}-worker"));
+        processes.push(Process { daemon, command, ready: Some("worker started") });
     }
     for sdk in &SDKS {
         let (reader, writer) = io::pipe()?;
         let mut command = command(sdk, if sdk.is_python { "client.py" } else { "client.mjs" });
         command.stdin(reader);
-        processes.push((sdks.daemon(&format!("{}-client", sdk.name)), command));
+        processes.push(Process {
+            daemon: sdks.daemon(&format!("{}-client", sdk.name)),
+            command,
+            ready: None,
+        });
         inputs.push(writer);
     }
-    Ok((Workers { processes }, Submissions { dir: sdks.dir.clone(), inputs, jobs: Mutex::default() }))
+    let workers = Workers { processes, victims: BTreeMap::new() };
+    Ok((workers, Submissions { dir: sdks.dir.clone(), inputs, jobs: Mutex::default() }))
 }
 
 impl Workers {
     /// Starts every process that is not running. One that has exited on its own is a violation.
     pub(super) fn supervise(&mut self, journal: &Journal) -> Result<()> {
-        for (index, (daemon, command)) in self.processes.iter_mut().enumerate() {
+        for process in &mut self.processes {
+            let daemon = &mut process.daemon;
             if let Some(status) = daemon.ended()? {
                 journal.violation(format!(
                     "Exit: {} exited ({status}): {}",
@@ -135,42 +171,59 @@ impl Workers {
                     daemon.last_words()
                 ));
             }
-            match daemon.runs() {
-                true => {}
-                false if index < SDKS.len() => start_worker(daemon, command)?,
-                false => daemon.start(command)?,
+            if !daemon.runs() {
+                process.start()?;
             }
         }
         Ok(())
     }
 
-    /// Ends a random worker with a signal, and starts it again. Returns its name.
+    /// Returns the process ID of each running Rust worker.
+    pub(super) fn rust_pids(&self) -> BTreeMap<&'static str, i32> {
+        let workers = RUST_WORKERS.into_iter().zip(&self.processes[SDKS.len()..]);
+        workers.filter_map(|((name, _), process)| Some((name, process.daemon.pid().ok()?))).collect()
+    }
+
+    /// Ends a worker with a signal, starts it again, and returns its name. Every worker except the steady one
+    /// receives the signal once before any is repeated.
     pub(super) fn restart(
         &mut self,
         random: &mut StdRng,
         signal: Signal,
         journal: &Journal,
     ) -> Result<String> {
-        let (daemon, command) = &mut self.processes[random.random_range(0..SDKS.len())];
+        let victims = self.victims.entry(signal).or_default();
+        if victims.is_empty() {
+            // The last of these is the first Rust worker.
+            victims.extend(0..=SDKS.len());
+            victims.shuffle(random);
+        }
+        let process = &mut self.processes[victims.pop().context("there is no worker")?];
+        let daemon = &mut process.daemon;
         daemon.signal(signal)?;
         let status = daemon.wait(STOP_WITHIN)?;
         if signal == Signal::SIGTERM && !status.is_some_and(|status| status.success()) {
             journal.violation(format!("Stop: {} ended with {status:?} after {signal}", daemon.name()));
         }
         daemon.kill()?;
-        start_worker(daemon, command)?;
-        Ok(daemon.name().to_owned())
+        process.start()?;
+        Ok(process.daemon.name().to_owned())
     }
 }
 
-/// Starts a worker, and waits until it is connected. An interpreter that is still starting would die of the next SIGTERM.
-fn start_worker(daemon: &mut Daemon, command: &mut Command) -> Result<()> {
-    let old_bytes = fs::read(daemon.log()).map_or(0, |log| log.len());
-    daemon.start(command)?;
-    Interrupt::default().poll(&format!("the connection of {}", daemon.name()), START_WITHIN, || {
-        let log = fs::read(daemon.log())?;
-        Ok(String::from_utf8_lossy(&log[old_bytes..]).contains("connected").then_some(()))
-    })
+impl Process {
+    /// Starts the process, and waits until a worker is connected. An interpreter that is still starting would
+    /// die of the next SIGTERM.
+    fn start(&mut self) -> Result<()> {
+        let daemon = &mut self.daemon;
+        let old_bytes = fs::read(daemon.log()).map_or(0, |log| log.len());
+        daemon.start(&mut self.command)?;
+        let Some(ready) = self.ready else { return Ok(()) };
+        Interrupt::default().poll(&format!("the connection of {}", daemon.name()), START_WITHIN, || {
+            let log = fs::read(daemon.log())?;
+            Ok(String::from_utf8_lossy(&log[old_bytes..]).contains(ready).then_some(()))
+        })
+    }
 }
 
 impl Submissions {
@@ -188,8 +241,16 @@ impl Submissions {
             options["lock"] = json!(key);
             job.limits.push((key, 1));
         }
-        if let Some(sdk) = SDKS.get(random.random_range(0..2 * SDKS.len())) {
-            options["require"] = json!([format!("sdk={}", sdk.name)]);
+        // Half of the tasks require a specific worker.
+        let (app, label) = if random.random_ratio(1, 3) {
+            let worker = RUST_WORKERS.get(random.random_range(0..2 * RUST_WORKERS.len()));
+            ("rust", worker.map(|(name, _)| format!("app={name}")))
+        } else {
+            let sdk = SDKS.get(random.random_range(0..2 * SDKS.len()));
+            ("soak", sdk.map(|sdk| format!("sdk={}", sdk.name)))
+        };
+        if let Some(label) = label {
+            options["require"] = json!([label]);
         }
         let number = {
             let mut jobs = lock(&self.jobs);
@@ -200,7 +261,7 @@ impl Submissions {
         let args = json!([number, ms, u8::from(random.random_ratio(1, 10))]);
         let (module, mut input) = (SDKS[number % SDKS.len()].module, &self.inputs[number % SDKS.len()]);
         let request = json!({
-            "number": number, "app": "soak", "module": module, "call": "submit", "task": "work", "args": args, "options": options,
+            "number": number, "app": app, "module": module, "call": "submit", "task": "work", "args": args, "options": options,
         });
         input.write_all(format!("{request}\n").as_bytes()).context("failed to write to a client")
     }
@@ -246,6 +307,7 @@ impl Submissions {
             ));
         }
         records.counts.extend(SDKS.map(|sdk| (sdk.counts[0], handled.remove(sdk.name).unwrap_or(0))));
+        records.counts.extend(RUST_WORKERS.map(|(name, count)| (count, handled.remove(name).unwrap_or(0))));
         (records.history, records.jobs) = (lines.concat(), lock(&self.jobs).clone());
         Ok(records)
     }
