@@ -8,6 +8,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `owner` | Queries the kernel for the user that owns the peer socket of a local connection |
+//! | `own_sockets` | Recognizes this process's own connections where the kernel does not support that query |
 //! | `caller` | [`Caller`]: the user and its groups, or the reason why the user is unknown |
 //! | `principal` | [`Principal`]: an entry of the rules, such as `user:ada` or `group:ops` |
 //! | `grants` | [`Grants`]: the kinds of worker tasks that a caller can run or submit, and the jobs that it can start |
@@ -20,6 +21,7 @@
 
 mod caller;
 mod grants;
+mod own_sockets;
 mod owner;
 mod principal;
 mod relay;

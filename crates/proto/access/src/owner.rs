@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use netlink_packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, Nla as _};
 use netlink_packet_sock_diag::SockDiagMessage;
@@ -22,12 +23,18 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, setsockopt, socket, sockopt,
 };
 use nix::sys::time::TimeVal;
+use nix::unistd::geteuid;
+
+use crate::own_sockets::holds_peer;
 
 /// The timeout for the kernel's response, in seconds. The kernel normally responds during the `send` call.
 const RESPONSE_TIMEOUT_S: i64 = 1;
 
 /// The size of the response buffer. A response for one socket has less than 300 bytes.
 const RESPONSE_BYTES: usize = 4 * 1024;
+
+/// Whether a query has ever identified a user. A kernel without the `tcp_diag` module reports every socket as missing.
+static IS_SUPPORTED: AtomicBool = AtomicBool::new(false);
 
 /// The process that opened a connection, as reported by the local kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,10 +48,25 @@ pub enum Opener {
 }
 
 /// Identifies the peer of the accepted socket with the addresses `local` and `remote` and the inode `inode`. Takes about 100 µs.
+/// If the kernel does not support the query, only the connections of this process are identified.
 ///
 /// # Errors
 /// The kernel does not support the query. Treat the caller as [`Opener::Unknown`] in that case.
 pub fn opener(local: SocketAddr, remote: SocketAddr, inode: u64) -> io::Result<Opener> {
+    let opener = query_opener(local, remote, inode);
+    if matches!(opener, Ok(Opener::User(_))) {
+        IS_SUPPORTED.store(true, Ordering::Relaxed);
+    } else if matches!(opener, Ok(Opener::Unknown) | Err(_))
+        && !IS_SUPPORTED.load(Ordering::Relaxed)
+        && is_own(remote.ip().to_canonical())?
+        && holds_peer(local, remote, inode)
+    {
+        return Ok(Opener::User(geteuid().as_raw()));
+    }
+    opener
+}
+
+fn query_opener(local: SocketAddr, remote: SocketAddr, inode: u64) -> io::Result<Opener> {
     let theirs = find(remote, local)?.map(|found| found.header);
     if let Some(theirs) = theirs.filter(|theirs| theirs.inode != 0 && CONNECTED.contains(&theirs.state)) {
         // If this connection has been closed, another process may have reused its port, and the result would describe that
@@ -178,6 +200,8 @@ mod tests {
         {
             let (_near, accepted) = pair(listen, connect);
             assert_eq!(opener_of(&accepted), Opener::User(getuid().as_raw()), "{listen} {connect}");
+            let (local, remote) = (accepted.local_addr().unwrap(), accepted.peer_addr().unwrap());
+            assert!(holds_peer(local, remote, inode(&accepted).unwrap()), "{listen} {connect}");
         }
     }
 
@@ -210,6 +234,7 @@ mod tests {
         second.connect(&address.into()).unwrap();
         let ours = |socket: &TcpStream| opener(address, port, inode(socket).unwrap()).unwrap();
         assert_eq!(ours(&accepted), Opener::Unknown);
+        assert!(!holds_peer(address, port, inode(&accepted).unwrap()));
         assert_eq!(ours(&listener.accept().unwrap().0), Opener::User(getuid().as_raw()));
     }
 

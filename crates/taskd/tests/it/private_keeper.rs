@@ -145,6 +145,48 @@ async fn root_reads_and_saves_the_store_of_a_private_keeper() {
     assert!(works(&["db", "dump"]).await.contains(submitted.trim()));
 }
 
+/// A library that rejects `SOCK_DIAG` sockets with the error of gVisor.
+const WITHOUT_SOCK_DIAG: &str = "#include <errno.h>
+#include <linux/netlink.h>
+#include <sys/socket.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int socket(int family, int type, int protocol) {
+    if (family != AF_NETLINK || protocol != NETLINK_SOCK_DIAG) return syscall(SYS_socket, family, type, protocol);
+    errno = EPROTONOSUPPORT;
+    return -1;
+}";
+
+#[tokio::test]
+async fn without_sock_diag_a_node_identifies_only_itself() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, library, rules, socket] =
+        ["sandbox.c", "sandbox.so", "access.toml", "socket"].map(|name| dir.path().join(name));
+    std::fs::write(&source, WITHOUT_SOCK_DIAG).unwrap();
+    assert!(process::succeeds(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source])));
+    std::fs::write(&rules, "operator = ['user:*']").unwrap();
+    let [address, keeper] = <[String; 2]>::try_from(free_addresses(2)).unwrap();
+    let mut config = NodeConfig::new("n1", &address, &keeper, &dir.path().join("n1"));
+    config.embed();
+    config.set_quoted("coordination.embedded_listen", &keeper);
+    config.set_quoted("access.file", &rules);
+    config.set_quoted("node.socket", &socket);
+    let mut node = Node::new(config, dir.path());
+    node.environment.insert("LD_PRELOAD".to_owned(), path(&library).to_owned());
+    node.spawn();
+
+    let submit = ["task", "submit", "--kind", "noop", "--wait"];
+    let socket = format!("unix:{}", path(&socket));
+    until("a task succeeds", SOON, async || (run_at(&socket, &submit).await.code == 0).then_some(())).await;
+
+    let over_tcp = run_at(&address, &submit).await;
+    assert!(over_tcp.code != 0 && over_tcp.stderr.contains("permission denied"), "{over_tcp:?}");
+    let (host, port) = keeper.split_once(':').unwrap();
+    let client =
+        process::output(Command::new("bash").args(["-c", CLIENT, "client", host, port, "ruok", "4"]), SOON);
+    assert_eq!(client.unwrap().stdout, "connected\n");
+}
+
 fn path(path: &Path) -> &str {
     path.to_str().unwrap()
 }
