@@ -214,6 +214,10 @@ impl Log for Fenced {
         .boxed())
     }
 
+    fn enable_compression(&self) {
+        self.handle.enable_compression();
+    }
+
     fn room(&self) -> u64 {
         self.handle.room()
     }

@@ -68,6 +68,9 @@ pub trait Log: Debug + Send + Sync {
     /// The changes were not queued.
     fn append(&self, changes: Vec<Change>) -> Result<Commit, Rejected>;
 
+    /// Reports that all nodes can read a compressed log.
+    fn enable_compression(&self) {}
+
     /// Returns the number of bytes that new tasks may still occupy.
     fn room(&self) -> u64;
 

@@ -9,6 +9,11 @@
 //! Numbers in the header are little-endian. `oldest` is the oldest segment that exists once this one is committed. A
 //! create and its deletes are one transaction, so the tail's `oldest` names the true head, and a missing head is
 //! noticed like any other hole. Unknown fields of a record are skipped.
+//!
+//! In format 2, the records form one block of raw Snappy. The header is the same.
+
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use proto::message::UPGRADE_HINT;
@@ -21,6 +26,13 @@ const MAGIC: [u8; 4] = *b"TLOG";
 
 /// Version of the segment format, stored in each segment.
 const FORMAT: u16 = 1;
+
+/// Version of the format in which the records are compressed.
+const FORMAT_COMPRESSED: u16 = 2;
+
+/// The lengths of a segment's records at which they can be compressed, in bytes. Less saves too little, and
+/// the upper bound limits the memory that a damaged segment can request.
+const COMPRESSED_BYTES: RangeInclusive<usize> = 512..=1 << 20;
 
 /// Length of the header in bytes.
 pub(super) const HEADER_BYTES: usize = 48;
@@ -121,10 +133,28 @@ impl Encoder {
         self.records += 1;
     }
 
-    pub(super) fn finish(mut self, header: Header) -> Bytes {
+    /// Returns the segment in the format that every release reads.
+    pub(super) fn finish(self, header: Header) -> Bytes {
+        self.with_header(header, FORMAT)
+    }
+
+    /// Returns the segment with compressed records, unless that would not make it shorter.
+    pub(super) fn finish_compressed(self, header: Header) -> Bytes {
+        let payload = &self.buffer[HEADER_BYTES..];
+        if COMPRESSED_BYTES.contains(&payload.len())
+            && let Ok(compressed) = snap::raw::Encoder::new().compress_vec(payload)
+            && compressed.len() < payload.len()
+        {
+            let buffer = [&self.buffer[..HEADER_BYTES], &compressed].concat();
+            return Self { buffer, ..self }.with_header(header, FORMAT_COMPRESSED);
+        }
+        self.finish(header)
+    }
+
+    fn with_header(mut self, header: Header, format: u16) -> Bytes {
         let head = &mut self.buffer[..HEADER_BYTES];
         head[..4].copy_from_slice(&MAGIC);
-        head[8..10].copy_from_slice(&FORMAT.to_le_bytes());
+        head[8..10].copy_from_slice(&format.to_le_bytes());
         head[10..12].copy_from_slice(&(HEADER_BYTES as u16).to_le_bytes());
         head[12..16].copy_from_slice(&self.records.to_le_bytes());
         head[16..24].copy_from_slice(&header.epoch.to_le_bytes());
@@ -135,6 +165,32 @@ impl Encoder {
         self.buffer[4..8].copy_from_slice(&crc.to_le_bytes());
         self.buffer.into()
     }
+}
+
+/// The size of a segment.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Length {
+    /// Bytes without compression. The log's limits count these, so they do not depend on the content.
+    pub(super) plain: usize,
+    /// Bytes in ZooKeeper.
+    pub(super) stored: usize,
+}
+
+impl Length {
+    pub(super) fn of(segment: &[u8]) -> Self {
+        let is_compressed = segment.get(8..10) == Some(&FORMAT_COMPRESSED.to_le_bytes());
+        let compressed = segment.get(HEADER_BYTES..).filter(|_| is_compressed);
+        let payload = compressed.and_then(|payload| snap::raw::decompress_len(payload).ok());
+        Self { plain: payload.map_or(segment.len(), |bytes| HEADER_BYTES + bytes), stored: segment.len() }
+    }
+}
+
+fn decompress(payload: &[u8]) -> Result<Vec<u8>, DecodeError> {
+    let invalid = |error: snap::Error| DecodeError::Records(error.to_string());
+    if snap::raw::decompress_len(payload).map_err(invalid)? > *COMPRESSED_BYTES.end() {
+        return Err(DecodeError::Records("the uncompressed records are too large".to_owned()));
+    }
+    snap::raw::Decoder::new().decompress_vec(payload).map_err(invalid)
 }
 
 /// Decodes one segment. Copies the records out of `bytes`, so that a small record does not keep a whole segment in
@@ -154,7 +210,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(Header, Vec<Record>), DecodeError>
     if crc32fast::hash(&bytes[CHECKED_FROM..]) != crc {
         return Err(DecodeError::Checksum);
     }
-    if format != FORMAT {
+    if format != FORMAT && format != FORMAT_COMPRESSED {
         return Err(DecodeError::Newer(format));
     }
     let (Some(epoch), Some(writer), Some(sequence), Some(oldest), Some(payload)) =
@@ -162,10 +218,11 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(Header, Vec<Record>), DecodeError>
     else {
         return Err(DecodeError::NotASegment);
     };
+    let payload = if format == FORMAT { Cow::Borrowed(payload) } else { Cow::Owned(decompress(payload)?) };
 
     // The capacity is limited by the payload, so that a wrong record count cannot allocate more than the bytes justify.
     let mut records = Vec::with_capacity((count as usize).min(payload.len() / record_bytes(0, None) + 1));
-    let mut decoder = rmp_serde::Deserializer::from_read_ref(payload);
+    let mut decoder = rmp_serde::Deserializer::from_read_ref(&*payload);
     for _ in 0..count {
         let wire =
             Wire::deserialize(&mut decoder).map_err(|error| DecodeError::Records(error.to_string()))?;
@@ -258,6 +315,16 @@ mod tests {
                 record_bytes(revision, len),
                 "revision {revision}, body {len:?}"
             );
+        }
+    }
+
+    #[test]
+    fn invalid_compressed_records_are_an_error() {
+        let header = Header { epoch: 1, writer: 2, sequence: 3, oldest: 1 };
+        for payload in [&b""[..], b"\x40\xff", b"\xff\xff\xff\xff\x07"] {
+            let encoder = Encoder { buffer: [&[0; HEADER_BYTES], payload].concat(), records: 1 };
+            let decoded = decode(&encoder.with_header(header, FORMAT_COMPRESSED));
+            assert!(matches!(decoded, Err(DecodeError::Records(_))), "{decoded:?}");
         }
     }
 

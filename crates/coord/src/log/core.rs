@@ -20,7 +20,7 @@ use bytes::Bytes;
 use proto::status::LogLimit;
 
 use super::bounds::{Bounds, Size};
-use super::codec::{Encoder, Header, Record, record_bytes};
+use super::codec::{Encoder, Header, Length, Record, record_bytes};
 use super::error::{AppendError, CommitError, LogFailure};
 use super::index::{Index, payload_bytes_max};
 use super::quota::{KeeperDisk, Quota};
@@ -126,6 +126,8 @@ pub(super) struct Core<T> {
     body_bytes: u64,
     /// Bytes of old segments that have to be compacted before further appends are written.
     cleaning_debt: u64,
+    /// True if all nodes can read compressed segments.
+    pub(super) compresses: bool,
     state: State,
 }
 
@@ -150,6 +152,7 @@ impl<T> Core<T> {
             flight: VecDeque::new(),
             body_bytes,
             cleaning_debt: 0,
+            compresses: false,
             state: State::Open,
         }
     }
@@ -260,11 +263,15 @@ impl<T> Core<T> {
             return if only_cleans { self.seal() } else { Take::Nothing };
         }
         let header = Header { epoch: self.epoch, writer: self.writer, sequence, oldest: self.index.oldest() };
-        let bytes = encoder.finish(header);
-        self.index.end_segment(bytes.len());
+        let bytes = self.encode(encoder, header);
+        self.index.end_segment(Length::of(&bytes));
         let sealed = Sealed { sequence, bytes, deletes };
         self.flight.push_back(Flight { sealed: sealed.clone(), tickets, stage: Stage::Sent, maybe: false });
         Take::Send(sealed)
+    }
+
+    fn encode(&self, encoder: Encoder, header: Header) -> Bytes {
+        if self.compresses { encoder.finish_compressed(header) } else { encoder.finish(header) }
     }
 
     /// Processes ZooKeeper's response for the segment at position `sequence`. Returns the results of the appends that it
@@ -434,9 +441,13 @@ impl<T> Core<T> {
         self.disk.as_ref().filter(|disk| disk.is_full || self.bounds.budget_bytes < self.options.budget_bytes)
     }
 
+    /// Returns the log's use of a quota.
+    pub(super) fn stored_size(&self) -> Size {
+        Size { bytes: self.index.stored_bytes() + self.body_bytes, segments: self.index.segments() }
+    }
+
     fn rebound(&mut self) {
-        let size = Size { bytes: self.index.bytes() + self.body_bytes, segments: self.index.segments() };
-        self.bounds = Bounds::new(&self.options, self.quota, size, self.segment_bytes);
+        self.bounds = Bounds::new(&self.options, self.quota, self.stored_size(), self.segment_bytes);
     }
 
     /// Records that a ZooKeeper setting causes the next segment to be rejected until the setting is changed.

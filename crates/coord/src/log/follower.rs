@@ -11,7 +11,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use lifecycle::Progress;
 use tokio::task::yield_now;
 
-use super::codec::{self, Header};
+use super::codec::{self, Header, Length};
 use super::index::Index;
 use super::names::{self, Names};
 use super::store::{ReadError, Store};
@@ -229,7 +229,7 @@ impl LogFollower {
                 self.changed.insert(key);
             }
         }
-        self.index.end_segment(data.len());
+        self.index.end_segment(Length::of(&data));
         self.tail = Some(seen);
         self.progress.step();
         Ok(header)

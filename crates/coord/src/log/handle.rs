@@ -106,6 +106,11 @@ pub struct LogHandle {
 }
 
 impl LogHandle {
+    /// Compresses all further segments. Call this only once every node can read them.
+    pub fn enable_compression(&self) {
+        self.shared.core().compresses = true;
+    }
+
     /// Queues `changes` to be written together, after those of all earlier calls. Returns immediately. The returned [`Commit`]
     /// resolves when the changes are durable.
     ///

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::codec::{Encoder, HEADER_BYTES, Record, record_bytes};
+use super::codec::{Encoder, HEADER_BYTES, Length, Record, record_bytes};
 use super::keys::KeyMap;
 
 /// Upper bound on the number of old segments that one transaction deletes.
@@ -37,6 +37,7 @@ impl Entry {
 #[derive(Debug)]
 struct Segment {
     bytes: u64,
+    stored_bytes: u64,
     /// Keys of the records in the segment. Some records may be outdated, because a later segment has a newer state of
     /// the key.
     keys: Vec<u128>,
@@ -78,9 +79,14 @@ impl Index {
         self.oldest + self.segments.len() as u64
     }
 
-    /// Total size of all segments in bytes.
+    /// Total size of all segments without compression, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Total size of all segments in ZooKeeper, in bytes.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.stored_bytes).sum()
     }
 
     /// Total size in bytes of the records that are not outdated.
@@ -100,14 +106,15 @@ impl Index {
 
     /// Starts a new segment, to which later changes are added.
     pub(super) fn begin_segment(&mut self) {
-        self.segments.push_back(Segment { bytes: 0, keys: Vec::new() });
+        self.segments.push_back(Segment { bytes: 0, stored_bytes: 0, keys: Vec::new() });
     }
 
-    /// Sets the final length of the newest segment, in bytes.
-    pub(super) fn end_segment(&mut self, bytes: usize) {
+    /// Sets the final length of the newest segment.
+    pub(super) fn end_segment(&mut self, length: Length) {
         if let Some(segment) = self.segments.back_mut() {
-            self.bytes = self.bytes - segment.bytes + bytes as u64;
-            segment.bytes = bytes as u64;
+            self.bytes = self.bytes - segment.bytes + length.plain as u64;
+            segment.bytes = length.plain as u64;
+            segment.stored_bytes = length.stored as u64;
             segment.keys.shrink_to_fit();
         }
     }
@@ -147,17 +154,21 @@ impl Index {
         }
     }
 
-    /// Adds a segment of `bytes` whose records were in segments that [`remove_from`](Self::remove_from) has removed.
-    pub(super) fn put_again(&mut self, bytes: usize, records: Vec<(u128, u64)>) {
+    /// Adds a segment whose records were in segments that [`remove_from`](Self::remove_from) has removed.
+    pub(super) fn put_again(&mut self, length: Length, records: Vec<(u128, u64)>) {
         let segment = self.next();
         for (key, revision) in &records {
             if let Some(entry) = self.entries.get_mut(*key).filter(|entry| entry.revision == *revision) {
                 entry.segment = segment;
             }
         }
-        self.bytes += bytes as u64;
+        self.bytes += length.plain as u64;
         let keys = records.into_iter().map(|(key, _)| key).collect();
-        self.segments.push_back(Segment { bytes: bytes as u64, keys });
+        self.segments.push_back(Segment {
+            bytes: length.plain as u64,
+            stored_bytes: length.stored as u64,
+            keys,
+        });
     }
 
     /// Returns the revision and the encoded state of a key; `None` if the key does not exist.
@@ -270,7 +281,7 @@ mod tests {
     fn put(index: &mut Index, key: u128, revision: u64, body: Option<&'static [u8]>) -> bool {
         index.begin_segment();
         let taken = index.apply(Record { key, revision, body: body.map(Bytes::from_static) });
-        index.end_segment(100);
+        index.end_segment(uncompressed(100));
         taken
     }
 
@@ -283,8 +294,12 @@ mod tests {
         let mut encoder = Encoder::new(0);
         let next = index.next();
         let deleted = index.clean(&mut encoder, payload_max, next);
-        index.end_segment(HEADER_BYTES + encoder.payload_bytes());
+        index.end_segment(uncompressed(HEADER_BYTES + encoder.payload_bytes()));
         deleted
+    }
+
+    fn uncompressed(bytes: usize) -> Length {
+        Length { plain: bytes, stored: bytes }
     }
 
     #[test]
@@ -309,7 +324,7 @@ mod tests {
                 body: Some(Bytes::from_static(b"a live one in the way")),
             });
         }
-        index.end_segment(100);
+        index.end_segment(uncompressed(100));
         put(&mut index, 1, 2, None);
         put(&mut index, 3, 1, Some(b"y"));
         // Room for one of them: segment 1 goes, and 2 and the tombstone in 3 stay.
@@ -339,7 +354,7 @@ mod tests {
         for key in 0..4 {
             index.apply(Record { key, revision: 1, body: Some(Bytes::from_static(b"body")) });
         }
-        index.end_segment(400);
+        index.end_segment(uncompressed(400));
         put(&mut index, 9, 1, None);
         put(&mut index, 9, 2, Some(b"z"));
         let two = 2 * record_bytes(1, Some(4));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::body;
-use super::codec::{Encoder, Header};
+use super::codec::{Encoder, Header, Length};
 use super::core::Sealed;
 use super::error::OpenError;
 use super::follower::{FollowFailure, LogFollower};
@@ -131,7 +131,7 @@ async fn attempt(
         oldest: index.oldest(),
     };
     let bytes = Encoder::new(0).finish(header);
-    index.end_segment(bytes.len());
+    index.end_segment(Length::of(&bytes));
     let sealed = Sealed { sequence: opening, bytes, deletes: opening..opening };
     if !names.permits() {
         return Err(match names.authority() {

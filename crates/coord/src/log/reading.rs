@@ -108,6 +108,11 @@ impl Segment {
 }
 
 impl RawSegment {
+    /// Returns the size without compression, which the log's limits count.
+    pub fn plain_bytes(&self) -> usize {
+        codec::Length::of(&self.bytes).plain
+    }
+
     /// Decodes the segment.
     ///
     /// # Errors

@@ -9,6 +9,7 @@ use coord::log::Change;
 use failpoints::Bug;
 use proto::job::WorkspaceId;
 use proto::leader::{HeartbeatReply, NotLeading};
+use proto::level::Feature;
 use proto::{Incarnation, NodeId};
 use task_engine::Effect;
 
@@ -66,6 +67,9 @@ impl Driver {
             if self.unwritten.is_empty() && self.core.db().is_dirty() {
                 for (tasks, watching) in self.watchers.wake(self.core.db(), self.core.db().changed()) {
                     self.respond_to_watcher(&tasks, watching);
+                }
+                if self.core.engine.has_feature(Feature::CompressedSegments) {
+                    self.parts.log.enable_compression();
                 }
                 self.decided_ms = self.core.db().wall_ms();
                 split(self.core.take_changes(), self.parts.append_bytes_max, &mut self.unwritten);

@@ -129,6 +129,7 @@ features! {
     BulkAuditFiles = 6, "bulk files of audit entries";
     /// Earlier releases would run a `@reboot` schedule again on a node whose record was deleted.
     CompactBoots = 6, "compaction of the recorded boots";
+    CompressedSegments = 6, "compressed segments of the task log";
     DiscardedArguments = 6, "steps that discard their arguments";
     Fifo = 6, "fifo tasks";
     InheritedCleanups = 6, "cleanups of a workflow's predecessor and children";
@@ -186,7 +187,7 @@ mod tests {
             LargeWorkflowPayloads, LeavingTheRoster, Messages, Outboxes, PipelineKeys, PublishedValues,
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
-        (6, &[BulkAuditFiles, CompactBoots, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SearchFilters, SendOrStart, WorkflowStartTimes]),
+        (6, &[BulkAuditFiles, CompactBoots, CompressedSegments, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SearchFilters, SendOrStart, WorkflowStartTimes]),
     ];
 
     #[test]

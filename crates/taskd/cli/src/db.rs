@@ -165,7 +165,7 @@ fn dump_all(found: &Found, args: &DumpArgs) -> Result<Exit, Failure> {
         if args.segment.is_some_and(|wanted| wanted != sequence) {
             continue;
         }
-        let size = raw.bytes.len();
+        let size = raw.plain_bytes();
         let Some(segment) = survey.segments.get(&sequence) else {
             let error = raw.decode().err().map(|error| error.to_string());
             line(

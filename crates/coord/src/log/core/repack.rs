@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use super::{Core, Flight, REGROW, Sealed, Stage};
-use crate::log::codec::{Encoder, HEADER_BYTES, Header, Record, decode, record_bytes};
+use crate::log::codec::{Encoder, HEADER_BYTES, Header, Length, Record, decode, record_bytes};
 
 /// Upper bound on the bytes that the deletion of one old segment adds to a request.
 const DELETE_BYTES: usize = 256;
@@ -51,7 +51,8 @@ impl<T> Core<T> {
         if decoded.first().is_none_or(|(_, records)| records.len() <= appended) {
             return false;
         }
-        self.segment_bytes = first.bytes.len().min(self.segment_bytes) / 2;
+        let first_bytes = Length::of(&first.bytes).plain;
+        self.segment_bytes = first_bytes.min(self.segment_bytes) / 2;
         self.regrow = (self.regrow.1, (self.regrow.1 * 2).min(REGROW.1));
         self.rebound();
 
@@ -70,7 +71,7 @@ impl<T> Core<T> {
             packer.due.end = packer.due.end.max(flight.sealed.deletes.end);
         }
         packer.finish();
-        self.flight.front().is_some_and(|flight| flight.sealed.bytes.len() < first.bytes.len())
+        self.flight.front().is_some_and(|flight| Length::of(&flight.sealed.bytes).plain < first_bytes)
     }
 }
 
@@ -108,8 +109,8 @@ impl<'a, T> Packer<'a, T> {
         self.due.start = until;
         let sequence = self.core.index.next();
         let header = Header { epoch: self.core.epoch, writer: self.core.writer, sequence, oldest: until };
-        let bytes = encoder.finish(header);
-        self.core.index.put_again(bytes.len(), records);
+        let bytes = self.core.encode(encoder, header);
+        self.core.index.put_again(Length::of(&bytes), records);
         let sealed = Sealed { sequence, bytes, deletes };
         self.core.flight.push_back(Flight { sealed, tickets, stage: Stage::Waiting, maybe: self.maybe });
     }

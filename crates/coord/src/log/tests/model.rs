@@ -66,6 +66,10 @@ impl Model {
         }
         let copy = changes.iter().map(|c| (c.key, c.revision, c.body.clone())).collect();
         // The log may be full or terminated, in which case the changes must never appear.
+        // Most histories have segments of both formats.
+        if self.revision.is_multiple_of(7) {
+            log.handle().enable_compression();
+        }
         if let Ok(commit) = log.handle().append(changes) {
             self.asked.last_mut().unwrap().push(Asked { commit, changes: copy, fate: None });
         }
@@ -234,7 +238,7 @@ async fn run(options: LogOptions, acts: Vec<Act>) {
 
     let stats = log.handle().stats();
     let stored: usize = service.segments().iter().map(|(_, bytes)| bytes).sum();
-    assert_eq!(stats.bytes, stored as u64);
+    assert_eq!(log.handle().shared.core().stored_size().bytes, stored as u64);
     assert_eq!(stats.segments, service.segments().len() as u64);
     assert!(stats.bytes <= 2 * stats.live_bytes + options.budget_bytes / 8 + 2048, "{stats:?}");
 

@@ -26,6 +26,30 @@ async fn garbage_is_cleaned_and_the_bytes_stay_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn compression_changes_only_the_stored_size() {
+    let mut results = Vec::new();
+    for compresses in [false, true] {
+        let service = MemoryService::new();
+        let (_, log, _) = term(&service).await;
+        if compresses {
+            log.handle().enable_compression();
+        }
+        for revision in 1..300 {
+            let changes = put(u128::from(revision % 10), revision, &"x".repeat(600));
+            log.handle().append(changes).unwrap().await.unwrap();
+        }
+        settle().await;
+        let written = log.handle().stats();
+        let stored: usize = service.segments().iter().map(|(_, bytes)| bytes).sum();
+        assert_eq!((stored as u64) < written.bytes / 2, compresses);
+        drop(log);
+        let (_, log, live) = term(&service).await;
+        results.push((written, log.handle().stats(), live));
+    }
+    assert_eq!(results[0], results[1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn many_small_segments_are_merged() {
     let service = MemoryService::new();
     let options = LogOptions { budget_bytes: 64 << 20, segment_bytes_max: 16 * 1024, ..options() };

@@ -76,7 +76,7 @@ impl Survey {
         let mut epoch = 0;
         for raw in segments {
             let name = raw.sequence;
-            self.bytes += raw.bytes.len() as u64;
+            self.bytes += raw.plain_bytes() as u64;
             let segment = match raw.decode() {
                 Ok(segment) => segment,
                 Err(error) => {
