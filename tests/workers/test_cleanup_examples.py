@@ -1,7 +1,10 @@
 """Fails each step of the examples with a cleanup twice in a row, follows the hints, and checks the data."""
 
 import contextlib
+import os
 import re
+import select
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -84,8 +87,8 @@ def finish(node: Node, id: str, *, reject: bool = False) -> str:
 
     def final_state() -> str | None:
         why = node.get(f"/v1/tasks/{id}/why")
-        if signal := re.search(r"taskd (task signal \w+ \w+)", why.get("remedy") or ""):
-            node.cli(*signal[1].split(), *(["--reject"] if reject else []))
+        if hint := re.search(r"taskd (task signal \w+ \w+)", why.get("remedy") or ""):
+            node.cli(*hint[1].split(), *(["--reject"] if reject else []))
         return why["state"] if why["state"] in ("succeeded", "failed") else None
 
     return poll(f"the end of {id}", final_state)
@@ -138,6 +141,39 @@ def test_a_job_loses_no_write(node: Node, tmp_path: Path, job: Job, fault: str) 
 def test_the_old_rollback_example_loses_writes(node: Node, tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match="acknowledged writes are lost"):
         check_job(node, tmp_path, tomllib.loads(OLD_UPGRADE), [{"migrate": "halfway"}])
+
+
+def test_a_terminal_gets_time_to_interrupt_but_no_prompt(
+    node: Node, taskd: Path, stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    job = OLD_UPGRADE.replace('"shop", "migrate"', '"false"').replace('"shop"', '"true"')
+    (tmp_path / "old.toml").write_text(f"[job.old]{job}")
+    node.cli("config", "apply", "--remove", str(tmp_path / "old.toml"))
+    id = node.post("/v1/jobs/old/runs", {})["id"]
+    assert finish(node, id) == "failed"
+    revision = node.get(f"/v1/tasks/{id}")["revision"]
+    screen, terminal = os.openpty()
+    stack.callback(os.close, screen)
+    stack.callback(os.close, terminal)
+
+    def start(*args: str) -> subprocess.Popen[bytes]:
+        env = environment() | {"TASKD_ADDR": node.address, "TERM": "xterm"}
+        process = subprocess.Popen([taskd, *args, id], stdin=terminal, stdout=terminal, stderr=terminal, env=env)
+        stack.callback(process.kill)
+        text = b""
+        while b"Ctrl-C" not in text:
+            assert select.select([screen], [], [], 30)[0], text
+            text += os.read(screen, 4096)
+        assert b"--from dump" in text
+        return process
+
+    interrupted = start("job", "resume")
+    # A background job ignores SIGINT.
+    interrupted.send_signal(signal.SIGTERM)
+    assert interrupted.wait(30) != 0
+    assert node.get(f"/v1/tasks/{id}")["revision"] == revision
+    assert start("task", "retry").wait(60) == 0
+    assert node.get(f"/v1/tasks/{id}")["revision"] > revision
 
 
 @pytest.mark.parametrize(

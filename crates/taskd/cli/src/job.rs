@@ -254,7 +254,7 @@ async fn resume(client: &Client, output: Output, args: &ResumeArgs) -> Result<Ex
         force: false,
         dry_run,
     };
-    let plan = kept_steps::resume(client, &args.run, options, args.yes || output.is_json()).await?;
+    let plan = kept_steps::resume(client, &args.run, options, output.is_json()).await?;
     output.either(|| json(&plan), || describe::plan(&plan))?;
     if !output.is_json() {
         if plan.outdated {

@@ -1,19 +1,22 @@
-//! Warns before a run resumes without repeating the steps that precede a rollback. Only a user at a terminal
-//! has to confirm, so that scripts keep working.
+//! Warns before a run resumes without repeating the steps that precede a rollback. A user at a terminal gets
+//! time to interrupt the command. There is no prompt, because it would block a script on that terminal.
+
+use std::time::Duration;
 
 use client::{CallError, Client, JobCalls as _};
 use proto::api::ApiErrorKind;
 use proto::hint::names_kept_steps;
 use proto::job::{Resume, ResumePlan};
 
-use crate::bulk::{can_prompt, confirm};
+use crate::bulk::can_prompt;
 use crate::failure::Failure;
 use crate::output;
 
-const ACTION: &str = "continue without repeating these steps";
+/// The time in which a user can read the warning and interrupt the command.
+const PAUSE: Duration = Duration::from_secs(15);
 
-/// Confirms a retry without options. It uses the task's hint, because only operators can request a plan.
-pub(super) async fn confirm_retry(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
+/// Warns about a retry without options. It uses the task's hint, because only operators can request a plan.
+pub(super) async fn announce_retry(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
     let hint = match client.why(id).await {
         Ok(why) => why.remedy.filter(|hint| names_kept_steps(hint)),
         // The retry has a more specific error, or needs no permission to read the task.
@@ -22,10 +25,13 @@ pub(super) async fn confirm_retry(client: &Client, id: &str, is_confirmed: bool)
     };
     let Some(hint) = hint else { return Ok(()) };
     output::eprint_line(&format!("warning: {}", output::clean(&hint)));
-    if is_confirmed || !can_prompt() { Ok(()) } else { confirm(ACTION) }
+    if !is_confirmed && can_prompt() {
+        pause().await;
+    }
+    Ok(())
 }
 
-/// Resumes a run with options, after a confirmation if one is needed.
+/// Resumes a run with options, after a warning if one is needed.
 pub(super) async fn resume(
     client: &Client,
     id: &str,
@@ -37,9 +43,14 @@ pub(super) async fn resume(
     }
     let preview = client.resume_run(id, Resume { dry_run: true, ..options.clone() }).await.inspect(warn)?;
     if !preview.kept_before_rollback.is_empty() {
-        confirm(ACTION)?;
+        pause().await;
     }
     Ok(client.resume_run(id, options).await?)
+}
+
+async fn pause() {
+    output::eprint_line(&format!("continuing in {} s; press Ctrl-C to change nothing", PAUSE.as_secs()));
+    tokio::time::sleep(PAUSE).await;
 }
 
 fn warn(plan: &ResumePlan) {

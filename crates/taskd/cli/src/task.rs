@@ -374,7 +374,7 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
     if args.force || args.tasks.many.dry_run || !args.from.is_empty() {
         return crate::workflow::retry(client, output, id, args).await;
     }
-    kept_steps::confirm_retry(client, id, args.tasks.many.yes || output.is_json()).await?;
+    kept_steps::announce_retry(client, id, args.tasks.many.yes || output.is_json()).await?;
     if args.with_dependents {
         let ids = if args.ignore_dependencies {
             client.retry_ignoring_dependencies(id, true).await?

@@ -198,9 +198,6 @@ pub(crate) struct ResumeArgs {
     /// Treat the pending cleanups as done, for example because their node no longer exists
     #[arg(long)]
     pub(crate) skip_cleanup: bool,
-    /// Do not prompt for confirmation if the run keeps steps that precede a rollback
-    #[arg(short, long)]
-    pub(crate) yes: bool,
     /// Show which steps would run, without resuming the run
     #[arg(long)]
     pub(crate) dry_run: bool,

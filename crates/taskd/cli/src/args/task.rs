@@ -210,7 +210,7 @@ on the nodes where it has not succeeded. A workflow repeats its failed steps;
 with its ID, --dry-run lists them.
 
 If a run would keep steps that precede a rollback, such as a dump, the command
-names them. On a terminal, it then prompts for confirmation unless --yes is set.")]
+names them. On a terminal, it then waits 15 seconds unless --yes is set.")]
     Retry(Box<RetryArgs>),
     /// Start a scheduled or retrying task without waiting for its delay
     #[command(after_help = "\
