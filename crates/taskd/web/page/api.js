@@ -2,7 +2,7 @@
 
 const PATIENCE = 20_000;
 const SKEW = 2_000; // clocks that are closer than this count as equal, since the header has whole seconds
-const SILENCE_MAX = 40_000; // a stream carries a keep-alive every 15 s
+const SILENCE_MAX = 40_000; // a stream carries a keep-alive at least every 15 s
 const RESUME_PAUSE_MAX = 15_000;
 const RESUMES_MAX = 25; // consecutive failures, about five minutes
 const FIRST_RETRIES_MAX = 2; // before the first event, so that the reader sees the error soon

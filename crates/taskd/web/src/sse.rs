@@ -14,8 +14,8 @@ const MEDIA_TYPE: &str = "text/event-stream";
 /// Header that keeps nginx from buffering a response.
 pub(crate) const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");
 
-/// The longest idle time on a stream. Proxies commonly close a connection after 30 to 60 s without data.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// The longest idle time on a stream. Some proxies close a connection after 15 s without data.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns a response that streams `events`, and a comment whenever they pause.
 pub(crate) fn response(events: impl Stream<Item = Bytes> + Send + 'static) -> Response {

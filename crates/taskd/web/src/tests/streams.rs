@@ -26,9 +26,11 @@ async fn silent_streams_outlast_the_timeouts_of_proxies() {
         let mut client = scene.send(&format!("GET {path}\n{EVENTS}"), "").await;
         assert!(hear(&mut client, "\r\n\r\n").await.contains("x-accel-buffering: no"), "{path}");
         // Longer than the idle timeout of the connection.
-        for _ in 0..6 {
-            tokio::time::sleep(Duration::from_secs(15)).await;
+        for _ in 0..18 {
+            let since = tokio::time::Instant::now();
+            tokio::time::sleep(Duration::from_secs(5)).await;
             hear(&mut client, ": keep-alive\n\n").await;
+            assert!(since.elapsed() < Duration::from_secs(10), "{path}");
         }
     }
 }
