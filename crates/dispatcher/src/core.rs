@@ -44,6 +44,7 @@ pub(crate) use self::bulk::{Bulk, states as bulk_states};
 pub(crate) use self::configure::Step;
 pub use self::configure::{Configuration, Examined};
 pub use self::gauges::{Gauges, NodeGauge, RunnerSeen};
+pub(crate) use self::listing::RunParams;
 pub(crate) use self::output::Located;
 
 /// The leader's whole state in one term of leadership.

@@ -149,7 +149,7 @@ fn matches_in(
     lifecycle::yielding(lines)
         .filter_map(|line| format::read_task(line).ok())
         .filter(|record| matches(&record.task, filter))
-        .map(with_workflow_status)
+        .map(with_run_details)
         .filter(|task| selector.is_none_or(|selects| selects(task)))
         .map(|mut task| {
             task.preview = proto::arguments::preview(&task.spec, &task.spec.payload);
@@ -158,13 +158,15 @@ fn matches_in(
         .collect()
 }
 
-/// Returns the task of a record, with its version if it is a workflow.
-fn with_workflow_status(record: FinishedTask) -> TaskView {
+/// Returns the task of a record, with the version of a workflow or all parameters of a job's run.
+fn with_run_details(record: FinishedTask) -> TaskView {
     let mut task = record.task;
     if task.spec.rules().workflow {
         let mut status = WorkflowStatus::default();
         status.version = record.run.and_then(|run| run.workflow?.version);
         task.workflow = Some(Box::new(status));
+    } else {
+        task.params = record.run.map(|run| run.params).unwrap_or_default();
     }
     task
 }

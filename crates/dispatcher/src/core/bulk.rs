@@ -13,10 +13,10 @@ use proto::failures::{GroupAction, GroupScope};
 use proto::level::Feature;
 use proto::operate::Annotation;
 use proto::permit::Permit;
-use proto::search::Conditions;
 use proto::task::TaskState;
 use proto::workflow::WorkflowState;
 use task_engine::{Now, Unmet, deferral, stamp};
+use task_spec::search::Matcher;
 use task_store::{Cursor, Database, Task};
 use text::count;
 
@@ -39,7 +39,7 @@ pub(crate) struct Bulk {
     permit: Option<Arc<Permit>>,
     /// The tasks that a search has found and that have yet to be checked, if the request is restricted to them.
     selected: Option<Vec<TaskId>>,
-    conditions: Option<Box<Conditions>>,
+    matcher: Option<Box<Matcher>>,
     states: BTreeSet<TaskState>,
     stage: Stage,
     /// Tasks that matched and have yet to be changed, by their position in the order of submission.
@@ -112,7 +112,7 @@ impl Bulk {
             scope: None,
             permit: None,
             selected: None,
-            conditions: None,
+            matcher: None,
             states,
             stage: Stage::Search(None),
             found,
@@ -131,9 +131,9 @@ impl Bulk {
         Self { permit, ..self }
     }
 
-    /// Limits the request to the `selected` tasks, if that is set. A search with `conditions` has found them.
-    pub(crate) fn among(self, selected: Option<Vec<TaskId>>, conditions: Option<Box<Conditions>>) -> Self {
-        Self { selected, conditions, ..self }
+    /// Limits the request to the `selected` tasks, if that is set. A search with `matcher` has found them.
+    pub(crate) fn among(self, selected: Option<Vec<TaskId>>, matcher: Option<Box<Matcher>>) -> Self {
+        Self { selected, matcher, ..self }
     }
 
     /// Returns true if the request has changed tasks, or is about to.
@@ -172,7 +172,7 @@ impl Bulk {
         self.order.as_of_ms.filter(|ms| applies && task.submitted_ms <= *ms).is_some_and(|ms| {
             let mut earlier = task.attempts.iter().filter(|it| it.assigned_ms <= ms);
             !self.states.contains(&task.state_at(ms))
-                || self.conditions.as_deref().is_some_and(|it| may_have_joined(db, task, it, ms))
+                || self.matcher.as_deref().is_some_and(|it| may_have_joined(db, task, it, ms))
                 || self.order.filter.node.as_ref().is_some_and(|node| !earlier.any(|it| it.node == *node))
         })
     }
@@ -426,7 +426,8 @@ pub(crate) fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet
 }
 
 /// Returns true if a task may have begun to match the error, failure group, workflow state or version of a search after `as_of_ms`.
-fn may_have_joined(db: &Database, task: &Task, conditions: &Conditions, as_of_ms: u64) -> bool {
+fn may_have_joined(db: &Database, task: &Task, matcher: &Matcher, as_of_ms: u64) -> bool {
+    let conditions = matcher.conditions();
     let is_later = |ms: Option<u64>| ms.is_some_and(|ms| ms > as_of_ms);
     let changes_state = |step: &Task| match conditions.workflow_state {
         Some(WorkflowState::Running) => step.gate().is_some() && is_later(step.finished_ms),
@@ -442,6 +443,7 @@ fn may_have_joined(db: &Database, task: &Task, conditions: &Conditions, as_of_ms
         decided_ms.is_some_and(|ms| ms <= as_of_ms)
     };
     (conditions.failure_group.is_some() || conditions.error.is_some()) && is_later(db.failing_since_ms(task))
+        || !matcher.matches_error(&task.spec, |with_output| task.error_texts_at(as_of_ms, with_output))
         || conditions.workflow_version.is_some() && !db.steps_of(task).any(proves_version)
         || conditions.workflow_state.is_some() && db.steps_of(task).any(changes_state)
 }

@@ -1,5 +1,7 @@
 //! The parts of lists and searches that need the engine or the controller of runs.
 
+use std::collections::BTreeMap;
+
 use proto::TaskId;
 use proto::api::{ApiError, ListFilter, TaskPage};
 use proto::arguments::preview;
@@ -16,6 +18,9 @@ const PREVIEW_ROWS_MAX: usize = 50;
 
 /// Size of the largest separately stored payload that is read for a preview, in bytes. It takes one request to ZooKeeper.
 const PREVIEW_BYTES_MAX: u64 = 64 * 1_024;
+
+/// The parameters of runs, including defaults.
+pub(crate) type RunParams = BTreeMap<TaskId, BTreeMap<String, String>>;
 
 impl Core {
     /// Adds the statuses of workflows to a page. The returned bodies are the payloads for the previews of these rows.
@@ -37,18 +42,22 @@ impl Core {
         Incomplete { response: page, bodies }
     }
 
-    /// Copies the next tasks of a search, and applies the conditions on workflows.
+    /// Copies the next tasks of a search, with the parameters that it needs, and applies the conditions on
+    /// workflows.
     pub(crate) fn slice(
         &self,
         filter: &ListFilter,
         conditions: &Conditions,
         from: Option<Cursor>,
-    ) -> Result<Slice, ApiError> {
+    ) -> Result<(Slice, RunParams), ApiError> {
         // For other callers than operators, the index would reveal the size of another owner's group.
         let group = conditions.failure_group.as_ref().filter(|_| conditions.viewer.is_none());
         let selects_run = |run: &Task| conditions.matches_workflow(self.workflow_status(run).as_ref());
         let selects_run = conditions.selects_workflows().then_some(selects_run);
-        self.db().slice(filter, from, group.map(|group| group.digest), selects_run)
+        let slice = self.db().slice(filter, from, group.map(|group| group.digest), selects_run)?;
+        let runs = slice.job_runs().filter(|_| conditions.argument.is_some());
+        let params = runs.filter_map(|id| Some((id, self.engine.definition(id)?.params))).collect();
+        Ok((slice, params))
     }
 
     /// Returns the payload of a task, or `None` if it is in the task's record or has been deleted.

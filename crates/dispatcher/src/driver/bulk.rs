@@ -8,8 +8,8 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::GroupScope;
 use proto::permit::Permit;
-use proto::search::Conditions;
 use task_engine::{Now, Unmet};
+use task_spec::search::Matcher;
 
 use super::Driver;
 use crate::core::Bulk;
@@ -34,12 +34,12 @@ pub(crate) struct BulkRequest {
     /// The failure group to which the request is restricted.
     pub(crate) scope: Option<GroupScope>,
     /// The search to which the request is restricted.
-    pub(crate) conditions: Option<Box<Conditions>>,
+    pub(crate) matcher: Option<Box<Matcher>>,
 }
 
 impl BulkRequest {
     pub(crate) const fn new(order: BulkOrder, unmet: Unmet) -> Self {
-        Self { order, unmet, scope: None, conditions: None }
+        Self { order, unmet, scope: None, matcher: None }
     }
 }
 
@@ -77,7 +77,7 @@ impl Driver {
                 Some(scope) => Bulk::for_group(&self.core, now, request.order.clone(), scope),
                 None => Bulk::new(&self.core, now, request.order.clone(), request.unmet),
             }
-            .map(|bulk| bulk.among(selected, request.conditions.clone()).restricted_to(permit))
+            .map(|bulk| bulk.among(selected, request.matcher.clone()).restricted_to(permit))
         } else {
             Err(ApiError::new(
                 ApiErrorKind::Full,

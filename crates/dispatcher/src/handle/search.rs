@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{CALL_DEADLINE, Handle, immediately};
 use crate::bodies::{read_payloads, read_previews};
-use crate::core::bulk_states;
+use crate::core::{RunParams, bulk_states};
 use crate::driver::{BulkRequest, Class};
 use crate::storage::BodyFailure;
 
@@ -120,7 +120,7 @@ impl Handle {
     ) -> Result<BulkDone, ApiError> {
         let states = bulk_states(order.action, &order.filter)?.into_iter().collect();
         let filter = ListFilter { states, history: false, ..order.filter.clone() };
-        let search = Arc::new(Search { filter, matcher: Matcher::new(conditions.clone())? });
+        let search = Arc::new(Search { filter, matcher: Matcher::new(conditions)? });
         if order.as_of_ms.is_none() {
             // The count covers no task that is submitted during the scan.
             let time = self.execute(Class::Any, immediately, |driver, now| Ok(driver.core.count_ms(now)));
@@ -141,7 +141,7 @@ impl Handle {
         }
         let unmet = if ignore_dependencies { Unmet::Ignore } else { Unmet::Reject };
         let request =
-            BulkRequest { conditions: Some(Box::new(conditions)), ..BulkRequest::new(order, unmet) };
+            BulkRequest { matcher: Some(Box::new(search.matcher.clone())), ..BulkRequest::new(order, unmet) };
         self.run_bulk(request, Some(scanned.found.into_iter().map(|(_, id)| id).collect())).await
     }
 
@@ -153,9 +153,10 @@ impl Handle {
             let slice = self.execute(Class::Any, immediately, move |driver, _| {
                 driver.core.slice(&shared.filter, shared.matcher.conditions(), from)
             });
-            let (shared, slice) = (Arc::clone(search), slice.await?);
+            let (shared, (slice, params)) = (Arc::clone(search), slice.await?);
             let end = slice.next;
-            let (candidates, has_discarded) = self.off_thread(move || examine(&shared, slice)).await?;
+            let (candidates, has_discarded) =
+                self.off_thread(move || examine(&shared, slice, &params)).await?;
             scanned.has_discarded |= has_discarded;
 
             let mut candidates = candidates.into_iter().peekable();
@@ -230,10 +231,12 @@ impl Handle {
 }
 
 /// Returns the candidates in a slice, and whether the result for another task depends on a deleted payload.
-fn examine(search: &Search, slice: Slice) -> (Vec<Candidate>, bool) {
+fn examine(search: &Search, slice: Slice, params: &RunParams) -> (Vec<Candidate>, bool) {
     let (mut candidates, mut has_discarded) = (Vec::new(), false);
     for (position, task) in lifecycle::yielding(slice.into_tasks(&search.filter)) {
-        if !search.matcher.matches_error(&task.spec, |with_output| task.error_texts(with_output)) {
+        if !search.matcher.matches_error(&task.spec, |with_output| task.error_texts(with_output))
+            || !search.matcher.matches_params(&task.spec, params.get(&task.id()))
+        {
             continue;
         }
         let id = task.id();

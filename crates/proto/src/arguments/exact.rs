@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 8;
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
 /// The value that an argument must have.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exact {
     /// The name of the argument and those of the fields within it. Empty if any argument can match.
     path: Vec<String>,
@@ -50,6 +50,19 @@ impl Exact {
             value = value.and_then(|value| members(value).remove(field));
         }
         value.is_some_and(|value| self.equals(value))
+    }
+
+    /// Returns true if the parameters of a run have the argument. A position selects an item of a list.
+    pub fn matches_params(&self, params: &BTreeMap<String, String>) -> bool {
+        match self.path.as_slice() {
+            [] => params.values().any(|value| *value == self.value),
+            [name] => params.get(name) == Some(&self.value),
+            [name, position] => {
+                let item = params.get(name).and_then(|list| list.split(',').nth(position.parse().ok()?));
+                item == Some(&self.value)
+            }
+            _ => false,
+        }
     }
 
     /// Compares the content of a string, or else the JSON text, so that large numbers keep all their digits.

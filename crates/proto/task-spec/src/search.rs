@@ -3,6 +3,8 @@
 //! **Invariant:** content that the caller may not read is never examined. It therefore affects neither the matches, nor the
 //! warnings, nor the point at which a search reaches its limits.
 
+use std::collections::BTreeMap;
+
 use proto::api::{ApiError, ApiErrorKind};
 use proto::arguments::Exact;
 use proto::job::JobName;
@@ -33,7 +35,7 @@ enum Readable {
 }
 
 /// Validated conditions.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Matcher {
     conditions: Conditions,
     /// The search text after case folding.
@@ -83,7 +85,19 @@ impl Matcher {
         })
     }
 
-    /// Applies all conditions except those on errors and the status of workflows.
+    /// Applies the condition on an argument to a run of a job. `params` includes the defaults. A run that has
+    /// no stored definition is compared by the values that were submitted.
+    pub fn matches_params(&self, spec: &TaskSpec, params: Option<&BTreeMap<String, String>>) -> bool {
+        self.argument.as_ref().filter(|_| spec.rules().job.is_some()).is_none_or(|argument| {
+            self.readable(spec) >= Readable::Arguments
+                && match params.filter(|params| !params.is_empty()) {
+                    Some(params) => argument.matches_params(params),
+                    None => proto::job::params(&spec.payload).is_ok_and(|it| argument.matches_params(&it)),
+                }
+        })
+    }
+
+    /// Applies all conditions except those on errors, the parameters of jobs and the status of workflows.
     /// `failure_group` returns the digest of the task's group.
     pub fn examine(
         &self,
@@ -100,7 +114,7 @@ impl Matcher {
         {
             return Verdict::Mismatch;
         }
-        if self.argument.is_none() && self.is_in_names_or_keys(spec) {
+        if self.payload_argument(spec).is_none() && self.is_in_names_or_keys(spec) {
             Verdict::Match
         } else if readable < Readable::Arguments {
             Verdict::Mismatch
@@ -119,11 +133,15 @@ impl Matcher {
 
     /// Returns true if the arguments in a task's payload complete the match.
     pub fn matches_payload(&self, spec: &TaskSpec, payload: &[u8]) -> bool {
-        match &self.argument {
+        match self.payload_argument(spec) {
             Some(argument) if !argument.matches(spec, payload) => false,
             Some(_) if self.is_in_names_or_keys(spec) => true,
             _ => self.is_in(&arguments::text(spec, payload)),
         }
+    }
+
+    fn payload_argument(&self, spec: &TaskSpec) -> Option<&Exact> {
+        self.argument.as_ref().filter(|_| spec.rules().job.is_none())
     }
 
     fn is_in_names_or_keys(&self, spec: &TaskSpec) -> bool {

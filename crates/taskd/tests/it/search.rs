@@ -7,6 +7,7 @@ use tempfile::TempDir;
 use crate::archive::fallback::archive_and_purge;
 use crate::http::workers::token;
 use crate::jobs::access::Caller;
+use crate::jobs::runs::apply;
 use crate::support::{Cluster, NodeConfig, SOON, free_addresses};
 
 /// A node with an operator and two submitters.
@@ -202,6 +203,71 @@ async fn exact_arguments_and_errors_select_only_their_tasks() {
     until("all tasks are purged", SOON, async || ids(ops, "limit=9").await.is_empty().then_some(())).await;
     check("history=true").await;
     assert_eq!(site.task("retry --error mailbox --history --yes").await, "requeued 1 task\n");
+}
+
+#[tokio::test]
+async fn a_run_is_found_by_its_default_and_normalized_parameters() {
+    let site = Site::start(|config, dir| {
+        archive_and_purge(config, &dir.path().join("archive"));
+        config.set_quoted("tasks.retention_age", "1s");
+    })
+    .await;
+    let [ops, _, bob] = site.callers();
+    let job = "[job.deploy]
+        params.stage = { default = 'live' }
+        params.hosts = { type = 'list', default = 'a' }
+        step.wait = { sleep = '1h' }";
+    apply(&site.cluster, job).await;
+    let plain = submit(ops, json!({ "job": "deploy" })).await;
+    let test = submit(ops, json!({ "job": "deploy", "params": { "stage": "test", "hosts": "b, c" } })).await;
+    // A run keeps the defaults with which it was submitted.
+    apply(&site.cluster, &job.replace("live", "test")).await;
+
+    let check = async |scope: &str| {
+        for (argument, expected) in [
+            ("stage%3Dlive", Some(&plain)),
+            ("live&search=deploy", Some(&plain)),
+            ("stage%3Dtest", Some(&test)),
+            ("hosts%3Db,c", Some(&test)),
+            ("hosts.1%3Dc", Some(&test)),
+            ("hosts%3Db", None),
+            ("live&search=other", None),
+        ] {
+            let query = format!("{scope}&job=deploy&argument={argument}");
+            assert_eq!(ids(ops, &query).await, Vec::from_iter(expected.cloned()), "{query}");
+            assert_eq!(ids(bob, &query).await, [""; 0], "{query}");
+        }
+    };
+    check("history=false").await;
+    site.task("cancel --argument stage=live --yes").await;
+    site.task("cancel --argument hosts.0=b --yes").await;
+    until("all tasks are purged", SOON, async || ids(ops, "limit=9").await.is_empty().then_some(())).await;
+    check("history=true").await;
+}
+
+#[tokio::test]
+async fn a_cancellation_spares_a_task_whose_error_matches_only_since_the_count() {
+    let site = Site::start(|_, _| ()).await;
+    let [ops, ..] = site.callers();
+    let fail = async |kind: &str, shard: u32| {
+        let error = json!({ "message": format!("shard {shard} is down") });
+        work(ops, kind, json!({ "outcome": "failed", "error": error })).await;
+    };
+    let mut tasks = Vec::new();
+    for (kind, shard) in [("stays", 4711), ("leaves", 4711), ("joins", 4712)] {
+        tasks.push(submit(ops, json!({ "kind": kind, "worker": true, "retries": 5 })).await);
+        fail(kind, shard).await;
+    }
+    let mut order = json!({ "action": "cancel", "filter": { "error": "4711" } });
+    let count = ops.post("/v1/tasks/bulk", order.clone(), 200).await;
+    assert_eq!(count["matched"], 2);
+    for (kind, shard) in [("stays", 4711), ("leaves", 4712), ("joins", 4711)] {
+        fail(kind, shard).await;
+    }
+    (order["expect"], order["as_of_ms"]) = (json!(2), count["as_of_ms"].clone());
+    let done = ops.post("/v1/tasks/bulk", order, 200).await;
+    assert!(done["warnings"].to_string().contains("began to match"), "{done}");
+    assert_eq!(ids(ops, "state=cancelled").await, tasks[..1]);
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Small copies of the task list, which a search examines without access to the database.
 
 use bytes::Bytes;
+use proto::TaskId;
 use proto::api::{ApiError, ListFilter};
 
 use super::Database;
@@ -30,6 +31,14 @@ enum Snapshot {
 }
 
 impl Slice {
+    /// Returns the IDs of the runs of jobs.
+    pub fn job_runs(&self) -> impl Iterator<Item = TaskId> {
+        self.tasks.iter().filter_map(|(_, snapshot)| match snapshot {
+            Snapshot::Task(task) if task.spec.rules().job.is_some() => Some(task.id()),
+            _ => None,
+        })
+    }
+
     /// Decodes the tasks, and returns those that match the filter of the slice.
     pub fn into_tasks(self, filter: &ListFilter) -> impl Iterator<Item = (Cursor, Task)> {
         let states = states(filter);
@@ -89,7 +98,6 @@ impl Database {
 
 #[cfg(test)]
 mod tests {
-    use proto::TaskId;
     use proto::task::TaskSpec;
 
     use super::super::packing::UNPACKED_MAX;

@@ -112,6 +112,18 @@ impl Task {
         texts
     }
 
+    /// Returns what is still known of the [`error_texts`](Self::error_texts) at an earlier time, at which the
+    /// task was already in its current failure group. Only the latest attempt has its output and full error.
+    pub fn error_texts_at(&self, at_ms: u64, with_output: bool) -> Vec<String> {
+        let is_later = |attempt: &Attempt| attempt.ended_ms.is_some_and(|ms| ms > at_ms);
+        if !self.ended_attempts().next().is_some_and(is_later) {
+            return self.error_texts(with_output);
+        }
+        let end = self.ended_attempts().find(|attempt| !is_later(attempt)).and_then(|it| it.end.as_ref());
+        let cause = end.map(|end| cause::of_attempt(&self.spec, self.state(), end));
+        cause.into_iter().chain(with_output.then(|| self.error_pattern())).collect()
+    }
+
     /// Returns the first line of the latest error, with `#` in place of IDs and numbers.
     pub(crate) fn error_pattern(&self) -> String {
         let line = self.output_line().filter(|line| is_error(line)).map(pattern);

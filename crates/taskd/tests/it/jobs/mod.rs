@@ -9,7 +9,7 @@ mod details;
 mod examples;
 mod gates;
 mod notifications;
-mod runs;
+pub(crate) mod runs;
 mod teams;
 mod workflows;
 mod workspaces;

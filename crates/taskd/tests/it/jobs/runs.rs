@@ -33,7 +33,7 @@ const SLOW: &str = r#"
     step.next = { command = ["sh", "-c", 'echo "$TASKD_SCHEDULE"'], after = { nap = "always" } }
 "#;
 
-pub(super) async fn apply(cluster: &Cluster, text: &str) {
+pub(crate) async fn apply(cluster: &Cluster, text: &str) {
     let path = cluster.dir.path().join("cluster.toml");
     std::fs::write(&path, text).unwrap();
     succeeds(cluster, &["config", "apply", path.to_str().unwrap()]).await;

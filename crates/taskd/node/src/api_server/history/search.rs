@@ -38,9 +38,10 @@ impl History {
     }
 }
 
-/// Applies the conditions of a search to an archived task with its payload.
+/// Applies the conditions of a search to an archived task with its payload and all of its parameters.
 pub(super) fn examine(matcher: &Matcher, task: &TaskView) -> Verdict {
     if !matcher.conditions().matches_workflow(task.workflow.as_deref())
+        || !matcher.matches_params(&task.spec, Some(&task.params))
         || !matcher.matches_error(&task.spec, |with_output| dispatcher::error_texts(task, with_output))
     {
         return Verdict::Mismatch;

@@ -8,6 +8,7 @@ use proto::task::{Condition, TaskState};
 use proto::workflow::{Work, WorkflowState};
 use task_engine::Unmet;
 use task_engine::testing::workers::{KIND, task};
+use task_spec::search::Matcher;
 
 use super::fixture::{Shop, child, cleanup, new_step, run, sleep, workflow};
 use crate::core::Bulk;
@@ -99,7 +100,7 @@ fn assert_cancels_only_first(shop: &mut Shop, found: [TaskId; 2], conditions: Co
         as_of_ms: Some(as_of_ms),
     };
     let bulk = Bulk::new(core, now, order, Unmet::Reject).unwrap();
-    let mut bulk = bulk.among(Some(found.to_vec()), Some(Box::new(conditions)));
+    let mut bulk = bulk.among(Some(found.to_vec()), Some(Box::new(Matcher::new(conditions).unwrap())));
     let done = (0..10).find_map(|_| core.advance(now, &mut bulk)).unwrap().unwrap();
     assert!(done.warnings[0].contains("after the count were not cancelled (1)"), "{done:?}");
     shop.settle();
