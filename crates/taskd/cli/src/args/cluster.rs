@@ -62,8 +62,7 @@ Examples:
 
 With --nodes, these problems are only notes: suspended workflows, stalled
 schedules and outboxes, problems of workers and runs, failing notification
-targets, and a backlog that fills the task log's budget. The option also works
-with nodes that run an earlier release.")]
+targets, and a backlog that fills the task log's budget.")]
     Status {
         /// Check only the nodes, their virtual IPs and their storage, and ignore the problems of applications
         #[arg(long)]
@@ -110,7 +109,7 @@ pub(crate) struct HandoverArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct FinishUpgradeArgs {
-    /// Finish the upgrade even though this node is offline and last ran an older release (repeatable)
+    /// Finish the upgrade even though this node is offline and has not been upgraded (repeatable)
     #[arg(long, value_name = "NODE")]
     pub(crate) without: Vec<NodeId>,
 }

@@ -226,9 +226,8 @@ interface in the [vip.interfaces] section of its configuration file.
 [notify.NAME] sections define notification targets; see
 docs/guides/notifications.md.
 
-After an upgrade, run `taskd cluster finish-upgrade` before you define
-schedules, jobs, quotas or notification targets in a file. Manually added
-schedules and quotas are left unchanged unless a file defines them.
+Manually added schedules and quotas are left unchanged unless a file defines
+them.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   check    {\"services\", \"addresses\", \"schedules\", \"quotas\", \"jobs\",
