@@ -2,6 +2,7 @@
 //! nothing, and nobody would notice.
 
 mod guarantees;
+mod history;
 mod links;
 
 use std::path::Path;

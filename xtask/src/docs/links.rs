@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Returns the lines of a page that are outside code blocks.
-fn prose(page: &str) -> impl Iterator<Item = &str> {
+pub(super) fn prose(page: &str) -> impl Iterator<Item = &str> {
     let mut in_block = false;
     page.lines().filter(move |line| {
         let is_fence = line.trim_start().starts_with("```");
@@ -30,7 +30,7 @@ fn anchors(page: &str) -> BTreeSet<String> {
     headings.map(anchor).collect()
 }
 
-fn pages(directory: &Path, recursive: bool) -> Vec<PathBuf> {
+pub(super) fn pages(directory: &Path, recursive: bool) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() && recursive {
@@ -42,11 +42,11 @@ fn pages(directory: &Path, recursive: bool) -> Vec<PathBuf> {
     found
 }
 
-fn root() -> PathBuf {
+pub(super) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap()
 }
 
-fn read(path: &Path) -> String {
+pub(super) fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
