@@ -271,7 +271,12 @@ impl<T> Core<T> {
     }
 
     fn encode(&self, encoder: Encoder, header: Header) -> Bytes {
-        if self.compresses { encoder.finish_compressed(header) } else { encoder.finish(header) }
+        // A keeper reserves disk space in proportion to the stored data, and the log needs room for its plain size.
+        if self.compresses && self.disk.is_none() {
+            encoder.finish_compressed(header)
+        } else {
+            encoder.finish(header)
+        }
     }
 
     /// Processes ZooKeeper's response for the segment at position `sequence`. Returns the results of the appends that it

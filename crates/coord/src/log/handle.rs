@@ -106,7 +106,7 @@ pub struct LogHandle {
 }
 
 impl LogHandle {
-    /// Compresses all further segments. Call this only once every node can read them.
+    /// Compresses all further segments, except on a keeper. Call this only once every node can read them.
     pub fn enable_compression(&self) {
         self.shared.core().compresses = true;
     }
