@@ -52,10 +52,14 @@ impl Exact {
         value.is_some_and(|value| self.equals(value))
     }
 
-    /// Returns true if the parameters of a run have the argument. A position selects an item of a list.
+    /// Returns true unless any argument can match.
+    pub const fn is_named(&self) -> bool {
+        !self.path.is_empty()
+    }
+
+    /// Returns true if the parameters of a run have the named argument. A position selects an item of a list.
     pub fn matches_params(&self, params: &BTreeMap<String, String>) -> bool {
         match self.path.as_slice() {
-            [] => params.values().any(|value| *value == self.value),
             [name] => params.get(name) == Some(&self.value),
             [name, position] => {
                 let item = params.get(name).and_then(|list| list.split(',').nth(position.parse().ok()?));

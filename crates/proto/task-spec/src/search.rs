@@ -85,10 +85,10 @@ impl Matcher {
         })
     }
 
-    /// Applies the condition on an argument to a run of a job. `params` includes the defaults. A run that has
+    /// Applies the condition on a named argument to a run of a job. `params` includes the defaults. A run that has
     /// no stored definition is compared by the values that were submitted.
     pub fn matches_params(&self, spec: &TaskSpec, params: Option<&BTreeMap<String, String>>) -> bool {
-        self.argument.as_ref().filter(|_| spec.rules().job.is_some()).is_none_or(|argument| {
+        self.argument.as_ref().filter(|it| names_param(it, spec)).is_none_or(|argument| {
             self.readable(spec) >= Readable::Arguments
                 && match params.filter(|params| !params.is_empty()) {
                     Some(params) => argument.matches_params(params),
@@ -141,7 +141,7 @@ impl Matcher {
     }
 
     fn payload_argument(&self, spec: &TaskSpec) -> Option<&Exact> {
-        self.argument.as_ref().filter(|_| spec.rules().job.is_none())
+        self.argument.as_ref().filter(|it| !names_param(it, spec))
     }
 
     fn is_in_names_or_keys(&self, spec: &TaskSpec) -> bool {
@@ -179,6 +179,11 @@ impl Matcher {
             (true, _) => Readable::Keys,
         }
     }
+}
+
+/// Returns true if a default can match. That requires a name, because a preview shows only submitted values.
+fn names_param(argument: &Exact, spec: &TaskSpec) -> bool {
+    argument.is_named() && spec.rules().job.is_some()
 }
 
 fn job_of_step(spec: &TaskSpec) -> Option<&JobName> {

@@ -226,12 +226,14 @@ async fn a_run_is_found_by_its_default_and_normalized_parameters() {
     let check = async |scope: &str| {
         for (argument, expected) in [
             ("stage%3Dlive", Some(&plain)),
-            ("live&search=deploy", Some(&plain)),
+            ("stage%3Dlive&search=deploy", Some(&plain)),
             ("stage%3Dtest", Some(&test)),
             ("hosts%3Db,c", Some(&test)),
             ("hosts.1%3Dc", Some(&test)),
+            ("test", Some(&test)),
+            ("live", None),
             ("hosts%3Db", None),
-            ("live&search=other", None),
+            ("stage%3Dlive&search=other", None),
         ] {
             let query = format!("{scope}&job=deploy&argument={argument}");
             assert_eq!(ids(ops, &query).await, Vec::from_iter(expected.cloned()), "{query}");
