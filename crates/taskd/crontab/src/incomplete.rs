@@ -7,7 +7,7 @@ use crate::line::{self, Line};
 const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
 
 /// The programs whose input usually follows a word directly, as in `mail joe%Hello`.
-const READERS: [&str; 6] = ["mail", "mailx", "sendmail", "tee", "wall", "write"];
+const READERS: [&str; 7] = ["cat", "mail", "mailx", "sendmail", "tee", "wall", "write"];
 
 /// The words that begin and end a compound command.
 const COMPOUNDS: [(&str, &str); 6] =
@@ -61,7 +61,7 @@ pub(crate) fn check(command: &Command, shell: &str) -> Result<(), String> {
     let is_open = is_open(&command.script)
         || COMPOUNDS.iter().any(|(start, end)| programs.contains(start) && !bare.contains(end))
         || bare.replace("<<<", "").contains("<<") && !bare.contains("((");
-    let is_cut = continues_after_percent(command) && !reads_input(&bare);
+    let is_cut = !ends_in_comment(&command.script) && continues_after_percent(command, &bare);
     if !command.stdin.is_empty() && (is_open || is_cut) {
         Err("the command is incomplete, because cron ends it at the first unescaped %; write \\% for a percent \
              sign, or `cat | COMMAND%INPUT` for standard input".to_owned())
@@ -74,22 +74,24 @@ pub(crate) fn check(command: &Command, shell: &str) -> Result<(), String> {
 }
 
 /// Returns true if the `%` that ends a script resembles a part of an argument more than the start of input.
-fn continues_after_percent(Command { script, stdin }: &Command) -> bool {
+fn continues_after_percent(Command { script, stdin }: &Command, bare: &str) -> bool {
     let splits_word = !script.ends_with([' ', '\t', '"', '\'', ')']);
     let follows_option = script.split_whitespace().last().is_some_and(|it| it.starts_with('-') && it != "-");
     // A conversion such as `%03d` has one letter, and the operator in `5 % 2` has none.
     let conversion = stdin.trim_start_matches(|c: char| c.is_ascii_digit() || "-+.".contains(c));
-    splits_word || follows_option || conversion.chars().take_while(|c| c.is_alphabetic()).count() < 2
+    let is_conversion =
+        conversion.chars().take_while(|c| c.is_alphabetic()).count() < 2 && !stdin.starts_with('\n');
+    let list = bare.replace("&&", ";").replace("||", ";");
+    let mut pipeline = list.rsplit(';').next().unwrap_or_default().split_whitespace();
+    match (pipeline.next().map(base_name), pipeline.next()) {
+        (Some("cat"), Some("|")) => false,
+        (Some(program), _) if READERS.contains(&program) => is_conversion,
+        _ => splits_word || follows_option || is_conversion,
+    }
 }
 
-/// Returns true if the last pipeline of a script without quotes is known to read the standard input.
-fn reads_input(bare: &str) -> bool {
-    let list = bare.replace("&&", ";").replace("||", ";");
-    let mut words = list.rsplit(';').next().unwrap_or_default().split_whitespace();
-    match words.next().map(base_name) {
-        Some("cat") => words.next().is_none_or(|word| word == "-" || word.starts_with(['|', '>'])),
-        program => program.is_some_and(|program| READERS.contains(&program)),
-    }
+fn ends_in_comment(script: &str) -> bool {
+    !is_open(&format!("{script} '"))
 }
 
 /// Returns true if a shell expects more text after the script.

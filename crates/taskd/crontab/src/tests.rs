@@ -192,6 +192,7 @@ fn a_part_of_a_command_is_never_imported() {
         ("@daily root cat list | xargs -I % rm %", "unescaped %"),
         ("@daily root cat log >log-%d", "unescaped %"),
         ("@daily root df | mail -s 90%full joe", "unescaped %"),
+        ("@daily root mail -s report-%F joe <r", "unescaped %"),
         ("@daily root date +%F >file", "unescaped %"),
         ("@daily root psql -c \"delete from t where a like 'b%'\"", "unescaped %"),
     ] {
@@ -212,6 +213,7 @@ fn surprising_jobs_are_imported_with_a_warning() {
         ("root [ -d /run/systemd/system ] || a\n", Some("systemd")),
         ("root mail joe%Hello\n", Some("percent sign")),
         ("root cd /x && cat | a -f%y\n", Some("percent sign")),
+        ("root a # keeps 10 % free\n", Some("percent sign")),
         ("root a %input\n", Some("percent sign")),
         ("root a \"$(b \"it's\")\" $'\\'' \"${c:-it's}\" \\( \\| '(' `d` # it's\n", None),
         ("root case $a in b) c;; esac\n", None),
