@@ -34,18 +34,27 @@ def poll(what: str, probe: Callable[[], T | None], timeout_s: float = DEADLINE_S
     return value
 
 
-def free_port() -> int:
-    """Returns a port below the ephemeral range, so that no outgoing connection takes it during a restart."""
+def free_port(offsets: Sequence[int] = (0,)) -> int:
+    """Returns a port below the ephemeral range, so that no outgoing connection takes it during a restart.
+
+    The ports at `offsets` from it are reserved.
+    """
     for _ in range(100):
         port = random.SystemRandom().randrange(12_000, 32_000)
-        reservation = socket.socket(type=socket.SOCK_DGRAM)
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            reservation.bind(("127.0.0.1", port))
-            probe.bind(("127.0.0.1", port))
-            _reservations.append(reservation)
+        if all(_reserve(port + offset) for offset in offsets):
             return port
-        reservation.close()
     raise OSError("found no free port in 100 tries")
+
+
+def _reserve(port: int) -> bool:
+    reservation = socket.socket(type=socket.SOCK_DGRAM)
+    with socket.socket() as probe, contextlib.suppress(OSError):
+        reservation.bind(("127.0.0.1", port))
+        probe.bind(("127.0.0.1", port))
+        _reservations.append(reservation)
+        return True
+    reservation.close()
+    return False
 
 
 def is_listening(port: int) -> bool:
