@@ -109,6 +109,11 @@ class App:
         # The size of the process pool without `--concurrency`, and the position of this process in it.
         self._pool_size: int | None = None
         self._process_index = 0
+        # The kinds whose processes run no other kind, and the one to which this process is dedicated.
+        self._dedicated_kinds: set[str] = set()
+        self._process_kind: str | None = None
+        # True if this process must not run another attempt.
+        self._is_process_spent = False
         # Runs in the parent of the process pool, and returns the seconds until its next call.
         self._parent_timer: Callable[[], float] | None = None
 

@@ -202,6 +202,8 @@ class Executor(ABC):
             messages.append(("tainted", work.key, None))
         if self._memory_max and (used := _resident_bytes()) > self._memory_max:
             messages.append(("retire", f"it uses {used >> 20} MiB of memory"))
+        if self._app._is_process_spent:
+            messages.append(("spent",))
         return [*messages, ("end", work.key, channel.encode_end(end))]
 
 

@@ -28,6 +28,7 @@ class Forked(NamedTuple):
     incidents: list[Incident]
     inheritance: Inheritance
     position: int = 0
+    kind: str | None = None
 
 
 def serve(sock: socket.socket, startup_hook: str, timer: Callable[[], float] | None) -> Forked | None:
@@ -57,12 +58,12 @@ def serve(sock: socket.socket, startup_hook: str, timer: Callable[[], float] | N
             if not data:
                 return None
             received += arrived
-            # A supervisor of release 0.5 that has reloaded this code sends no position.
-            for _, serial, incidents, *position in decoder.feed(data):
+            # A supervisor of release 0.5 that has reloaded this code sends no position and no kind.
+            for _, serial, incidents, *place in decoder.feed(data):
                 descriptors = [received.pop(0) for _ in range(_DESCRIPTORS_PER_PROCESS)]
                 pid = _fork()
                 if pid == 0:
-                    return Forked(descriptors, incidents, inheritance, *position)
+                    return Forked(descriptors, incidents, inheritance, *place)
                 if pid:
                     serials[pid] = serial
                 for descriptor in descriptors:

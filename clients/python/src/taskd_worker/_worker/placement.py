@@ -44,6 +44,8 @@ class Placement:
         """The kinds that are defined with `on_lost="fail"`."""
         self.reuses_processes = False
         """True if only a disconnect tolerance gives an attempt a process that has run no other task."""
+        self.dedicated_kinds: Collection[str] = ()
+        """The kinds whose processes run no other kind."""
         self._session = session
         self._pool = pool
         self._suspects: dict[str, None] = {}
@@ -79,7 +81,10 @@ class Placement:
         isolated: list[Key] = []
         is_draining = False
         for key, (start, isolate, received_at) in list(self.waiting.items()):
-            process = None if is_draining else self._pool.choose(isolate)
+            if is_dedicated := start["kind"] in self.dedicated_kinds:
+                process = self._pool.choose_dedicated(start["kind"])
+            else:
+                process = None if is_draining else self._pool.choose(isolate)
             if self._session.leaving or now >= self._session.kill_at:
                 self.decline(key)
             elif process and (not process.stopping or now >= received_at + _STOPPING_SECONDS):
@@ -92,6 +97,8 @@ class Placement:
                 self.decline(key, "no handler process became available in time")
                 if isolate and not self._long_attempts:
                     self._long_attempts.update(*(each.attempts for each in self._pool.processes))
+            elif is_dedicated:
+                self._pool.provide_dedicated(start["kind"], now >= received_at + _BUSY_SECONDS, now)
             elif isolate:
                 is_draining = is_draining if isolated else self._must_drain()
                 isolated.append(key)

@@ -30,7 +30,7 @@ class Role(enum.Enum):
     REGULAR = enum.auto()
     """One of the configured number of handler processes."""
     EXTRA = enum.auto()
-    """A handler process of the thread pool that is started on demand for one isolated attempt."""
+    """A handler process that is started on demand, for a dedicated kind or for one isolated attempt."""
     PARENT = enum.auto()
     """The process that imports the application and forks the process pool."""
 
@@ -52,6 +52,8 @@ class Process:
         self.serial = next(_serials)
         self.position: int = config.get("position", 0)
         """Numbers the processes of the process pool. A replacement has the number of its predecessor."""
+        self.kind: str | None = config.get("kind")
+        """The only kind that a dedicated process runs."""
         self.pid = 0
         """Zero until a forked process has sent its ID."""
         self.capacity: int = config["concurrency"]
@@ -99,7 +101,7 @@ class Process:
             descriptors = [their_socket.fileno(), their_guard, their_dump, self._children.descriptor]
             if parent:
                 parent.peer.send_descriptors(
-                    descriptors, "fork", self.serial, config["incidents"], self.position
+                    descriptors, "fork", self.serial, config["incidents"], self.position, self.kind
                 )
             else:
                 self._popen = subprocess.Popen(
