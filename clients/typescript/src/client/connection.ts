@@ -33,7 +33,7 @@ interface Endpoint {
   url: string;
   prefix: string;
   request: typeof http.request;
-  options: https.RequestOptions;
+  options: https.RequestOptions & { agent: http.Agent };
 }
 
 export interface Request {
@@ -44,6 +44,12 @@ export interface Request {
   /** The time for which the node may hold the request. */
   waitMs?: number;
   signal?: AbortSignal;
+}
+
+/** The time for a response, in addition to a requested wait. */
+interface Timeouts {
+  newMs: number;
+  pooledMs: number;
 }
 
 /** A request that has timed out. */
@@ -57,7 +63,10 @@ export function isTransient({ status }: RequestError): boolean {
   return status === undefined || status === 408 || status === 429 || status >= 500;
 }
 
-/** A pool of connections. It uses one node until that node fails. Idle connections do not keep the process alive. */
+/**
+ * A pool of connections. It uses one node until that node fails. Idle connections do not keep the process
+ * alive, and are all closed when a request receives no response.
+ */
 export class Connection {
   readonly #endpoints: Endpoint[];
   readonly #timeoutMs: number;
@@ -82,8 +91,11 @@ export class Connection {
     let timeouts = 0;
     for (let failures = 1; ; failures++) {
       const sent = performance.now();
+      const newMs = Math.min(deadline - sent, responseMs);
+      // A pooled connection may have died silently, so it must leave time for a new one.
+      const pooledMs = failures === 1 ? Math.min(timeoutMs / 2, newMs) : newMs;
       try {
-        return await this.send<T>(request, Math.min(deadline - sent, responseMs));
+        return await this.#try<T>(request, { newMs, pooledMs });
       } catch (error) {
         if (!(error instanceof RequestError && isTransient(error)) || signal?.aborted) throw error;
         const now = performance.now();
@@ -100,17 +112,16 @@ export class Connection {
   }
 
   /** Sends a request once. After a transient error, later requests go to the next node. */
-  async send<T>(request: Request, timeoutMs = RESPONSE_TIMEOUT_MS): Promise<T> {
+  send<T>(request: Request, timeoutMs = RESPONSE_TIMEOUT_MS): Promise<T> {
+    return this.#try(request, { newMs: timeoutMs, pooledMs: timeoutMs });
+  }
+
+  async #try<T>(request: Request, timeouts: Timeouts): Promise<T> {
     const index = this.#current;
     const endpoint = this.#endpoints[index] as Endpoint;
     let error: RequestError;
     try {
-      const { status, text } = await exchange(
-        endpoint,
-        request,
-        this.#headers,
-        timeoutMs + (request.waitMs ?? 0),
-      );
+      const { status, text } = await exchange(endpoint, request, this.#headers, timeouts);
       const body = parseObject(text);
       if (status < 300 && body) return body as T;
       const fallback = status === 413 ? "the request exceeds the size limit of a proxy" : NOT_FROM_NODE;
@@ -119,11 +130,18 @@ export class Connection {
     } catch (cause) {
       const message = `cannot reach taskd at ${endpoint.url}: ${messageOf(cause)}`;
       error = cause instanceof NoResponse ? new NoResponse(message) : new RequestError(message);
+      // Whatever has dropped this connection, such as a NAT or a failed machine, has also hit the others.
+      if (!request.signal?.aborted) this.#closeIdle();
     }
     if (isTransient(error) && !request.signal?.aborted && this.#current === index) {
       this.#current = (index + 1) % this.#endpoints.length;
     }
     throw error;
+  }
+
+  #closeIdle(): void {
+    for (const { options } of this.#endpoints)
+      for (const socket of Object.values(options.agent.freeSockets).flat()) socket?.destroy();
   }
 }
 
@@ -178,9 +196,9 @@ function shorten(path: string): string {
 
 function exchange(
   endpoint: Endpoint,
-  { method, path, body, idempotencyKey, signal }: Request,
+  { method, path, body, idempotencyKey, waitMs = 0, signal }: Request,
   common: Record<string, string>,
-  timeoutMs: number,
+  { newMs, pooledMs }: Timeouts,
 ): Promise<{ status: number; text: string }> {
   return new Promise((resolve, reject) => {
     const headers = { ...common };
@@ -198,6 +216,7 @@ function exchange(
       reject(error);
       request.destroy();
     };
+    const timeoutMs = (request.reusedSocket ? pooledMs : newMs) + waitMs;
     const cancelTimer = startTimer(timeoutMs, () =>
       fail(new NoResponse(`no response within ${Math.round(timeoutMs)} ms`)),
     );

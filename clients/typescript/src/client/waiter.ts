@@ -8,9 +8,10 @@ import type { TaskResult } from "../protocol.js";
 import { backoffMs } from "../time.js";
 import type { Caller } from "./connection.js";
 
-/** The protocol's limits. */
+/** The protocol's limit. */
 export const IDS_MAX = 1000;
-const WAIT_MS_MAX = 25_000;
+/** The time for which a node holds a request. Proxies often close a connection that is silent for 15 s. */
+const WAIT_MS_MAX = 10_000;
 
 const POLLS_MAX = 4;
 /** The wait of a full request. It is short so that tasks beyond `POLLS_MAX * IDS_MAX` get their turn. */

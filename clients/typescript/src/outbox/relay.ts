@@ -6,7 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Connection } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";
-import { RequestError } from "../errors.js";
+import { messageOf, RequestError } from "../errors.js";
 import { shorten } from "../json.js";
 import { backoffMs } from "../time.js";
 import { Cancellations } from "./cancellation.js";
@@ -93,8 +93,7 @@ export class Relay {
       await this.#holdLease();
       pauseMs = await this.#round(survey);
     } catch (error) {
-      if (error instanceof RequestError) return this.#fail(error);
-      if (!(error instanceof Standby)) throw error;
+      if (!(error instanceof Standby)) return this.#fail(error);
       this.#error = undefined;
       this.#progress.reset();
       this.#standBy();
@@ -114,11 +113,15 @@ export class Relay {
   }
 
   /** Returns the pause before the next step. */
-  async #fail(error: RequestError): Promise<number> {
-    const isStopped = error instanceof ForeignError;
+  async #fail(error: unknown): Promise<number> {
+    const isExpected = error instanceof RequestError;
+    // Neither a foreign table nor an unexpected error is likely to pass soon.
+    const isStopped = error instanceof ForeignError || !isExpected;
     const hasFailed = error instanceof DatabaseError;
-    this.#error = error.message;
-    this.#log("warning", `the outbox relay ${isStopped ? "has stopped" : "will retry"}: ${this.#error}`);
+    this.#error = isExpected ? error.message : `unexpected error: ${messageOf(error)}`;
+    const state = error instanceof ForeignError ? "has stopped" : "will retry";
+    const details = !isExpected && error instanceof Error ? error.stack : undefined;
+    this.#log("warning", `the outbox relay ${state}: ${details ?? this.#error}`);
     if (isStopped || hasFailed) {
       this.#progress.isReadable = false;
       // A standby relay leaves the report to the holder, or a whole fleet would register.

@@ -26,9 +26,11 @@ export async function relay(
   name: string,
   signal: AbortSignal,
   devUrl?: string,
+  onLoaded?: () => void,
 ): Promise<void> {
   const [runtime, outbox] = await loadOutbox(target);
   if (devUrl) runtime.redirect(devUrl);
+  onLoaded?.();
   await outbox.relay(runtime.describe().settings, name, Boolean(devUrl), log, signal);
 }
 

@@ -1,10 +1,13 @@
 // The entry point of a worker's relay process.
 
+import { writeSync } from "node:fs";
 import { Socket } from "node:net";
 
+import { messageOf } from "../errors.js";
+import { shorten } from "../json.js";
 import { type Level, setLevel } from "./log.js";
 import { relay } from "./outbox-commands.js";
-import { STOP_MS } from "./relaying.js";
+import { CAUSE_BYTES_MAX, LOADED, STOP_MS } from "./relaying.js";
 
 const [, , target = "", name = "", level, devUrl] = process.argv;
 setLevel(level as Level);
@@ -21,6 +24,20 @@ new Socket({ fd: 3, readable: true, writable: false })
   })
   .resume();
 
-await relay(target, name, stop.signal, devUrl);
+function notify(text: string): void {
+  try {
+    writeSync(3, text);
+  } catch {
+    // The supervisor has closed the pipe.
+  }
+}
+
+process.on("uncaughtExceptionMonitor", (error) => {
+  if (process.listenerCount("uncaughtException") > 0) return;
+  // Every reader of the cluster's status sees the message, which can contain the URL of the database.
+  notify(shorten(messageOf(error).replace(/:\/\/\S*@/g, "://"), CAUSE_BYTES_MAX));
+});
+
+await relay(target, name, stop.signal, devUrl, () => notify(LOADED));
 // The application's timers and connections must not delay the exit.
 process.exit(0);

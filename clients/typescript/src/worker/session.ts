@@ -59,7 +59,8 @@ export class Session implements PoolListener {
   #failures = 0;
   #loggedError: string | undefined;
   #isLeaving = false;
-  #problems: string[] | undefined;
+  #problems: string[] = [];
+  #relayProblem: string | undefined;
 
   constructor(connection: Connection, pool: Pool, identity: Identity) {
     this.#connection = connection;
@@ -99,18 +100,23 @@ export class Session implements PoolListener {
       this.#interrupt();
   }
 
-  /** Replaces the kinds and the labels, and removes all problems. */
+  /** Replaces the kinds and the labels, and removes the problems that were added. */
   identify(identity: Identity): void {
     this.#identity = JSON.stringify(identity).slice(1, -1);
-    this.#problems = undefined;
+    this.#problems = [];
     this.#interrupt();
   }
 
   /** Adds a message that `taskd cluster status` prints while this worker is connected. */
   addProblem(message: string): void {
     const problem = shorten(message, PROBLEM_BYTES_MAX);
-    this.#problems = [...(this.#problems ?? []), problem].slice(0, PROBLEMS_MAX);
+    this.#problems = [...this.#problems, problem].slice(0, PROBLEMS_MAX);
     this.#interrupt();
+  }
+
+  /** Sets or removes the problem of a relay process that cannot report it. The next request carries it. */
+  setRelayProblem(message: string | undefined): void {
+    this.#relayProblem = message && shorten(message, PROBLEM_BYTES_MAX);
   }
 
   /** Stops accepting attempts. `finished` resolves when the leader has stored all ends. */
@@ -168,6 +174,7 @@ export class Session implements PoolListener {
     this.#phase = waits ? "waiting" : "requesting";
     this.#offeredSlots = this.#slots();
     this.#offeredVersions = this.#pool.versions;
+    const problems = [this.#relayProblem ?? [], this.#problems].flat().slice(0, PROBLEMS_MAX);
     const fields = JSON.stringify({
       seq,
       slots: this.#offeredSlots,
@@ -175,7 +182,7 @@ export class Session implements PoolListener {
       reports: reports.map(([, { attempt, report }]) => ({ attempt, ...report })),
       wait_ms: waitMs,
       leaving,
-      problems: this.#problems,
+      problems: problems.length > 0 ? problems : undefined,
       workflows: true,
       versions: this.#offeredVersions,
     });

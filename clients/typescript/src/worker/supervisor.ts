@@ -78,11 +78,12 @@ async function serve(
 
   let relay = new AbortController();
   let relayed = Promise.resolve();
+  const onRelayProblem = (problem: string | undefined): void => session.setRelayProblem(problem);
   const replaceRelay = ({ hasOutbox }: Description): void => {
     relay.abort();
     const { signal } = (relay = new AbortController());
     if (hasOutbox && options.relay && !signals.drain.aborted)
-      relayed = relayed.then(() => superviseRelay(options, signal));
+      relayed = relayed.then(() => superviseRelay(options, signal, onRelayProblem));
   };
   replaceRelay(description);
 
