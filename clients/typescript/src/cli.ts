@@ -10,6 +10,7 @@ import { withDevNode } from "./worker/dev.js";
 import { preload } from "./worker/load.js";
 import { setLevel } from "./worker/log.js";
 import { relay, runOutboxCommand } from "./worker/outbox-commands.js";
+import { requireNode, requireUnix, warnIfInit } from "./worker/platform.js";
 import { supervise } from "./worker/supervisor.js";
 import { watchTerminal } from "./worker/terminal.js";
 
@@ -29,11 +30,12 @@ async function run(invocation: Invocation): Promise<void> {
     let code = UNCHECKED;
     // An error, or an app that ends the process, must not look like a result.
     process.on("exit", () => (process.exitCode = code));
+    requireNode("check");
     await preload(invocation.imports);
     code = await check(invocation.target);
     return;
   }
-  if (process.platform === "win32") throw new Error("workers require Linux or macOS: use WSL or a container");
+  requireUnix();
   setLevel(invocation.level);
   // A closed log pipe must not interrupt running tasks.
   process.stderr.on("error", () => undefined);
@@ -51,6 +53,8 @@ async function run(invocation: Invocation): Promise<void> {
     await preload(invocation.imports);
     return relay(invocation.target, invocation.name, drain.signal);
   }
+  requireNode("a worker");
+  warnIfInit();
   const reloads = new EventTarget();
   const isTerminalClosed = watchTerminal();
   // SIGHUP also reports that the terminal was closed.

@@ -1,6 +1,6 @@
 // The command `taskd-worker check`, which replays the open workflows with the app's code and changes nothing.
 
-import { dirname } from "node:path";
+import { dirname, sep } from "node:path";
 import { fileURLToPath } from "node:url";
 
 import { Connection, NOT_FROM_NODE } from "../client/connection.js";
@@ -125,11 +125,11 @@ async function fetchReplay(connection: Connection, id: string): Promise<Start | 
 
 /** Returns one line with the error and its position in the application. */
 function summarize({ type, message, traceback = "" }: RemoteError): string {
-  const frames = traceback.matchAll(/^ {4}at (?:.*? \(|async )?((?:file:)?\/.*):(\d+):\d+\)?$/gm);
+  const frames = traceback.matchAll(/^ {4}at (?:.*? \(|async )?((?:(?:file:)?\/|[A-Z]:\\).*):(\d+):\d+\)?$/gm);
   const position = Array.from(
     frames,
     ([, file = "", line]) => `${file.startsWith("file:") ? fileURLToPath(file) : file}:${line}`,
-  ).find((place) => !place.startsWith(`${SDK_DIRECTORY}/`) && !place.includes("/node_modules/"));
+  ).find((place) => !place.startsWith(SDK_DIRECTORY + sep) && !place.includes(`${sep}node_modules${sep}`));
   return `${type ? `${type}: ` : ""}${message}${position ? ` (${position})` : ""}`.replace(/\s+/g, " ");
 }
 

@@ -1,6 +1,6 @@
 import { existsSync } from "node:fs";
 import { createRequire } from "node:module";
-import { extname, resolve } from "node:path";
+import { extname, isAbsolute, resolve } from "node:path";
 import { pathToFileURL } from "node:url";
 
 import { RUNTIME, type Runtime } from "../runtime.js";
@@ -70,8 +70,11 @@ async function loadModule(path: string): Promise<Record<string, unknown>> {
 /** Imports modules into this process, like Node's option `--import`. */
 export async function preload(modules: string[]): Promise<void> {
   const require = createRequire(resolve("index.js"));
-  for (const module of modules)
-    await import(URL.canParse(module) ? module : pathToFileURL(require.resolve(module)).href);
+  for (const module of modules) {
+    // A path with a drive letter can also be parsed as a URL.
+    const isUrl = URL.canParse(module) && !isAbsolute(module);
+    await import(isUrl ? module : pathToFileURL(require.resolve(module)).href);
+  }
 }
 
 function isApp(value: unknown): value is AppLike {
