@@ -5,21 +5,26 @@ import json
 import os
 import re
 import shutil
+import socket
 import ssl
 import subprocess
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import Any
 
 import pytest
 import shop
 from processes import Dev
-from taskd_worker import App, RequestError, Task, chain, group
-from taskd_worker._http import Parser
+from taskd_worker import App, RequestError, Task, _client, _waiting, chain, group
+from taskd_worker._http import Connection, Parser, Response
 from taskd_worker._transport import Request
+
+CLOSE = 0
+SILENCE = 1
 
 
 def client(url: str, **settings: object) -> Task[[int, int], int]:
@@ -28,7 +33,7 @@ def client(url: str, **settings: object) -> Task[[int, int], int]:
 
 @contextmanager
 def server(statuses: list[int], tls: ssl.SSLContext | None = None) -> Iterator[tuple[int, list[str]]]:
-    """Responds with the given statuses, where 0 closes the connection. Yields the port and the requests."""
+    """Responds with the given statuses, `CLOSE` or `SILENCE`. Yields the port and the requests."""
     requests: list[str] = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -38,7 +43,9 @@ def server(statuses: list[int], tls: ssl.SSLContext | None = None) -> Iterator[t
             self.rfile.read(int(self.headers["Content-Length"]))
             requests.append(f"{self.headers['Authorization']} {self.path}")
             status = statuses.pop(0)
-            if not status:
+            if status == SILENCE:
+                self.rfile.read()
+            if status in (CLOSE, SILENCE):
                 self.close_connection = True
                 return
             body = json.dumps({"id": self.path[-32:], "existing": status == 200, "detail": "no"}).encode()
@@ -79,11 +86,60 @@ def test_responses_are_parsed_byte_by_byte(message: bytes, keep_alive: bool) -> 
 
 
 def test_retries_use_one_id_on_all_nodes(tmp_path: Path) -> None:
-    with server([0, 200]) as (first, seen), server([503]) as (second, seen_too):
+    with server([CLOSE, 200]) as (first, seen), server([503]) as (second, seen_too):
         nodes = f"unix:{tmp_path}/down, http://127.0.0.1:{first},http://127.0.0.1:{second}"
         handle = client(nodes, token="secret").submit(1, 2)
     assert seen + seen_too == [f"Bearer secret /v1/tasks/{handle.id}"] * 3
     assert not handle.existing
+
+
+def fill_pool(app: App, stack: ExitStack) -> list[socket.socket]:
+    """Adds used connections whose peers never respond, and returns the peers."""
+    peers = []
+    for _ in range(4):
+        ours, peer = socket.socketpair()
+        ours.setblocking(False)
+        connection = Connection(app._client._endpoint(), ours)
+        connection.requests = 1
+        app._client._release(connection, Response(200, b""))
+        peers.append(stack.enter_context(peer))
+    return peers
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("options", [{}, {"once_per_node": True}, {"deadline": 1e-9}], ids=str)
+def test_dead_pooled_connections_cost_one_try(
+    is_async: bool, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_client, "_TRY_SECONDS_MIN", 60)
+    request = Request("PUT", "/v1/tasks/a", b"{}", timeout=0.1, **options)
+    with server([201]) as (port, seen), ExitStack() as stack:
+        app = App("shop", url=f"http://127.0.0.1:{port}")
+        peers = fill_pool(app, stack)
+        asyncio.run(app._client.arequest(request)) if is_async else app._client.request(request)
+        assert (len(seen), sorted(peer.recv(3) for peer in peers)) == (1, [b"", b"", b"", b"PUT"])
+
+
+def test_a_single_try_avoids_closed_connections() -> None:
+    with server([201]) as (port, seen), ExitStack() as stack:
+        app = App("shop", url=f"http://127.0.0.1:{port}")
+        for peer in fill_pool(app, stack):
+            peer.close()
+        app._client.request(Request("PUT", "/v1/tasks/a", b"{}", once=True))
+    assert len(seen) == 1
+
+
+def test_a_silent_node_still_fails_a_request() -> None:
+    with server([SILENCE] * 9) as (port, _), ExitStack() as stack:
+        add = client(f"http://127.0.0.1:{port}", request_timeout=0.1)
+        fill_pool(add._app, stack)
+        with pytest.raises(RequestError, match="timed out"):
+            add.submit(1, 2)
+
+
+def test_a_wait_ends_before_the_timeout_of_a_proxy() -> None:
+    request = next(_waiting.outcomes(["a"], None, wait=True))
+    assert 0 < json.loads(request.body)["wait_ms"] <= 10_000
 
 
 def test_rejections_and_outages_raise_request_errors(tmp_path: Path) -> None:

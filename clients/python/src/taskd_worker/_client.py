@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 import ssl
 import time
 from contextlib import AbstractAsyncContextManager, nullcontext
@@ -33,6 +32,10 @@ _IDLE_SECONDS_MAX = 60.0
 
 # Bounds the idle connections to one node, and the concurrent requests of one event loop other than waits.
 _CONNECTIONS_MAX = 32
+
+# An event loop that cannot watch sockets checks them at an interval that grows between these bounds.
+_POLL_SECONDS_MIN = 0.001
+_POLL_SECONDS_MAX = 0.05
 
 
 class Client(Transport):
@@ -67,8 +70,9 @@ class Client(Transport):
     def _request(self, request: Request) -> dict[str, Any]:
         tries = _Tries(self, request)
         while True:
-            endpoint, deadline = self._endpoint(), tries.deadline()
+            endpoint = self._endpoint()
             connection = self._take(endpoint)
+            deadline = tries.deadline(is_pooled=connection is not None)
             outcome: Response | OSError
             try:
                 connection = connection or _connect(endpoint, deadline)
@@ -85,8 +89,9 @@ class Client(Transport):
         tries = _Tries(self, request)
         async with self._limit(request):
             while True:
-                endpoint, deadline = self._endpoint(), tries.deadline()
+                endpoint = self._endpoint()
                 connection = self._take(endpoint)
+                deadline = tries.deadline(is_pooled=connection is not None)
                 outcome: Response | OSError
                 try:
                     connection = connection or await asyncio.to_thread(_connect, endpoint, deadline)
@@ -133,7 +138,8 @@ class Client(Transport):
                 connection = idle.pop()
             except IndexError:
                 return None
-            if time.monotonic() - connection.idle_since < _IDLE_SECONDS_MAX:
+            # A request that is sent only once must not use a connection that a proxy has closed.
+            if time.monotonic() - connection.idle_since < _IDLE_SECONDS_MAX and connection.is_quiet():
                 return connection
             connection.close()
 
@@ -159,12 +165,8 @@ class Client(Transport):
         response = None
         try:
             connection.send(request.method, request.path, request.body, request.idempotency_key)
-            poller = select.poll()
             while response is None:
-                poller.register(
-                    connection.socket, select.POLLOUT if connection.wants_write else select.POLLIN
-                )
-                if poller.poll(_remaining(deadline) * 1000):
+                if connection.wait(_remaining(deadline)):
                     response = connection.advance()
             return response
         finally:
@@ -202,15 +204,18 @@ class _Tries:
         self._start = time.monotonic()
         self._end = request.deadline or self._start + request.wait + (request.timeout or client.timeout)
         self._failures = self._timeouts = 0
+        self._has_lost_pool = False
         self._response_seconds = _RESPONSE_SECONDS_MAX
         self._backoff = Backoff(0.05, 1.0)
 
-    def deadline(self) -> float:
+    def deadline(self, is_pooled: bool) -> float:
         """Returns the deadline of a try that starts now."""
         now, request = time.monotonic(), self._request
         seconds = self._response_seconds
-        if request.timeout and not self._failures and len(self._client._endpoints) > 1:
-            seconds = min(seconds, request.timeout / 2)
+        # The first try leaves time for a new connection, or for another node.
+        needs_reserve = is_pooled or (request.timeout and len(self._client._endpoints) > 1)
+        if needs_reserve and not (self._failures or request.once):
+            seconds = min(seconds, (request.timeout or self._client.timeout) / 2)
         allowed = request.wait + seconds + len(request.body) / _BYTES_PER_SECOND_MIN
         return now + min(allowed, max(self._end - now, 0) + _TRY_SECONDS_MIN)
 
@@ -228,21 +233,24 @@ class _Tries:
                 if incomplete and incomplete(body) and time.monotonic() < self._end:
                     return self._next_try(endpoint)
                 return body
+        is_stale = isinstance(outcome, OSError) and connection is not None and connection.requests > 1
+        if is_stale:
+            # Whatever has closed or forgotten this connection while it was idle has also hit the others.
+            self._client.discard_idle()
         if self._request.once:
             if not isinstance(outcome, Response) or outcome.is_transient():
                 self._client.skip(endpoint)
             if isinstance(outcome, Response):
                 raise outcome.error(endpoint)
             raise RequestError(f"no response from taskd at {endpoint.url}: {outcome}") from outcome
-        is_last = self._request.once_per_node and self._failures + 1 >= len(self._client._endpoints)
+        if is_stale and (not isinstance(outcome, TimeoutError) or not self._has_lost_pool):
+            return self._replace_stale(endpoint, isinstance(outcome, TimeoutError))
+        tries_max = len(self._client._endpoints) + self._has_lost_pool
+        is_last = self._request.once_per_node and self._failures + 1 >= tries_max
         expired = is_last or time.monotonic() >= self._end
         if isinstance(outcome, Response):
             if expired or not outcome.is_transient():
                 raise outcome.error(endpoint)
-        elif isinstance(outcome, ConnectionError) and connection and connection.requests > 1:
-            # The server probably closed the connection while it was idle, along with the others.
-            self._client.discard_idle()
-            return 0
         elif isinstance(outcome, ssl.SSLCertVerificationError):
             raise RequestError(f"no response from taskd at {endpoint.url}: {outcome}") from outcome
         elif expired:
@@ -252,6 +260,15 @@ class _Tries:
                 "Check TASKD_URL, or run `taskd-worker dev` in the project directory"
             ) from outcome
         return self._next_try(endpoint, connection is not None and isinstance(outcome, TimeoutError))
+
+    def _replace_stale(self, endpoint: Endpoint, is_late: bool) -> float:
+        """Grants another try, because the failure of a pooled connection proves nothing about the node."""
+        if self._request.deadline is None and not self._failures:
+            self._end = max(self._end, time.monotonic() + self._request.wait)
+        if not is_late:
+            return 0
+        self._has_lost_pool = True
+        return self._next_try(endpoint, is_late)
 
     def _next_try(self, endpoint: Endpoint, is_late: bool = False) -> float:
         """Switches to the next node, and returns the delay before trying it."""
@@ -287,10 +304,21 @@ async def _ready(connection: Connection, timeout: float) -> None:
             future.set_result(None)
 
     writing = connection.wants_write
-    (loop.add_writer if writing else loop.add_reader)(descriptor, wake)
+    try:
+        (loop.add_writer if writing else loop.add_reader)(descriptor, wake)
+    except NotImplementedError:
+        await _poll(connection, timeout)
+        return
     timer = loop.call_later(timeout, wake)
     try:
         await future
     finally:
         timer.cancel()
         (loop.remove_writer if writing else loop.remove_reader)(descriptor)
+
+
+async def _poll(connection: Connection, timeout: float) -> None:
+    """Replaces `_ready` on the default event loop of Windows. Long waits would exhaust a thread pool."""
+    deadline, pauses = time.monotonic() + timeout, Backoff(_POLL_SECONDS_MIN, _POLL_SECONDS_MAX)
+    while not connection.wait(0) and time.monotonic() < deadline:
+        await asyncio.sleep(pauses.next_delay())

@@ -66,7 +66,8 @@ class _SharedThread:
 
 
 _shared = _SharedThread()
-os.register_at_fork(after_in_child=_shared.reset)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_shared.reset)
 
 
 def clean(*, close: bool = False, in_use: bool = False) -> None:

@@ -57,6 +57,8 @@ class Endpoint:
         self._tls: ssl.SSLContext | None = None
         self._address: str | tuple[str, int]
         if url.startswith("unix:") and url[5:].strip("/"):
+            if not hasattr(socket, "AF_UNIX"):
+                raise ValueError(f"invalid taskd URL {url!r}: this platform has no Unix sockets")
             self._address = url[7:] if url.startswith("unix:///") else url[5:]
             host, self._prefix = "localhost", ""
         else:
@@ -116,6 +118,9 @@ def _tls_context(ca_file: str | None) -> ssl.SSLContext:
 
 
 def _dev_url() -> str:
+    # Windows can see the directory of a development node in WSL or in a container, but cannot use its socket.
+    if not hasattr(os, "geteuid"):
+        return _DEFAULT_URL
     with suppress(OSError):
         start = Path.cwd()
         for parent in (start, *start.parents):

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import functools
+import select
 import socket
 import ssl
 from typing import Any, NamedTuple
@@ -98,6 +99,16 @@ class Connection:
             if response := self._parser.feed(data):
                 self.reusable = self.reusable and self._parser.keep_alive
                 return response
+
+    def wait(self, timeout: float) -> bool:
+        """Returns true if the socket becomes ready within `timeout`."""
+        # Windows lacks `poll`, and eventlet removes it. Elsewhere, `select` rejects high descriptors.
+        if hasattr(select, "poll"):
+            poller = select.poll()
+            poller.register(self.socket, select.POLLOUT if self.wants_write else select.POLLIN)
+            return bool(poller.poll(timeout * 1000))
+        readers, writers = ([], [self.socket]) if self.wants_write else ([self.socket], [])
+        return any(select.select(readers, writers, [], timeout))
 
     def is_quiet(self) -> bool:
         """Returns false if an idle connection has been closed or has received data."""

@@ -12,9 +12,11 @@ from . import _json
 from ._errors import RequestError
 from ._transport import Operation, Request, Transport
 
-# The limits of one request.
+# The limit of one request.
 IDS_MAX = 1000
-_WAIT_SECONDS_MAX = 25.0
+
+# The time for which a node holds a request. Proxies often close a connection that is silent for 15 s.
+WAIT_SECONDS_MAX = 10.0
 
 # The final state of a task, as in the response. It is empty for an unknown task.
 Outcome = dict[str, Any]
@@ -23,7 +25,7 @@ Outcome = dict[str, Any]
 def outcomes(ids: Collection[str], deadline: float | None, *, wait: bool) -> Operation[dict[str, Outcome]]:
     """Returns the outcomes of the finished tasks. With `wait`, the node first waits for one of them."""
     remaining = math.inf if deadline is None else max(deadline - time.monotonic(), 0)
-    duration = min(remaining, _WAIT_SECONDS_MAX) if wait else 0
+    duration = min(remaining, WAIT_SECONDS_MAX) if wait else 0
     body = _json.dumps({"ids": list(ids), "wait_ms": math.ceil(duration * 1000)}).encode()
     response = yield from until_deadline(
         Request("POST", "/v1/tasks/wait", body, duration, deadline), "a result"
