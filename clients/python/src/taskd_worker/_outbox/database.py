@@ -29,6 +29,9 @@ TIMEOUT_SECONDS = sql.seconds("statement_ms")
 # Bounds the connections of a process, including those that hang.
 _CONNECTIONS_MAX = 4
 
+# A connection that a firewall or a failover has dropped costs a whole timeout, so only a busy one is reused.
+_IDLE_SECONDS_MAX = 5.0
+
 _SETTINGS = sql.constant("settings")
 _USE_INDEXES = sql.constant("use_indexes")
 
@@ -95,6 +98,7 @@ class Database:
     def _reset(self) -> None:
         # The drivers do not close a connection that another process has opened.
         self._idle: list[Any] = []
+        self._idle_since = 0.0
         self._slots = threading.Semaphore(_CONNECTIONS_MAX)
         self._pid = os.getpid()
 
@@ -109,6 +113,8 @@ class Database:
         deadline: float,
         sockets: list[socket.socket],
     ) -> list[Row]:
+        if time.monotonic() - self._idle_since > _IDLE_SECONDS_MAX:
+            self.disconnect()
         if connection := self._take():
             try:
                 return self._execute(connection, statement["postgresql"], values, deadline, sockets)
@@ -147,7 +153,7 @@ class Database:
             settings = _SETTINGS.replace(":timeout", str(max(round(remaining * 900), 1)))
             settings += _USE_INDEXES if remaining <= TIMEOUT_SECONDS else ""
             # The duplicate cannot refer to another socket after the driver has closed its own descriptor.
-            with socket.socket(fileno=os.dup(connection.fileno())) as sock:
+            with socket.socket(fileno=socket.dup(connection.fileno())) as sock:
                 sock.setblocking(False)
                 sockets.append(sock)
                 rows = drivers.query(connection, settings + sql.pyformat(text), values)
@@ -157,5 +163,6 @@ class Database:
         if self._idle:
             connection.close()
         else:
+            self._idle_since = time.monotonic()
             self._idle.append(connection)
         return rows

@@ -22,7 +22,7 @@ def connector(location: SqliteFile | LibpqUrl) -> Callable[[], Any]:
 
 
 def prepare(connection: Any) -> None:
-    """Makes a new connection commit each statement. Raises `TypeError` if it is of another driver."""
+    """Makes a new connection commit each statement and decode text. Raises `TypeError` for other drivers."""
     if not _is_psycopg(connection) and not _is_psycopg2(connection):
         with suppress(AttributeError):
             connection.close()
@@ -32,6 +32,13 @@ def prepare(connection: Any) -> None:
     connection.autocommit = True
     if _is_psycopg(connection):
         connection.prepare_threshold = None
+    # With this encoding, psycopg returns text as bytes, and psycopg2 rejects all characters beyond ASCII.
+    # PgBouncer keeps the setting for each client.
+    if connection.info.parameter_status("client_encoding") == "SQL_ASCII":
+        if _is_psycopg(connection):
+            connection.execute("SET client_encoding TO 'UTF8'")
+        else:
+            connection.set_client_encoding("UTF8")
 
 
 def query(connection: Any, script: str, values: Mapping[str, object]) -> list[dict[str, Any]]:

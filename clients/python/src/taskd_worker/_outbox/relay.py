@@ -59,7 +59,7 @@ class Relay:
         self._checks: int | None = None
         # During an outage, every relay of a fleet becomes isolated in turn.
         self._reconnection = Backoff(_REPORT_SECONDS, 2 * _REPORT_SECONDS)
-        self._adoption = Backoff(_REPORT_SECONDS, sql.seconds("foreign_ms"))
+        self._stoppage = Backoff(_REPORT_SECONDS, sql.seconds("foreign_ms"))
         self._standby_seconds = _STANDBY_SECONDS_MIN
         self._error: str | None = None
         # The kinds that the cluster has rejected, each with the time of its next turn.
@@ -94,13 +94,15 @@ class Relay:
             return self._standby_seconds * random.uniform(0.5, 1.5)
         except RequestError as error:
             return self._fail(error)
+        except Exception as error:  # noqa: BLE001 - an exit would leave the cluster unaware of the fault
+            return self._fail_unexpectedly(error)
         if self._error:
             logger().info("the outbox relay has recovered")
             self._session.report_at = 0
         self._error = None
         self._progress.is_readable = True
         self._reconnection.reset()
-        self._adoption.reset()
+        self._stoppage.reset()
         if self._is_denied():
             # Another relay may have the missing grant.
             self._release()
@@ -126,9 +128,23 @@ class Relay:
         self._stand_by()
         if is_foreign:
             self._progress.reset()
-            return self._adoption.next_delay()
+            return self._stoppage.next_delay()
         self._is_isolated = True
         return self._reconnection.next_delay()
+
+    def _fail_unexpectedly(self, error: Exception) -> float:
+        """Reports a fault such as a value of an unexpected type. Returns the pause before the next step."""
+        self._error = f"the outbox relay has failed: {describe_error(error)}"
+        self._log(self._error, "exception")
+        self._progress.is_readable = False
+        with suppress(RequestError):
+            self._session.sync([])
+        # Another relay may not have the fault.
+        if self._is_active:
+            self._release()
+        self._stand_by()
+        self._progress.reset()
+        return self._stoppage.next_delay()
 
     def _stand_by(self) -> None:
         self._is_active = False
@@ -254,6 +270,10 @@ class Relay:
         if key not in self._logged:
             self._logged[key] = now + sql.seconds("log_ms")
             getattr(logger(), level)("%s", message)
+
+
+def describe_error(error: BaseException) -> str:
+    return f"{type(error).__name__}: {error}"
 
 
 def _describe(kind: str, rejection: Rejection) -> str:

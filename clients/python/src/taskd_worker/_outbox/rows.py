@@ -5,6 +5,8 @@ from __future__ import annotations
 import functools
 import hashlib
 import itertools
+import json
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Any
@@ -17,6 +19,8 @@ _CHARACTERS_MAX = sql.number("insert_characters")
 
 # The number of recent start times for which the order of rows is retained.
 _TIMES_MAX = 1024
+
+_NON_ASCII = re.compile(r"[^\x00-\x7f]+")
 
 
 def encode(id: str, kind: str, options: Mapping[str, Any], document: str) -> str:
@@ -33,7 +37,7 @@ def encode(id: str, kind: str, options: Mapping[str, Any], document: str) -> str
         "delay_ms": int(delay.removesuffix("ms")) if delay else 0,
         # Rows with the same start time are due a microsecond apart, which retains their order.
         "at_ms": time_ms(at) + next(_positions(at)) / 1000 if at else 0,
-        "document": document,
+        "document": _escaped(document),
     }
     return _json.dumps(row)
 
@@ -54,6 +58,11 @@ def batches(rows: Iterable[str]) -> Iterator[str]:
 
 def time_ms(text: str) -> int:
     return round(datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp() * 1000)
+
+
+def _escaped(document: str) -> str:
+    """Returns equivalent JSON in ASCII, which every encoding of a database or a connection can represent."""
+    return document if document.isascii() else _NON_ASCII.sub(lambda run: json.dumps(run[0])[1:-1], document)
 
 
 @functools.lru_cache(_TIMES_MAX)

@@ -81,7 +81,7 @@ class Attempts:
             attempt.outcome = outcome
             attempt.process.stopping += 1
             attempt.process.peer.send("stop", key, outcome)
-            if self._pool.forks:
+            if self._pool.is_process_pool:
                 self._interrupt(attempt, now)
         self._next_check = min(self._next_check, attempt.deadline())
 
@@ -252,7 +252,7 @@ class Attempts:
             attempt.returned, attempt.signal_at = channel.decode_end(members), math.inf
             # An interruption may leave any library in an inconsistent state, such as a connection with an
             # unread response. The attempt ends with its process, which also stops all of its threads.
-            must_exit = self._pool.forks or (attempt.ends_on_exit and not attempt.is_complete)
+            must_exit = self._pool.is_process_pool or (attempt.ends_on_exit and not attempt.is_complete)
             if must_exit and not process.is_dead:
                 self._end_on_exit(attempt)
                 return

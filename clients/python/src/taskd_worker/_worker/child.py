@@ -44,6 +44,8 @@ def main(config: dict[str, Any], descriptors: list[int]) -> None:
     startup_hook = "a receiver of worker_process_init" if config["celery"] else "@app.on_startup"
     if config["pool"] == "thread":
         _serve(ThreadExecutor(app, config, sock, children), app, settings, config, sock)
+    elif config["pool"] == "spawn":
+        _serve(ProcessExecutor(app, config, sock, children, dump), app, settings, config, sock)
     elif forked := fork_parent.serve(sock, startup_hook, app._parent_timer):
         os.close(children.descriptor)
         _run_forked(forked, app, settings, config, dump)
@@ -85,6 +87,7 @@ def _run_forked(
         channel.Sender(sock).send("forked", os.getpid())
         forked.inheritance.after_fork()
         app._process_index = forked.position
+        app._process_kind = forked.kind
         config = {**config, "incidents": forked.incidents}
         _serve(ProcessExecutor(app, config, sock, children, dump), app, settings, config, sock)
         atexit._run_exitfuncs()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import re
+import select
 import signal
 import socket
 import sys
@@ -16,8 +17,6 @@ from .. import __version__, _json
 from .._duration import seconds
 from .._outbox.sql import Statements
 from . import check, histories, loading, logs, outbox_commands, output
-from .session import LABELS_MAX
-from .supervisor import Config, Supervisor
 
 # The limits of the worker protocol.
 _SLOTS_MAX = 4096
@@ -30,6 +29,11 @@ _SHUTDOWN_SECONDS = 25.0
 _CELERY_SHUTDOWN_SECONDS = 86_400.0
 
 _CELERY_POOLS = {"threads": "thread", "prefork": "process"}
+
+_UNSUPPORTED_PLATFORM = (
+    f"a worker cannot run on this platform ({sys.platform}), because it needs the processes and signals of "
+    "Linux or macOS: run it in a container or in WSL. Submitting tasks and test mode work on any platform"
+)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -51,6 +55,12 @@ def main(argv: Sequence[str] | None = None) -> int:
         return outbox_commands.run(args, _name(args))
     if args.command == "check":
         return check.run(loading.config_of(args))
+    if not _can_supervise():
+        print(f"taskd-worker: {_UNSUPPORTED_PLATFORM}", file=sys.stderr)
+        return 1
+    # The modules of the supervisor can be imported only on the platforms that it supports.
+    from .session import LABELS_MAX
+
     args.celery_options = {"concurrency": args.concurrency, "pool": args.pool}
     args.concurrency = args.concurrency or _CONCURRENCY
     if args.celery:
@@ -81,7 +91,15 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 0
 
 
+def _can_supervise() -> bool:
+    """Returns true if the platform has the means to stop handlers when a lease expires."""
+    needs = [(os, "fork"), (os, "killpg"), (select, "poll"), (signal, "pthread_sigmask")]
+    return all(hasattr(module, name) for module, name in needs)
+
+
 def _run(args: argparse.Namespace) -> int:
+    from .supervisor import Config, Supervisor
+
     with ExitStack() as stack:
         node = None
         if args.command == "dev":
@@ -168,7 +186,7 @@ def _parser() -> argparse.ArgumentParser:
             "--pool",
             choices=["thread", "process"],
             type=lambda name: _CELERY_POOLS.get(name, name),
-            help="run each task in a thread, or in its own forked process (default: thread, or process if "
+            help="run each task in a thread, or in its own process (default: thread, or process if "
             "the app has an edition and synchronous handlers)",
         )
         count = _integer(1, _SLOTS_MAX)

@@ -52,6 +52,12 @@ embedded_listen = "127.0.0.1:0"
 backend = "off"
 """
 
+_NO_BINARY = """\
+cannot find taskd in PATH, and `dev` needs it to run a node. Do one of the following:
+- Install taskd from its package, or run `cargo install --locked --path crates/taskd` in its repository.
+- Set TASKD_BIN to the path of a taskd binary.
+- Use `taskd-worker run` with TASKD_URL and TASKD_BEARER of a node in a container, or of `cargo xtask run`."""
+
 
 class DevError(Exception):
     """The node cannot be started."""
@@ -95,7 +101,7 @@ def _binary() -> str:
                 return os.path.abspath(path)
     if found := shutil.which("taskd"):
         return os.path.abspath(found)
-    raise DevError("cannot find taskd in PATH: set TASKD_BIN to the path of the taskd binary")
+    raise DevError(_NO_BINARY)
 
 
 def _lock(directory: Path, stack: ExitStack) -> None:

@@ -105,7 +105,9 @@ def with_default_pool(app: App, config: dict[str, Any]) -> dict[str, Any]:
     blocks = any(not (handler._is_async or isinstance(handler, Workflow)) for handler in handlers)
     if not (app._defaults.process_pool and blocks):
         return {**config, "pool": "thread"}
-    config = {**config, "pool": "process", "concurrency": 1}
+    # The system libraries of macOS can crash in a fork of a process that has used them. In the pool `spawn`,
+    # each process therefore imports the app itself.
+    config = {**config, "pool": "spawn" if sys.platform == "darwin" else "process", "concurrency": 1}
     reject_green_threads(config)
     return config
 
@@ -119,6 +121,7 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
         "versions": {kind: task._version for kind, task in app._tasks.items() if isinstance(task, Workflow)},
         "labels": app._labels,
         "reuses_processes": app._reuses_processes,
+        "dedicated_kinds": app._dedicated_kinds,
         "outlives_leases": app._outlives_leases,
         "retains_schedules": app._retains_schedules,
         "schedules": app._schedules,
@@ -130,7 +133,7 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
 def reject_green_threads(config: dict[str, Any]) -> None:
     """Rejects monkey patching under which handlers would never start, or could not be stopped."""
     modules = ["thread", "threading", "queue"]
-    if config["pool"] == "process":
+    if config["pool"] in ("process", "spawn"):
         modules += ["os", "select", "signal", "socket", "time"]
     for name, check in [("gevent.monkey", "is_module_patched"), ("eventlet.patcher", "is_monkey_patched")]:
         if (patcher := sys.modules.get(name)) and any(map(getattr(patcher, check), modules)):

@@ -44,7 +44,10 @@ _INCIDENTS_MAX = 32
 
 
 class Pool:
-    """Keeps `size` handler processes running, and at most one more process for each of their slots."""
+    """Keeps `size` handler processes running, and at most one more process for each of their slots.
+
+    A dedicated kind of the process pool has further processes, which never run another kind.
+    """
 
     def __init__(
         self,
@@ -61,9 +64,10 @@ class Pool:
         """The time that a process has for the application's cleanup."""
         self.versions: dict[str, int] = {}
         """The lowest version of each workflow in the processes that accept work. A reload mixes them."""
-        self.forks = False
+        self.is_process_pool = False
         self.is_shared: bool = config["concurrency"] > 1
         """True if regular processes run several attempts concurrently."""
+        self._forks = False
         self._selector = selector
         self._size = size
         self._slots: int = size * config["concurrency"]
@@ -105,7 +109,7 @@ class Pool:
         """Returns the least loaded process with a free slot, avoiding those that may soon be killed."""
         best, accepts_used = None, isolate and self.lacks_fresh()
         for process in self.processes:
-            if not process.ready or len(process.attempts) >= process.capacity:
+            if not process.ready or process.kind or len(process.attempts) >= process.capacity:
                 continue
             is_regular = process.role is Role.REGULAR
             if isolate:
@@ -123,6 +127,16 @@ class Pool:
             ):
                 best = process
         return best
+
+    def choose_dedicated(self, kind: str) -> Process | None:
+        return next((p for p in self._dedicated(kind) if p.ready and not p.attempts), None)
+
+    def provide_dedicated(self, kind: str, is_urgent: bool, now: float) -> None:
+        """Starts the first process of a kind, or another if all are busy. The slots bound their number."""
+        processes = self._dedicated(kind)
+        is_needed = not processes or (is_urgent and all(process.attempts for process in processes))
+        if is_needed and (parent := self._ready_parent()):
+            self._start(Role.EXTRA, now, parent, kind)
 
     def occupy(self, process: Process, key: Key, isolate: bool) -> None:
         if isolate:
@@ -153,7 +167,7 @@ class Pool:
 
     def provide_fresh(self, wanted: int, limit: int, now: float) -> int:
         """Starts processes for `wanted` isolated attempts, and returns how many of them can expect one."""
-        if self.forks:
+        if self.is_process_pool:
             self._replace_idle(wanted)
             return wanted
         # An extra process would compete with a regular one for whatever only one process can have.
@@ -173,7 +187,7 @@ class Pool:
 
     def reload(self) -> None:
         """Imports the application again. The old processes continue until the new ones are ready."""
-        for process in self.parents if self.forks else self.processes:
+        for process in self.parents if self._forks else self.processes:
             process.outdated = True
             if not process.ready and not process.retired:
                 process.kill()
@@ -196,7 +210,7 @@ class Pool:
                     self.retire(parent)
             self._replenish(now)
             self._update_versions()
-            if not self.forks and self.incidents and (reporter := self.choose(isolate=False)):
+            if not self._forks and self.incidents and (reporter := self.choose(isolate=False)):
                 reporter.peer.send("incidents", list(self.incidents))
                 self.incidents.clear()
         return self._check_at
@@ -209,13 +223,23 @@ class Pool:
     def _select(self, pool: str) -> None:
         """Fixes the kind of pool until the worker exits. Without `--pool`, the first process reports it."""
         self._config["pool"] = pool
-        if pool == "process":
-            self.forks, self.is_shared, self._fresh_role = True, False, Role.REGULAR
+        if pool != "thread":
+            self.is_process_pool, self.is_shared, self._fresh_role = True, False, Role.REGULAR
             self._size, self._config["concurrency"] = self._slots, 1
+            for process in self.processes:
+                process.capacity = 1
+        if pool == "process":
+            self._forks = True
             # The process that has imported the app continues as the fork parent.
             self.parents, self.processes = self.processes, []
             for parent in self.parents:
                 parent.role = Role.PARENT
+
+    def _dedicated(self, kind: str) -> list[Process]:
+        return [p for p in self.processes if p.kind == kind and not p.outdated and not p.retired]
+
+    def _ready_parent(self) -> Process | None:
+        return next((parent for parent in self.parents if parent.ready), None)
 
     def _update_versions(self) -> None:
         # Without versions, the leader would assign the steps of any workflow.
@@ -225,10 +249,10 @@ class Pool:
             self.versions = dict(sorted(versions, reverse=True))
 
     def _replenish(self, now: float) -> None:
-        if self.forks and all(parent.outdated for parent in self.parents):
+        if self._forks and all(parent.outdated for parent in self.parents):
             self._start(Role.PARENT, now)
-        parent = next((parent for parent in self.parents if parent.ready), None)
-        if self.forks and (not parent or sum(not process.pid for process in self.processes) >= _STARTING_MAX):
+        parent = self._ready_parent()
+        if self._forks and (not parent or sum(not p.pid for p in self.processes) >= _STARTING_MAX):
             return
         # A shared process is replaced while it drains, because one long task would otherwise idle its slots.
         current = [p for p in self.processes if p.role is Role.REGULAR and not p.outdated]
@@ -259,23 +283,26 @@ class Pool:
         self._failing_until = now + _FAILING_SECONDS
 
     def _has_room(self) -> bool:
-        return len(self.processes) < self._size + self._slots
+        return sum(not process.kind for process in self.processes) < self._size + self._slots
 
     def _retire_idle_extra(self) -> None:
         idle = [process for process in self.processes if process.role is Role.EXTRA and not process.attempts]
         if not any(process.retired for process in idle) and (ready := [p for p in idle if p.ready]):
             self.retire(ready[0])
 
-    def _start(self, role: Role, now: float, parent: Process | None = None) -> None:
+    def _start(self, role: Role, now: float, parent: Process | None = None, kind: str | None = None) -> None:
         if not self._replacing:
             return
         self._check_at = min(self._check_at, self._start_at[role])
         if now < self._start_at[role]:
             return
-        config = {**self._config, "incidents": list(self.incidents) if parent else []}
+        # A dedicated process may lack the application's monitoring.
+        reports_incidents = parent is not None and kind is None
+        config = {**self._config, "kind": kind, "incidents": [*self.incidents] if reports_incidents else []}
         if parent:
             taken = {process.position for process in self.processes if not process.outdated}
-            config["position"] = min(set(range(len(taken) + 1)) - taken)
+            first = self._size if kind else 0
+            config["position"] = min(set(range(first, first + len(taken) + 1)) - taken)
         if role is Role.EXTRA:
             config.update(concurrency=1, is_extra=True)
         try:
@@ -286,9 +313,10 @@ class Pool:
             self._back_off(role, now)
             return
         (self.parents if role is Role.PARENT else self.processes).append(process)
+        if reports_incidents:
+            self.incidents.clear()
         if parent:
             process.deadline = now + _FORK_SECONDS
-            self.incidents.clear()
         elif role is Role.EXTRA:
             process.deadline = now + _EXTRA_LOAD_SECONDS
 

@@ -23,7 +23,7 @@ from .. import _execution
 from .._app import App
 from .._errors import Interrupted
 from .._execution import End
-from . import channel, event_loop
+from . import channel, event_loop, incidents
 from .children import Children
 from .executor import Executor, format_stack
 from .scopes import Variables
@@ -81,6 +81,8 @@ class ProcessExecutor(Executor):
                     self._accepted.extend(map(self._accept, starts))
                 case ("stop", key, reason):
                     self._mark_stopped(key, reason)
+                case ("incidents", reports):
+                    incidents.report(reports)
         return bool(data)
 
     def _run_interruptibly(self, work: Work) -> End:

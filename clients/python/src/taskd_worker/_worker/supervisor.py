@@ -28,7 +28,7 @@ from .logs import log
 from .placement import Placement
 from .pool import Pool
 from .process import Process, Role, describe_exit
-from .relaying import RelayProcess
+from .relay_process import RelayProcess
 from .schedules import Schedules
 from .session import LABELS_MAX, Session
 
@@ -127,10 +127,10 @@ class Supervisor:
         has_outbox = self._description.get("has_outbox", False)
         self._relay.is_wanted = has_outbox and self._config.relay and not session.leaving
         self._relay.advance(now)
-        if self._schedules:
-            session.set_problems(self._schedules.problems)
-            if self._node and self._schedules.problems:
-                self._fail("the app declares an invalid schedule")
+        rejections = self._schedules.problems if self._schedules else []
+        session.set_problems([*self._relay.problems, *rejections])
+        if self._node and rejections:
+            self._fail("the app declares an invalid schedule")
         if link := self._link:
             link.advance(now)
             session.slots = self._pool.slots()
@@ -240,6 +240,7 @@ class Supervisor:
             self._session.set_labels(labels)
             self._placement.at_most_once = description["at_most_once"]
             self._placement.reuses_processes = description["reuses_processes"]
+            self._placement.dedicated_kinds = description["dedicated_kinds"]
             self._session.outlives_leases = description["outlives_leases"]
             if description["retains_schedules"]:
                 self._session.set_schedules(description["schedules"])
