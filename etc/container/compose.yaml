@@ -34,6 +34,8 @@ services:
   worker:
     <<: *container
     command: [taskd-worker, run, "shop:app"]
+    # Reaps the subprocesses that tasks leave behind.
+    init: true
     working_dir: /app
     environment:
       TASKD_URL: http://node:10680

@@ -23,6 +23,8 @@ KNOWN_KEYS = {
     *("build", "cap_drop", "command", "depends_on", "environment", "healthcheck", "image", "ports"),
     *("pull_policy", "read_only", "restart", "security_opt", "stop_grace_period", "tmpfs", "volumes"),
     "working_dir",
+    # The scenario checks the harder case, in which the entry point is PID 1.
+    "init",
 }
 
 
