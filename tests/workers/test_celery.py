@@ -924,9 +924,6 @@ def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Si
     sizes = {"a": 2, "b": 3, "c": 66}
     chords = {name: celery.chord(members(name, sizes[name]), call(*body, step=2))() for name in sizes}
     celery.chord([call("fail", tenant="d")], call("headers").on_error(call("note_tenant", "failed")))()
-    alert = shop.app.signature("shop.alert_operators")
-    celery.chord([call("fail", tenant="e")], call("headers").on_error(alert))()
-    plain = celery.chord([shop.add.s(1, 1)], call("headers", "tenant"))()
     last = call("headers", tenant="z", region="z").delay()
     # The joins run only after another tenant's task.
     pause = f"/v1/kinds/{other.options['name']}.taskd.chord"
@@ -938,57 +935,66 @@ def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Si
     other.node.post(f"{pause}/resume", {})
     for name, result in chords.items():
         assert get(result) == [name, name, 2, result.id]
-    assert get(plain) == [None]
-    assert other.wait_for("failed") == ["failed d None"]
-    assert other.wait_for("alerted") == ["alerted operators None"]
+    assert other.wait_for("failed") == ["failed ['d', None, None]"]
 
-    get(call("headers", tenant="z").delay())
-    call("headers").apply_async(expires=-1)
+    def after_another_tenant(*signatures: Any) -> None:
+        get(call("headers", tenant="z", region="z").delay())
+        for signature in signatures:
+            signature.delay()
+
+    alert = shop.app.signature("shop.alert_operators")
+    after_another_tenant(celery.chord([call("fail", tenant="e")], call("headers").on_error(alert)))
+    assert other.wait_for("alerted") == ["alerted ['operators', 'hq', None]"]
+
+    after_another_tenant(celery.chord([shop.add.s(1, 1)], call("note_tenant", "plain")))
+    assert other.wait_for("plain") == ["plain [None, None, None]"]
+
+    # The failure callback runs only after another tenant's task.
+    pause = f"/v1/kinds/{other.options['name']}.taskd.on_failure"
+    other.node.post(f"{pause}/pause", {})
+    after_another_tenant(call("crash", "once").on_error(call("note_tenant", "lost")))
+    after_another_tenant()
+    other.node.post(f"{pause}/resume", {})
+    assert other.wait_for("lost") == ["lost [None, None, None]"]
+
+    after_another_tenant(call("headers").set(expires=-1))
     assert other.wait_for("revoked as") == ["revoked as None"]
 
-    get(call("headers", tenant="z").delay())
+    after_another_tenant()
     [schedule] = poll("the schedule", lambda: other.node.get("/v1/schedules")["schedules"])
     other.node.cli("schedule", "trigger", schedule["name"])
-    assert other.wait_for("tick") == ["tick None yearly"]
-    assert "a hook failed" not in worker.output()
-
-    # After this tenant, the application's receiver fails for the stand-in.
-    get(call("headers", tenant="sticky").delay())
-    other.node.cli("schedule", "trigger", schedule["name"])
-    assert other.wait_for("tick", 2) == ["tick None yearly"] * 2
-    mixed = [call("headers", tenant=tenant, step=1) for tenant in ("a", "sticky")]
-    assert get(celery.chord(mixed, call("headers", "tenant", "step"))()) == [None, 1]
+    assert other.wait_for("tick") == ["tick [None, None, 'yearly']"]
     worker.signal(signal.SIGTERM)
     assert "another broker" not in worker.finish()
     assert "celery.exceptions.ChordError" in worker.output()
     other.remove_schedule(schedule["name"])
 
 
-@pytest.mark.parametrize("fails", [False, True])
-def test_the_context_of_a_base_class_is_replaced_or_omitted(
-    stack: contextlib.ExitStack, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, fails: bool
-) -> None:
-    from taskd_worker.celery import _delivery, _propagation
+def test_a_slow_errback_does_not_delay_other_chords(other: Site) -> None:
+    other.worker(settings=ESTABLISHED)
+    celery.chord([shop.fail.s()], shop.echo.s().on_error(shop.app.signature("shop.slow_errback")))()
+    other.wait_for("slow errback")
+    assert get(celery.chord([shop.add.s(1, 1)], shop.echo.s())()) == [2]
+    other.open("errback")
 
-    # The shop's receiver of task_failure writes to the working directory.
-    monkeypatch.chdir(tmp_path)
-    current = {"tenant": "earlier"}
 
-    class Base(celery.Task):
-        def before_start(self, *_: object) -> None:
-            current["tenant"] = self.request.tenant if fails else "public"
+def test_a_reload_replaces_the_process_that_publishes_ticks(other: Site) -> None:
+    def deploy(version: str) -> None:
+        entry = {"task": "shop.note", "schedule": 1, "args": [version]}
+        source = f"import celery\ncelery.current_app.conf.beat_schedule = { {'tick': entry} }\n"
+        (other.directory / "entries.py").write_text(source)
 
-    def attach(headers: dict[str, str], **_: object) -> None:
-        headers.update(current)
-
-    publishing = celery.signals.before_task_publish
-    stack.callback(publishing.disconnect, publishing.connect(attach))
-    headers = {"id": "1", "explicit": "kept"}
-    with _delivery.running(_delivery.Delivery(Mock(), origin="tick")):
-        _propagation.clear(celery.Celery(task_cls=Base, set_as_current=False))
-        publishing.send("task", headers=headers)
-        sent = _propagation.outgoing(headers)
-    assert (sent.get("tenant"), sent["explicit"]) == (None if fails else "public", "kept")
+    deploy("old")
+    worker = other.worker("--concurrency", "1", settings={"imports": ["entries"]})
+    other.wait_for("old")
+    deploy("newer")
+    worker.signal(signal.SIGHUP)
+    other.wait_for("newer")
+    [schedule] = other.node.get("/v1/schedules")["schedules"]
+    worker.signal(signal.SIGTERM)
+    worker.finish()
+    assert len(other.events("worker_process_init")) == 2
+    other.remove_schedule(schedule["name"])
 
 
 def test_a_queue_keeps_its_order_across_task_names(other: Site) -> None:

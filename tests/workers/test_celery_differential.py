@@ -41,6 +41,9 @@ DOCUMENTED = {
         r"celery\.taskd_context\S* (task_(prerun|success|postrun)|signals|otel_run|sentry_process) count: .*",
         r"chord\S+ otel_apply_async parent: .* -> run/celery\.taskd_context .*",
     ],
+    "The processes for callbacks and chords send `worker_process_init`": [
+        r"process worker_process_(init|shutdown) count: \d -> \d+"
+    ],
     "The `parent_id` of the body is the last member of the header": [
         r"(chord\w*-\d+)\.\S+ task_prerun parent_id: \1\..* -> \1\..*"
     ],
@@ -60,8 +63,7 @@ DOCUMENTED = {
         r"TimeLimitExceeded sentry_log count: 1 -> 0",
     ],
     "sends `task_postrun` and ends its spans": [
-        r"hang\S+ (task_postrun|otel_run|sentry_process) count: 0 -> 1",
-        r"process worker_process_shutdown count: 2 -> 3",
+        r"hang\S+ (task_postrun|otel_run|sentry_process) count: 0 -> 1"
     ],
     "The logger `taskd_worker`, not `multiprocessing`, reports a killed process": [
         r"multiprocessing sentry_log count: \d -> 0",

@@ -4,7 +4,7 @@ import billiard
 import click
 from celery import Celery, Task, beat, bootsteps, signals
 
-from .celery_shop import app, record
+from .celery_shop import app, record, wait_for
 
 second = Celery("second", broker="redis://broker.invalid", set_as_current=False)
 current = {}
@@ -17,8 +17,6 @@ def attach(sender, headers, **_):
 
 @signals.task_prerun.connect
 def activate(task, **_):
-    if current.get("tenant") == "sticky" and not task.name.startswith("shop."):
-        raise LookupError(task.name)
     current["tenant"] = app.tasks[task.name].request.get("tenant")
 
 
@@ -28,6 +26,8 @@ def note_revocation(**_):
 
 
 class Regional(Task):
+    """Only this class activates a region, and nothing resets it."""
+
     def before_start(self, *_):
         current["region"] = self.request.get("region")
 
@@ -39,13 +39,19 @@ def report_headers(self, *names):
 
 @app.task(name="shop.note_tenant", bind=True)
 def note_tenant(self, event):
-    record(f"{event} {self.request.get('tenant')} {self.request.get('monitor')}")
+    record(f"{event} {[self.request.get(name) for name in ('tenant', 'region', 'monitor')]}")
 
 
 @app.task(name="shop.alert_operators")
 def alert_operators(request, error, traceback):
-    current["tenant"] = "operators"
+    current.update(tenant="operators", region="hq")
     note_tenant.delay("alerted")
+
+
+@app.task(name="shop.slow_errback")
+def slow_errback(request, error, traceback):
+    record("slow errback")
+    wait_for("errback")
 
 
 @signals.worker_process_init.connect

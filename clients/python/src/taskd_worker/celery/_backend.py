@@ -18,15 +18,13 @@ from kombu.exceptions import EncodeError
 from .._backoff import Backoff
 from .._errors import RequestError, ResultExpired
 from .._log import warn_once
-from .._waiting import IDS_MAX
+from .._waiting import IDS_MAX, WAIT_SECONDS_MAX
 from . import _chords, _codec, _delivery, _generators, _records, _slots, _states
 from ._cluster import OUTAGE_SECONDS, Cluster, Json, cluster_of, now_ms
 from ._transport import as_broker
 
 # The first pause while a task is not published yet, such as the end of a chain.
 _POLL_SECONDS_MIN = 0.005
-
-_WAIT_SECONDS_MAX = 25.0
 
 # A wait that starts this soon after the first message of an ID does not search for a later one.
 _FRESH_SECONDS = 0.01
@@ -208,7 +206,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
         if latest in pending and now - published_at < _FRESH_SECONDS:
             tasks[latest] = _slots.task_id(self._cluster, latest)
         # A record or progress can appear at any time, so all states are read once per period.
-        period = min(interval * math.ceil(len(pending) / _TASKS_PER_INTERVAL), _WAIT_SECONDS_MAX)
+        period = min(interval * math.ceil(len(pending) / _TASKS_PER_INTERVAL), WAIT_SECONDS_MAX)
         period_end = min(now + period, deadline)
         while pending:
             cluster = self._cluster.until(min(deadline, time.monotonic() + OUTAGE_SECONDS))

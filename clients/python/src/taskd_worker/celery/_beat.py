@@ -22,7 +22,7 @@ from .._context import Context
 from .._errors import Fail, RequestError
 from .._handler import Declined
 from .._log import logger
-from . import _codec, _delivery, _propagation
+from . import _codec, _delivery
 from ._cluster import INTERNAL_PRIORITY, Cluster, display_name, now_ms
 from ._delivery import Delivery
 
@@ -96,7 +96,6 @@ class Beat:
         due = beat.ScheduleEntry(**{**dict(entry), "options": options, "app": self._app})
         scheduler = _Scheduler(self._app, lazy=True)
         with _delivery.running(Delivery(context)):
-            _propagation.clear(self._app)
             scheduler.apply_entry(due)
         if error := scheduler.error:
             if isinstance(error.__context__, OperationalError | RequestError):

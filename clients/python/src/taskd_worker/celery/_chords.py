@@ -301,6 +301,9 @@ def _call_body(backend: Any, join: Json, outcome: Json, body: Any, headers: Json
             raise ChordError(f"Callback error: {error!r}") from error
     except ChordError as error:
         logger().exception("the %s has failed: %s", join["name"], error)
+        # An errback that Celery calls directly can leave a context that the next stand-in does not replace.
+        worker = backend._cluster.app
+        worker._is_process_spent = worker._process_kind is not None
         if delivery := _delivery.current():
             delivery.nested_errbacks = set(outcome.get("errbacks", ()))
             delivery.errbacks.update(delivery.nested_errbacks)

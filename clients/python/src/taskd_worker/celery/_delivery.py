@@ -36,8 +36,6 @@ class Delivery:
         """The IDs that the task and its predecessors have added to their chord."""
         self.inherited_headers: dict[str, Any] = {}
         """In a join, the headers that its messages take from the members."""
-        self.original_headers: dict[str, Any] | None = None
-        """If another task's context may be active, each message's custom headers before any signal."""
         self.nested_errbacks: set[str] | None = None
         """In the join of a failed chord, the digests of the errbacks that nested chords have called."""
         self.errbacks: set[str] = set()

@@ -126,7 +126,6 @@ class Consumer:
         message.headers.update(_json.loads(view.get("checkpoint") or "{}").get("headers", {}))
         requeues: list[bool] = []
         with _delivery.running(Delivery(context)):
-            _propagation.clear(self.app)
             request = self._request(message, task, requeues.append)
             if is_revocation:
                 # The message can also be a later one with the ID of the cancelled task.
@@ -169,7 +168,8 @@ class Consumer:
         has_retried = "retries" in delivery.changed_headers
         is_revoked = _revocation.is_revoked(self._cluster, delivery.context.id, message, has_retried)
         if is_revoked or request.maybe_expire():
-            _propagation.clear(self.app)
+            # Celery reports these from a process that has no task's context.
+            _propagation.run(self.app, {})
         if is_revoked:
             request._announce_revoked("revoked", False, None, False)
             return False

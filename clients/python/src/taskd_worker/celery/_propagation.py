@@ -1,8 +1,8 @@
-"""Keeps an internal task from publishing with the context that an earlier task has left in its process.
+"""Passes the context of a chord's members to its body.
 
-Applications activate a tenant or a trace when a task starts, and copy it to the headers of each message. The
-start of a stand-in task makes their own hooks replace that context. If one of them fails, the context is
-unknown, and the headers that `before_task_publish` derives from it are discarded.
+Applications activate a tenant or a trace when a task starts, and copy it to the headers of each message. A
+stand-in task makes their own hooks activate the members' context. Internal tasks have dedicated processes,
+so no task of the application has left another context there.
 """
 
 from __future__ import annotations
@@ -12,12 +12,11 @@ import uuid
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from celery import Celery, Task, signals, states
+from celery import Celery, Task, signals
 from celery._state import get_current_task
-from celery.app import trace
+from celery.app import routes, trace
 from celery.app.task import Context
 
-from .._log import warn_once
 from . import _delivery
 from ._cluster import Json
 
@@ -39,45 +38,27 @@ def explicit_names(canvas: object) -> Iterator[str]:
             yield from explicit_names(part)
 
 
-def outgoing(headers: Json) -> Json:
-    """Returns the headers with which the current attempt publishes a message."""
-    if (delivery := _delivery.current()) is None:
-        return headers
-    if delivery.original_headers is not None:
-        standard = {name: value for name, value in headers.items() if name in _STANDARD}
-        headers = {**standard, **delivery.original_headers.get(headers["id"], {})}
+def inherited() -> Json:
+    """Returns the headers that the current attempt adds to a message."""
+    delivery, task = _delivery.current(), get_current_task()
     # An errback that a join calls directly chooses its own headers.
-    task = get_current_task()
     is_internal = task is None or task.name in ("celery.chord", _STAND_IN)
-    return {**headers, **delivery.inherited_headers} if is_internal else headers
+    return delivery.inherited_headers if delivery and is_internal else {}
 
 
-def clear(app: Any) -> None:
-    """Starts a task without custom headers, if the application may pass a context."""
-    if not (signals.before_task_publish.receivers or _overrides_publishing(app)):
-        return
-    if any(getattr(app.Task, hook) != getattr(Task, hook) for hook in ("before_start", "__call__")):
-        _trace(app, {}, lambda: None)
-    else:
-        # The tracer would also report a success to logs and monitoring.
-        task, id = _stand_in(app), str(uuid.uuid4())
-        call = {"sender": task, "task": task, "task_id": id, "args": (), "kwargs": {}}
-        task.push_request(id=id, task=task.name, args=(), kwargs={}, delivery_info={})
-        _send_prerun(**call)
-        signals.task_postrun.send(**call, retval=None, state=states.SUCCESS)
-        task.pop_request()
+@functools.cache
+def has_publishing_hooks(app: Any) -> bool:
+    """Returns true if code of the application can derive a message from the context of its process."""
+    return (
+        bool(signals.before_task_publish.receivers)
+        or type(app).send_task != Celery.send_task
+        or any(task.__class__.apply_async != Task.apply_async for task in app.tasks.values())
+        or any(not isinstance(router, routes.MapRoute) for router in app.amqp.routes)
+    )
 
 
-def run(app: Any, headers: Json, function: Callable[[], None]) -> None:
-    """Calls a function inside a task with these custom headers."""
-    if headers:
-        _trace(app, headers, function)
-    else:
-        clear(app)
-        function()
-
-
-def _trace(app: Any, headers: Json, function: Callable[[], None]) -> None:
+def run(app: Any, headers: Json, function: Callable[[], None] = lambda: None) -> None:
+    """Calls a function inside a task with these custom headers, if they can have an effect."""
     outcomes: list[Exception | None] = []
 
     def call() -> None:
@@ -87,46 +68,16 @@ def _trace(app: Any, headers: Json, function: Callable[[], None]) -> None:
         except Exception as error:  # noqa: BLE001 - the tracer would report it as the application's failure
             outcomes.append(error)
 
-    task, id = _stand_in(app), str(uuid.uuid4())
-    task.taskd_call = call
-    request = {**headers, "id": id, "task": task.name, "ignore_result": True, "delivery_info": {}}
-    # The tracer discards the errors of receivers.
-    original, trace.send_prerun = trace.send_prerun, _send_prerun
-    try:
+    if headers or has_publishing_hooks(app):
+        task, id = _stand_in(app), str(uuid.uuid4())
+        task.taskd_call = call
+        request = {**headers, "id": id, "task": task.name, "ignore_result": True, "delivery_info": {}}
         trace.trace_task(task, id, (), {}, request, app=app, loader=app.loader)
-    finally:
-        trace.send_prerun = original
+    # The application's base class can also fail, or skip the task.
     if not outcomes:
-        # The application's base class has failed, or has skipped the task.
-        _distrust_context()
         function()
     elif outcomes[-1]:
         raise outcomes[-1]
-
-
-def _send_prerun(**call: Any) -> None:
-    if any(isinstance(response, Exception) for _, response in signals.task_prerun.send(**call)):
-        _distrust_context()
-
-
-def _distrust_context() -> None:
-    if delivery := _delivery.current():
-        warn_once(f"a hook failed for {_STAND_IN}, so internal tasks omit the headers of before_task_publish")
-        delivery.original_headers = {}
-        signals.before_task_publish.connect(_save_headers, weak=False)
-        signals.before_task_publish.receivers.sort(key=lambda entry: entry[1] is not _save_headers)
-
-
-def _save_headers(headers: Json, **_: object) -> None:
-    if (delivery := _delivery.current()) and delivery.original_headers is not None:
-        delivery.original_headers[headers["id"]] = custom(headers)
-
-
-@functools.cache
-def _overrides_publishing(app: Any) -> bool:
-    return type(app).send_task != Celery.send_task or any(
-        task.__class__.apply_async != Task.apply_async for task in app.tasks.values()
-    )
 
 
 @functools.cache

@@ -54,19 +54,16 @@ def _revoke_waiting(cluster: Cluster, celery_ids: Sequence[str]) -> set[str]:
     markers: dict[str, Json] = {}
     try:
         for celery_id, slots in _slots.scan(cluster, dict.fromkeys(celery_ids, 0)).items():
-            if len(slots) != _slots.end(slots) or [s.number for s in slots if not s.outcome] != [
-                len(slots) - 1
-            ]:
+            unfinished = [slot.number for slot in slots if not slot.outcome]
+            if len(slots) != _slots.end(slots) or unfinished != [len(slots) - 1]:
                 continue
             id = slots[-1].id
             if view := _cancel(cluster, id, "cancel-waiting"):
-                # A leader of release 0.5 omits a large payload.
-                if payload := view["spec"].get("payload") or (cluster.view(id) or view)["spec"].get(
-                    "payload"
-                ):
+                if payload := view["spec"].get("payload"):
                     markers[_slots.task_id(cluster, _marker_key(id))] = _announcement(cluster, id, payload)
                     cancelled[celery_id] = [slot.id for slot in slots]
                 else:
+                    # This is a tombstone, or a leader of release 0.5 has omitted a large payload.
                     _revoke_task(cluster, id, False)
             if sum(len(marker["payload"]) for marker in markers.values()) > _BATCH_CHARACTERS:
                 _submit_markers(cluster, markers)

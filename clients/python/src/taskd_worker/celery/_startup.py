@@ -28,7 +28,7 @@ from .._execution import End
 from .._handler import Ended, Handler, Invocation
 from .._log import logger
 from .._options import Spec
-from . import _bootsteps, _chords, _options, _publishing, _unsupported
+from . import _bootsteps, _chords, _options, _propagation, _publishing, _unsupported
 from ._backend import Backend
 from ._beat import Beat
 from ._cluster import Cluster, cluster_of
@@ -98,7 +98,7 @@ def worker_app(
     # The first publication calls this, and its subprocess would count as work that a task has left running.
     uuid.getnode()
     _register(cluster, app, consumer)
-    _connect_lifecycle(cluster.app, app, consumer)
+    _connect_lifecycle(cluster, app, consumer)
     _bootsteps.start(consumer)
     cluster.app._parent_timer = lambda: _bootsteps.run_timer(consumer)
     signals.worker_ready.send(sender=consumer)
@@ -196,7 +196,9 @@ def _labels(cluster: Cluster, app: Any, selected: Sequence[str]) -> dict[str, st
     return labels
 
 
-def _connect_lifecycle(worker: App, app: Any, consumer: Consumer) -> None:
+def _connect_lifecycle(cluster: Cluster, app: Any, consumer: Consumer) -> None:
+    worker = cluster.app
+
     @worker.on_startup
     def start_process() -> None:
         # Celery, kombu and the database backend reset their connections in these hooks.
@@ -204,12 +206,19 @@ def _connect_lifecycle(worker: App, app: Any, consumer: Consumer) -> None:
         for process in (billiard.current_process(), multiprocessing.current_process()):
             vars(process)["index"] = worker._process_index
             process.name = f"ForkPoolWorker-{worker._process_index + 1}"
+        if worker._process_kind == cluster.beat_kind:
+            # Like `celery beat`, this process runs no task, so it skips the application's preparations.
+            return
         _set_task_join_will_block(True)
         app.loader.init_worker_process()
         consumer.prepare_process()
         signals.worker_process_init.send(sender=consumer.hostname)
+        worker.on_shutdown(stop_process)
+        # A task can leave its context in any global state, from which these kinds would derive messages.
+        worker._dedicated_kinds = {cluster.beat_kind}
+        if _propagation.has_publishing_hooks(app):
+            worker._dedicated_kinds |= {cluster.callback_kind, cluster.chord_kind}
 
-    @worker.on_shutdown
     def stop_process() -> None:
         signals.worker_process_shutdown.send(sender=consumer.hostname, pid=os.getpid(), exitcode=0)
 

@@ -17,7 +17,6 @@ _INTERNALS = {
     "celery._state:_set_task_join_will_block": "blocks",
     "celery.app.task:Task.apply_async": "task_id",
     "celery.app.trace:build_tracer": "name task loader hostname app",
-    "celery.app.trace:send_prerun": "sender",
     "celery.app.trace:setup_worker_optimizations": "app hostname",
     "celery.app.trace:trace_task": "task uuid args kwargs request",
     "celery.backends.base:Backend._call_task_errbacks": "request exc traceback",
