@@ -1,25 +1,37 @@
-// Packs the package, installs it outside the checkout, and runs the quick start of the guide. Needs the npm registry for tsx and superjson.
+// Runs the quick start of the guide with a fresh copy of the sources. Needs the npm registry.
 
 import assert from "node:assert/strict";
-import { readFileSync, rmSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { cpSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { join, relative } from "node:path";
 import { it } from "node:test";
 
-import { pathOf, Program, temporaryDirectory } from "./support.js";
+import { pathOf, Program, taskdWorker, temporaryDirectory } from "./support.js";
 
-it("runs the quick start as written", { timeout: 300_000 }, async (t) => {
-  const directory = temporaryDirectory();
+it("runs the quick start as written", { timeout: 600_000 }, async (t) => {
+  const root = temporaryDirectory();
+  const directory = join(root, "project");
+  const clone = join(root, "clone");
+  const sdk = join(clone, "clients/typescript");
   const programs: Program[] = [];
   t.after(async () => {
-    await Promise.all(programs.map((program) => program.interrupt()));
-    rmSync(directory, { recursive: true });
+    for (const program of programs.reverse()) await program.interrupt();
+    rmSync(root, { recursive: true });
   });
-  const pack = new Program(
-    "npm",
-    ["pack", "--ignore-scripts", "--pack-destination", directory],
-    pathOf(".."),
+  mkdirSync(directory);
+  const isSource = (path: string): boolean =>
+    !["build", "dist", "node_modules"].includes(relative(pathOf(".."), path));
+  cpSync(pathOf(".."), sdk, { recursive: true, filter: isSource });
+
+  // The development node of another app stands in for the cluster.
+  writeFileSync(
+    join(root, "other.cjs"),
+    `exports.app = new (require(${JSON.stringify(pathOf(".."))}).App)("other");
+    exports.app.task("idle", () => {});`,
   );
-  assert.equal(await pack.exitCode, 0, pack.output);
+  const cluster = taskdWorker(["dev", "other.cjs"], root);
+  programs.push(cluster);
+  await cluster.printed(/connected as/);
+  const env = { TASKD_SRC: clone, TASKD_URL: `unix:${root}/.taskd/taskd.sock` };
 
   const guide = readFileSync(pathOf("../../../docs/guides/typescript.md"), "utf8");
   const section = guide.split("\n## ").find((text) => text.startsWith("Quick start")) ?? "";
@@ -27,11 +39,10 @@ it("runs the quick start as written", { timeout: 300_000 }, async (t) => {
   for (const [, language, block = ""] of section.matchAll(/^```(\w+)\n([^]*?)^```/gm)) {
     if (language === "ts") writeFileSync(join(directory, /^\/\/ (\S+)/.exec(block)?.[1] ?? ""), block);
     if (language !== "console") continue;
-    for (const [, written = "", expected] of block.matchAll(/^\$ (.*)\n((?:[^$].*\n)*)/gm)) {
-      const command = written.replace("$PACKAGES", ".");
-      const program = new Program("sh", ["-c", command], directory);
+    for (const [, command = "", expected] of block.matchAll(/^\$ (.*)\n((?:[^$].*\n)*)/gm)) {
+      const program = new Program("sh", ["-c", command], directory, env);
       programs.push(program);
-      if (command.includes("taskd-worker dev")) {
+      if (command.includes("taskd-worker run")) {
         await program.printed(/connected as/);
         continue;
       }
@@ -40,6 +51,15 @@ it("runs the quick start as written", { timeout: 300_000 }, async (t) => {
     }
   }
   assert.ok(compared > 0, "the quick start shows no output");
+  assert.ok(!existsSync(join(sdk, "node_modules")), "the development dependencies were installed");
+
+  await t.test("the packed package works without the clone", async () => {
+    const script = `npm install --no-audit --no-fund "./$(npm pack --silent --ignore-scripts "$SDK")" &&
+      rm -r "$SDK" && node_modules/.bin/taskd-worker --version`;
+    const program = new Program("sh", ["-c", script], directory, { SDK: sdk });
+    assert.equal(await program.exitCode, 0, program.output);
+    assert.match(program.output, /^taskd-worker \d/m);
+  });
 
   await t.test("CommonJS compiles with module: node16, and shares one copy with ES modules", async () => {
     writeFileSync(

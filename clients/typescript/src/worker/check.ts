@@ -125,7 +125,9 @@ async function fetchReplay(connection: Connection, id: string): Promise<Start | 
 
 /** Returns one line with the error and its position in the application. */
 function summarize({ type, message, traceback = "" }: RemoteError): string {
-  const frames = traceback.matchAll(/^ {4}at (?:.*? \(|async )?((?:(?:file:)?\/|[A-Z]:\\).*):(\d+):\d+\)?$/gm);
+  const frames = traceback.matchAll(
+    /^ {4}at (?:.*? \(|async )?((?:(?:file:)?\/|[A-Z]:\\).*):(\d+):\d+\)?$/gm,
+  );
   const position = Array.from(
     frames,
     ([, file = "", line]) => `${file.startsWith("file:") ? fileURLToPath(file) : file}:${line}`,
