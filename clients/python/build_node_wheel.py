@@ -2,7 +2,7 @@
 
 Usage: python build_node_wheel.py [--fast] [--license FILE] BINARY OUTPUT_DIRECTORY
 
-The platform tag is derived from the binary, so build the binary on the oldest supported distribution.
+The platform tag is derived from the binary. A release binary gets `manylinux_2_17`.
 """
 
 import argparse

@@ -37,7 +37,7 @@ enum Command {
     Suites(suites::Options),
     /// Start a local cluster; press Ctrl-C to stop it
     Run(RunArgs),
-    /// Build the Debian package, the tarball, the wheels, the npm package and the container image
+    /// Build the Debian packages, the RPMs, the tarball, the wheels, the npm package and the container image
     Package(package::Options),
     /// Run benchmarks of throughput, latency and resource usage
     Bench(SuiteArgs),

@@ -1,6 +1,7 @@
 //! Installs what the checks and tests need beyond a Rust toolchain.
 
 mod archive;
+mod conda;
 mod debian;
 mod jars;
 mod pinned;
@@ -16,12 +17,13 @@ use anyhow::{Context, Result, bail};
 use harness::process;
 
 pub use self::archive::{moto_and_duckdb, seaweedfs};
+pub use self::conda::conda_package;
 pub use self::debian::{
     PYTHON_REMEDY, browser, containers, curator, emulator, keepalived, network_lab, programs, python,
     test_tools, zookeeper,
 };
 pub use self::jars::ZooKeeperJars;
-pub use self::pinned::{npm_packages, npm_project, virtual_env, wheels};
+pub use self::pinned::{node, npm_packages, npm_project, virtual_env, wheels};
 pub use self::unavailable::{Unavailable, if_available};
 pub use self::unpacked::{Program, Unpacked};
 use crate::shell;
@@ -58,8 +60,6 @@ pub const NEXTEST: Tool = Tool {
 };
 /// Builds the manual.
 pub const MDBOOK: Tool = Tool { name: "mdbook", version: "0.5.2", wheels: None };
-/// Packs Debian's package.
-pub const DEB: Tool = Tool { name: "cargo-deb", version: "3.8.0", wheels: None };
 /// Builds a program that has the list of its dependencies in itself.
 pub const AUDITABLE: Tool = Tool { name: "cargo-auditable", version: "0.7.7", wheels: None };
 /// Writes the same list as a file.

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use anyhow::Result;
+use harness::process;
 
 use crate::workspace::Workspace;
 use crate::{install, shell};
@@ -16,12 +17,21 @@ pub const PYTHON: &str = "clients/python";
 pub const TYPESCRIPT: &str = "clients/typescript";
 
 /// The files and directories that the TypeScript build reads.
-const INPUTS: [&str; 6] =
-    ["src", "test", "package.json", "package-lock.json", "tsconfig.json", "tsconfig.cjs.json"];
+const INPUTS: [&str; 7] =
+    ["scripts", "src", "test", "package.json", "package-lock.json", "tsconfig.json", "tsconfig.cjs.json"];
 
 /// Returns the interpreter of an environment with the Python SDK's development tools.
 pub fn python(workspace: &Workspace) -> Result<PathBuf> {
     install::virtual_env(workspace, &format!("{PYTHON}/requirements-dev.txt"), "python-sdk")
+}
+
+/// Builds the Python SDK's wheel in `output`, and returns its path. Installs only the build backend.
+pub fn build_wheel(workspace: &Workspace, output: &Path) -> Result<PathBuf> {
+    let mut flit = Command::new("python3");
+    flit.env("PYTHONPATH", install::wheels(workspace, "tests/tooling/pins/flit", "flit")?);
+    flit.args(["-m", "flit_core.wheel", "--outdir"]).arg(output).arg(workspace.root.join(PYTHON));
+    process::run(&mut flit, "")?;
+    Ok(output.join(concat!("taskd_worker-", env!("CARGO_PKG_VERSION"), "-py3-none-any.whl")))
 }
 
 /// Compiles the TypeScript SDK and its tests with strict type checking, and returns its directory. An

@@ -13,9 +13,9 @@ use crate::workspace::Workspace;
 use crate::{install, shell};
 
 /// The file name extensions of artifacts.
-const EXTENSIONS: [&str; 5] = [".deb", ".tar", ".tar.gz", ".tgz", ".whl"];
+const EXTENSIONS: [&str; 6] = [".deb", ".rpm", ".tar", ".tar.gz", ".tgz", ".whl"];
 
-/// Packs the binary and the documentation in `usr`, the licenses, and the unit for installations without the Debian package.
+/// Packs the binary and the documentation in `usr`, the licenses, and the unit for installations without a package.
 pub(super) fn tarball(workspace: &Workspace, release: &Release, usr: &Path, output: &Path) -> Result<()> {
     let name = format!("taskd-{}-linux-{ARCH}", release.version);
     let path = output.join(format!("{name}.tar.gz"));

@@ -1,4 +1,4 @@
-//! The files of the package, laid out as on the machine that will have them.
+//! The package `taskd-node`: its files, laid out as they are installed, and its metadata.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::process;
 
+use super::system::Package;
 use super::{NAME, Release};
 use crate::shell;
 use crate::workspace::Workspace;
@@ -20,73 +21,86 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(60);
 /// Entries of `docs/` that the package omits: pages for contributors, and mdBook's input and output.
 const NOT_SHIPPED: [&str; 4] = ["internals", "SUMMARY.md", "book.toml", "book"];
 
-/// Fields of the package that are the same for each release. `cargo deb` finds out which libraries the program needs.
-const FIELDS: &str = r#"
-changelog = "changelog"
-section = "admin"
-depends = "$auto, systemd | systemd-standalone-sysusers | systemd-sysusers"
-conflicts = "taskd"
-suggests = "taskd-zookeeper"
-maintainer-scripts = "scripts"
-extended-description = """
+/// The RPMs with the commands that the scripts in `etc/debian/` run.
+const SCRIPT_TOOLS: &str = "coreutils, findutils, grep, sed, systemd";
+
+const DESCRIPTION: &str = "\
 taskd runs on every node of a cluster. It runs each task on a node with a free
 slot, reschedules the task if that node is lost, and keeps each virtual IP
 address on one healthy node. A single machine needs only this package; a
 cluster of several machines also needs ZooKeeper (taskd-zookeeper).
 
-The package taskd is an unrelated program, the Taskwarrior server."""
-"#;
+The package taskd is an unrelated program, the Taskwarrior server.";
+
+/// Stages the files in `stage/root`, and returns the package.
+pub(super) fn stage(workspace: &Workspace, release: &Release, stage: &Path) -> Result<Package> {
+    Contents { stage: stage.to_owned() }.lay_out(workspace, release)?;
+    let glibc = release.glibc;
+    Ok(Package {
+        name: NAME,
+        version: release.version.clone(),
+        summary: "durable tasks and virtual IPs for a cluster".to_owned(),
+        description: DESCRIPTION,
+        license: "MIT OR Apache-2.0",
+        is_native: true,
+        root: stage.join("root"),
+        scripts: workspace.root.join("etc/debian"),
+        deb_relations: format!(
+            "Depends: libc6 (>= {glibc}), systemd | systemd-standalone-sysusers | systemd-sysusers\n\
+             Conflicts: taskd\n\
+             Suggests: taskd-zookeeper"
+        ),
+        rpm_relations: format!(
+            "Requires: glibc >= {glibc}, {SCRIPT_TOOLS}\n\
+             Requires(post,preun): {SCRIPT_TOOLS}\n\
+             Conflicts: taskd\n\
+             Suggests: taskd-zookeeper"
+        ),
+    })
+}
 
 /// The package's files, in a folder of their own.
 #[derive(Debug)]
-pub(super) struct Contents {
+struct Contents {
     stage: PathBuf,
-    /// Paths without the leading slash.
-    files: Vec<String>,
 }
 
 impl Contents {
     /// Lays out everything that the release has. Only an earlier release may lack manual pages or a default configuration.
-    pub(super) fn lay_out(workspace: &Workspace, release: &Release, stage: &Path) -> Result<Self> {
-        let mut contents = Self { stage: stage.to_owned(), files: Vec::new() };
-        let program = contents.place("usr/bin/taskd")?;
+    fn lay_out(&self, workspace: &Workspace, release: &Release) -> Result<()> {
+        let program = self.place("usr/bin/taskd")?;
         let mut strip = Command::new("strip");
         shell::run("strip", strip.arg("--strip-unneeded").arg("-o").arg(&program).arg(&release.program))?;
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
         let unit = fs::read_to_string(&release.unit)
             .with_context(|| format!("failed to read {}", release.unit.display()))?;
-        contents.write(&format!("usr/lib/systemd/system/{NAME}.service"), &unit)?;
-        contents.write(&format!("usr/lib/sysusers.d/{NAME}.conf"), &users(&unit))?;
-        contents
-            .copy(&workspace.root.join("etc/debian/keep-owners"), &format!("usr/lib/{NAME}/keep-owners"))?;
-        contents.documents(workspace, release)?;
-        contents.defaults(workspace, release, &program)?;
-        contents.made_by(release, &program)?;
-        contents.scripts(&workspace.root.join("etc/debian"))?;
-        fs::write(stage.join("changelog"), changelog(&release.version)?)?;
-        Ok(contents)
+        self.write(&format!("usr/lib/systemd/system/{NAME}.service"), &unit)?;
+        self.write(&format!("usr/lib/sysusers.d/{NAME}.conf"), &users(&unit))?;
+        self.copy(&workspace.root.join("etc/debian/keep-owners"), &format!("usr/lib/{NAME}/keep-owners"))?;
+        self.documents(workspace, release)?;
+        self.defaults(workspace, release, &program)?;
+        self.made_by(release, &program)
     }
 
     /// The path at which a file of the package is to be written.
-    fn place(&mut self, path: &str) -> Result<PathBuf> {
+    fn place(&self, path: &str) -> Result<PathBuf> {
         let place = self.stage.join("root").join(path);
         fs::create_dir_all(place.parent().context("a file of the package has no folder")?)?;
-        self.files.push(path.to_owned());
         Ok(place)
     }
 
-    fn write(&mut self, path: &str, text: &str) -> Result<()> {
+    fn write(&self, path: &str, text: &str) -> Result<()> {
         let place = self.place(path)?;
         fs::write(&place, text).with_context(|| format!("failed to write {}", place.display()))
     }
 
-    fn copy(&mut self, from: &Path, path: &str) -> Result<()> {
+    fn copy(&self, from: &Path, path: &str) -> Result<()> {
         let place = self.place(path)?;
         fs::copy(from, place).map(drop).with_context(|| format!("failed to copy {}", from.display()))
     }
 
     /// What people read, and copy.
-    fn documents(&mut self, workspace: &Workspace, release: &Release) -> Result<()> {
+    fn documents(&self, workspace: &Workspace, release: &Release) -> Result<()> {
         let (root, doc) = (&workspace.root, format!("usr/share/doc/{NAME}"));
         self.copy(&root.join("etc/debian/copyright"), &format!("{doc}/copyright"))?;
         if let Some(origins) = &release.origins {
@@ -115,7 +129,7 @@ impl Contents {
 
     /// The configuration of a first installation, which `postinst` copies. An older program that does not know its keys comes
     /// without one.
-    fn defaults(&mut self, workspace: &Workspace, release: &Release, program: &Path) -> Result<()> {
+    fn defaults(&self, workspace: &Workspace, release: &Release, program: &Path) -> Result<()> {
         const OPERATORS: &str = "operator = [\"user:root\"]";
         let etc = workspace.root.join("etc");
         let access = fs::read_to_string(etc.join("access.toml"))?;
@@ -137,7 +151,7 @@ impl Contents {
     }
 
     /// What the program writes itself: a page for each command, and completions.
-    fn made_by(&mut self, release: &Release, program: &Path) -> Result<()> {
+    fn made_by(&self, release: &Release, program: &Path) -> Result<()> {
         let pages = self.stage.join("man1");
         let written = process::output(Command::new(program).arg("man").arg(&pages), WRITTEN_WITHIN)?;
         if !written.status.success() {
@@ -150,6 +164,7 @@ impl Contents {
             let name = page.file_name().unwrap_or_default().to_string_lossy();
             self.copy(&page, &format!("usr/share/man/man1/{name}"))?;
         }
+        shell::run("gzip", Command::new("gzip").arg("-9nr").arg(self.stage.join("root/usr/share/man")))?;
         for (shell, path) in [
             ("bash", "usr/share/bash-completion/completions/taskd"),
             ("zsh", "usr/share/zsh/vendor-completions/_taskd"),
@@ -158,34 +173,6 @@ impl Contents {
             self.write(path, &process::run(Command::new(program).args(["completions", shell]), "")?)?;
         }
         Ok(())
-    }
-
-    /// What is run when the package is installed and removed.
-    fn scripts(&self, from: &Path) -> Result<()> {
-        let to = self.stage.join("scripts");
-        fs::create_dir_all(&to)?;
-        for script in ["postinst", "prerm", "postrm"] {
-            fs::copy(from.join(script), to.join(script))
-                .with_context(|| format!("failed to copy {}", from.join(script).display()))?;
-        }
-        Ok(())
-    }
-
-    /// The description that `cargo deb` reads.
-    pub(super) fn manifest(&self, release: &Release) -> String {
-        let mut text = format!(
-            "[package]\nname = \"{NAME}\"\nversion = \"{}\"\nedition = \"2024\"\nlicense = \"MIT OR Apache-2.0\"\n\
-             description = \"durable tasks and virtual IPs for a cluster\"\n\n[lib]\npath = \"lib.rs\"\n\n[workspace]\n\n\
-             [package.metadata.deb]{FIELDS}maintainer = {:?}\nassets = [\n",
-            release.version,
-            maintainer(),
-        );
-        for file in &self.files {
-            let runs = ["usr/bin/", "usr/lib/taskd-node/"].iter().any(|folder| file.starts_with(folder));
-            let mode = if runs { "755" } else { "644" };
-            let _ = writeln!(text, "  [\"root/{file}\", \"{file}\", \"{mode}\"],");
-        }
-        text + "]\n"
     }
 }
 
@@ -222,28 +209,6 @@ fn users(unit: &str) -> String {
         let _ = writeln!(users, "u {user} - \"taskd\" /var/lib/taskd /usr/sbin/nologin");
     }
     users
-}
-
-/// Who has made the package, by the variables that Debian's tools use.
-pub(super) fn maintainer() -> String {
-    let variable = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
-    format!("{} <{}>", variable("DEBFULLNAME", "taskd"), variable("DEBEMAIL", "taskd@packages.invalid"))
-}
-
-/// Debian's form of the changes. What a release changes stands in the project's history.
-fn changelog(version: &str) -> Result<String> {
-    let mut date = Command::new("date");
-    date.args(["--utc", "--rfc-email"]);
-    // So that a package can be made again, byte for byte.
-    if let Ok(seconds) = std::env::var("SOURCE_DATE_EPOCH") {
-        date.arg(format!("--date=@{seconds}"));
-    }
-    let date = process::run(&mut date, "")?;
-    Ok(format!(
-        "{NAME} ({version}-1) unstable; urgency=medium\n\n  * Release {version}.\n\n -- {}  {}\n",
-        maintainer(),
-        date.trim()
-    ))
 }
 
 #[cfg(test)]

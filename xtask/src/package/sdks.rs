@@ -1,13 +1,14 @@
-//! Packages the worker SDKs.
+//! Packages the worker SDKs. Only their build tools are installed, not the dependencies of their tests.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use tooling::sdk::{PYTHON, build_typescript, python};
+use harness::process;
+use tooling::sdk::{PYTHON, TYPESCRIPT, build_wheel};
 
-use crate::shell;
 use crate::workspace::Workspace;
+use crate::{install, shell};
 
 /// Builds both wheels and the npm package in `output`. `licenses` contains the license texts of the binary's libraries.
 /// With `fast`, the binary is not compressed.
@@ -18,20 +19,21 @@ pub(super) fn package(
     output: &Path,
     fast: bool,
 ) -> Result<()> {
-    let python = python(workspace)?;
-    let source = workspace.root.join(PYTHON);
-    let mut node = Command::new(&python);
-    node.arg(source.join("build_node_wheel.py")).args(fast.then_some("--fast"));
+    build_wheel(workspace, output)?;
+    let mut node = Command::new("python3");
+    node.arg(workspace.root.join(PYTHON).join("build_node_wheel.py")).args(fast.then_some("--fast"));
     if let Some(licenses) = licenses {
         node.arg("--license").arg(licenses);
     }
     shell::run("build_node_wheel.py", node.arg(taskd).arg(output))?;
-    let mut pip = Command::new(&python);
-    pip.args(["-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "--no-index"]);
-    shell::run("pip wheel", pip.arg("--wheel-dir").arg(output).arg(&source))?;
+
+    install::node()?;
+    let source = workspace.root.join(TYPESCRIPT);
+    let _lock = install::lock_directory(&source)?;
+    // The package's own scripts fetch the compiler and run it.
     let mut npm = Command::new("npm");
-    npm.current_dir(build_typescript(workspace)?).args(["pack", "--silent", "--ignore-scripts"]);
-    shell::run("npm pack", npm.arg("--pack-destination").arg(output))?;
+    npm.current_dir(source).args(["pack", "--ignore-scripts=false", "--pack-destination"]);
+    process::run(npm.arg(output), "")?;
     println!("made the wheels and the npm package in {}", output.display());
     Ok(())
 }

@@ -1,20 +1,23 @@
 //! The package `taskd-zookeeper`: ZooKeeper's jars and the files of `etc/zookeeper/`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use anyhow::{Context, Result};
-use harness::process;
+use anyhow::Result;
 
-use super::contents::maintainer;
+use super::system::{Package, copy};
 use crate::install::ZooKeeperJars;
-use crate::shell;
 use crate::workspace::Workspace;
 
 pub(super) const NAME: &str = "taskd-zookeeper";
 
-/// Returns the source of each file or directory and its installed path. The list suits any package format.
+const DESCRIPTION: &str = "\
+The coordination service of a cluster with several machines. The commands
+`taskd cluster init` and `taskd cluster join` configure and start it.";
+
+/// The suitable Java releases of Enterprise Linux. Its `java-headless` can be as old as Java 8.
+const ENTERPRISE_JAVA: [u32; 3] = [ZooKeeperJars::JAVA, 21, 25];
+
+/// Returns the source of each file or directory and its installed path.
 fn files(workspace: &Workspace, jars: &ZooKeeperJars) -> Vec<(PathBuf, String)> {
     let etc = workspace.root.join("etc/zookeeper");
     let doc = format!("usr/share/doc/{NAME}");
@@ -37,58 +40,55 @@ fn files(workspace: &Workspace, jars: &ZooKeeperJars) -> Vec<(PathBuf, String)> 
     files
 }
 
-/// Builds the Debian package for taskd's `version` in `output`, and returns its path.
-pub(super) fn deb(workspace: &Workspace, version: &str, stage: &Path, output: &Path) -> Result<PathBuf> {
+/// Stages the files below `stage`, and returns the package, which has taskd's `version`.
+pub(super) fn stage(workspace: &Workspace, version: &str, stage: &Path) -> Result<Package> {
     let jars = ZooKeeperJars::ensure(workspace)?;
     let root = stage.join(NAME);
     for (source, path) in files(workspace, &jars) {
         copy(&source, &root.join(path))?;
     }
-    copy(&workspace.root.join("etc/zookeeper/debian"), &root.join("DEBIAN"))?;
-    let usage = process::run(Command::new("du").args(["-sk", "--apparent-size"]).arg(root.join("usr")), "")?;
-    let size_kib = usage.split_whitespace().next().context("du printed no size")?;
-    fs::write(root.join("DEBIAN/control"), control(version, &jars.version, size_kib))?;
-    shell::run("chmod", Command::new("chmod").args(["-R", "u+w,go=rX,a-s"]).arg(&root))?;
-    let package = output.join(format!("{NAME}_{version}-1_all.deb"));
-    let mut build = Command::new("dpkg-deb");
-    // The jars are already compressed.
-    process::run(build.args(["--root-owner-group", "-Zgzip", "--build"]).arg(root).arg(&package), "")?;
-    Ok(package)
-}
-
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to.parent().context("a file of the package has no directory")?)?;
-    shell::run("cp", Command::new("cp").args(["--recursive", "--no-target-directory"]).arg(from).arg(to))
-}
-
-fn control(version: &str, zookeeper: &str, size_kib: &str) -> String {
     let java = ZooKeeperJars::JAVA;
-    let maintainer = maintainer();
-    format!(
-        "Package: {NAME}
-Version: {version}-1
-Architecture: all
-Maintainer: {maintainer}
-Installed-Size: {size_kib}
-Depends: default-jre-headless (>= 2:1.{java}) | openjdk-{java}-jre-headless | java{java}-runtime-headless
-Recommends: iproute2
-Enhances: taskd-node
-Section: admin
-Priority: optional
-Description: Apache ZooKeeper {zookeeper} for a taskd cluster
- The coordination service of a cluster with several machines. The commands
- `taskd cluster init` and `taskd cluster join` configure and start it.
-"
-    )
+    let runtimes = ENTERPRISE_JAVA.map(|release| format!("java-{release}-headless")).join(" or ");
+    Ok(Package {
+        name: NAME,
+        version: version.to_owned(),
+        summary: format!("Apache ZooKeeper {} for a taskd cluster", jars.version),
+        description: DESCRIPTION,
+        license: "Apache-2.0 AND MIT",
+        is_native: false,
+        root,
+        scripts: workspace.root.join("etc/zookeeper/debian"),
+        deb_relations: format!(
+            "Depends: default-jre-headless (>= 2:1.{java}) | openjdk-{java}-jre-headless | \
+             java{java}-runtime-headless\n\
+             Recommends: iproute2\n\
+             Enhances: taskd-node"
+        ),
+        rpm_relations: format!(
+            "Requires: ({runtimes}), coreutils, gawk\n\
+             Requires(post,preun): coreutils, systemd\n\
+             Recommends: iproute\n\
+             Enhances: taskd-node"
+        ),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use std::os::unix::process::ExitStatusExt as _;
+    use std::process::Command;
 
     use harness::cluster::RunDir;
+    use harness::process;
 
     use super::*;
+
+    #[test]
+    fn the_unit_finds_every_java_that_satisfies_the_rpm() {
+        let unit = include_str!("../../../etc/zookeeper/taskd-zookeeper.service");
+        let directories = ENTERPRISE_JAVA.map(|release| format!("/usr/lib/jvm/jre-{release}/bin:")).concat();
+        assert!(unit.contains(&format!("\nEnvironment=PATH={directories}/usr/sbin:")), "{directories}");
+    }
 
     /// Runs the watchdog as user 7 with scripted output of `ss`. The server exits after four polls.
     const SCRIPT: &str = r#"

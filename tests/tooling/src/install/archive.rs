@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
-use harness::process;
+use anyhow::Result;
 
 use super::pinned::{install_if_changed, wheels};
-use super::run_installer;
+use super::{conda_package, run_installer};
 use crate::workspace::Workspace;
 
 const PACKAGES: &str = "tests/tooling/pins/archive";
@@ -30,19 +29,5 @@ pub fn moto_and_duckdb(workspace: &Workspace) -> Result<PathBuf> {
 
 /// Installs SeaweedFS from conda-forge into the target directory, and returns the path of `weed`.
 pub fn seaweedfs(workspace: &Workspace) -> Result<PathBuf> {
-    let prefix = workspace.target.join(format!("tools/seaweedfs-{SEAWEEDFS_VERSION}"));
-    let weed = prefix.join("bin/weed");
-    if weed.exists() {
-        return Ok(weed);
-    }
-    ensure!(
-        process::succeeds(Command::new("micromamba").arg("--version")),
-        "SeaweedFS is installed with micromamba, which is missing; install micromamba and add it to PATH"
-    );
-    println!("installing SeaweedFS {SEAWEEDFS_VERSION} into {}", prefix.display());
-    let mut create = Command::new("micromamba");
-    create.args(["create", "--quiet", "--yes", "--override-channels", "--channel", "conda-forge"]);
-    create.arg("--prefix").arg(&prefix).arg(format!("seaweedfs={SEAWEEDFS_VERSION}"));
-    run_installer(&mut create).context("failed to install SeaweedFS from conda-forge")?;
-    Ok(weed)
+    Ok(conda_package(workspace, "seaweedfs", SEAWEEDFS_VERSION)?.join("bin/weed"))
 }

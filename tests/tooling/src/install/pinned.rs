@@ -23,10 +23,15 @@ pub fn npm_project(workspace: &Workspace, source: &str, name: &str) -> Result<Pa
     Ok(dir)
 }
 
+/// Installs Node.js and npm, and checks that the SDK supports that release.
+pub fn node() -> Result<()> {
+    super::programs(&[("node", "nodejs"), ("npm", "npm")])?;
+    require_version("node", NODE_MIN)
+}
+
 /// Installs the locked packages of the npm project in `dir` into its `node_modules`.
 pub fn npm_packages(dir: &Path) -> Result<()> {
-    super::programs(&[("node", "nodejs"), ("npm", "npm")])?;
-    require_version("node", NODE_MIN)?;
+    node()?;
     let mut npm = Command::new("npm");
     npm.current_dir(dir).args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]);
     install_if_changed(&dir.join("package-lock.json"), &dir.join("node_modules"), || run_installer(&mut npm))
@@ -54,7 +59,7 @@ pub fn virtual_env(workspace: &Workspace, requirements: &str, name: &str) -> Res
 }
 
 /// Installs the wheels in `SOURCE/requirements.txt` into `target/tools/NAME`, and returns that directory. This is faster than a
-/// virtual environment, but suits only self-contained binaries.
+/// virtual environment, but suits only self-contained binaries and modules on `PYTHONPATH`.
 pub fn wheels(workspace: &Workspace, source: &str, name: &str) -> Result<PathBuf> {
     let requirements = workspace.root.join(source).join("requirements.txt");
     let dir = workspace.target.join("tools").join(name);
