@@ -30,7 +30,7 @@ const SSH: &str = "ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519 && \
     cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys && \
     cut -d ' ' -f 1,2 /etc/ssh/ssh_host_ed25519_key.pub | sed 's/^/* /' >/root/.ssh/known_hosts";
 /// What the machines may install.
-const OFFERED: &str = "zookeeperd prometheus jq python3-venv cron";
+const OFFERED: &str = "zookeeperd prometheus jq python3-venv cron rpm";
 /// The APT settings that the system inherits from this machine.
 const DATE_SETTINGS: [&str; 2] = ["Acquire::Check-Valid-Until", "Acquire::Check-Date"];
 /// The folder of the offered packages, inside.

@@ -11,6 +11,7 @@ mod machines;
 mod package;
 mod page;
 mod readme;
+mod rpm;
 mod stop_anytime;
 mod systemd;
 
@@ -73,6 +74,12 @@ enum What {
     },
     /// Run the README's examples on a booted Debian, after installing the package or with `cargo install --git`. Needs root
     Readme(readme::Options),
+    /// Install, upgrade and remove the RPMs with rpm, under systemd and with a running task. Needs root
+    Rpm {
+        /// Build without optimization
+        #[arg(long)]
+        dev: bool,
+    },
     /// SIGTERM at random moments, with the coordination service there, gone, silent and inside: it always ends in time
     StopAnytime {
         #[command(flatten)]
@@ -114,6 +121,7 @@ fn run(what: &What) -> Result<()> {
         What::Page { cluster, .. } => page::run(workspace, cluster),
         What::Systemd { dev } => systemd::run(workspace, Profile::from_dev_flag(*dev)),
         What::Readme(options) => readme::run(workspace, options),
+        What::Rpm { dev } => rpm::run(workspace, Profile::from_dev_flag(*dev)),
         What::StopAnytime { cluster, rounds, seed } => stop_anytime::run(workspace, cluster, *rounds, *seed),
     }
 }

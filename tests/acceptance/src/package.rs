@@ -32,7 +32,7 @@ const CHECKED_WITHIN: Duration = Duration::from_secs(1_200);
 /// An earlier release.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Release {
-    version: &'static str,
+    pub(super) version: &'static str,
     /// The directory of its binary and its unit.
     fixtures: &'static str,
 }
@@ -49,9 +49,10 @@ impl Release {
         Ok(program)
     }
 
-    /// Builds the release's package in `dir` and returns its path.
-    fn package(self, workspace: &Workspace, dir: &Path) -> Result<PathBuf> {
+    /// Builds the release's package in `dir` and returns its path. `format` is `deb` or `rpm`.
+    pub(super) fn package(self, workspace: &Workspace, format: &str, dir: &Path) -> Result<PathBuf> {
         let mut command = xtask_package(workspace, dir)?;
+        command.args(["--only", format]);
         command.args(["--dev", "--version", self.version, "--program"]).arg(self.unpack(workspace, dir)?);
         pack(command.arg("--unit").arg(workspace.root.join(self.fixtures).join("taskd.service")))
     }
@@ -62,7 +63,7 @@ pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
     let node = build(workspace, profile, dir.path())?;
     let mut packages = vec![("zookeeper", zookeeper(dir.path())), ("new", node)];
     for release in RELEASES {
-        packages.push((release.version, release.package(workspace, dir.path())?));
+        packages.push((release.version, release.package(workspace, "deb", dir.path())?));
     }
     let machines = Machines::boot(&Debian::make(workspace)?, 1)?;
     for (name, package) in packages {
@@ -70,7 +71,7 @@ pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
             .with_context(|| format!("failed to copy {}", package.display()))?;
     }
     let start = Instant::now();
-    check(&machines, include_str!("package/guest.sh"), "", CHECKS)?;
+    check(&machines, concat!(include_str!("package/node.sh"), include_str!("package/guest.sh")), "", CHECKS)?;
     println!("{CHECKS} checks of the package under systemd passed in {} s", start.elapsed().as_secs());
     Ok(())
 }
@@ -103,8 +104,13 @@ pub(super) fn build(workspace: &Workspace, profile: Profile, dir: &Path) -> Resu
 
 /// Builds this tree's package in `dir` around a prebuilt binary, and returns its path.
 pub(super) fn around(workspace: &Workspace, binary: &Path, dir: &Path) -> Result<PathBuf> {
+    around_as(workspace, "deb", binary, dir)
+}
+
+/// Like [`around`], in the format `deb` or `rpm`.
+pub(super) fn around_as(workspace: &Workspace, format: &str, binary: &Path, dir: &Path) -> Result<PathBuf> {
     let binary = binary.canonicalize().with_context(|| format!("failed to find {}", binary.display()))?;
-    pack(xtask_package(workspace, dir)?.args(["--only", "deb", "--dev", "--program"]).arg(binary))
+    pack(xtask_package(workspace, dir)?.args(["--only", format, "--dev", "--program"]).arg(binary))
 }
 
 /// Returns the path of the package `taskd-zookeeper`, which [`build`] and [`around`] also write to `dir`.

@@ -1,15 +1,16 @@
 //! `cargo xtask acceptance readme`: runs the README's examples on a booted Debian [machine](super::machines), which has no source
 //! tree and no Rust toolchain. This module extracts the examples, and `readme/guest.sh` runs them and checks their results.
 
+mod glibc;
+
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
-use tooling::workspace::{Profile, Workspace};
-use tooling::{checkout, shell};
+use tooling::workspace::{Profile, Workspace, prebuilt};
+use tooling::{checkout, portable, sdk};
 
 use crate::machines::{Debian, Machines};
 use crate::{guide, package};
@@ -50,10 +51,12 @@ pub(super) struct Options {
     dev: bool,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Method {
     /// Install the Debian package as the installation guide describes, and run the examples as root
     Deb,
+    /// The same, with a binary that is built for the oldest supported C library and runs on it
+    Glibc,
     /// Run the README's `cargo install --git` on the current commit, and run the examples as an unprivileged user
     Cargo,
 }
@@ -65,10 +68,15 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         (Method::Deb, _) => {
             ("deb", package::build(workspace, Profile::from_dev_flag(options.dev), dir.path())?)
         }
+        (Method::Glibc, _) => {
+            let build = || portable::build(workspace, workspace.cargo(&[]), "release");
+            ("deb", package::around(workspace, &prebuilt()?.map_or_else(build, Ok)?, dir.path())?)
+        }
         (Method::Cargo, Some(root)) => ("cargo", root.join("bin/taskd")),
         (Method::Cargo, None) => ("cargo", checkout::install(workspace)?),
     };
-    let wheel = wheel(workspace, dir.path())?;
+    // The wheel `taskd-node` is omitted, because `taskd-worker dev` would prefer its binary to the installed one.
+    let wheel = sdk::build_wheel(workspace, dir.path())?;
 
     let machines = Machines::boot(&Debian::make(workspace)?, 1)?;
     let (start, inputs) = (Instant::now(), machines.file(1, INPUTS));
@@ -84,12 +92,18 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let mut setup = format!(
         "set -e; cd {INPUTS}; chmod -R a+rX .; apt-get update; apt-get install -y --no-install-recommends python3-venv cron jq\n"
     );
-    if let Method::Deb = options.method {
+    if options.method != Method::Cargo {
         let page = fs::read_to_string(workspace.root.join("docs/guides/install.md"))?;
         setup += &guide::steps(&page, "One machine", &[1])?[0].script;
     }
     machines.done(1, &setup, INSTALLED_WITHIN)?;
+    if options.method == Method::Glibc {
+        glibc::switch(workspace, &machines, dir.path())?;
+    }
     package::check(&machines, include_str!("readme/guest.sh"), &format!("{method} {INPUTS}"), CHECKS)?;
+    if options.method == Method::Glibc {
+        glibc::verify(&machines)?;
+    }
     println!("{CHECKS} checks of the README's examples passed in {} s", start.elapsed().as_secs());
     Ok(())
 }
@@ -110,24 +124,6 @@ fn examples(readme: &str) -> Result<Vec<(&'static str, String)>> {
         Ok((name, text.with_context(|| format!("README.md has no example for {key:?}"))?))
     });
     found.collect()
-}
-
-/// Builds the Python SDK's wheel in `dir` and returns its path. The wheel `taskd-node` is omitted, because `taskd-worker dev` would
-/// prefer its binary to the installed one.
-fn wheel(workspace: &Workspace, dir: &Path) -> Result<PathBuf> {
-    let mut pip = Command::new(tooling::sdk::python(workspace)?);
-    pip.args([
-        "-m",
-        "pip",
-        "wheel",
-        "--quiet",
-        "--no-deps",
-        "--no-build-isolation",
-        "--no-index",
-        "--wheel-dir",
-    ]);
-    shell::run("pip wheel", pip.arg(dir).arg(workspace.root.join("clients/python")))?;
-    Ok(dir.join(format!("taskd_worker-{}-py3-none-any.whl", env!("CARGO_PKG_VERSION"))))
 }
 
 #[cfg(test)]

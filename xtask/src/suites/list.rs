@@ -1,12 +1,14 @@
 //! The long suites. `docs/internals/verification.md` has a row for each.
 
-use self::Binary::{Failpoints, Installed, Own, Production};
+use self::Binary::{Failpoints, Installed, Own, Portable, Production};
 
 /// The taskd binary that a suite tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Binary {
     /// The optimized production build.
     Production,
+    /// The optimized production build for the oldest supported C library.
+    Portable,
     /// A build with fault injection, which also records the histories that the checkers read.
     Failpoints,
     /// The result of `cargo install --git`.
@@ -93,10 +95,14 @@ pub(super) const SUITES: &[Suite] = &[
         "systemd unit and task-wide resource limits"),
     suite("package", 7, 15, Production, "acceptance package",
         "Package upgrade and downgrade with running tasks, and purge"),
+    suite("rpm", 3, 40, Production, "acceptance rpm",
+        "RPM installation, upgrade and removal with a running task"),
     suite("install", 20, 90, Production, "acceptance install",
         "Installation guide, executed on three clean machines"),
     suite("readme-deb", 2, 60, Production, "acceptance readme deb",
         "README examples, with the Debian package"),
+    suite("readme-glibc", 2, 60, Portable, "acceptance readme glibc",
+        "README examples, on glibc 2.17"),
     suite("readme-cargo", 2, 60, Installed, "acceptance readme cargo",
         "README examples, after `cargo install --git`"),
     suite("image", 3, 80, Production, "acceptance image",

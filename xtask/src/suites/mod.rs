@@ -16,6 +16,7 @@ use clap::builder::PossibleValuesParser;
 use harness::{Interrupt, process, stats};
 use nix::sys::signal::Signal;
 use tooling::checkout;
+use tooling::portable::{self, Glibc};
 
 use self::list::{ALONE, Binary, SUITES, Suite};
 use self::results::Outcome;
@@ -79,9 +80,11 @@ struct Inputs {
 impl Inputs {
     fn read(workspace: &Workspace, options: &Options) -> Result<Self> {
         let mut binaries = Vec::new();
-        for (binary, file) in
-            [(Binary::Production, &options.taskd), (Binary::Failpoints, &options.failpoints_taskd)]
-        {
+        for (binary, file) in [
+            (Binary::Production, &options.taskd),
+            (Binary::Portable, &options.taskd),
+            (Binary::Failpoints, &options.failpoints_taskd),
+        ] {
             if let Some(file) = file {
                 binaries.push((binary, checkout::hash(workspace, file)?));
             }
@@ -152,6 +155,13 @@ fn build(workspace: &Workspace, options: &Options, suites: &[&Suite], dir: &Path
         };
         keep(Binary::Production, &file)?;
     }
+    if needs(Binary::Portable) {
+        let file = match &options.taskd {
+            Some(file) if Glibc::needed_by(file)? == Glibc::BASELINE => file.clone(),
+            _ => portable::build(workspace, workspace.cargo(&[]), "release")?,
+        };
+        keep(Binary::Portable, &file)?;
+    }
     if needs(Binary::Failpoints) {
         keep(Binary::Failpoints, options.failpoints_taskd.as_ref().unwrap_or(&debug.join("taskd")))?;
     }
@@ -165,6 +175,7 @@ fn build(workspace: &Workspace, options: &Options, suites: &[&Suite], dir: &Path
 fn copy_of(binary: Binary, dir: &Path) -> Option<PathBuf> {
     match binary {
         Binary::Production => Some(dir.join("production/taskd")),
+        Binary::Portable => Some(dir.join("portable/taskd")),
         Binary::Failpoints => Some(dir.join("failpoints/taskd")),
         Binary::Installed | Binary::Own => None,
     }

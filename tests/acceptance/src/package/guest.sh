@@ -17,12 +17,6 @@ everything() {
 
 apt() { apt-get -qq -o Dpkg::Use-Pty=0 "$@" 2>&1 | grep -v 'Reading database'; }
 install() { apt install -y --allow-downgrades "./$1.deb"; }
-healthy() { taskd cluster status | grep -q '^HEALTHY'; }
-state() { taskd task show "$1" -o json | grep -Eo '"state": ?"[a-z_]+"' | head -n 1 | grep -Eo '[a-z_]+"$' | tr -d '"'; }
-is() { [ "$(state "$1")" = "$2" ]; }
-attempts() { echo "attempts: $(taskd task show "$1" -o json | grep -Eo '"attempt_count": ?[0-9]+' | head -n 1 | grep -Eo '[0-9]+$')"; }
-main_pid() { systemctl show -P MainPID taskd-node; }
-runs() { taskd --version; taskd cluster status | head -n 1; echo "daemon: $(ps -o user= -p "$(main_pid)")"; }
 
 everything >/tmp/before
 
@@ -55,8 +49,10 @@ result 'a node that hangs is started again, and goes on with its task' \
   'atchdog timeout' '^succeeded$' '^attempts: 1$'
 
 pid=$(main_pid)
-result 'the same release again restarts what runs' "$(apt install -y --reinstall ./new.deb; soon replaced && echo replaced; systemctl is-active taskd-node)" \
+systemctl --quiet disable taskd-node
+result 'the same release again restarts what runs, even if it is not enabled' "$(apt install -y --reinstall ./new.deb; soon replaced && echo replaced; systemctl is-active taskd-node)" \
   '^replaced$' '^active$'
+systemctl --quiet enable taskd-node
 taskd task submit -- sleep 987654 >/dev/null
 soon pgrep -f '^sleep 987654'
 result 'a purge ends tasks' "$(apt purge -y taskd-node; pgrep -af 'taskd|sleep 987654' || echo 'no process')" '^no process$'
@@ -65,8 +61,6 @@ result 'a purge leaves nothing' "$(diff /tmp/before /tmp/after && echo nothing)"
 
 # The ZooKeeper package, with a standalone server and without taskd-node. The installation suite tests ensembles.
 apt install -y --no-install-recommends zookeeperd >/dev/null
-mode() { timeout 5 bash -c "exec 3<>/dev/tcp/127.0.0.1/$1; echo srvr >&3; cat <&3" | grep '^Mode'; }
-server_pid() { systemctl show -P MainPID taskd-zookeeper; }
 soon mode 2181
 everything >/tmp/before
 result 'installing ZooKeeper starts nothing' \
