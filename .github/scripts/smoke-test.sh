@@ -6,7 +6,7 @@ version=$1
 packages=$(realpath "$2")
 arch=$(uname -m)
 # The baseline that docs/reference/packaging.md states.
-glibc_minor_max=34
+glibc_minor_max=17
 # The clients must find the development node, not a cluster that the environment names.
 unset "${!TASKD_@}"
 

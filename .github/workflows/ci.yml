@@ -23,15 +23,15 @@ jobs:
       # The tests create network namespaces and mounts, and need an init process that reaps orphans.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       # The browser test needs a newer Node.js than Debian 12 has.
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: 20
       # actionlint and shellcheck are installed from conda-forge.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       # With pip, cargo-nextest and cargo-deny are installed as binaries instead of being compiled.
