@@ -36,7 +36,7 @@ FAULTS = {
     "driver": ("sys.modules.update(psycopg=None, psycopg2=None)", "install taskd-worker[postgresql]"),
     "url": ("os.environ['SUITE_DATABASE'] += '?colour=red'", "'colour' is unknown to libpq"),
     "round": ("Relay._round = lambda *_: 1 / 0", "the outbox relay has failed: ZeroDivisionError"),
-    "import": ("raise KeyError('SECRET')", "keeps failing: it cannot start: KeyError: 'SECRET'"),
+    "import": ("raise ValueError('db://me:secret@host')", "keeps failing: it failed: ValueError: db://host"),
     "crash": ("os.kill(os.getpid(), 9)", "keeps failing: it was killed by SIGKILL"),
 }
 FAULTY_APP = """

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -273,7 +274,8 @@ class Relay:
 
 
 def describe_error(error: BaseException) -> str:
-    return f"{type(error).__name__}: {error}"
+    """Describes an error for the cluster's status, without the credentials of any URL that it quotes."""
+    return re.sub(r"://\S*@", "://", f"{type(error).__name__}: {error}")
 
 
 def _describe(kind: str, rejection: Rejection) -> str:

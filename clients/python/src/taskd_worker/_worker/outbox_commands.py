@@ -25,7 +25,7 @@ def run(args: argparse.Namespace, name: str) -> int:
     config = loading.config_of(args)
     try:
         if args.command == "relay":
-            relaying.run(config, name, [])
+            relaying.run(relaying.load(config, name), [])
             return 0
         outbox, settings = loading.load_outbox(config)
         table = outbox._table

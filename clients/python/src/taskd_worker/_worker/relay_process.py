@@ -18,7 +18,7 @@ from .._outbox import sql
 from .guard import clock
 from .logs import log
 from .process import describe_exit
-from .relaying import CAUSE_BYTES_MAX, STOP_SECONDS
+from .relaying import CAUSE_BYTES_MAX, LOADING, STOP_SECONDS
 
 _RESTART_SECONDS_MIN = sql.seconds("restart_min_ms")
 _RESTART_SECONDS_MAX = sql.seconds("restart_max_ms")
@@ -27,24 +27,29 @@ _RESTART_SECONDS_MAX = sql.seconds("restart_max_ms")
 class RelayProcess:
     """The supervisor's view of the process.
 
-    Its standard input is a socket. It exits at the end of that input, and sends the cause of a failed start.
+    Its standard input is a socket. It exits at the end of that input. It also writes its state there, after
+    a NUL character: `LOADING`, nothing while it relays, or the cause of its failure.
     """
 
     def __init__(self, config: dict[str, Any], name: str) -> None:
         self.is_wanted = False
         self.problems: list[str] = []
-        """Describes repeated failures, which the relay cannot report to the cluster itself."""
+        """The lasting failure, if any, that the relay cannot report to the cluster itself."""
         self._arguments = json.dumps([config, name])
         self._process: subprocess.Popen[bytes] | None = None
         self._socket: socket.socket | None = None
+        # None until the current process has written a state.
+        self._state: str | None = None
         self._start_at = 0.0
         self._has_failed = False
         self._backoff = Backoff(_RESTART_SECONDS_MIN, _RESTART_SECONDS_MAX)
         self._kill_at = math.inf
 
     def advance(self, now: float) -> None:
-        is_stable = self._process and now - self._start_at > _RESTART_SECONDS_MAX
-        if self._has_failed and (is_stable or not self.is_wanted):
+        is_due = self._socket and now - self._start_at > _RESTART_SECONDS_MAX
+        if is_due and self._state != "" and self._read_state():
+            self.problems = [f"the outbox relay {self._state}"]
+        elif (self._has_failed or self.problems) and (is_due or not self.is_wanted):
             self._has_failed, self.problems = False, []
             self._backoff.reset()
         if self._process and now >= self._kill_at:
@@ -69,11 +74,8 @@ class RelayProcess:
     def reaped(self, pid: int, code: int) -> None:
         if self._process and self._process.pid == pid:
             if self._socket and code:
-                cause = describe_exit(code)
-                with suppress(OSError):
-                    if detail := self._socket.recv(CAUSE_BYTES_MAX):
-                        cause = f"cannot start: {detail.decode(errors='replace')}"
-                self._back_off(cause)
+                state = self._read_state()
+                self._back_off(describe_exit(code) if state in ("", LOADING) else state)
             self.stop()
             self._process.returncode, self._process = code, None
 
@@ -91,7 +93,13 @@ class RelayProcess:
             command = [sys.executable, "-m", f"{__package__}.relaying", self._arguments]
             self._process = subprocess.Popen(command, stdin=theirs.fileno(), start_new_session=True)
             on_failure.pop_all()
-        self._socket = ours
+        self._socket, self._state = ours, None
+
+    def _read_state(self) -> str:
+        with suppress(OSError):
+            if self._socket and (data := self._socket.recv(4 * CAUSE_BYTES_MAX)):
+                self._state = data.rpartition(b"\0")[2].decode(errors="replace")
+        return self._state or ""
 
     def _back_off(self, cause: str) -> None:
         # A single crash costs only a restart, so it does not degrade the cluster.

@@ -22,13 +22,19 @@ STOP_SECONDS = sql.seconds("stop_ms")
 # The cluster shows no more of a problem.
 CAUSE_BYTES_MAX = 512
 
+LOADING = "is stuck loading the app"
 
-def run(config: dict[str, Any], name: str, stops: list[object]) -> None:
-    """Relays until a signal arrives or `stops` has an element. Raises `LoadError`."""
+
+def load(config: dict[str, Any], name: str) -> Relay:
+    """Raises `LoadError`, and the errors of the application's import."""
     outbox, settings = loading.load_outbox(config)
+    return Relay(outbox._table, settings, outbox._window, name, is_dev=bool(config["dev_url"]))
+
+
+def run(relay: Relay, stops: list[object]) -> None:
+    """Relays until a signal arrives or `stops` has an element."""
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda number, _: stops.append(number))
-    relay = Relay(outbox._table, settings, outbox._window, name, is_dev=bool(config["dev_url"]))
     relay.run(lambda: bool(stops))
 
 
@@ -44,18 +50,24 @@ def _main(config: dict[str, Any], name: str) -> None:
         time.sleep(STOP_SECONDS)
         os._exit(0)
 
+    def report(state: str) -> None:
+        # A supervisor of release 0.5 that has reloaded this code passes a pipe, which cannot be written.
+        with suppress(OSError):
+            os.write(lifeline, b"\0" + _json.shortened(state.replace("\0", ""), CAUSE_BYTES_MAX).encode())
+
     threading.Thread(target=follow_supervisor, daemon=True).start()
     signal.signal(signal.SIGHUP, lambda *_: None)
     code = 1
     try:
-        run(config, name, stops)
+        report(LOADING)
+        relay = load(config, name)
+        report("")
+        run(relay, stops)
         code = 0
     except BaseException as error:  # noqa: BLE001 - the supervisor reports it
         is_expected = isinstance(error, loading.LoadError)
         cause = str(error) if is_expected else describe_error(error)
-        # A supervisor of release 0.5 that has reloaded this code passes a pipe, which cannot be written.
-        with suppress(OSError):
-            os.write(lifeline, _json.shortened(cause, CAUSE_BYTES_MAX).encode())
+        report(f"failed: {cause}")
         print(
             f"taskd-worker: {cause}" if is_expected else traceback.format_exc(), file=sys.stderr, flush=True
         )
