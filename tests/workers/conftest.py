@@ -64,6 +64,11 @@ def rust_worker() -> Path:
 
 
 @pytest.fixture(scope="session")
+def xtask() -> Path:
+    return provided("TASKD_XTASK")
+
+
+@pytest.fixture(scope="session")
 def haproxy() -> Path:
     return find_program("TASKD_HAPROXY", "haproxy") or missing("HAProxy is not installed")
 

@@ -20,6 +20,9 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Distance between the first node's port and that of its page: 10601 and 10680. More than the nodes that a cluster may have.
 const PAGES_AFTER: u16 = 79;
 
+/// The size of `sun_path`, without the terminator.
+const SOCKET_PATH_BYTES_MAX: usize = 107;
+
 /// Command-line options of a local cluster.
 #[derive(Args, Debug, Clone)]
 pub struct ClusterArgs {
@@ -95,9 +98,12 @@ impl Plan {
                 None
             }
         };
+        let dir = cluster.dir().to_owned();
         for node in &mut cluster.nodes {
+            let socket = socket(&dir, &node.id).unwrap_or_default();
             node.configure(|config| {
                 config.set("access.open", "false");
+                config.set_quoted("node.socket", &socket);
                 if let Some(path) = &auth_file {
                     config.set_quoted("coordination.auth_file", path);
                 }
@@ -159,6 +165,21 @@ impl Plan {
         }
         Ok(cluster)
     }
+}
+
+/// Returns the `TASKD_URL` of a [private](Plan::start_private) cluster. It prefers the Unix sockets, because
+/// root needs a token on the HTTP ports.
+pub fn sdk_url(cluster: &Cluster) -> String {
+    let urls = cluster.nodes.iter().map(|node| match socket(cluster.dir(), &node.id) {
+        Some(path) => format!("unix:{}", path.display()),
+        None => format!("http://{}", node.http()),
+    });
+    urls.collect::<Vec<_>>().join(",")
+}
+
+/// Returns the path of a node's Unix socket, unless it would be too long.
+fn socket(dir: &Path, id: &str) -> Option<PathBuf> {
+    Some(dir.join(format!("{id}.sock"))).filter(|path| path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX)
 }
 
 /// Writes random ZooKeeper credentials to a file in `dir` that only this user can read, and returns its path.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use harness::Interrupt;
 use harness::cluster::{Cluster, Kind};
-use tooling::local::Plan;
+use tooling::local::{Plan, sdk_url};
 
 use self::logs::Follower;
 use self::restart::Restarts;
@@ -62,11 +62,26 @@ fn welcome(cluster: &Cluster) -> Result<String> {
     let bin = cluster.program.parent().unwrap_or(Path::new("."));
     let _ = write!(
         text,
-        "\nTry these commands in another terminal:\n  export PATH='{}':\"$PATH\" TASKD_ADDR={}\n  taskd cluster status\n  taskd task submit --wait -- sha256sum /etc/os-release\n  taskd task list\n\nPress Ctrl-C to stop the cluster.\n\n",
-        bin.display().to_string().replace('\'', r"'\''"),
-        cluster.client().addresses.join(",")
+        "
+Try these commands in another terminal:
+  export PATH={}:\"$PATH\" TASKD_ADDR={} TASKD_URL={}
+  taskd cluster status
+  taskd task submit --wait -- sha256sum /etc/os-release
+  taskd task list
+
+Press Ctrl-C to stop the cluster.
+
+",
+        quote(&bin.display().to_string()),
+        cluster.client().addresses.join(","),
+        quote(&sdk_url(cluster)),
     );
     Ok(text)
+}
+
+/// Quotes a word for a POSIX shell.
+fn quote(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// Follows the logs of the keeper and of every node.

@@ -134,6 +134,7 @@ impl<'a> Runner<'a> {
         command.envs(harness::require_all().then_some((harness::REQUIRE_ALL, "1")));
         command.env("TASKD_BIN", taskd).envs(&self.servers);
         command.env("TASKD_SUITE_WORKER", self.workspace.target.join("debug").join(RUST_WORKER));
+        command.env("TASKD_XTASK", self.workspace.target.join("debug/xtask"));
         Ok(command)
     }
 }

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use harness::cluster::{Choice, Kind};
 use harness::{Interrupt, free_ports};
-use tooling::local::Plan;
+use tooling::local::{Plan, sdk_url};
 use tooling::workspace::{Profile, Workspace};
 
 use super::*;
@@ -35,6 +35,10 @@ fn the_local_cluster_is_private() {
         assert_eq!(taskd.run(ROOT, &node.address, &submit).code, 0);
         taskd.run(GAMES, &node.address, &submit).refused(125, &["read-only access"]);
         assert_eq!(taskd.run(GAMES, &node.address, &["task", "list"]).code, 0);
+    }
+    for url in sdk_url(&cluster).split(',') {
+        assert_eq!(taskd.run(ROOT, url, &submit).code, 0);
+        assert_ne!(taskd.run(GAMES, url, &submit).code, 0);
     }
     let read_log = ["db", "stats", "--coordination", cluster.service.hosts()];
     for user in [ROOT, GAMES] {
