@@ -28,6 +28,7 @@ const PYTHON: &[&str] = &[
 const TYPED_PYTHON: &[&str] = &["clients/python", "tests/workers"];
 /// The directories that ESLint checks. Add every new directory that contains JavaScript or TypeScript.
 const JAVASCRIPT: &[&str] = &[
+    "clients/typescript/scripts",
     "clients/typescript/src",
     "clients/typescript/test",
     "crates/taskd/web/page",
