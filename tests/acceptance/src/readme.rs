@@ -18,24 +18,24 @@ use crate::{guide, package};
 /// The machine's directory for the examples and the files to install.
 const INPUTS: &str = "/srv/readme";
 /// The number of checks in `guest.sh`.
-const CHECKS: usize = 7;
+const CHECKS: usize = 8;
 /// The time limit for installing Debian's packages on a busy machine.
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
 
 /// The files that `guest.sh` needs. Each is the first code block that follows a phrase of the README.
-const BLOCKS: [(&str, &str); 5] = [
+const BLOCKS: [(&str, &str); 6] = [
     ("pipeline.toml", "**A [scheduled pipeline]"),
     ("shop.py", "**A [Python task]"),
+    ("python", "Install the SDK"),
     ("vip.toml", "**A [virtual IP]"),
     ("installation", "## Installation"),
     ("usage", "## Usage"),
 ];
 /// The commands that `guest.sh` needs. Each is the first code span that starts with a prefix.
-const SPANS: [(&str, &str); 5] = [
+const SPANS: [(&str, &str); 4] = [
     ("apply", "taskd config apply"),
     ("run", "taskd job run"),
     ("dev", "taskd-worker dev"),
-    ("call", "charge.submit"),
     ("vips", "taskd vip list"),
 ];
 

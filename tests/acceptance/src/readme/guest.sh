@@ -2,16 +2,13 @@
 # Runs the README's examples, which are in DIRECTORY, on a booted Debian, and prints the result of each check.
 method=$1 inputs=$2
 
-if [ "$(id -u)" = 0 ]; then
-  ip link add eth0 type veth peer name peer0 && ip link set eth0 up && ip link set peer0 up
-  if [ "$method" = cargo ]; then
-    useradd --create-home ada
-    install -D "$inputs/taskd" ~ada/.cargo/bin/taskd
-    # Virtual IPs require these capabilities.
-    setcap cap_net_admin,cap_net_raw+ep ~ada/.cargo/bin/taskd
-    install -m 644 "$0" "$inputs/guest.sh"
-    exec runuser --user ada -- bash "$inputs/guest.sh" "$@"
-  fi
+if [ "$(id -u)" = 0 ] && [ "$method" = cargo ]; then
+  useradd --create-home ada
+  install -D "$inputs/taskd" ~ada/.cargo/bin/taskd
+  # Virtual IPs require these capabilities.
+  setcap cap_net_admin,cap_net_raw+ep ~ada/.cargo/bin/taskd
+  install -m 644 "$0" "$inputs/guest.sh"
+  exec runuser --user ada -- bash "$inputs/guest.sh" "$@"
 fi
 mkdir ~/examples && cd ~/examples || exit
 
@@ -38,21 +35,28 @@ hashes() {
 result 'the pipeline computes every checksum' \
   "$(example run; diff <(sha256sum /bin/*sh | sort) <(hashes | grep -E '^[0-9a-f]{64} ' | sort -u) && echo equal)" '^code: 0$' '^equal$'
 
-python3 -m venv venv && venv/bin/pip install --quiet --no-index --find-links "$inputs" taskd-worker
-. venv/bin/activate
 cp "$inputs/shop.py" .
+# The machine has the SDK's wheel instead of a clone.
+commands python | sed "s,\./clients/python,--quiet --no-index --find-links $inputs taskd-worker," >python.sh
+returned="^$(tail -n 1 "$inputs/python")\$"
+# This replaces the `export` line of the local cluster. Over HTTP, root would need a token.
+[ "$method" = cargo ] || url=unix:/run/taskd/taskd.sock
+TASKD_URL=$url timeout 300 bash -ec 'trap "kill \$!; wait" EXIT; . ./python.sh' >python.log 2>&1
+result 'the Python task returns its result' "$(cat python.log)" "$returned"
+
+. .venv/bin/activate
 bash -c "exec $(cat "$inputs/dev")" >worker.log 2>&1 &
 worker=$!
 connected() { TASKD_ADDR=unix:.taskd/taskd.sock taskd worker list | grep -q shop; }
 soon connected
-result 'the Python task returns its result' \
-  "$(python -c "from shop import charge; print($(cat "$inputs/call"))" 2>&1 || cat worker.log)" '^charged order 7 of acme$'
+result 'the Python task also runs on a development node' \
+  "$(bash -c "$(tail -n 1 python.sh)" 2>&1 || cat worker.log)" "$returned"
 kill "$worker"
 wait "$worker"
 
 cat "$inputs/vip.toml" >>cluster.toml
-assigned='^eth0@.* 192\.0\.2\.10/24'
-holders() { example vips; ip -4 -brief address show eth0; }
+assigned=' 192\.0\.2\.10/'
+holders() { example vips; ip -4 -brief address; }
 held() { holders | grep -E '^web +held +n1 ' && holders | grep -E "$assigned"; }
 result 'the node holds the virtual IP' "$(example apply; soon held; holders)" '^web +held +n1 ' "$assigned"
 
