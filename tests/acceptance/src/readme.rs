@@ -4,11 +4,13 @@
 mod glibc;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
+use harness::process;
 use tooling::workspace::{Profile, Workspace, prebuilt};
 use tooling::{checkout, portable, sdk};
 
@@ -84,10 +86,9 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     for (name, text) in examples {
         fs::write(inputs.join(name), text)?;
     }
-    for file in [artifact, wheel] {
-        let name = file.file_name().context("an artifact has no file name")?;
-        fs::copy(&file, inputs.join(name)).with_context(|| format!("failed to copy {}", file.display()))?;
-    }
+    let name = artifact.file_name().context("an artifact has no file name")?;
+    fs::copy(&artifact, inputs.join(name))
+        .with_context(|| format!("failed to copy {}", artifact.display()))?;
     // cron provides the /etc/crontab that an example imports.
     let mut setup = format!(
         "set -e; cd {INPUTS}; chmod -R a+rX .; apt-get update; apt-get install -y --no-install-recommends python3-venv cron jq\n"
@@ -97,6 +98,7 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         setup += &guide::steps(&page, "One machine", &[1])?[0].script;
     }
     machines.done(1, &setup, INSTALLED_WITHIN)?;
+    provide_sdk(&machines, &wheel)?;
     if options.method == Method::Glibc {
         glibc::switch(workspace, &machines, dir.path())?;
     }
@@ -106,6 +108,22 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     }
     println!("{CHECKS} checks of the README's examples passed in {} s", start.elapsed().as_secs());
     Ok(())
+}
+
+/// Copies the SDK's wheel and the dependencies of the README's example to the machine, which has no network.
+fn provide_sdk(machines: &Machines, wheel: &Path) -> Result<()> {
+    let version = machines.done(1, "python3 --version | cut -d ' ' -f 2", INSTALLED_WITHIN)?;
+    let mut pip = Command::new("python3");
+    pip.args(["-m", "pip", "download", "--only-binary", ":all:", "--python-version", version.trim()]);
+    // pip resolves links, and would not follow the one that leads into the machine.
+    let wheels = wheel.with_file_name("wheels");
+    process::run(pip.arg("--dest").arg(&wheels).arg(format!("{}[pydantic]", wheel.display())), "")?;
+    let mut copy = Command::new("install");
+    copy.args(["--mode=644", "--target-directory"]).arg(machines.file(1, INPUTS));
+    for entry in fs::read_dir(wheels)? {
+        copy.arg(entry?.path());
+    }
+    process::run(&mut copy, "").map(drop)
 }
 
 /// Returns the name and the text of each example.

@@ -37,7 +37,8 @@ result 'the pipeline computes every checksum' \
 
 cp "$inputs/shop.py" .
 # The machine has the SDK's wheel instead of a clone.
-commands python | sed "s,\./clients/python,--quiet --no-index --find-links $inputs taskd-worker," >python.sh
+export PIP_NO_INDEX=1 PIP_FIND_LINKS=$inputs PIP_QUIET=1
+commands python | sed 's,\./clients/python,taskd-worker,' >python.sh
 returned="^$(tail -n 1 "$inputs/python")\$"
 # This replaces the `export` line of the local cluster. Over HTTP, root would need a token.
 [ "$method" = cargo ] || url=unix:/run/taskd/taskd.sock
