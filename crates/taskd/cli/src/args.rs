@@ -228,7 +228,7 @@ Examples:
   taskd completions zsh >/usr/local/share/zsh/site-functions/_taskd
   taskd completions fish >~/.config/fish/completions/taskd.fish
 
-The taskd-node Debian package installs all three scripts.")]
+The taskd-node packages install all three scripts.")]
     Completions(CompletionsArgs),
     /// Generate a manual page for each command
     #[command(after_help = "\
@@ -236,7 +236,7 @@ Examples:
   sudo taskd man /usr/local/share/man/man1
   man taskd-task-submit
 
-The taskd-node Debian package installs these pages.")]
+The taskd-node packages install these pages.")]
     Man(ManArgs),
 }
 

@@ -243,7 +243,7 @@ pub(crate) enum DbCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ProtectArgs {
     /// Allow every ZooKeeper client to access the data until the next `taskd db protect`. Use this before changing the nodes'
-    /// credentials, or before reverting to a configuration or release without credentials
+    /// credentials, or before reverting to a configuration without credentials
     #[arg(long)]
     pub(crate) open: bool,
 }

@@ -25,7 +25,7 @@ pub(crate) fn clock(clock: &Clock) -> Report {
         "clock-unsynchronized",
         "the system clock is not synchronized",
         "clock drift makes schedules and --at tasks start early or late, and a large offset keeps the node from becoming the leader",
-        "run timedatectl set-ntp true; if that fails, first install a time service with apt install chrony",
+        "run timedatectl set-ntp true; if that fails, first install a time service with apt install chrony or dnf install chrony",
     );
     Report::of(CHECK, vec![finding], "")
 }
@@ -36,7 +36,7 @@ pub(crate) fn zone(clock: &Clock) -> Report {
             "zone-missing",
             format!("the time zone file {} is missing", file.display()),
             "tasks use UTC as local time, so timestamps in their output and file names can be off by hours",
-            "run apt install tzdata",
+            "run apt install tzdata or dnf install tzdata",
         )
     });
     Report::of(
