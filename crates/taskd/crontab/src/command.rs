@@ -8,6 +8,8 @@ const DETACHING: [&str; 4] = ["setsid", "daemonize", "start-stop-daemon", "tmux"
 pub(crate) struct Command {
     pub(crate) script: String,
     pub(crate) stdin: String,
+    /// True if an unescaped `%` ends the script, even if no input follows.
+    pub(crate) has_percent: bool,
 }
 
 impl Command {
@@ -16,7 +18,7 @@ impl Command {
         let (mut script, mut chars) = (String::new(), text.chars());
         while let Some(c) = chars.next() {
             match c {
-                '%' => break,
+                '%' => return Self { script, stdin: stdin(chars.as_str()), has_percent: true },
                 '\\' => match chars.next() {
                     Some(escaped @ ('%' | '\\')) => script.push(escaped),
                     other => script.extend([c].into_iter().chain(other)),
@@ -24,7 +26,7 @@ impl Command {
                 _ => script.push(c),
             }
         }
-        Self { script, stdin: stdin(chars.as_str()) }
+        Self { script, stdin: String::new(), has_percent: false }
     }
 
     /// Returns warnings about the command, which `shell` interprets.
@@ -58,7 +60,7 @@ impl Command {
                  exits; write >FILE 2>&1",
             ),
             (
-                !self.stdin.is_empty(),
+                self.has_percent,
                 "as in cron, the command ends at the first unescaped %, and the rest is standard input; write \\% \
                  for a percent sign",
             ),

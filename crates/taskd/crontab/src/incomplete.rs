@@ -58,11 +58,12 @@ pub(crate) fn check(command: &Command, shell: &str) -> Result<(), String> {
     let bare = without_quotes(&command.script);
     let commands = bare.split([';', '&', '|', '(', ')']);
     let programs: Vec<_> = commands.filter_map(|it| it.split_whitespace().next()).map(base_name).collect();
+    let words: Vec<_> = bare.split([' ', '\t', ';', '&', '|', '(', ')', '<', '>', '`']).collect();
     let is_open = is_open(&command.script)
-        || COMPOUNDS.iter().any(|(start, end)| programs.contains(start) && !bare.contains(end))
+        || COMPOUNDS.iter().any(|(start, end)| programs.contains(start) && !words.contains(end))
         || bare.replace("<<<", "").contains("<<") && !bare.contains("((");
     let is_cut = !ends_in_comment(&command.script) && continues_after_percent(command, &bare);
-    if !command.stdin.is_empty() && (is_open || is_cut) {
+    if command.has_percent && (is_open || is_cut) {
         Err("the command is incomplete, because cron ends it at the first unescaped %; write \\% for a percent \
              sign, or `cat | COMMAND%INPUT` for standard input".to_owned())
     } else if is_open {
@@ -74,8 +75,9 @@ pub(crate) fn check(command: &Command, shell: &str) -> Result<(), String> {
 }
 
 /// Returns true if the `%` that ends a script resembles a part of an argument more than the start of input.
-fn continues_after_percent(Command { script, stdin }: &Command, bare: &str) -> bool {
-    let splits_word = !script.ends_with([' ', '\t', '"', '\'', ')']);
+fn continues_after_percent(Command { script, stdin, .. }: &Command, bare: &str) -> bool {
+    let splits_word = !script.ends_with([' ', '\t']);
+    let is_in_subject = splits_word && script.split_whitespace().nth_back(1) == Some("-s");
     let follows_option = script.split_whitespace().last().is_some_and(|it| it.starts_with('-') && it != "-");
     // A conversion such as `%03d` has one letter, and the operator in `5 % 2` has none.
     let conversion = stdin.trim_start_matches(|c: char| c.is_ascii_digit() || "-+.".contains(c));
@@ -85,7 +87,7 @@ fn continues_after_percent(Command { script, stdin }: &Command, bare: &str) -> b
     let mut pipeline = list.rsplit(';').next().unwrap_or_default().split_whitespace();
     match (pipeline.next().map(base_name), pipeline.next()) {
         (Some("cat"), Some("|")) => false,
-        (Some(program), _) if READERS.contains(&program) => is_conversion,
+        (Some(program), _) if READERS.contains(&program) => is_conversion || is_in_subject,
         _ => splits_word || follows_option || is_conversion,
     }
 }

@@ -63,7 +63,8 @@ fn percent_signs_separate_the_standard_input() {
         (r"a \", r"a \", ""),
         (r"a %\\\%", "a ", "\\\\%\n"),
     ] {
-        assert_eq!(Command::parse(text), Command { script: script.into(), stdin: stdin.into() }, "{text}");
+        let command = Command::parse(text);
+        assert_eq!((&*command.script, &*command.stdin), (script, stdin), "{text}");
     }
 }
 
@@ -117,7 +118,7 @@ fn times_match_the_same_days_as_in_cron() {
 fn a_job_gets_the_variables_above_it_and_the_policies_of_cron() {
     let conversion = import(
         "@midnight root a\nSHELL=/bin/bash\nHOME=/srv\nLOGNAME=x\nCRON_TZ=UTC\nA = 'x \"y\"'\n\
-         5 4 * * * alice b 'c' \"d\"%in\u{1b}\nA=later\n",
+         5 4 * * * alice b 'c' \"d\" %in\u{1b}\nA=later\n",
     );
     let [(_, first, a), (_, second, b)] = &schedules(&conversion)[..] else { panic!("{}", conversion.text) };
     let env = |command: &ExecPayload| format!("{:?}", command.env);
@@ -127,7 +128,7 @@ fn a_job_gets_the_variables_above_it_and_the_policies_of_cron() {
     assert_eq!(a.argv, ["/bin/sh", "-c", "a"]);
     assert_eq!((a.user.as_deref(), a.cwd.as_deref(), a.umask), (Some("root"), Some("/root"), Some(0o22)));
     assert_eq!(env(a), r#"{"PATH": "/usr/bin:/bin", "SHELL": "/bin/sh"}"#);
-    assert_eq!(b.argv, ["/bin/bash", "-c", "b 'c' \"d\""]);
+    assert_eq!(b.argv, ["/bin/bash", "-c", "b 'c' \"d\" "]);
     assert_eq!((b.cwd.as_deref(), b.stdin.as_deref()), (Some("/srv"), Some("in\u{1b}\n")));
     assert_eq!(
         env(b),
@@ -185,6 +186,12 @@ fn a_part_of_a_command_is_never_imported() {
         ("@daily root a | # b", "operator"),
         ("@daily root a 'b", "quotes"),
         ("@daily root a $(date +%F)", "unescaped %"),
+        ("@daily root rm -r /srv/cache/%", "unescaped %"),
+        ("@daily root check -w 80 %", "unescaped %"),
+        ("@daily root rm -r /srv/$(hostname)%20old", "unescaped %"),
+        ("@daily root rm -r '/srv/my'%20old", "unescaped %"),
+        ("@daily root mail -s 90%full joe", "unescaped %"),
+        ("@daily root while true; do touch /tmp/done", "compound command"),
         ("@daily root find /x -printf %p", "unescaped %"),
         ("@daily root find /x -printf %TY", "unescaped %"),
         ("@daily root printf %03d 7", "unescaped %"),
