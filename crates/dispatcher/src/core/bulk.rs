@@ -307,7 +307,7 @@ impl Core {
             omit(&mut bulk.done, reason::CHANGED, expect - matched);
         }
         if joined > 0 {
-            let what = if bulk.scope.is_some() { "joined the group" } else { "began to match" };
+            let what = if bulk.scope.is_some() { "joined the group" } else { "may have begun to match" };
             bulk.done.warnings.push(format!(
                 "tasks that {what} after the count were not cancelled ({}); repeat the cancellation",
                 count(joined)

@@ -268,8 +268,31 @@ async fn a_cancellation_spares_a_task_whose_error_matches_only_since_the_count()
     }
     (order["expect"], order["as_of_ms"]) = (json!(2), count["as_of_ms"].clone());
     let done = ops.post("/v1/tasks/bulk", order, 200).await;
-    assert!(done["warnings"].to_string().contains("began to match"), "{done}");
+    assert!(done["warnings"].to_string().contains("may have begun to match"), "{done}");
     assert_eq!(ids(ops, "state=cancelled").await, tasks[..1]);
+}
+
+#[tokio::test]
+async fn a_cancellation_includes_a_command_that_repeats_its_error_after_the_count() {
+    let site = Site::start(|_, _| ()).await;
+    let [ops, ..] = site.callers();
+    let command = ["sh", "-c", "echo 'error: HTTP 503' >&2; exit 1"];
+    let id = submit(ops, json!({ "command": command, "retries": 5, "retry_backoff": "1h" })).await;
+    let failure = async |attempts: u32| {
+        until("the attempt fails", SOON, async || {
+            let task = ops.get(&format!("/v1/tasks/{id}")).await;
+            (task["state"] == "retrying" && task["attempt_count"] == attempts).then_some(())
+        })
+        .await;
+    };
+    failure(1).await;
+    let mut order = json!({ "action": "cancel", "filter": { "error": "HTTP 503" } });
+    let count = ops.post("/v1/tasks/bulk", order.clone(), 200).await;
+    site.task(&format!("run-now {id}")).await;
+    failure(2).await;
+    (order["expect"], order["as_of_ms"]) = (json!(1), count["as_of_ms"].clone());
+    ops.post("/v1/tasks/bulk", order, 200).await;
+    assert_eq!(ids(ops, "state=cancelled").await, [id]);
 }
 
 #[tokio::test]

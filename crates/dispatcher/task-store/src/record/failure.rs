@@ -27,6 +27,9 @@ pub(crate) struct OutputLine {
     /// The number of the attempt that printed it, or zero in a run.
     attempt: u32,
     text: Box<str>,
+    /// The first of the consecutive attempts that printed it.
+    #[serde(default)]
+    since: u32,
 }
 
 impl Task {
@@ -40,8 +43,12 @@ impl Task {
 
     /// Replaces the line of output. `attempt` is zero for a run.
     pub fn set_output_line(&mut self, attempt: u32, line: Option<&str>) {
-        let line = line.map(|line| text::shorten(line, OUTPUT_LINE_BYTES_MAX));
-        self.output_line = line.map(|line| Box::new(OutputLine { attempt, text: line.into() }));
+        let previous = self.output_line.take();
+        self.output_line = line.map(|line| {
+            let text: Box<str> = text::shorten(line, OUTPUT_LINE_BYTES_MAX).into();
+            let repeated = previous.filter(|it| it.text == text && it.attempt >= attempt.saturating_sub(1));
+            Box::new(OutputLine { attempt, text, since: repeated.map_or(attempt, |it| it.since) })
+        });
     }
 
     /// Returns the number of the attempt whose outcome determines the group, or zero if there is none.
@@ -113,14 +120,19 @@ impl Task {
     }
 
     /// Returns what is still known of the [`error_texts`](Self::error_texts) at an earlier time, at which the
-    /// task was already in its current failure group. Only the latest attempt has its output and full error.
+    /// task was already in its current failure group. An earlier attempt's output is known only if all later
+    /// attempts have repeated it.
     pub fn error_texts_at(&self, at_ms: u64, with_output: bool) -> Vec<String> {
         let is_later = |attempt: &Attempt| attempt.ended_ms.is_some_and(|ms| ms > at_ms);
         if !self.ended_attempts().next().is_some_and(is_later) {
             return self.error_texts(with_output);
         }
-        let end = self.ended_attempts().find(|attempt| !is_later(attempt)).and_then(|it| it.end.as_ref());
-        let cause = end.map(|end| cause::of_attempt(&self.spec, self.state(), end));
+        let cause = self.ended_attempts().find(|attempt| !is_later(attempt)).and_then(|attempt| {
+            let is_repeated = self.output_line.as_deref().is_some_and(|line| line.since <= attempt.number);
+            let line = self.output_line().filter(|_| with_output && is_repeated);
+            let cause = cause::of_attempt(&self.spec, self.state(), attempt.end.as_ref()?);
+            Some(cause::with_output(&cause, line))
+        });
         cause.into_iter().chain(with_output.then(|| self.error_pattern())).collect()
     }
 
