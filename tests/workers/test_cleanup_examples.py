@@ -158,7 +158,8 @@ def test_a_terminal_gets_time_to_interrupt_but_no_prompt(
 
     def start(*args: str) -> subprocess.Popen[bytes]:
         env = environment() | {"TASKD_ADDR": node.address, "TERM": "xterm"}
-        process = subprocess.Popen([taskd, *args, id], stdin=terminal, stdout=terminal, stderr=terminal, env=env)
+        command = [taskd, *args, id]
+        process = subprocess.Popen(command, stdin=terminal, stdout=terminal, stderr=terminal, env=env)
         stack.callback(process.kill)
         text = b""
         while b"Ctrl-C" not in text:
