@@ -131,6 +131,17 @@ export function messageOf(error: unknown): string {
 }
 
 /**
+ * Returns a message for the cluster's status, without the credentials of a connection string that it quotes.
+ *
+ * @internal
+ */
+export function publicMessageOf(error: unknown): string {
+  return messageOf(error)
+    .replace(/:\/\/\S*@/g, "://")
+    .replace(/(password\s*=\s*)('(\\.|[^'\\])*'|\S+)/gi, "$1***");
+}
+
+/**
  * Converts any thrown value to an error within the protocol's limits.
  *
  * @internal

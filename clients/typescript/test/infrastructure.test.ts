@@ -7,6 +7,7 @@ import { createServer } from "node:http";
 import type { AddressInfo, Socket } from "node:net";
 import { join } from "node:path";
 import { it, type TestContext } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
 
 import pg from "pg";
 import { App } from "taskd-worker";
@@ -72,6 +73,21 @@ it("repeats a request on a new connection if the pooled ones are dead", async (t
   assert.equal(ignored.length, 1);
 });
 
+it("gives a slow node the whole timeout after it has abandoned a pooled connection", async (t) => {
+  const timeoutMs = 8000;
+  const { connection, ignored } = await deadPool(t, timeoutMs);
+  let now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const call = connection.call(STATUS);
+  while (ignored.length === 0) await nextTurn();
+  // The timer fires so late that no time would remain if this try counted.
+  now += timeoutMs;
+  t.mock.timers.tick(timeoutMs);
+  t.mock.timers.reset();
+  assert.deepEqual(await call, {});
+});
+
 it("loses only one of a worker's requests to dead connections", async (t) => {
   const { connection } = await deadPool(t, 60_000);
   await assert.rejects(connection.send(STATUS, 10), /no response/);
@@ -90,14 +106,15 @@ it("waits for a result in requests that a proxy with a timeout of 15 s permits",
   assert.ok(waitMs > 0 && waitMs <= 10_000, `${waitMs} ms`);
 });
 
-it("reports an unexpected error of a relay's round, and continues", async (t) => {
+it("reports an unexpected error of a relay's round without credentials, and continues", async (t) => {
   const syncs: Sync[] = [];
   const url = await scriptedNode(t, (_, body) => {
     syncs.push(JSON.parse(body) as Sync);
     return { cluster: "test" };
   });
   const table = new Table(new Database(new pg.Pool({ host: "/absent" }), "app:shop"), new Statements());
-  const survey = t.mock.method(table, "survey", () => Promise.reject(new TypeError("a bug")));
+  const error = new TypeError("postgresql://shop:secret@db?password=secret or password='a secret'");
+  const survey = t.mock.method(table, "survey", () => Promise.reject(error));
   const stop = new AbortController();
   const relay = new Relay(table, settingsOf(url, 60_000), 1, "test", false, () => undefined);
   const finished = relay.run(stop.signal);
@@ -107,7 +124,8 @@ it("reports an unexpected error of a relay's round, and continues", async (t) =>
   });
   await Promise.race([finished, until("a second round", () => survey.mock.callCount() > 1)]);
   const report = syncs.find(({ problems }) => problems?.length);
-  assert.deepEqual([report?.problems, report?.relay?.unreadable], [["unexpected error: a bug"], true]);
+  const problem = "unexpected error: postgresql://db?password=*** or password=***";
+  assert.deepEqual([report?.problems, report?.relay?.unreadable], [[problem], true]);
 });
 
 it("reports a relay process that cannot start, without credentials", async (t) => {

@@ -53,7 +53,15 @@ interface Timeouts {
 }
 
 /** A request that has timed out. */
-class NoResponse extends RequestError {}
+class NoResponse extends RequestError {
+  /** True if the request had less time because its connection was pooled. */
+  readonly isEarly: boolean;
+
+  constructor(message: string, isEarly: boolean) {
+    super(message);
+    this.isEarly = isEarly;
+  }
+}
 
 /** A `Connection`, or the router of an outbox. */
 export type Caller = Pick<Connection, "call">;
@@ -101,6 +109,8 @@ export class Connection {
         const now = performance.now();
         // The time for which the node was asked to hold the request is not part of the timeout.
         deadline += Math.min(now - sent, waitMs);
+        // Neither is a try that was cut short, because the node may only be slow.
+        if (error instanceof NoResponse && error.isEarly) deadline += pooledMs;
         // A timeout closes the connection and makes a slow node repeat its work, so nodes get more time if all of them are slow.
         if (error instanceof NoResponse && ++timeouts % this.#endpoints.length === 0) responseMs *= 2;
         const pauseMs = failures < this.#endpoints.length ? 0 : backoffMs(failures, 25, 1000);
@@ -129,7 +139,7 @@ export class Connection {
       error = new RequestError(`${endpoint.url} responded with ${status}: ${detail}`, status);
     } catch (cause) {
       const message = `cannot reach taskd at ${endpoint.url}: ${messageOf(cause)}`;
-      error = cause instanceof NoResponse ? new NoResponse(message) : new RequestError(message);
+      error = cause instanceof NoResponse ? new NoResponse(message, cause.isEarly) : new RequestError(message);
       // Whatever has dropped this connection, such as a NAT or a failed machine, has also hit the others.
       if (!request.signal?.aborted) this.#closeIdle();
     }
@@ -216,9 +226,10 @@ function exchange(
       reject(error);
       request.destroy();
     };
-    const timeoutMs = (request.reusedSocket ? pooledMs : newMs) + waitMs;
+    const isEarly = request.reusedSocket && pooledMs < newMs;
+    const timeoutMs = (isEarly ? pooledMs : newMs) + waitMs;
     const cancelTimer = startTimer(timeoutMs, () =>
-      fail(new NoResponse(`no response within ${Math.round(timeoutMs)} ms`)),
+      fail(new NoResponse(`no response within ${Math.round(timeoutMs)} ms`, isEarly)),
     );
     request.on("error", fail);
     request.on("response", (response) => {

@@ -6,7 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Connection } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";
-import { messageOf, RequestError } from "../errors.js";
+import { publicMessageOf, RequestError } from "../errors.js";
 import { shorten } from "../json.js";
 import { backoffMs } from "../time.js";
 import { Cancellations } from "./cancellation.js";
@@ -118,7 +118,7 @@ export class Relay {
     // Neither a foreign table nor an unexpected error is likely to pass soon.
     const isStopped = error instanceof ForeignError || !isExpected;
     const hasFailed = error instanceof DatabaseError;
-    this.#error = isExpected ? error.message : `unexpected error: ${messageOf(error)}`;
+    this.#error = isExpected ? error.message : `unexpected error: ${publicMessageOf(error)}`;
     const state = error instanceof ForeignError ? "has stopped" : "will retry";
     const details = !isExpected && error instanceof Error ? error.stack : undefined;
     this.#log("warning", `the outbox relay ${state}: ${details ?? this.#error}`);

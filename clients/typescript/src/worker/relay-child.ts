@@ -3,7 +3,7 @@
 import { writeSync } from "node:fs";
 import { Socket } from "node:net";
 
-import { messageOf } from "../errors.js";
+import { publicMessageOf } from "../errors.js";
 import { shorten } from "../json.js";
 import { type Level, setLevel } from "./log.js";
 import { relay } from "./outbox-commands.js";
@@ -34,8 +34,7 @@ function notify(text: string): void {
 
 process.on("uncaughtExceptionMonitor", (error) => {
   if (process.listenerCount("uncaughtException") > 0) return;
-  // Every reader of the cluster's status sees the message, which can contain the URL of the database.
-  notify(shorten(messageOf(error).replace(/:\/\/\S*@/g, "://"), CAUSE_BYTES_MAX));
+  notify(shorten(publicMessageOf(error), CAUSE_BYTES_MAX));
 });
 
 await relay(target, name, stop.signal, devUrl, () => notify(LOADED));
