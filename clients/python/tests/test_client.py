@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -118,6 +119,16 @@ def test_dead_pooled_connections_cost_one_try(
         peers = fill_pool(app, stack)
         asyncio.run(app._client.arequest(request)) if is_async else app._client.request(request)
         assert (len(seen), sorted(peer.recv(3) for peer in peers)) == (1, [b"", b"", b"", b"PUT"])
+
+
+def test_a_slow_node_gets_the_whole_timeout_after_a_pooled_try(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 0.0
+    monkeypatch.setattr(_client, "time", SimpleNamespace(monotonic=lambda: now))
+    pool = App("shop", url="http://127.0.0.1:1", request_timeout=4)._client
+    tries = _client._Tries(pool, Request("PUT", "/v1/tasks/a", b"{}"))
+    now = tries.deadline(is_pooled=True)
+    tries.evaluate(pool._endpoint(), SimpleNamespace(requests=2), TimeoutError())
+    assert tries.deadline(is_pooled=False) - now >= 4
 
 
 def test_a_single_try_avoids_closed_connections() -> None:

@@ -263,8 +263,11 @@ class _Tries:
 
     def _replace_stale(self, endpoint: Endpoint, is_late: bool) -> float:
         """Grants another try, because the failure of a pooled connection proves nothing about the node."""
-        if self._request.deadline is None and not self._failures:
-            self._end = max(self._end, time.monotonic() + self._request.wait)
+        request = self._request
+        if request.deadline is None and not self._failures:
+            # The node may only be slow, so the next try gets the usual time, unless the request has a limit.
+            seconds = min(self._client.timeout, _RESPONSE_SECONDS_MAX) if is_late else 0
+            self._end = max(self._end, time.monotonic() + request.wait + (0 if request.timeout else seconds))
         if not is_late:
             return 0
         self._has_lost_pool = True
