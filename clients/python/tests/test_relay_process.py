@@ -13,7 +13,8 @@ APP = """
 import os, time
 from taskd_worker import App, Outbox
 
-os.stat("configured")
+if not os.path.exists("configured"):
+    raise OSError("postgresql://shop:secret@db?password=secret or password='a secret'")
 while not os.path.exists("go"):
     time.sleep(0.02)
 app = App("shop")
@@ -44,7 +45,8 @@ def test_failures_are_reported_from_the_second_until_a_relay_is_stable(relay: Re
         pid, status = os.waitpid(relay._process.pid, 0)
         relay.reaped(pid, os.waitstatus_to_exitcode(status))
         assert len(relay.problems) == count
-    assert relay.problems[0].startswith("the outbox relay keeps failing: it failed: FileNotFoundError")
+    cause = "OSError: postgresql://db?password=*** or password=***"
+    assert relay.problems == [f"the outbox relay keeps failing: it failed: {cause}"]
 
     Path("configured").touch()
     started_at = clock() + 60

@@ -135,7 +135,7 @@ class Relay:
 
     def _fail_unexpectedly(self, error: Exception) -> float:
         """Reports a fault such as a value of an unexpected type. Returns the pause before the next step."""
-        self._error = f"the outbox relay has failed: {describe_error(error)}"
+        self._error = without_credentials(f"the outbox relay has failed: {type(error).__name__}: {error}")
         self._log(self._error, "exception")
         self._progress.is_readable = False
         with suppress(RequestError):
@@ -273,9 +273,9 @@ class Relay:
             getattr(logger(), level)("%s", message)
 
 
-def describe_error(error: BaseException) -> str:
-    """Describes an error for the cluster's status, without the credentials of any URL that it quotes."""
-    return re.sub(r"://\S*@", "://", f"{type(error).__name__}: {error}")
+def without_credentials(text: str) -> str:
+    """Prepares an error, which may quote a connection string, for the cluster's status."""
+    return re.sub(r"(?i)(password\s*=\s*)('(\\.|[^'\\])*'|\S+)", r"\1***", re.sub(r"://\S*@", "://", text))
 
 
 def _describe(kind: str, rejection: Rejection) -> str:

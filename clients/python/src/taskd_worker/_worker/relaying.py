@@ -14,7 +14,7 @@ from typing import Any
 
 from .. import _json
 from .._outbox import sql
-from .._outbox.relay import Relay, describe_error
+from .._outbox.relay import Relay, without_credentials
 from . import loading
 
 STOP_SECONDS = sql.seconds("stop_ms")
@@ -66,8 +66,8 @@ def _main(config: dict[str, Any], name: str) -> None:
         code = 0
     except BaseException as error:  # noqa: BLE001 - the supervisor reports it
         is_expected = isinstance(error, loading.LoadError)
-        cause = str(error) if is_expected else describe_error(error)
-        report(f"failed: {cause}")
+        cause = str(error) if is_expected else f"{type(error).__name__}: {error}"
+        report(f"failed: {without_credentials(cause)}")
         print(
             f"taskd-worker: {cause}" if is_expected else traceback.format_exc(), file=sys.stderr, flush=True
         )
