@@ -970,6 +970,27 @@ def test_internal_tasks_never_publish_with_the_context_of_another_task(other: Si
     other.remove_schedule(schedule["name"])
 
 
+def test_a_chord_does_not_get_the_headers_of_an_earlier_chord(other: Site) -> None:
+    def account_of_body(header: dict[str, str]) -> Any:
+        body = shop.app.signature("shop.headers", ["account"], immutable=True)
+        return get(celery.chord([shop.add.s(1, 1).set(headers=header)], body)())
+
+    other.worker(settings=ESTABLISHED)
+    assert [account_of_body(header) for header in ({"account": "a"}, {})] == [["a"], [None]]
+
+
+def test_chords_run_if_the_app_cannot_start_a_dedicated_process(other: Site) -> None:
+    (other.directory / "devices.py").write_text(
+        "import billiard, celery, sys\n"
+        "@celery.signals.worker_process_init.connect\n"
+        "def claim(**_):\n"
+        "    if billiard.current_process().index >= 2: sys.exit('no device is left')\n"
+    )
+    worker = other.worker(settings={"imports": [*ESTABLISHED["imports"], "devices"]})
+    assert get(celery.chord([shop.add.s(1, 1)], shop.echo.s())()) == [2]
+    assert "cannot start a dedicated process" in worker.output()
+
+
 def test_a_slow_errback_does_not_delay_other_chords(other: Site) -> None:
     other.worker(settings=ESTABLISHED)
     celery.chord([shop.fail.s()], shop.echo.s().on_error(shop.app.signature("shop.slow_errback")))()

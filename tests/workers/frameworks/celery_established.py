@@ -13,11 +13,16 @@ current = {}
 @signals.before_task_publish.connect
 def attach(sender, headers, **_):
     headers.update(tenant=current.get("tenant"), region=current.get("region"), message=headers["id"])
+    if "account" in current:
+        headers["account"] = current["account"]
 
 
 @signals.task_prerun.connect
 def activate(task, **_):
     current["tenant"] = app.tasks[task.name].request.get("tenant")
+    # Nothing resets an account.
+    if account := app.tasks[task.name].request.get("account"):
+        current["account"] = account
 
 
 @signals.task_revoked.connect

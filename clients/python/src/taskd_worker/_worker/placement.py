@@ -81,8 +81,9 @@ class Placement:
         isolated: list[Key] = []
         is_draining = False
         for key, (start, isolate, received_at) in list(self.waiting.items()):
-            if is_dedicated := start["kind"] in self.dedicated_kinds:
-                process = self._pool.choose_dedicated(start["kind"])
+            kind = start["kind"]
+            if is_dedicated := kind in self.dedicated_kinds and self._pool.can_dedicate(kind, now):
+                process = self._pool.choose_dedicated(kind)
             else:
                 process = None if is_draining else self._pool.choose(isolate)
             if self._session.leaving or now >= self._session.kill_at:
@@ -98,7 +99,7 @@ class Placement:
                 if isolate and not self._long_attempts:
                     self._long_attempts.update(*(each.attempts for each in self._pool.processes))
             elif is_dedicated:
-                self._pool.provide_dedicated(start["kind"], now >= received_at + _BUSY_SECONDS, now)
+                self._pool.provide_dedicated(kind, now >= received_at + _BUSY_SECONDS, now)
             elif isolate:
                 is_draining = is_draining if isolated else self._must_drain()
                 isolated.append(key)

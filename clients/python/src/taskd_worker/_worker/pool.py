@@ -27,7 +27,7 @@ _FORK_SECONDS = 10.0
 _EXTRA_LOAD_SECONDS = 600.0
 _EXTRA_IDLE_SECONDS = 30.0
 
-# The time after a failed start for which isolated attempts do not wait for a new process.
+# The time after a failed start for which isolated or dedicated attempts do not wait for a new process.
 _FAILING_SECONDS = 60.0
 
 # A start is considered to hang if it takes twice as long as the worker's own start, plus this time.
@@ -81,6 +81,7 @@ class Pool:
         # The role of the processes that are started for isolated attempts.
         self._fresh_role = Role.EXTRA
         self._failing_until = 0.0
+        self._undedicated_until: dict[str, float] = {}
         self._created_at = clock()
         self._slow_start_seconds = math.inf
         if config["pool"]:
@@ -127,6 +128,15 @@ class Pool:
             ):
                 best = process
         return best
+
+    def can_dedicate(self, kind: str, now: float) -> bool:
+        """Returns false if a startup hook fails or hangs, as it may if it has one device for each slot."""
+        processes = self._dedicated(kind)
+        if any(process.ready for process in processes):
+            return True
+        if any(now >= process.started_at + self._slow_start_seconds for process in processes):
+            self._note_undedicated(kind, now)
+        return now >= self._undedicated_until.get(kind, 0)
 
     def choose_dedicated(self, kind: str) -> Process | None:
         return next((p for p in self._dedicated(kind) if p.ready and not p.attempts), None)
@@ -282,6 +292,11 @@ class Pool:
             log.warning("cannot start a new process, so isolated tasks run alone in an existing one")
         self._failing_until = now + _FAILING_SECONDS
 
+    def _note_undedicated(self, kind: str, now: float) -> None:
+        if now >= self._undedicated_until.get(kind, 0):
+            log.warning("cannot start a dedicated process, so %s may see the context of other tasks", kind)
+            self._undedicated_until[kind] = now + _FAILING_SECONDS
+
     def _has_room(self) -> bool:
         return sum(not process.kind for process in self.processes) < self._size + self._slots
 
@@ -392,6 +407,8 @@ class Pool:
         now, self._check_at = clock(), 0
         if not process.has_started and not process.exiting and self._is_needed_for_fresh(process):
             self._note_failed_start(now)
+        if process.kind and process.error and not self._dedicated(process.kind):
+            self._note_undedicated(process.kind, now)
         if process.served or now >= process.started_at + _STABLE_SECONDS:
             self._backoffs[process.role].reset()
         elif not process.exiting:

@@ -276,11 +276,11 @@ def _complete(backend: Any, join: Json, outcome: Json, samples: list[Json]) -> s
         serialization.loads(_codec.unpack(packed), packed["type"], packed["encoding"], accept)
     )
     headers = samples[0] if samples else {}
-    if headers and (delivery := _delivery.current()):
-        names = (headers.keys() & samples[-1].keys()).difference(_propagation.explicit_names(body))
-        delivery.inherited_headers = {
-            name: headers[name] for name in names if headers[name] == samples[-1][name]
-        }
+    if delivery := _delivery.current():
+        explicit = set(_propagation.explicit_names(body))
+        shared = (name for name in headers if (name, headers[name]) in samples[-1].items())
+        delivery.inherited_headers = {name: headers[name] for name in shared if name not in explicit}
+        delivery.stale_headers = _propagation.stale(headers.keys() | explicit)
     _propagation.run(app, headers, lambda: _call_body(backend, join, outcome, body, headers))
     return None
 

@@ -36,6 +36,8 @@ class Delivery:
         """The IDs that the task and its predecessors have added to their chord."""
         self.inherited_headers: dict[str, Any] = {}
         """In a join, the headers that its messages take from the members."""
+        self.stale_headers: dict[str, Any] = {}
+        """In a join, the headers that its messages could have only from an earlier chord."""
         self.nested_errbacks: set[str] | None = None
         """In the join of a failed chord, the digests of the errbacks that nested chords have called."""
         self.errbacks: set[str] = set()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from celery import Celery, Task, signals
@@ -22,6 +22,9 @@ from ._cluster import Json
 
 _STAND_IN = "celery.taskd_context"
 _STANDARD = {*vars(Context), "lang", "task", "argsrepr", "kwargsrepr", "compression"} - {"headers"}
+
+# The latest value of each custom header with which a stand-in has run in this process.
+_activated: Json = {}
 
 
 def custom(headers: Json) -> Json:
@@ -38,12 +41,20 @@ def explicit_names(canvas: object) -> Iterator[str]:
             yield from explicit_names(part)
 
 
-def inherited() -> Json:
-    """Returns the headers that the current attempt adds to a message."""
+def stale(names: Collection[str]) -> Json:
+    """Returns the headers of earlier chords, except for `names`. Hooks need not reset an absent header."""
+    return {name: value for name, value in _activated.items() if name not in names}
+
+
+def outgoing(headers: Json) -> Json:
+    """Returns the headers with which the current attempt publishes a message."""
     delivery, task = _delivery.current(), get_current_task()
     # An errback that a join calls directly chooses its own headers.
-    is_internal = task is None or task.name in ("celery.chord", _STAND_IN)
-    return delivery.inherited_headers if delivery and is_internal else {}
+    if not (delivery and (task is None or task.name in ("celery.chord", _STAND_IN))):
+        return headers
+    omitted = delivery.stale_headers.items()
+    kept = {name: value for name, value in headers.items() if (name, value) not in omitted}
+    return {**kept, **delivery.inherited_headers}
 
 
 @functools.cache
@@ -71,6 +82,7 @@ def run(app: Any, headers: Json, function: Callable[[], None] = lambda: None) ->
     if headers or has_publishing_hooks(app):
         task, id = _stand_in(app), str(uuid.uuid4())
         task.taskd_call = call
+        _activated.update(headers)
         request = {**headers, "id": id, "task": task.name, "ignore_result": True, "delivery_info": {}}
         trace.trace_task(task, id, (), {}, request, app=app, loader=app.loader)
     # The application's base class can also fail, or skip the task.

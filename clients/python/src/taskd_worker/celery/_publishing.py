@@ -39,7 +39,7 @@ def publish(cluster: Cluster, message: Message) -> None:
         if delivery.retry is None and message.retries == delivery.message.retries + 1:
             delivery.retry = message
             return
-    message.headers.update(_propagation.inherited())
+    message.headers = _propagation.outgoing(message.headers)
     _states.share_outcome(cluster)
     connection = cluster.open_transaction() if connection is None else connection
     if _is_id_generated():
