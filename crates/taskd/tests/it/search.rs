@@ -219,7 +219,7 @@ async fn a_run_is_found_by_its_default_and_normalized_parameters() {
         step.wait = { sleep = '1h' }";
     apply(&site.cluster, job).await;
     let plain = submit(ops, json!({ "job": "deploy" })).await;
-    let test = submit(ops, json!({ "job": "deploy", "params": { "stage": "test", "hosts": "b, c" } })).await;
+    let test = ops.start("deploy", json!({ "params": { "stage": "test", "hosts": "b, c" } })).await;
     // A run keeps the defaults with which it was submitted.
     apply(&site.cluster, &job.replace("live", "test")).await;
 
