@@ -65,7 +65,7 @@ def test_the_examples_work_in_order(
         *commands("Install the SDK, start a worker"),
         "cat vip.toml >>cluster.toml",
         span("taskd config apply"),
-        f"until {span('taskd vip list')} | grep -E '^web +held +n1 '; do sleep 0.2; done",
+        f"until {span('taskd vip list')} | grep -E '^web +DRY RUN +n1 '; do sleep 0.2; done",
         *usage(),
         "kill %1; wait",
     ]
