@@ -21,6 +21,9 @@ _FLUSH_SECONDS = 1.5
 # Attempts that are stopped together share one export.
 _COALESCE_SECONDS = 0.05
 
+# The time for a background thread of Sentry to pass a batch to the transport.
+_HANDOVER_SECONDS = 0.05
+
 # For each signal of OpenTelemetry: the module, the function that returns the global provider, and the SDK's
 # class. The module for logs has had two names.
 SIGNALS = [
@@ -62,6 +65,13 @@ def flush_sentry() -> None:
             sentry.flush(_FLUSH_SECONDS)
 
 
+def _drain_sentry() -> None:
+    """Flushes twice, because `flush` misses a batch that Sentry's own thread has just taken."""
+    flush_sentry()
+    time.sleep(_HANDOVER_SECONDS)
+    flush_sentry()
+
+
 def remove_live_gauges(pid: int) -> None:
     """Does what the multiprocess mode of `prometheus_client` expects from the supervisor after an exit."""
     if directory := os.environ.get("PROMETHEUS_MULTIPROC_DIR"):
@@ -78,7 +88,7 @@ def _flush_functions() -> list[Callable[[], object]]:
             providers.append(getattr(sys.modules[f"opentelemetry.{module}"], getter)())
     distinct = {id(provider): provider for provider in providers}.values()
     functions = [provider.force_flush for provider in distinct if hasattr(provider, "force_flush")]
-    return [*functions, flush_sentry] if "sentry_sdk" in sys.modules else functions
+    return [*functions, _drain_sentry] if "sentry_sdk" in sys.modules else functions
 
 
 def _start(function: Callable[[], object]) -> threading.Thread:
