@@ -32,7 +32,7 @@ def span(prefix: str) -> str:
 
 def usage() -> list[str]:
     lines = commands("## Usage")
-    # A reader would interrupt `logs -f`. The other two commands judge this machine's files and settings.
+    # A reader would interrupt `logs -f`. The other two commands depend on this machine's files.
     lines = [re.sub(r'(logs -f "\$ID")', r"\1 | head -n 2", line) for line in lines]
     return [line for line in lines if not line.startswith(("taskd import crontab", "taskd doctor"))]
 

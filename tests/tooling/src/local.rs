@@ -84,7 +84,8 @@ impl Plan {
     }
 
     /// Like [`start`](Self::start), with the access rules of `taskd serve --embedded`: other local users have read-only access to
-    /// the nodes, and none to the data in a coordination service that is started for the cluster.
+    /// the nodes, and none to the data in a coordination service that is started for the cluster. Like such a
+    /// node, the cluster has an archive.
     pub fn start_private(&self, workspace: &Workspace, interrupt: &Interrupt) -> Result<Cluster> {
         let mut cluster = self.prepare_with(workspace, interrupt, Service::make_private)?;
         let auth_file = match &self.coordination {
@@ -104,6 +105,7 @@ impl Plan {
             node.configure(|config| {
                 config.set("access.open", "false");
                 config.set_quoted("node.socket", &socket);
+                config.set_quoted("archive.url", dir.join("archive"));
                 if let Some(path) = &auth_file {
                     config.set_quoted("coordination.auth_file", path);
                 }
