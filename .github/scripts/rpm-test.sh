@@ -6,10 +6,14 @@ set -euo pipefail
 version=$1
 packages=$2
 
-dnf install --assumeyes --quiet \
+# Container images are configured to omit documentation.
+dnf install --assumeyes --quiet --setopt=tsflags= \
   "$packages/taskd-node-$version-1.$(uname -m).rpm" "$packages/taskd-zookeeper-$version-1.noarch.rpm"
 # The container does not run systemd, but its release can check the units.
 (cd /usr/lib/systemd/system && systemd-analyze verify --man=no taskd-*)
+# It must also accept every option of systemctl that the guides use.
+grep -rhoE 'systemctl [^`|;&]*' /usr/share/doc/taskd-node/guides | grep -oE ' --[a-z-]+(=[A-Za-z]+)?' |
+  sort -u | xargs -I OPTION systemctl OPTION --version >/dev/null
 
 taskd serve --config /etc/taskd/taskd.toml &
 node=$!
