@@ -295,7 +295,7 @@ fn both_units_have_the_same_settings() {
             "Conflicts=taskd.service",
             "Documentation=man:taskd(1)",
             "ExecStart=/usr/bin/taskd serve --config /etc/taskd/taskd.toml --on-stop leave --exec-user-default taskd-task",
-            "ExecStartPre=-/usr/lib/taskd-node/keep-owners",
+            "ExecStartPre=-/bin/sh /usr/lib/taskd-node/keep-owners",
             "Type=notify",
             "WatchdogSec=20",
         ]
