@@ -32,6 +32,13 @@ shop: Any = importlib.import_module("frameworks.celery_shop")
 
 PYTHONPATH = os.pathsep.join([str(Path(__file__).parent), str(CLIENTS / "python/src")])
 WORKER = [sys.executable, "-m", "taskd_worker"]
+IMPATIENT_WORKER = """
+import runpy
+from taskd_worker._worker import pool
+
+pool._SLOW_START_SECONDS = 0
+runpy.run_module("taskd_worker", run_name="__main__")
+"""
 APP = ["--celery", "frameworks.celery_shop"]
 SETTINGS = {"coordination.session_timeout": "20s"}
 ESTABLISHED = {"imports": ["frameworks.celery_established"]}
@@ -979,16 +986,22 @@ def test_a_chord_does_not_get_the_headers_of_an_earlier_chord(other: Site) -> No
     assert [account_of_body(header) for header in ({"account": "a"}, {})] == [["a"], [None]]
 
 
-def test_chords_run_if_the_app_cannot_start_a_dedicated_process(other: Site) -> None:
+@pytest.mark.parametrize("fault", ["sys.exit('no device')", "os.kill(os.getpid(), 9)", "time.sleep(600)"])
+def test_a_failing_startup_hook_neither_blocks_a_chord_nor_gives_it_another_tenant(
+    other: Site, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (other.directory / "devices.py").write_text(
-        "import billiard, celery, sys\n"
+        "import billiard, celery, os, sys, time\n"
         "@celery.signals.worker_process_init.connect\n"
         "def claim(**_):\n"
-        "    if billiard.current_process().index >= 2: sys.exit('no device is left')\n"
+        f"    if billiard.current_process().index >= 1: {fault}\n"
     )
-    worker = other.worker(settings={"imports": [*ESTABLISHED["imports"], "devices"]})
-    assert get(celery.chord([shop.add.s(1, 1)], shop.echo.s())()) == [2]
-    assert "cannot start a dedicated process" in worker.output()
+    monkeypatch.setitem(globals(), "WORKER", [sys.executable, "-c", IMPATIENT_WORKER])
+    worker = other.worker("--concurrency", "1", settings={"imports": [*ESTABLISHED["imports"], "devices"]})
+    get(shop.app.signature("shop.headers", headers={"tenant": "z", "region": "z"}).delay())
+    body = shop.app.signature("shop.headers", ["tenant", "region"], immutable=True)
+    assert get(celery.chord([shop.add.s(1, 1).set(headers={"tenant": "a"})], body)()) == ["a", None]
+    assert "skip worker_process_init" in worker.output()
 
 
 def test_a_slow_errback_does_not_delay_other_chords(other: Site) -> None:

@@ -112,6 +112,8 @@ class App:
         # The kinds whose processes run no other kind, and the one to which this process is dedicated.
         self._dedicated_kinds: set[str] = set()
         self._process_kind: str | None = None
+        # True if an earlier dedicated process has failed to start, possibly in the application's hooks.
+        self._process_skips_hooks = False
         # True if this process must not run another attempt.
         self._is_process_spent = False
         # Runs in the parent of the process pool, and returns the seconds until its next call.

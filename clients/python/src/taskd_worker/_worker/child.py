@@ -88,6 +88,7 @@ def _run_forked(
         forked.inheritance.after_fork()
         app._process_index = forked.position
         app._process_kind = forked.kind
+        app._process_skips_hooks = forked.skips_hooks
         config = {**config, "incidents": forked.incidents}
         _serve(ProcessExecutor(app, config, sock, children, dump), app, settings, config, sock)
         atexit._run_exitfuncs()

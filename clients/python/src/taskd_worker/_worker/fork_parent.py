@@ -29,6 +29,7 @@ class Forked(NamedTuple):
     inheritance: Inheritance
     position: int = 0
     kind: str | None = None
+    skips_hooks: bool = False
 
 
 def serve(sock: socket.socket, startup_hook: str, timer: Callable[[], float] | None) -> Forked | None:
@@ -58,7 +59,7 @@ def serve(sock: socket.socket, startup_hook: str, timer: Callable[[], float] | N
             if not data:
                 return None
             received += arrived
-            # A supervisor of release 0.5 that has reloaded this code sends no position and no kind.
+            # A supervisor of release 0.5 that has reloaded this code sends only the first three fields.
             for _, serial, incidents, *place in decoder.feed(data):
                 descriptors = [received.pop(0) for _ in range(_DESCRIPTORS_PER_PROCESS)]
                 pid = _fork()

@@ -82,7 +82,7 @@ class Placement:
         is_draining = False
         for key, (start, isolate, received_at) in list(self.waiting.items()):
             kind = start["kind"]
-            if is_dedicated := kind in self.dedicated_kinds and self._pool.can_dedicate(kind, now):
+            if is_dedicated := kind in self.dedicated_kinds:
                 process = self._pool.choose_dedicated(kind)
             else:
                 process = None if is_draining else self._pool.choose(isolate)
@@ -113,6 +113,6 @@ class Placement:
     def _must_drain(self) -> bool:
         """Returns true if other assignments must wait, so that a process becomes idle for an isolated one."""
         return self._pool.lacks_fresh() and any(
-            process.ready and process.attempts.isdisjoint(self._long_attempts)
+            process.ready and not process.kind and process.attempts.isdisjoint(self._long_attempts)
             for process in self._pool.processes
         )

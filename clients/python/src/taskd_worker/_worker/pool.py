@@ -27,7 +27,8 @@ _FORK_SECONDS = 10.0
 _EXTRA_LOAD_SECONDS = 600.0
 _EXTRA_IDLE_SECONDS = 30.0
 
-# The time after a failed start for which isolated or dedicated attempts do not wait for a new process.
+# The time after a failed start for which isolated attempts do not wait for a new process, and for which
+# dedicated processes skip the application's startup hooks.
 _FAILING_SECONDS = 60.0
 
 # A start is considered to hang if it takes twice as long as the worker's own start, plus this time.
@@ -81,7 +82,7 @@ class Pool:
         # The role of the processes that are started for isolated attempts.
         self._fresh_role = Role.EXTRA
         self._failing_until = 0.0
-        self._undedicated_until: dict[str, float] = {}
+        self._skip_hooks_until = 0.0
         self._created_at = clock()
         self._slow_start_seconds = math.inf
         if config["pool"]:
@@ -128,15 +129,6 @@ class Pool:
             ):
                 best = process
         return best
-
-    def can_dedicate(self, kind: str, now: float) -> bool:
-        """Returns false if a startup hook fails or hangs, as it may if it has one device for each slot."""
-        processes = self._dedicated(kind)
-        if any(process.ready for process in processes):
-            return True
-        if any(now >= process.started_at + self._slow_start_seconds for process in processes):
-            self._note_undedicated(kind, now)
-        return now >= self._undedicated_until.get(kind, 0)
 
     def choose_dedicated(self, kind: str) -> Process | None:
         return next((p for p in self._dedicated(kind) if p.ready and not p.attempts), None)
@@ -292,10 +284,11 @@ class Pool:
             log.warning("cannot start a new process, so isolated tasks run alone in an existing one")
         self._failing_until = now + _FAILING_SECONDS
 
-    def _note_undedicated(self, kind: str, now: float) -> None:
-        if now >= self._undedicated_until.get(kind, 0):
-            log.warning("cannot start a dedicated process, so %s may see the context of other tasks", kind)
-            self._undedicated_until[kind] = now + _FAILING_SECONDS
+    def _note_failed_dedicated_start(self, now: float) -> None:
+        """A startup hook can fail or hang only there, for example if it has one device for each slot."""
+        if now >= self._skip_hooks_until:
+            log.warning("a dedicated process failed to start, so the next ones skip worker_process_init")
+        self._skip_hooks_until = now + _FAILING_SECONDS
 
     def _has_room(self) -> bool:
         return sum(not process.kind for process in self.processes) < self._size + self._slots
@@ -317,6 +310,7 @@ class Pool:
         if parent:
             taken = {process.position for process in self.processes if not process.outdated}
             first = self._size if kind else 0
+            config["skips_hooks"] = kind is not None and now < self._skip_hooks_until
             config["position"] = min(set(range(first, first + len(taken) + 1)) - taken)
         if role is Role.EXTRA:
             config.update(concurrency=1, is_extra=True)
@@ -344,6 +338,8 @@ class Pool:
         else:
             if process.exiting:
                 log.warning("process %d did not exit in time: killed it", process.pid)
+            elif process.kind and process.pid:
+                self._note_failed_dedicated_start(clock())
             elif process.parent and not process.parent.is_dead:
                 log.error("the fork parent %d is not responding: replacing it", process.parent.pid)
                 process.parent.kill()
@@ -360,7 +356,8 @@ class Pool:
                     self._size = self._slots = size
             case ("forked", pid):
                 if not process.is_dead:
-                    process.pid, process.deadline, self._check_at = pid, math.inf, 0
+                    process.pid, self._check_at = pid, 0
+                    process.deadline = clock() + self._slow_start_seconds if process.kind else math.inf
             case ("exited", serial, code):
                 for child in [child for child in self.processes if child.serial == serial]:
                     self._remove(child, code)
@@ -405,10 +402,11 @@ class Pool:
         (self.parents if process.role is Role.PARENT else self.processes).remove(process)
         process.close(code)
         now, self._check_at = clock(), 0
-        if not process.has_started and not process.exiting and self._is_needed_for_fresh(process):
-            self._note_failed_start(now)
-        if process.kind and process.error and not self._dedicated(process.kind):
-            self._note_undedicated(process.kind, now)
+        if not process.has_started and not process.exiting:
+            if process.kind:
+                self._note_failed_dedicated_start(now)
+            elif self._is_needed_for_fresh(process):
+                self._note_failed_start(now)
         if process.served or now >= process.started_at + _STABLE_SECONDS:
             self._backoffs[process.role].reset()
         elif not process.exiting:

@@ -100,9 +100,8 @@ class Process:
             ours.callback(os.close, self._children.descriptor)
             descriptors = [their_socket.fileno(), their_guard, their_dump, self._children.descriptor]
             if parent:
-                parent.peer.send_descriptors(
-                    descriptors, "fork", self.serial, config["incidents"], self.position, self.kind
-                )
+                place = (self.position, self.kind, config["skips_hooks"])
+                parent.peer.send_descriptors(descriptors, "fork", self.serial, config["incidents"], *place)
             else:
                 self._popen = subprocess.Popen(
                     [sys.executable, "-m", f"{__package__}.child", json.dumps([config, descriptors])],

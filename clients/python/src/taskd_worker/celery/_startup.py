@@ -210,6 +210,9 @@ def _connect_lifecycle(cluster: Cluster, app: Any, consumer: Consumer) -> None:
             # Like `celery beat`, this process runs no task, so it skips the application's preparations.
             return
         _set_task_join_will_block(True)
+        if worker._process_skips_hooks:
+            consumer.prepare_process()
+            return
         app.loader.init_worker_process()
         consumer.prepare_process()
         signals.worker_process_init.send(sender=consumer.hostname)
