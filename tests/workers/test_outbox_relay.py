@@ -31,6 +31,14 @@ pytestmark = pytest.mark.usefixtures("npm_package")
 SETTINGS = {"coordination.session_timeout": "20s"}
 ACTIONS = ("create", "charge", "announce")
 
+# The source of each app, the relay's exit code, and the reported cause.
+BROKEN_APPS = {
+    ("python", "error"): ("raise ValueError('db://me:secret@host')", 1, "ValueError: db://host"),
+    ("python", "exit"): ("raise SystemExit(7)", 7, "SystemExit: 7"),
+    ("typescript", "error"): ("throw new Error('db://me:secret@host');", 1, "db://host"),
+    ("typescript", "exit"): ("process.exit(7);", 7, "the app exited with code 7"),
+}
+
 
 @pytest.fixture(scope="module")
 def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Postgres]:
@@ -214,6 +222,28 @@ def test_the_rows_that_a_round_sorts_are_bounded_across_kinds(kinds: int, depth:
     queues = [{"kind": str(kind), "priority": 0, "is_due": True} for kind in range(kinds)]
     Selector(table, 10_000).choose(queues, {str(kind): Load(backlog=0, runnable=0) for kind in range(kinds)})
     assert set(table.oldest.call_args.args[0].values()) == {depth}
+
+
+@pytest.mark.parametrize("fault", ["error", "exit"])
+def test_a_relay_that_cannot_load_its_app_degrades_the_cluster(
+    ledger: Ledger, taskd: Path, tmp_path: Path, fault: str
+) -> None:
+    source, code, cause = BROKEN_APPS[ledger.sdk, fault]
+    app = ledger.directory / ("ledger.py" if ledger.sdk == "python" else "ledger.mjs")
+    app.unlink()
+    app.write_text(source)
+    (tmp_path / "node").mkdir()
+    with contextlib.closing(single_node(taskd, tmp_path / "node", SETTINGS)) as node:
+        assert ledger.start("relay", TASKD_URL=node.url).wait() == code
+        report = f"the outbox relay cannot start: {cause}"
+        poll(report, lambda: report in " ".join(node.cli("cluster", "status", check=False).split()))
+        assert "DEGRADED" in node.cli("cluster", "status", check=False)
+
+    # A failure of the report hides neither the cause nor the exit code.
+    relay = ledger.start("relay", TASKD_URL="invalid")
+    assert relay.wait() == code
+    assert "cannot report the relay's failure" in relay.output()
+    assert fault == "exit" or "db://me:secret@host" in relay.output()
 
 
 def test_reports(ledger: Ledger, node: Node) -> None:

@@ -9,8 +9,9 @@ import { check, UNCHECKED } from "./worker/check.js";
 import { withDevNode } from "./worker/dev.js";
 import { preload } from "./worker/load.js";
 import { setLevel } from "./worker/log.js";
-import { relay, runOutboxCommand } from "./worker/outbox-commands.js";
+import { runOutboxCommand } from "./worker/outbox-commands.js";
 import { requireNode, requireUnix, warnIfInit } from "./worker/platform.js";
+import { standaloneRelay } from "./worker/standalone-relay.js";
 import { supervise } from "./worker/supervisor.js";
 import { watchTerminal } from "./worker/terminal.js";
 
@@ -49,10 +50,8 @@ async function run(invocation: Invocation): Promise<void> {
       (performance.now() - firstSignalAt > 200 ? hurry : drain).abort();
     });
   }
-  if (invocation.command === "relay") {
-    await preload(invocation.imports);
-    return relay(invocation.target, invocation.name, drain.signal);
-  }
+  if (invocation.command === "relay")
+    return standaloneRelay(invocation.target, invocation.imports, invocation.name, drain.signal);
   requireNode("a worker");
   warnIfInit();
   const reloads = new EventTarget();

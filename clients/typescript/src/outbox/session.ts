@@ -4,6 +4,7 @@ import { randomBytes } from "node:crypto";
 
 import type { Connection, Request } from "../client/connection.js";
 import type { RequestError } from "../errors.js";
+import { clip } from "../json.js";
 import * as sql from "./sql.js";
 
 const KINDS_MAX = sql.number("sync_kinds");
@@ -109,11 +110,26 @@ export class Session {
 /** Returns the ID of the cluster, unless an older one hides it from the token. Rejects with `RequestError`. */
 export async function clusterOf(connection: Connection): Promise<string | undefined> {
   // A session that leaves immediately needs only a submit grant, and is never listed.
-  const relay = { outbox: "?", lag_ms: 1, unreadable: true, invalid: 0, kinds: [] };
-  const request = syncRequest(newId(), relay, { seq: 1, name: "outbox", leaving: true });
-  const { cluster } = await send<Response>(connection, request);
+  const { cluster } = await send<Response>(connection, onlyRequest("?", { name: "outbox", leaving: true }));
   if (cluster) return cluster;
   return (await send<Response>(connection, { method: "GET", path: "/v1/status" })).cluster ?? undefined;
+}
+
+/** Reports a problem of a relay that is about to exit. Rejects with `RequestError`. */
+export async function reportFailure(
+  connection: Connection,
+  name: string,
+  outbox: string,
+  problem: string,
+): Promise<void> {
+  // The session does not leave, so the cluster shows the problem until the lease expires.
+  await connection.call(onlyRequest(clip(outbox, 128), { name, problems: [problem] }));
+}
+
+/** Returns the only request of a session that has not read its outbox. */
+function onlyRequest(outbox: string, fields: object): Request {
+  const relay = { outbox, lag_ms: 1, unreadable: true, invalid: 0, kinds: [] };
+  return syncRequest(newId(), relay, { seq: 1, ...fields });
 }
 
 function newId(): string {

@@ -1,4 +1,4 @@
-// The commands `taskd-worker relay` and `taskd-worker outbox`.
+// Loads an outbox for a relay, and for the command `taskd-worker outbox`.
 
 import { Connection } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";

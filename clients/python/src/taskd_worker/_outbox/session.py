@@ -95,9 +95,20 @@ class Session:
 def cluster_of(client: Client) -> str | None:
     """Returns the ID of the cluster, unless an older one hides it from the token. Raises `RequestError`."""
     # A session that leaves immediately needs only a submit grant, and is never listed.
-    relay = {"outbox": "?", "lag_ms": 1, "unreadable": True, "invalid": 0, "kinds": []}
-    response = _send(client, _request(os.urandom(16).hex(), relay, seq=1, name="outbox", leaving=True))
+    response = _send(client, _only_request("?", name="outbox", leaving=True))
     return response.get("cluster") or _send(client, Request("GET", "/v1/status")).get("cluster")
+
+
+def report_failure(client: Client, name: str, outbox: str, problem: str) -> None:
+    """Reports a problem of a relay that is about to exit. Raises `RequestError`."""
+    # The session does not leave, so the cluster shows the problem until the lease expires.
+    client.direct.request(_only_request(_json.truncated(outbox, 128), name=name, problems=[problem]))
+
+
+def _only_request(outbox: str, **fields: object) -> Request:
+    """Returns the only request of a session that has not read its outbox."""
+    relay = {"outbox": outbox, "lag_ms": 1, "unreadable": True, "invalid": 0, "kinds": []}
+    return _request(os.urandom(16).hex(), relay, seq=1, **fields)
 
 
 def _request(session: str, relay: dict[str, Any], **fields: object) -> Request:

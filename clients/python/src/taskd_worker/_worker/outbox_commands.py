@@ -5,12 +5,15 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterator
+from typing import Any
 
+from .. import _json
 from .._client import Client
 from .._endpoints import Settings
 from .._errors import RequestError
 from .._outbox import ownership, sql
-from .._outbox.session import cluster_of
+from .._outbox.relay import Relay
+from .._outbox.session import cluster_of, report_failure
 from .._outbox.table import KEEP_MS, PENDING, Table, lag_ms
 from . import loading, output, relaying
 
@@ -25,7 +28,7 @@ def run(args: argparse.Namespace, name: str) -> int:
     config = loading.config_of(args)
     try:
         if args.command == "relay":
-            relaying.run(relaying.load(config, name), [])
+            relaying.run(_load_relay(config, name), [])
             return 0
         outbox, settings = loading.load_outbox(config)
         table = outbox._table
@@ -44,6 +47,22 @@ def run(args: argparse.Namespace, name: str) -> int:
         print(f"taskd-worker: {error}", file=sys.stderr)
         return 1
     return 0
+
+
+def _load_relay(config: dict[str, Any], name: str) -> Relay:
+    """Like `relaying.load`, but also reports a failure to the cluster, because no worker does."""
+    try:
+        return relaying.load(config, name)
+    except (Exception, SystemExit) as error:
+        target = config["target"] or config["django"] or config["celery"]
+        problem = f"the outbox relay cannot start: {relaying.describe_error(error)}"
+        try:
+            # Without the app, only the environment can name the cluster.
+            client = Client(Settings(None, None, None), sql.seconds("request_ms"))
+            report_failure(client, name, f"app:{target}", _json.shortened(problem, relaying.CAUSE_BYTES_MAX))
+        except (RequestError, ValueError) as failure:
+            print(f"warning: cannot report the relay's failure to the cluster: {failure}", file=sys.stderr)
+        raise
 
 
 def _adopt(table: Table, settings: Settings) -> str:

@@ -31,6 +31,12 @@ def load(config: dict[str, Any], name: str) -> Relay:
     return Relay(outbox._table, settings, outbox._window, name, is_dev=bool(config["dev_url"]))
 
 
+def describe_error(error: BaseException) -> str:
+    """Returns the cause of a relay's failure, for the cluster's status."""
+    is_expected = isinstance(error, loading.LoadError)
+    return without_credentials(str(error) if is_expected else f"{type(error).__name__}: {error}")
+
+
 def run(relay: Relay, stops: list[object]) -> None:
     """Relays until a signal arrives or `stops` has an element."""
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -65,11 +71,10 @@ def _main(config: dict[str, Any], name: str) -> None:
         run(relay, stops)
         code = 0
     except BaseException as error:  # noqa: BLE001 - the supervisor reports it
+        report(f"failed: {describe_error(error)}")
         is_expected = isinstance(error, loading.LoadError)
-        cause = str(error) if is_expected else f"{type(error).__name__}: {error}"
-        report(f"failed: {without_credentials(cause)}")
         print(
-            f"taskd-worker: {cause}" if is_expected else traceback.format_exc(), file=sys.stderr, flush=True
+            f"taskd-worker: {error}" if is_expected else traceback.format_exc(), file=sys.stderr, flush=True
         )
     finally:
         # Threads that the application has started must not delay the exit.
