@@ -59,6 +59,7 @@ def test_an_invalid_argument_is_named(value: Any, problem: str) -> None:
         (lambda: chain(shop.add.step(1, 2), group([])), "must end with a step"),
         (lambda: shop.app.handle("../status"), "invalid task ID"),
         (lambda: App("a", url="node:10680").handle("0" * 32).status(), "invalid taskd URL 'node:10680'"),
+        (lambda: App("a", url="http://node:1o").handle("0" * 32).status(), "the port must be a number"),
         (lambda: App("a", token="a\r\nb").handle("0" * 32).status(), "invalid bearer token"),
     ],
 )

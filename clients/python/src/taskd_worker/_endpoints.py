@@ -70,7 +70,13 @@ class Endpoint:
                 raise ValueError(
                     f"invalid taskd URL {url!r}: expected http://HOST:PORT, https://HOST:PORT or unix:PATH"
                 )
-            self._address = (parts.hostname, parts.port or (443 if parts.scheme == "https" else 80))
+            try:
+                port = parts.port
+            except ValueError:
+                raise ValueError(
+                    f"invalid taskd URL {url!r}: the port must be a number up to 65535"
+                ) from None
+            self._address = (parts.hostname, port or (443 if parts.scheme == "https" else 80))
             host, self._prefix = parts.netloc, parts.path.rstrip("/")
             if parts.scheme == "https":
                 self._tls = _tls_context(ca_file)
