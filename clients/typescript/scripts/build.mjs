@@ -1,14 +1,15 @@
 // Compiles `src` into `dist`, and with `--check` also checks the types. It runs on every operating system.
 //
-// npm runs this script when a project installs the package from a clone, but does not install the development
-// dependencies for it. The script then fetches only the compiler.
+// npm runs this script when it packs the package, or links a project to it, but does not install the
+// development dependencies for it. The script then fetches only the compiler.
 
 import { spawn } from "node:child_process";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import process from "node:process";
 import { fileURLToPath, URL } from "node:url";
 
@@ -16,20 +17,13 @@ const ESM = "tsconfig.json";
 const CJS = "tsconfig.cjs.json";
 /** The compiler, and the types from which it infers the declarations. */
 const TOOLS = ["typescript", "@types/node", "undici-types"];
-const TSC = "node_modules/typescript/bin/tsc";
+const COMPILER = "node_modules/typescript";
+/** The code of the ES modules does not depend on types, and only the tests use their declarations. */
+const WITHOUT_TYPES = { noCheck: true, declaration: false, noResolve: true, lib: [], types: [] };
 /** Contains the digest of the inputs of the last build. */
 const STAMP = "dist/.inputs";
-/** Bounds a step, which takes seconds unless the registry hangs. */
-const STEP_MS_MAX = 600_000;
-
-/**
- * @param {string} name
- * @param {import("node:child_process").ChildProcess} child
- */
-async function expectSuccess(name, child) {
-  const [code, signal] = await once(child, "exit");
-  if (code !== 0) throw new Error(`${name} failed with ${signal ?? `exit code ${code}`}`);
-}
+/** Bounds the installation, which takes seconds unless the registry hangs. */
+const INSTALL_MS_MAX = 600_000;
 
 /** @returns {string} */
 function digestOfInputs() {
@@ -61,23 +55,33 @@ async function installTools(directory) {
     "npm ci --prefix . --global=false --location=project --dry-run=false --package-lock " +
     "--prefer-offline --ignore-scripts --no-audit --no-fund --loglevel=error";
   // On Windows, npm is a batch file and needs a shell. The output of `npm pack` must be only the file name.
-  const options = { cwd: directory, shell: true, stdio: ["ignore", 2, 2], timeout: STEP_MS_MAX };
-  await expectSuccess("installing the TypeScript compiler", spawn(command, options));
+  const options = { cwd: directory, shell: true, stdio: ["ignore", 2, 2], timeout: INSTALL_MS_MAX };
+  const [code, signal] = await once(spawn(command, options), "exit");
+  if (code !== 0) throw new Error(`installing the compiler failed with ${signal ?? `exit code ${code}`}`);
 }
 
 /**
+ * Runs the compiler in this process, so that both projects share the time that it needs to warm up.
  * @param {string} tools The directory whose `node_modules` contains `TOOLS`.
  * @param {boolean} checksTypes
  */
-async function compile(tools, checksTypes) {
-  // Only the tests use the declarations of the ES modules.
-  const projects = [[ESM, ...(checksTypes ? [] : ["--noCheck", "--declaration", "false"])], [CJS]];
-  const tsc = [join(tools, TSC), "--typeRoots", join(tools, "node_modules/@types"), "--project"];
-  const options = { stdio: "inherit", timeout: STEP_MS_MAX };
-  const results = await Promise.allSettled(
-    projects.map((args) => expectSuccess("tsc", spawn(process.execPath, [...tsc, ...args], options))),
-  );
-  for (const result of results) if (result.status === "rejected") throw result.reason;
+function compile(tools, checksTypes) {
+  const ts = createRequire(import.meta.url)(resolve(tools, COMPILER));
+  const typeRoots = [resolve(tools, "node_modules/@types")];
+  for (const [project, overrides] of [
+    [ESM, checksTypes ? {} : WITHOUT_TYPES],
+    [CJS, {}],
+  ]) {
+    const config = ts.getParsedCommandLineOfConfigFile(project, { typeRoots, ...overrides }, ts.sys);
+    const host = ts.createCompilerHost(config.options);
+    host.jsDocParsingMode = ts.JSDocParsingMode.ParseForTypeErrors;
+    const program = ts.createProgram(config.fileNames, config.options, host);
+    const found = config.options.noCheck
+      ? program.getSyntacticDiagnostics()
+      : ts.getPreEmitDiagnostics(program);
+    const errors = [...config.errors, ...found, ...program.emit().diagnostics];
+    if (errors.length > 0) throw new Error(`\n${ts.formatDiagnostics(errors, host)}`);
+  }
   writeFileSync("dist/cjs/package.json", '{"type": "commonjs"}\n');
 }
 
@@ -87,12 +91,12 @@ async function build(checksTypes) {
   // npm repeats this script whenever a project that links to the clone installs its packages.
   if (!checksTypes && existsSync(STAMP) && readFileSync(STAMP, "utf8") === digest) return;
   rmSync(STAMP, { force: true });
-  if (existsSync(TSC)) await compile(".", checksTypes);
+  if (existsSync(COMPILER)) compile(".", checksTypes);
   else {
     const tools = mkdtempSync(join(tmpdir(), "taskd-worker-build-"));
     try {
       await installTools(tools);
-      await compile(tools, checksTypes);
+      compile(tools, checksTypes);
     } finally {
       rmSync(tools, { recursive: true, force: true });
     }
