@@ -22,7 +22,7 @@ it("runs the quick start as written", { timeout: 600_000 }, async (t) => {
     !["build", "dist", "node_modules"].includes(relative(pathOf(".."), path));
   cpSync(pathOf(".."), sdk, { recursive: true, filter: isSource });
 
-  // The development node of another app stands in for the cluster.
+  // The quick start needs a running cluster, so the test starts a development node for another app.
   writeFileSync(
     join(root, "other.cjs"),
     `exports.app = new (require(${JSON.stringify(pathOf(".."))}).App)("other");
@@ -53,9 +53,10 @@ it("runs the quick start as written", { timeout: 600_000 }, async (t) => {
   assert.ok(compared > 0, "the quick start shows no output");
   assert.ok(!existsSync(join(sdk, "node_modules")), "the development dependencies were installed");
 
-  await t.test("the packed package works without the clone", async () => {
-    const script = `npm install --no-audit --no-fund "./$(npm pack --silent --ignore-scripts "$SDK")" &&
-      rm -r "$SDK" && node_modules/.bin/taskd-worker --version`;
+  // npm 12 does not run the scripts of dependencies by default.
+  await t.test("the project installs without the clone and without scripts", async () => {
+    const script = `rm -r "$SDK" && npm ci --ignore-scripts --no-audit --no-fund &&
+      node_modules/.bin/taskd-worker --version`;
     const program = new Program("sh", ["-c", script], directory, { SDK: sdk });
     assert.equal(await program.exitCode, 0, program.output);
     assert.match(program.output, /^taskd-worker \d/m);
