@@ -66,6 +66,11 @@ function appWithRelay(t: TestContext, statement: string): string {
   return file;
 }
 
+it("names a CA file that it cannot read", () => {
+  const settings = { ...settingsOf("https://node", 1000), caFile: "/absent" };
+  assert.throws(() => new Connection(settings), { code: "ENOENT", message: /cannot load the CA file/ });
+});
+
 it("repeats a request on a new connection if the pooled ones are dead", async (t) => {
   // The timeout is shorter than the time that a node normally has to respond.
   const { connection, ignored } = await deadPool(t, 4000);

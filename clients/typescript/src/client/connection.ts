@@ -191,11 +191,19 @@ function endpointOf(url: string, caFile: string | undefined): Endpoint {
   }
   const { hostname, port } = urlToHttpOptions(parsed);
   const secure = parsed.protocol === "https:";
-  const agent = secure
-    ? new https.Agent({ ...pool, ca: caFile && readFileSync(caFile) })
-    : new http.Agent(pool);
+  const agent = secure ? new https.Agent({ ...pool, ca: caFile && readCa(caFile) }) : new http.Agent(pool);
   const prefix = parsed.pathname.replace(/\/+$/, "");
   return { url, prefix, request: secure ? https.request : http.request, options: { hostname, port, agent } };
+}
+
+function readCa(file: string): Buffer {
+  try {
+    return readFileSync(file);
+  } catch (error) {
+    // The error keeps its type and code.
+    (error as Error).message = `cannot load the CA file ${file}: ${messageOf(error)}`;
+    throw error;
+  }
 }
 
 /** Reaches a socket in a deep directory through a descriptor, which stays open, because socket paths are limited to 107 bytes. */
