@@ -1004,6 +1004,32 @@ def test_a_failing_startup_hook_neither_blocks_a_chord_nor_gives_it_another_tena
     assert "skip worker_process_init" in worker.output()
 
 
+def test_a_tick_does_not_share_the_django_connection_of_a_bootstep(other: Site) -> None:
+    database = {
+        "ENGINE": "django.db.backends.sqlite3",
+        "NAME": str(other.directory / "db"),
+        "CONN_MAX_AGE": 600,
+    }
+    (other.directory / "site_settings.py").write_text(f"DATABASES = { {'default': database} }\n")
+    (other.directory / "polling.py").write_text(
+        "from celery import bootsteps, current_app, signals\n"
+        "from django.db import connection\n"
+        "from frameworks.celery_shop import record\n"
+        "class Poll(bootsteps.StartStopStep):\n"
+        "    def start(self, worker): worker.timer.call_after(0, connection.ensure_connection)\n"
+        "current_app.steps['worker'].add(Poll)\n"
+        "current_app.conf.beat_schedule = {'tick': {'task': 'shop.add', 'schedule': 1, 'args': [1, 1]}}\n"
+        "@signals.before_task_publish.connect\n"
+        "def note(**_): record(f'shared {connection.connection is not None}')\n"
+    )
+    worker = other.worker(settings={"imports": ["polling"]}, DJANGO_SETTINGS_MODULE="site_settings")
+    assert other.wait_for("shared")[0] == "shared False"
+    [schedule] = other.node.get("/v1/schedules")["schedules"]
+    worker.signal(signal.SIGTERM)
+    worker.finish()
+    other.remove_schedule(schedule["name"])
+
+
 def test_a_slow_errback_does_not_delay_other_chords(other: Site) -> None:
     other.worker(settings=ESTABLISHED)
     celery.chord([shop.fail.s()], shop.echo.s().on_error(shop.app.signature("shop.slow_errback")))()

@@ -27,8 +27,7 @@ _FORK_SECONDS = 10.0
 _EXTRA_LOAD_SECONDS = 600.0
 _EXTRA_IDLE_SECONDS = 30.0
 
-# The time after a failed start for which isolated attempts do not wait for a new process, and for which
-# dedicated processes skip the application's startup hooks.
+# The time after a failed start for which isolated attempts do not wait for a new process.
 _FAILING_SECONDS = 60.0
 
 # A start is considered to hang if it takes twice as long as the worker's own start, plus this time.
@@ -82,7 +81,7 @@ class Pool:
         # The role of the processes that are started for isolated attempts.
         self._fresh_role = Role.EXTRA
         self._failing_until = 0.0
-        self._skip_hooks_until = 0.0
+        self._kinds_without_hooks: set[str] = set()
         self._created_at = clock()
         self._slow_start_seconds = math.inf
         if config["pool"]:
@@ -284,11 +283,11 @@ class Pool:
             log.warning("cannot start a new process, so isolated tasks run alone in an existing one")
         self._failing_until = now + _FAILING_SECONDS
 
-    def _note_failed_dedicated_start(self, now: float) -> None:
-        """A startup hook can fail or hang only there, for example if it has one device for each slot."""
-        if now >= self._skip_hooks_until:
-            log.warning("a dedicated process failed to start, so the next ones skip worker_process_init")
-        self._skip_hooks_until = now + _FAILING_SECONDS
+    def _skip_hooks(self, kind: str) -> None:
+        """A startup hook may fail only in a dedicated process, as when it has one device for each slot."""
+        if kind not in self._kinds_without_hooks:
+            log.warning("a process for %s failed to start, so the next ones skip worker_process_init", kind)
+            self._kinds_without_hooks.add(kind)
 
     def _has_room(self) -> bool:
         return sum(not process.kind for process in self.processes) < self._size + self._slots
@@ -310,7 +309,7 @@ class Pool:
         if parent:
             taken = {process.position for process in self.processes if not process.outdated}
             first = self._size if kind else 0
-            config["skips_hooks"] = kind is not None and now < self._skip_hooks_until
+            config["skips_hooks"] = kind in self._kinds_without_hooks
             config["position"] = min(set(range(first, first + len(taken) + 1)) - taken)
         if role is Role.EXTRA:
             config.update(concurrency=1, is_extra=True)
@@ -339,7 +338,7 @@ class Pool:
             if process.exiting:
                 log.warning("process %d did not exit in time: killed it", process.pid)
             elif process.kind and process.pid:
-                self._note_failed_dedicated_start(clock())
+                self._skip_hooks(process.kind)
             elif process.parent and not process.parent.is_dead:
                 log.error("the fork parent %d is not responding: replacing it", process.parent.pid)
                 process.parent.kill()
@@ -386,6 +385,7 @@ class Pool:
         if process.role is Role.EXTRA:
             process.deadline = clock() + _EXTRA_IDLE_SECONDS
         elif process.role is Role.PARENT:
+            self._kinds_without_hooks.clear()
             for other in self.processes:
                 other.outdated = True
             for other in self.parents:
@@ -403,8 +403,8 @@ class Pool:
         process.close(code)
         now, self._check_at = clock(), 0
         if not process.has_started and not process.exiting:
-            if process.kind:
-                self._note_failed_dedicated_start(now)
+            if process.kind and process.pid:
+                self._skip_hooks(process.kind)
             elif self._is_needed_for_fresh(process):
                 self._note_failed_start(now)
         if process.served or now >= process.started_at + _STABLE_SECONDS:

@@ -17,6 +17,7 @@ from celery.app import trace
 from celery.app.utils import find_app
 from celery.backends.rpc import RPCBackend
 from celery.exceptions import ImproperlyConfigured
+from celery.fixups.django import DjangoFixup
 from celery.platforms import check_privileges
 from kombu.common import Broadcast
 from kombu.exceptions import SerializerNotInstalled
@@ -196,6 +197,13 @@ def _labels(cluster: Cluster, app: Any, selected: Sequence[str]) -> dict[str, st
     return labels
 
 
+def _detach_django(app: Any) -> None:
+    """Drops the connections that a bootstep has opened in the parent, as `worker_process_init` would."""
+    for fixup in app._fixups:
+        if isinstance(fixup, DjangoFixup):
+            fixup.worker_fixup.on_worker_process_init()
+
+
 def _connect_lifecycle(cluster: Cluster, app: Any, consumer: Consumer) -> None:
     worker = cluster.app
 
@@ -208,9 +216,11 @@ def _connect_lifecycle(cluster: Cluster, app: Any, consumer: Consumer) -> None:
             process.name = f"ForkPoolWorker-{worker._process_index + 1}"
         if worker._process_kind == cluster.beat_kind:
             # Like `celery beat`, this process runs no task, so it skips the application's preparations.
+            _detach_django(app)
             return
         _set_task_join_will_block(True)
         if worker._process_skips_hooks:
+            _detach_django(app)
             consumer.prepare_process()
             return
         app.loader.init_worker_process()

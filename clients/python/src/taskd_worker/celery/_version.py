@@ -24,6 +24,7 @@ _INTERNALS = {
     "celery.backends.base:Backend.apply_chord": "header_result_args body",
     "celery.bootsteps:Blueprint._finalize_steps": "steps",
     "celery.canvas:_chord.run": "header",
+    "celery.fixups.django:DjangoWorkerFixup.on_worker_process_init": "",
     "celery.utils.functional:_regen": "it",
     "celery.worker.request:Request": "message hostname app task on_reject utc",
     "celery.worker.request:Request._announce_revoked": "reason terminated signum expired",
