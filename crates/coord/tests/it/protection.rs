@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use clock::BootClock;
 use coord::{
-    Access, AccessError, CallFailure, Changed, ClientRuntime, Layout, Mode, Op, Options, Protection,
-    ReadBack, Session, Undo, Write, change_access, open_node,
+    Access, AccessError, CallError, CallFailure, Changed, ClientRuntime, Layout, Mode, Op, Options,
+    Protection, ReadBack, Session, Undo, Write, change_access, open_node,
 };
 
 use crate::common::{SOON, options, session};
@@ -22,6 +22,12 @@ async fn create(session: &Session, path: &str) {
     session.link().write(Write { ops, read_back, undo: Undo::Keep }, SOON).await.unwrap();
 }
 
+/// Returns whether a znode exists. The session's server may lag behind the one that another session has written to.
+async fn read(session: &Session, path: &str) -> Result<bool, CallError> {
+    session.link().sync("/").await?;
+    Ok(session.link().get(path).await?.is_some())
+}
+
 #[tokio::test]
 async fn an_open_cluster_is_protected_and_opened_again() {
     let coordinator = harness::coordinator().await;
@@ -33,10 +39,7 @@ async fn an_open_cluster_is_protected_and_opened_again() {
     let segment = |n: u32| format!("{}/log-{n:010}", layout.log_dir());
     create(&ours, &segment(1)).await;
     assert!(shared.is_open(), "its record is open");
-    assert!(
-        stranger.link().get(&segment(1)).await.unwrap().is_some(),
-        "members without credentials can read"
-    );
+    assert!(read(&stranger, &segment(1)).await.unwrap(), "members without credentials can read");
     assert_eq!(open_node(&ours.link(), &layout).await.unwrap().as_deref(), Some("/test/taskd"));
 
     // The record's ACL applies to both existing and new sessions.
@@ -52,7 +55,7 @@ async fn an_open_cluster_is_protected_and_opened_again() {
     assert_eq!(told.last().map(|told| told.changed + 1), Some(done.changed), "the root is the last");
     assert_eq!(open_node(&link, &layout).await, Ok(None));
     for path in [layout.root().to_owned(), layout.epoch(), segment(1), segment(2)] {
-        assert_eq!(stranger.link().get(&path).await.unwrap_err().failure, CallFailure::NoAuth, "{path}");
+        assert_eq!(read(&stranger, &path).await.unwrap_err().failure, CallFailure::NoAuth, "{path}");
     }
     let again = change_access(&link, &layout, Access::Credentials, |_| {}).await.unwrap();
     assert_eq!(again.changed, 0);
@@ -67,7 +70,7 @@ async fn an_open_cluster_is_protected_and_opened_again() {
     assert_eq!(link.learn_access().await, Ok(Access::Everybody));
     let Changed { changed, .. } = change_access(&link, &layout, Access::Everybody, |_| {}).await.unwrap();
     assert!(changed > 10, "{changed}");
-    assert!(stranger.link().get(&segment(2)).await.unwrap().is_some());
+    assert!(read(&stranger, &segment(2)).await.unwrap());
     for session in [ours, wrong, stranger] {
         session.close(SOON).await.unwrap();
     }
@@ -80,6 +83,6 @@ async fn a_node_can_keep_its_data_open() {
     let open = Arc::new(member(&hosts, "right", &Protection::kept_open()).await);
     layout.ensure(&open.link()).await.unwrap();
     let stranger = session(&hosts).await;
-    assert!(stranger.link().get(&layout.epoch()).await.unwrap().is_some());
+    assert!(read(&stranger, &layout.epoch()).await.unwrap());
     stranger.close(SOON).await.unwrap();
 }
