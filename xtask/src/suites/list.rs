@@ -67,7 +67,7 @@ const fn suite(
 pub(super) const SUITES: &[Suite] = &[
     suite("long", 20, ALONE, Own, "test --long",
         "Tests that need a JVM or the whole machine, and full-size simulations"),
-    suite("zookeeper", 10, 130, Own, "test --zookeeper",
+    suite("zookeeper", 22, 170, Own, "test --zookeeper",
         "Integration tests on Debian's ZooKeeper"),
     suite("page", 3, 100, Production, "acceptance page",
         "Web UI in Chromium"),
@@ -139,7 +139,7 @@ pub(super) const SUITES: &[Suite] = &[
         "200 outages combined with other faults and changes of machines"),
     suite("ordinary", 9, ALONE, Production, "faults --parts ordinary",
         "Routine operations on a cluster with every kind of work"),
-    suite("soak", 48, 50, Production, "faults --parts soak",
+    suite("soak", 48, 120, Production, "faults --parts soak",
         "All features together under faults for 45 minutes, after a rolling upgrade"),
     suite("years", 15, ALONE, Production, "faults --parts years",
         "A single node and a TLS cluster through three simulated years"),
