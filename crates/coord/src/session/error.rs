@@ -77,8 +77,8 @@ pub enum ConnectError {
 /// Returns the hint for an unresponsive ensemble, or one whose only server closes connections immediately.
 fn unreachable_hint(closes: bool) -> &'static str {
     if closes {
-        "the server closes connections immediately; if it is a private keeper, run taskd as root or \
-         as the keeper's user, otherwise check the server's log"
+        "the server closes connections immediately; check its log for the reason. A private keeper requires that \
+         you run taskd as root or as the keeper's user, on a kernel that identifies local users (SOCK_DIAG)"
     } else {
         "check that a quorum of servers is running and reachable from this machine"
     }

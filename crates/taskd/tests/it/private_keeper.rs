@@ -157,12 +157,42 @@ int socket(int family, int type, int protocol) {
     return -1;
 }";
 
+/// A library that makes `SOCK_DIAG` queries name an unknown protocol, so that the kernel responds as it
+/// does without `tcp_diag`.
+const WITHOUT_TCP_DIAG: &str = "#include <sys/socket.h>
+#include <linux/inet_diag.h>
+#include <linux/netlink.h>
+#include <linux/sock_diag.h>
+#include <string.h>
+ssize_t send(int fd, const void *bytes, size_t length, int flags) {
+    struct { struct nlmsghdr header; struct inet_diag_req_v2 query; } request;
+    int family = 0;
+    socklen_t size = sizeof family;
+    getsockopt(fd, SOL_SOCKET, SO_DOMAIN, &family, &size);
+    if (family == AF_NETLINK && length == sizeof request) {
+        memcpy(&request, bytes, length);
+        if (request.header.nlmsg_type == SOCK_DIAG_BY_FAMILY) request.query.sdiag_protocol = 253;
+        bytes = &request;
+    }
+    return sendto(fd, bytes, length, flags, NULL, 0);
+}";
+
 #[tokio::test]
 async fn without_sock_diag_a_node_identifies_only_itself() {
+    identifies_only_itself(WITHOUT_SOCK_DIAG, "rejected a connection: cannot identify the connecting user")
+        .await;
+}
+
+#[tokio::test]
+async fn without_tcp_diag_a_node_identifies_only_itself() {
+    identifies_only_itself(WITHOUT_TCP_DIAG, "tcp_diag").await;
+}
+
+async fn identifies_only_itself(sandbox: &str, reason: &str) {
     let dir = tempfile::tempdir().unwrap();
     let [source, library, rules, socket] =
         ["sandbox.c", "sandbox.so", "access.toml", "socket"].map(|name| dir.path().join(name));
-    std::fs::write(&source, WITHOUT_SOCK_DIAG).unwrap();
+    std::fs::write(&source, sandbox).unwrap();
     assert!(process::succeeds(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source])));
     std::fs::write(&rules, "operator = ['user:*']").unwrap();
     let [address, keeper] = <[String; 2]>::try_from(free_addresses(2)).unwrap();
@@ -185,6 +215,13 @@ async fn without_sock_diag_a_node_identifies_only_itself() {
     let client =
         process::output(Command::new("bash").args(["-c", CLIENT, "client", host, port, "ruok", "4"]), SOON);
     assert_eq!(client.unwrap().stdout, "connected\n");
+    node.logged(reason, 1, SOON).await;
+
+    // A backup is possible while the node is stopped, because the command then runs the keeper itself.
+    assert_eq!(node.stop().await.0.code(), Some(0));
+    let snapshot = dir.path().join("snapshot");
+    let mut save = taskd(&["snapshot", "save", path(&snapshot), "--config", path(node.config_path())]);
+    assert!(process::succeeds(save.env("LD_PRELOAD", &library)));
 }
 
 fn path(path: &Path) -> &str {

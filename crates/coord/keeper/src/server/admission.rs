@@ -87,7 +87,7 @@ impl Admission {
             // This includes probes that only check whether the port is open.
             Ok(Opener::Unknown) => {
                 if let Some(suppressed) = self.gone.due(now) {
-                    info!(%peer, suppressed, "rejected a connection: it was closed before its user could be identified");
+                    info!(%peer, suppressed, "rejected a connection: it was closed before its user could be identified, or the kernel lacks the tcp_diag module");
                 }
                 None
             }
