@@ -16,7 +16,8 @@ impl Core {
             return Ok(None);
         };
         let (mut finished, mut bodies) = (Vec::with_capacity(tasks.len()), Vec::new());
-        for task in tasks.into_iter().filter_map(|id| self.db().get(id)) {
+        for task in tasks.into_iter().filter_map(|id| self.db().peek(id)) {
+            let task = &*task;
             let view = self.engine.full_view(task);
             bodies.extend(view.bodies.into_iter().map(|(position, body)| ((finished.len(), position), body)));
             finished.push(FinishedTask {

@@ -127,7 +127,8 @@ impl Engine {
             for event in self.db.read_events(&mut self.cursor) {
                 if let TaskEvent::Finished(id, state) = *event {
                     self.waiting.completed(id, state);
-                    let step = self.db.get(id).and_then(Task::step_of);
+                    let task = self.db.peek(id);
+                    let step = task.as_deref().and_then(Task::step_of);
                     steps.extend(step.filter(|of| of.workflow.is_none()).map(|_| id));
                 }
             }

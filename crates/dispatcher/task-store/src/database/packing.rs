@@ -39,10 +39,9 @@ impl Database {
     /// Frees the memory of some finished and waiting tasks. Call this periodically.
     pub fn pack_tasks(&mut self) {
         let has_large_backlog = self.has_large_backlog();
-        let archived = self.unarchived.as_ref().map_or(u64::MAX, |backlog| backlog.archived_through());
         self.tasks.sweep(|task| match task.finished_ms {
-            // Clients are about to read a task that has just finished, and the archive reads thousands at once.
-            Some(at_ms) => at_ms.abs_diff(self.wall_ms) >= millis(FRESH) && task.archive <= archived,
+            // Clients are about to read a task that has just finished.
+            Some(at_ms) => at_ms.abs_diff(self.wall_ms) >= millis(FRESH),
             None => has_large_backlog,
         });
     }

@@ -137,11 +137,6 @@ impl Unarchived {
         true
     }
 
-    /// Returns the number through which tasks are archived.
-    pub(super) const fn archived_through(&self) -> u64 {
-        self.progress.through
-    }
-
     pub(super) fn contains(&self, task: &Task) -> bool {
         self.tasks.contains_key(&(task.archive, task.id))
     }

@@ -59,14 +59,22 @@ impl Database {
                 let body = encoder.encode(task);
                 let (bytes, is_final) = (body.len() as u64, task.finished_ms.is_some());
                 let revision = task.revision;
+                let is_for_worker = task.is_for_worker();
                 task.charge.record_bytes = narrow(bytes);
                 self.charge(id);
                 if is_final {
                     self.weigh(id, bytes);
                 }
                 if self.retains_record(id) {
-                    // A workflow is usually read again in the next turn.
-                    self.tasks.retain_record(id.as_u128(), &body, |it| packs && !is_final && !it.is_run());
+                    self.tasks.retain_record(id.as_u128(), &body, |it| {
+                        if is_final {
+                            // These tasks have no count limit, and a burst would fragment the heap.
+                            is_for_worker && !it.needs_recovery()
+                        } else {
+                            // A workflow is usually read again in the next turn.
+                            packs && !it.is_run()
+                        }
+                    });
                 }
                 changes.push(change(id.as_u128(), revision, Some(body)));
             }

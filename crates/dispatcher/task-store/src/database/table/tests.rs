@@ -147,10 +147,10 @@ fn a_new_leader_decodes_only_the_finished_tasks_that_it_needs() {
     assert_eq!((db.open_batch(Epoch(2)).unwrap().tasks, unpacked(&db)), (vec![id(1)], 3));
     db.retain_inputs(id(10));
     db.set_wall(10_000);
-    assert_eq!(sweep(&mut db), 2, "the consumer, and the task that waits for the archive");
+    assert_eq!(sweep(&mut db), 1, "the consumer");
     let mut needed = Vec::from_iter(db.iter_for_recovery().map(Task::order));
     needed.sort_unstable();
-    assert_eq!(needed, [0, 1, 2, 10]);
+    assert_eq!(needed, [0, 2, 10]);
 }
 
 #[test]
