@@ -22,7 +22,7 @@ start() {
 stop() { kill $node && wait $node && node=; }
 stop_worker() { kill $worker && wait $worker && worker=; }
 trap 'kill ${worker:-} ${node:-} 2>/dev/null || true; rm -rf "$work"' EXIT
-(cd clients/typescript && npm ci --silent && npm run --silent --if-present prepack)
+(cd clients/typescript && npm ci --silent)
 # The applications use a copy of the SDKs, so that stored tracebacks do not contain the checkout's path.
 tar -czf "$folder/sdks.tar.gz" -C clients --exclude __pycache__ python/src typescript/dist typescript/package.json
 tar -xzf "$folder/sdks.tar.gz" -C "$work"
