@@ -2,7 +2,7 @@
 
 from taskd_worker import App
 
-app = App("shop")
+app = App("shop", edition="0.6")
 
 
 @app.task(retries=3, timeout="1m")
