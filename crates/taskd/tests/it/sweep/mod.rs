@@ -20,7 +20,7 @@ use self::run::{Life, Scene, Seen, live};
 
 const SEED: &str = "TASKD_TEST_SEED";
 
-/// Number of concurrent runs. Each spends most of its time waiting.
+/// Number of nodes that run concurrently. More would starve each other, and miss their shutdown deadlines.
 const AT_A_TIME: usize = 12;
 
 const COMPONENTS: [&str; 7] = ["vip", "failsafe", "runner", "quorum", "dispatcher", "supervisor", "listener"];
@@ -38,10 +38,11 @@ fn draw(what: &str) -> StdRng {
 
 /// Executes all runs, several at a time.
 fn live_all(lives: Vec<Life>) -> Vec<(Life, Seen)> {
+    let nodes_per_run = if lives.iter().any(|life| life.scene == Scene::Handover) { 2 } else { 1 };
     let (queue, seen) = (Mutex::new(lives), Mutex::new(Vec::new()));
     let failed = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        for _ in 0..AT_A_TIME {
+        for _ in 0..AT_A_TIME / nodes_per_run {
             scope.spawn(|| {
                 let next = || queue.lock().unwrap().pop().filter(|_| !failed.load(Ordering::SeqCst));
                 while let Some(life) = next() {
