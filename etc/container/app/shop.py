@@ -2,7 +2,8 @@
 
 from taskd_worker import App
 
-app = App("shop", edition="0.6")
+# Typed values need pydantic, which the image does not contain.
+app = App("shop", edition="0.6", typed=False)
 
 
 @app.task(retries=3, timeout="1m")
