@@ -190,7 +190,7 @@ fn alone(workspace: &Workspace, package: &str) -> Result<()> {
 /// build with tests has to name them: else this would prove nothing.
 fn has_no_failpoints(workspace: &Workspace) -> Result<()> {
     let enabled = |args: &[&str]| -> Result<bool> {
-        let mut command = workspace.cargo(&["tree", "--invert", "failpoints", "--edges"]);
+        let mut command = workspace.cargo(&["tree", "--invert", "taskd-failpoints", "--edges"]);
         let output = process::output(command.args(args), Duration::from_secs(60))?;
         if !output.status.success() {
             bail!("cargo tree failed: {}", output.stderr.trim());

@@ -2,6 +2,7 @@
 
 mod interface;
 mod modules;
+mod names;
 mod subsystems;
 mod tokens;
 
@@ -34,15 +35,17 @@ const ZOOKEEPER: &str = "zookeeper-client";
 
 /// Compares the graph with its snapshot, or writes the snapshot, and checks the rules.
 pub(crate) fn check(workspace: &Workspace, bless: bool) -> Result<()> {
-    let mut broken = subsystems::violations(&workspace.root, &workspace.packages);
-    broken.extend(violations(&workspace.packages));
-    broken.extend(modules::violations(&workspace.packages)?);
-    broken.extend(interface::violations(&workspace.packages)?);
+    let mut broken = names::violations(workspace)?;
+    let packages = names::shortened(&workspace.packages);
+    broken.extend(subsystems::violations(&workspace.root, &packages));
+    broken.extend(violations(&packages));
+    broken.extend(modules::violations(&packages)?);
+    broken.extend(interface::violations(&packages)?);
     if !broken.is_empty() {
         bail!("the dependency rules are broken:\n  {}", broken.join("\n  "));
     }
     let path = workspace.root.join(SNAPSHOT);
-    let now = render(&workspace.packages);
+    let now = render(&packages);
     if bless {
         return fs::write(&path, now).with_context(|| format!("failed to write {}", path.display()));
     }

@@ -42,7 +42,7 @@ pub(crate) fn run(workspace: &Workspace, base_port: u16) -> Result<()> {
     let interrupt = Interrupt::install()?;
     tooling::install::zookeeper()?;
     let program = workspace.build_taskd(Profile::Dev)?;
-    let binaries = workspace.build_for_tests(&["--package=coord", "--example=strangers"])?;
+    let binaries = workspace.build_for_tests(&["--package=taskd-coord", "--example=strangers"])?;
     let strangers = Command::new(binaries.join("examples/strangers"));
     let dir = workspace.run_dir()?;
     let older = RELEASES[0].unpack(workspace, dir.path())?;

@@ -45,7 +45,7 @@
 //!
 //! ```text
 //! cargo run -p harness --example ensemble -- cargo nextest run --profile zookeeper \
-//!     -p coord -p quorum -p dispatcher -p taskd
+//!     -p taskd-coord -p quorum -p dispatcher -p taskd
 //! ```
 //!
 //! These panic when they fail: in a test there is nobody to hand an error to.

@@ -72,6 +72,10 @@ fn folder<'de, D: serde::Deserializer<'de>>(from: D) -> Result<PathBuf, D::Error
 /// A target of a package.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Target {
+    /// The name of the crate, which for a library also begins its log targets.
+    pub name: String,
+    /// The kinds of the target, such as `lib`, `bin` or `test`.
+    pub kind: Vec<String>,
     /// Whether the manifest enables doctests for the target.
     pub doctest: bool,
 }

@@ -17,6 +17,9 @@ use crate::workspace::Workspace;
 /// Name of the file without its ending.
 const NAME: &str = "taskd.cdx";
 
+/// The name of the member. Cargo rejects the distribution's name, because a crate has the same one.
+const MEMBER: &str = "taskd-sbom-root";
+
 /// Files about what a program was built from.
 #[derive(Debug)]
 pub(crate) struct Origins {
@@ -35,9 +38,8 @@ pub(super) fn write(workspace: &Workspace, needs_sbom: bool) -> Result<Origins> 
     fs::write(
         &manifest,
         format!(
-            "[package]\nname = {:?}\nversion = {:?}\nedition = \"2024\"\n[lib]\npath = \"lib.rs\"\n[workspace]\n\
+            "[package]\nname = {MEMBER:?}\nversion = {:?}\nedition = \"2024\"\n[lib]\npath = \"lib.rs\"\n[workspace]\n\
              [dependencies]\ntaskd = {{ path = {taskd:?} }}\n",
-            super::NAME,
             env!("CARGO_PKG_VERSION"),
         ),
     )?;
@@ -58,6 +60,7 @@ fn write_list(workspace: &Workspace, folder: &Path) -> Result<PathBuf> {
     let text = fs::read_to_string(&list).context("cargo cyclonedx has written no list")?;
     // Where it was built concerns nobody else.
     let text = text
+        .replace(MEMBER, super::NAME)
         .replace(&folder.display().to_string(), "/taskd")
         .replace(&workspace.root.display().to_string(), "/taskd");
     let mut sbom = serde_json::from_str(&text).context("failed to parse the output of cargo cyclonedx")?;

@@ -17,11 +17,12 @@ use crate::workspace::{TEST_FEATURES, Workspace};
 
 /// Selects the packages whose simulations grow with `TASKD_LONG`.
 const SIMULATIONS: &str =
-    "--filterset=package(dispatcher) | package(task-engine) | package(task-store) | package(vip)";
+    "--filterset=package(dispatcher) | package(/^taskd-task-(engine|store)$/) | package(vip)";
 
 /// Selects the test of the OpenAPI document. It has a build of its own, because its derives would slow down
 /// every other build.
-const OPENAPI: [&str; 3] = ["--package=web", "--features=web/schema", "--filterset=test(/^api::document::/)"];
+const OPENAPI: [&str; 3] =
+    ["--package=taskd-web", "--features=taskd-web/schema", "--filterset=test(/^api::document::/)"];
 
 /// The tests that the command line selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,17 +7,17 @@ const SLOW: &[&str] = &[
     // Nearly all of these start a cluster, so the exceptions are listed.
     "package(=taskd) - test(/^(incident|cli|cli_serve|doctor::secure_port|services|written)::/)",
     // Simulations and large inputs, which compute for seconds.
-    "package(=archive) & test(/^(tests::objects|query::tests::records)::/)",
-    "package(=cli) & test(/^(batch|format_tests)::/)",
-    "package(=coord) & test(/^log::tests::upkeep::/)",
+    "package(=taskd-archive) & test(/^(tests::objects|query::tests::records)::/)",
+    "package(=taskd-cli) & test(/^(batch|format_tests)::/)",
+    "package(=taskd-coord) & test(/^log::tests::upkeep::/)",
     "package(=dispatcher) & test(/^core::tests::(hints|runs|simulation|stalls)::/)",
     "package(=dispatcher) & test(/^core::tests::workers::(full_log|workflows)::/)",
     "package(=dispatcher) & test(/^tests::(configure|faults|overlaps|overload|requeue|schedules|sweep)::/)",
-    "package(=keeper) & binary(=released)",
-    "package(=runs) & test(/^tests::upgrade_faults::/)",
+    "package(=taskd-keeper) & binary(=released)",
+    "package(=taskd-runs) & test(/^tests::upgrade_faults::/)",
     // These wait for real timeouts.
-    "package(=addresses) & (binary(=announce) | binary(=netlink))",
-    "package(=coord) & kind(test) & test(/^(late|names|unroutable)::/)",
+    "package(=taskd-addresses) & (binary(=announce) | binary(=netlink))",
+    "package(=taskd-coord) & kind(test) & test(/^(late|names|unroutable)::/)",
     "package(=quorum) & kind(test) & test(/^(late|sweep)::/)",
     "package(=runner) & kind(test) & test(/^(adopt|failsafe|hung_disk|sweep)::/)",
 ];

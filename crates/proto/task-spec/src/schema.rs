@@ -102,7 +102,7 @@ mod tests {
         }
         assert!(
             written == committed,
-            "docs/{name} is out of date: run {WRITE}=1 cargo test -p task-spec committed"
+            "docs/{name} is out of date: run {WRITE}=1 cargo test -p taskd-task-spec committed"
         );
     }
 

@@ -237,6 +237,6 @@ fn the_committed_cli_reference_is_up_to_date() {
     }
     assert!(
         fs::read_to_string(PAGE).unwrap_or_default() == page(),
-        "docs/reference/cli.md is out of date: run TASKD_WRITE_DOCS=1 cargo test -p cli committed"
+        "docs/reference/cli.md is out of date: run TASKD_WRITE_DOCS=1 cargo test -p taskd-cli committed"
     );
 }

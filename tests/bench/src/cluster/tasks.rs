@@ -56,7 +56,7 @@ struct Round {
 
 pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs, tasks: u32, rounds: u32) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let (raw, load) = (example(workspace, "coord", "raw")?, driver(workspace)?);
+    let (raw, load) = (example(workspace, "taskd-coord", "raw")?, driver(workspace)?);
     let plan = Plan { slots: SLOTS, ..args.plan(Profile::Release) };
     let mut plain = plan.start(workspace, &interrupt)?;
     let plan = Plan {

@@ -148,6 +148,6 @@ fn the_committed_configuration_reference_is_up_to_date() {
     }
     assert!(
         fs::read_to_string(PAGE).unwrap_or_default() == page(),
-        "docs/reference/configuration.md is out of date: run TASKD_WRITE_DOCS=1 cargo test -p node-config committed"
+        "docs/reference/configuration.md is out of date: run TASKD_WRITE_DOCS=1 cargo test -p taskd-node-config committed"
     );
 }

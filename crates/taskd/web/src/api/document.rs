@@ -241,7 +241,7 @@ fn the_committed_document_is_that_of_the_code() {
     let first = written.lines().zip(committed.lines()).find(|(now, then)| now != then);
     assert!(
         written == committed,
-        "docs/openapi.json is out of date at {first:?}: {WRITE}=1 cargo test -p web -F schema committed"
+        "docs/openapi.json is out of date at {first:?}: {WRITE}=1 cargo test -p taskd-web -F schema committed"
     );
 }
 
