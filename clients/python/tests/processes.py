@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from taskd_worker import App
-from taskd_worker._transport import Request
+from taskd_worker._client.transport import Request
 
 TESTS = Path(__file__).resolve().parent
 WORKER = [sys.executable, "-m", "taskd_worker"]

@@ -12,7 +12,7 @@ import pytest
 from billing import Currency, Line
 from processes import WORKER, Dev, Worker, environment, until
 from taskd_worker import TaskFailed, chain, group
-from taskd_worker._transport import Request
+from taskd_worker._client.transport import Request
 
 ID = UUID(int=7)
 DUE = datetime(2030, 1, 2, 3, 4, 5, 6, timezone.utc)

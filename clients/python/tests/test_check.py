@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from taskd_worker import App, Flow, RequestError
-from taskd_worker._transport import Request
+from taskd_worker._client.transport import Request
 from taskd_worker._worker.cli import main
 
 app = App("checked", typed=True)

@@ -20,9 +20,10 @@ from typing import Any
 import pytest
 import shop
 from processes import Dev
-from taskd_worker import App, RequestError, Task, _client, _waiting, chain, group
-from taskd_worker._http import Connection, Parser, Response
-from taskd_worker._transport import Request
+from taskd_worker import App, RequestError, Task, _client, chain, group
+from taskd_worker._client import waiting as _waiting
+from taskd_worker._client.http import Connection, Parser, Response
+from taskd_worker._client.transport import Request
 
 CLOSE = 0
 SILENCE = 1

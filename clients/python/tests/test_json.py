@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from taskd_worker import _json
+from taskd_worker._encoding import json as _json
 
 VALUES = [
     None,

@@ -9,11 +9,11 @@ from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-from taskd_worker._backoff import Backoff
 from taskd_worker._client import Client
+from taskd_worker._client.backoff import Backoff
+from taskd_worker._client.http import Response
+from taskd_worker._client.transport import Request
 from taskd_worker._endpoints import Endpoint, Settings
-from taskd_worker._http import Response
-from taskd_worker._transport import Request
 from taskd_worker._worker.link import Link
 from taskd_worker._worker.session import Session
 

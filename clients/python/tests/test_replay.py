@@ -11,7 +11,8 @@ from datetime import date
 from typing import Any
 
 import pytest
-from taskd_worker import App, Context, Fail, Flow, LimitExceeded, TaskFailed, _digest, _execution
+from taskd_worker import App, Context, Fail, Flow, LimitExceeded, TaskFailed, _execution
+from taskd_worker._replay import digest as _digest
 
 strict = App("shop", edition="0.5")
 lenient = App("shop")

@@ -25,7 +25,7 @@ import { RUNTIME, type Runtime } from "./runtime.js";
 import { hasTracer } from "./span.js";
 import { documentOf, Group, Step } from "./steps.js";
 import { createTask, type Task } from "./task.js";
-import { TestBackend, type Testing } from "./testing.js";
+import { TestBackend, type Testing } from "./testing/backend.js";
 import type { Duration } from "./time.js";
 import { versionProblem } from "./versions.js";
 

@@ -24,4 +24,4 @@ export type { OutboxExecutor } from "./outbox/insertion.js";
 export { Outbox, type OutboxOptions } from "./outbox/outbox.js";
 export { chain, group, type Group, type Step } from "./steps.js";
 export type { Task } from "./task.js";
-export type { SubmittedTask, Testing } from "./testing.js";
+export type { SubmittedTask, Testing } from "./testing/backend.js";

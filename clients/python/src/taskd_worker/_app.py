@@ -9,11 +9,14 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from . import _json, _kinds, _typed
+from . import _kinds
 from ._client import Client
+from ._client.transport import Transport
 from ._context import Context
 from ._duration import Duration, seconds
 from ._edition import defaults_of
+from ._encoding import json as _json
+from ._encoding import typed as _typed
 from ._endpoints import Settings
 from ._flow import Flow
 from ._graph import Step
@@ -24,7 +27,6 @@ from ._kinds import KIND
 from ._options import Options
 from ._task import Task
 from ._testing import TestMode
-from ._transport import Transport
 from ._workflow import Workflow
 
 if TYPE_CHECKING:

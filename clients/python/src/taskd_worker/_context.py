@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from datetime import datetime, timezone
 from typing import Any
 
-from . import _json, _results
+from ._encoding import json as _json
+from ._encoding import results as _results
 from ._errors import Fail, TaskFailed, failure_of
 
 # The cluster's limits.

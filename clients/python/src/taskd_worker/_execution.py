@@ -10,8 +10,9 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from . import _django_db, _json, _sentry, _trace
+from . import _django_db, _sentry, _trace
 from ._context import Context, current
+from ._encoding import json as _json
 from ._errors import Fail, Interrupted, Retry, Snooze
 from ._handler import RETRY_ALL, Declined, Ended, Handler, Invocation
 from ._log import logger, warn_once
@@ -33,6 +34,11 @@ _DECLINE_SECONDS_MAX = 60
 End = dict[str, Any]
 
 _NO_HOOKS = nullcontext()
+
+# The packages whose frames are removed from the start of a traceback.
+_CORE_PACKAGES = frozenset(
+    f"taskd_worker{suffix}" for suffix in ("", "._client", "._encoding", "._replay", "._testing")
+)
 
 
 def is_async(app: App, kind: str, stub: Handler | None = None) -> bool:
@@ -223,7 +229,7 @@ class _Attempt:
 def application_frames(error: BaseException) -> TracebackType | None:
     """Returns the traceback without the SDK's frames at its start."""
     frames = error.__traceback__
-    while frames and frames.tb_frame.f_globals.get("__package__") == __package__:
+    while frames and frames.tb_frame.f_globals.get("__package__") in _CORE_PACKAGES:
         frames = frames.tb_next
     return frames
 

@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import Any, Generic, Literal, NoReturn, TypeVar
 
-from . import _digest, _json
-from ._decision import check_size
 from ._duration import Duration, milliseconds
+from ._encoding import json as _json
 from ._graph import Step
 from ._handle import check_step_name
-from ._replay import Replay
+from ._replay import digest as _digest
+from ._replay.decision import check_size
+from ._replay.replay import Replay
 from ._submit import Call
 
 R = TypeVar("R")

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Generic, TypeVar, overload
 
 from . import _submit
+from ._client.transport import Transport
 from ._handle import Handle
 from ._submit import Call, Node
-from ._transport import Transport
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)

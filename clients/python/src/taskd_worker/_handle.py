@@ -13,11 +13,13 @@ from dataclasses import dataclass
 from typing import Any, Generic, NoReturn, TypeVar
 from urllib.parse import quote
 
-from . import _json, _results, _waiting
-from ._backoff import Backoff
+from ._client import waiting as _waiting
+from ._client.backoff import Backoff
+from ._client.transport import Operation, Request, Transport
 from ._duration import Duration, seconds
+from ._encoding import json as _json
+from ._encoding import results as _results
 from ._errors import RequestError, ResultExpired, TaskdError, failure_of
-from ._transport import Operation, Request, Transport
 
 R_co = TypeVar("R_co", covariant=True)
 

@@ -9,12 +9,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from . import _payload
 from ._context import Context
+from ._encoding import payload as _payload
+from ._encoding.payload import Payload
+from ._encoding.signature import Signature, parameters_of
 from ._errors import Fail, Retry, Snooze, TaskFailed, failure_of
 from ._options import Spec
-from ._payload import Payload
-from ._signature import Signature, parameters_of
 
 RetryOn = type[BaseException] | Iterable[type[BaseException]]
 

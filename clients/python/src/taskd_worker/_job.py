@@ -7,9 +7,9 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from . import _json
+from ._client.transport import Operation, Request, Transport
+from ._encoding import json as _json
 from ._handle import Handle
-from ._transport import Operation, Request, Transport
 
 if TYPE_CHECKING:
     from ._app import App

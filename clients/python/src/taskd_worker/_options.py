@@ -9,8 +9,9 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import Any, Literal, TypedDict
 
-from . import _json, _trace
+from . import _trace
 from ._duration import Duration, milliseconds
+from ._encoding import json as _json
 
 
 class Options(TypedDict, total=False):

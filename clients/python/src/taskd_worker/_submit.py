@@ -7,11 +7,12 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote
 
-from . import _json, _trace
+from . import _trace
+from ._client.transport import Operation, Request, Transport
+from ._encoding import json as _json
 from ._errors import RequestError
 from ._handle import Handle, message_members
 from ._options import Spec
-from ._transport import Operation, Request, Transport
 
 if TYPE_CHECKING:
     from ._app import App

@@ -8,14 +8,17 @@ import pickle
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from . import _json, _kinds, _payload, _pickling, _submit
+from . import _kinds, _submit
+from ._client.transport import replaying
 from ._context import Context
+from ._encoding import json as _json
+from ._encoding import payload as _payload
+from ._encoding import pickling as _pickling
+from ._encoding.signature import Signature
 from ._graph import Group, Step
 from ._handle import Handle
 from ._handler import Failure, FailureCallback, Handler, Invocation, RetryPolicy
 from ._options import Options, Spec
-from ._signature import Signature
-from ._transport import replaying
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack

@@ -7,15 +7,15 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from . import _payload
 from ._context import Context
+from ._encoding import payload as _payload
+from ._encoding.signature import parameters_of
 from ._errors import Fail
 from ._flow import Flow
 from ._handler import RETRY_ALL, Declined, Invocation
-from ._history import History
 from ._options import Spec
-from ._replay import Replay, not_async
-from ._signature import parameters_of
+from ._replay.history import History
+from ._replay.replay import Replay, not_async
 from ._submit import Call
 from ._task import Task
 

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from .. import _trace
+from .._client.transport import Request, reject_in_workflow
 from .._graph import Step
 from .._handle import Handle
 from .._submit import Call
-from .._transport import Request, reject_in_workflow
 from . import admission, drivers, rows, url
 from .database import Database
 from .insertion import Inserter

@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable
 
 from .._client import Client
+from .._client.transport import Request
 from .._errors import RequestError
-from .._transport import Request
 from . import sql
 from .database import Row
 from .delivery import Delivery

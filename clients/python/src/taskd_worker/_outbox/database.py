@@ -17,7 +17,7 @@ from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from typing import Any
 
-from .. import _json
+from .._encoding import json as _json
 from .._errors import RequestError
 from . import drivers, sql
 

@@ -7,11 +7,12 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from .. import _json, _waiting
 from .._client import Client
+from .._client import waiting as _waiting
+from .._client.transport import Request
+from .._encoding import json as _json
 from .._errors import RequestError
 from .._log import logger
-from .._transport import Request
 from . import sql
 from .database import Row
 from .table import UNCANCELLED, UNKNOWN, Table

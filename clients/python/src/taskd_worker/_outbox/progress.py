@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from .. import _json
+from .._encoding import json as _json
 from . import identity, sql
 from .database import DatabaseError, Row
 from .table import Table, lag_ms

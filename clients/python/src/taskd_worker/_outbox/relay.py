@@ -14,9 +14,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from .. import _json
-from .._backoff import Backoff
 from .._client import Client
+from .._client.backoff import Backoff
+from .._encoding import json as _json
 from .._endpoints import Settings
 from .._errors import RequestError
 from .._log import logger

@@ -13,10 +13,10 @@ from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from .. import _json
-from .._backoff import Backoff
+from .._client.backoff import Backoff
+from .._client.transport import Request, Transport, adrive, drive
+from .._encoding import json as _json
 from .._errors import RequestError
-from .._transport import Request, Transport, adrive, drive
 from . import ownership, sql
 from .database import TIMEOUT_SECONDS, Row
 from .delivery import Delivery

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Any
 
-from .. import _json
+from .._encoding import json as _json
 from . import sql
 
 _ROWS_MAX = sql.number("chunk_rows")

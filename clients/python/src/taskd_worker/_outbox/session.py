@@ -8,10 +8,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from .. import _json
 from .._client import Client
+from .._client.transport import Request
+from .._encoding import json as _json
 from .._errors import RequestError
-from .._transport import Request
 from . import sql
 
 _KINDS_MAX = sql.number("sync_kinds")

@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
-from .. import _json
+from .._encoding import json as _json
 from . import identity, sql
 from .database import TIMEOUT_SECONDS, Database, Row
 

@@ -7,8 +7,8 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from .. import _json
 from .._context import TIME_LIMIT_ERROR
+from .._encoding import json as _json
 from .._execution import End
 from .._span import Outline
 from .channel import TEXT_BYTES_MAX, Key

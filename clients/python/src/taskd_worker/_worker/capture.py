@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import BinaryIO
 
-from .._transport import replaying
+from .._client.transport import replaying
 from . import offloading, streams
 from .channel import TEXT_BYTES_MAX
 from .logs import log

@@ -33,7 +33,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any
 
-from .. import _json
+from .._encoding import json as _json
 
 # The task ID and the attempt number.
 Key = tuple[str, int]

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
 
-from .. import _dry_run
 from .._app import App
+from .._client.transport import Request
 from .._errors import RequestError
-from .._transport import Request
+from .._replay import dry_run as _dry_run
 from .._workflow import Workflow
 from . import loading, output
 from .time_limit import exit_after

@@ -13,8 +13,9 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from typing import Any
 
-from .. import __version__, _json
+from .. import __version__
 from .._duration import seconds
+from .._encoding import json as _json
 from .._outbox.sql import Statements
 from . import check, histories, loading, logs, outbox_commands, output
 

@@ -17,11 +17,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from .. import _json
 from .._client import Client
+from .._client.transport import Request
+from .._encoding import json as _json
 from .._endpoints import DEV_CONFIG, DEV_DIRECTORY, DEV_SOCKET, Settings
 from .._errors import RequestError
-from .._transport import Request
 from .guard import signal_on_parent_death
 
 _START_SECONDS_MAX = 60.0

@@ -21,13 +21,13 @@ from typing import Any
 
 from .. import _execution
 from .._app import App
-from .._backoff import Backoff
+from .._client.backoff import Backoff
+from .._client.transport import Request
 from .._context import Context
 from .._errors import RequestError
 from .._execution import End
 from .._log import logger
 from .._span import AttemptSpan
-from .._transport import Request
 from . import capture, channel, scopes, subprocesses, telemetry
 from .channel import Key, Message
 from .children import Children

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from .._pickling import namespaces
+from .._encoding.pickling import namespaces
 from .origin import is_application
 
 

@@ -10,9 +10,9 @@ import socket
 import threading
 from collections.abc import Callable, Sequence
 
-from .._backoff import Backoff
+from .._client.backoff import Backoff
+from .._client.http import Connection, Response
 from .._endpoints import Endpoint
-from .._http import Connection, Response
 
 # One connection waits for work, and another one interrupts it. The third covers a late 409. This
 # bound applies to each node.

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from .. import _json
 from .._client import Client
+from .._encoding import json as _json
 from .._endpoints import Settings
 from .._errors import RequestError
 from .._outbox import ownership, sql

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from .._backoff import Backoff
+from .._client.backoff import Backoff
 from .channel import Incident, Key, Message
 from .guard import CLOCK_CHECK_SECONDS, clock
 from .logs import log

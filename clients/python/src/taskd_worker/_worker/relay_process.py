@@ -12,8 +12,8 @@ import sys
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from .. import _json
-from .._backoff import Backoff
+from .._client.backoff import Backoff
+from .._encoding import json as _json
 from .._outbox import sql
 from .guard import clock
 from .logs import log

@@ -12,7 +12,7 @@ import traceback
 from contextlib import suppress
 from typing import Any
 
-from .. import _json
+from .._encoding import json as _json
 from .._outbox import sql
 from .._outbox.relay import Relay, without_credentials
 from . import loading

@@ -5,11 +5,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Mapping
 
-from .. import _json
 from .._client import Client
+from .._client.transport import Request
+from .._encoding import json as _json
 from .._endpoints import Settings
 from .._errors import RequestError
-from .._transport import Request
 from .logs import log
 
 _REQUEST_SECONDS = 60.0

@@ -15,9 +15,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any
 
-from .. import _django_db, _json
+from .. import _django_db
 from .._app import App
 from .._context import Context
+from .._encoding import json as _json
 from .._log import logger
 from .work import Work
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, NamedTuple
 
-from .. import _json
+from .._encoding import json as _json
 from .channel import Key
 
 # The protocol's limits. Ends are measured in encoded form, which is larger than their results.

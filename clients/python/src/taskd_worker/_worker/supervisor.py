@@ -16,8 +16,8 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any
 
+from .._client.http import Response
 from .._endpoints import Endpoint, Settings
-from .._http import Response
 from . import sources
 from .attempts import Attempts
 from .channel import Message

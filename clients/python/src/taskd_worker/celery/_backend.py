@@ -15,10 +15,10 @@ from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.result import result_from_tuple
 from kombu.exceptions import EncodeError
 
-from .._backoff import Backoff
+from .._client.backoff import Backoff
+from .._client.waiting import IDS_MAX, WAIT_SECONDS_MAX
 from .._errors import RequestError, ResultExpired
 from .._log import warn_once
-from .._waiting import IDS_MAX, WAIT_SECONDS_MAX
 from . import _chords, _codec, _delivery, _generators, _records, _slots, _states
 from ._cluster import OUTAGE_SECONDS, Cluster, Json, cluster_of, now_ms
 from ._transport import as_broker

@@ -27,8 +27,8 @@ from celery.utils.functional import maybe_list
 from kombu import serialization
 from kombu.exceptions import EncodeError
 
-from .. import _json
 from .._context import Context
+from .._encoding import json as _json
 from .._errors import RequestError, ResultExpired, Snooze
 from .._log import logger
 from . import _codec, _delivery, _propagation, _records, _revocation, _slots, _states

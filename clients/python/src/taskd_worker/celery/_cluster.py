@@ -17,12 +17,13 @@ from typing import Any
 
 from celery.exceptions import ImproperlyConfigured
 
-from .. import _context, _json, _kinds
+from .. import _context, _kinds
 from .._app import App
+from .._client.transport import Request
+from .._encoding import json as _json
 from .._errors import RequestError
 from .._log import warn_once
 from .._outbox import Outbox, admission, rows
-from .._transport import Request
 from . import _codec
 
 # The keys of `broker_transport_options`.

@@ -6,7 +6,7 @@ from typing import Any
 
 from kombu.exceptions import EncodeError
 
-from .. import _json
+from .._encoding import json as _json
 
 JSON = "application/json"
 

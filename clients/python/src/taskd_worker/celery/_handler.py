@@ -26,8 +26,8 @@ from kombu.asynchronous.timer import Timer
 from kombu.exceptions import ContentDisallowed, DecodeError
 from kombu.serialization import prepare_accept_content
 
-from .. import _json
 from .._context import TIME_LIMIT_ERROR, Context
+from .._encoding import json as _json
 from .._errors import Fail, Interrupted, RequestError
 from .._execution import End, describe_error
 from .._handler import Declined

@@ -15,7 +15,7 @@ import kombu
 from celery.utils.time import maybe_iso8601, maybe_make_aware
 from kombu.utils import json as kombu_json
 
-from .. import _json
+from .._encoding import json as _json
 from .._errors import Fail
 from . import _codec
 

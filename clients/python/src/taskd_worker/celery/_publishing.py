@@ -14,8 +14,8 @@ from typing import Any
 
 from kombu.exceptions import EncodeError
 
-from .. import _json
 from .._context import Context
+from .._encoding import json as _json
 from .._errors import Fail, RequestError
 from .._log import logger
 from .._outbox import admission

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from celery import states
 
-from .. import _json
+from .._encoding import json as _json
 from .._errors import RequestError
 from . import _codec, _slots, _vacancies
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name

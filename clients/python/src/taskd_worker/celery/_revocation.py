@@ -14,7 +14,7 @@ from typing import Any
 from celery import states
 from celery.utils.functional import maybe_list
 
-from .. import _json
+from .._encoding import json as _json
 from .._errors import RequestError
 from .._log import warn_once
 from . import _delivery, _records, _slots, _vacancies

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from celery import states
 from celery.exceptions import BackendStoreError, TaskRevokedError, WorkerLostError
 
-from .. import _json
+from .._encoding import json as _json
 from .._errors import RequestError
 from .._log import logger
 from . import _codec, _delivery, _records, _revocation, _slots

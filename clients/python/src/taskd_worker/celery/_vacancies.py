@@ -21,7 +21,7 @@ import uuid
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from .. import _json
+from .._encoding import json as _json
 from .._errors import RequestError
 from . import _codec, _slots
 from ._cluster import INTERNAL_PRIORITY, Cluster, Json, display_name, is_transient

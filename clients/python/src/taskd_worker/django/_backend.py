@@ -22,13 +22,14 @@ from django.db import connections
 from django.utils import timezone as django_timezone
 from django.utils.module_loading import autodiscover_modules
 
-from .. import _json, _kinds, _submit
+from .. import _kinds, _submit
 from .._app import TASK_ID, App
+from .._client.transport import Operation, Request
+from .._encoding import json as _json
 from .._errors import RequestError
 from .._kinds import KIND
 from .._options import Spec
 from .._outbox import WINDOW, Outbox, admission
-from .._transport import Operation, Request
 from . import _commit, _outbox
 from ._compat import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
 from ._definition import definition_of, overrides_of, signature_of

@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 
 from django.db import connections
 
-from .._transport import Request, Transport
+from .._client.transport import Request, Transport
 
 
 class _Submission:

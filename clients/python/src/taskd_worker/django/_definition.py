@@ -7,9 +7,9 @@ import functools
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from .._encoding.signature import Signature
 from .._handler import RETRY_ALL, Failure, RetryOn, RetryPolicy, check_callback
 from .._options import Options, Spec
-from .._signature import Signature
 from ._compat import base
 
 if TYPE_CHECKING:

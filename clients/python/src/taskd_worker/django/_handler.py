@@ -15,13 +15,14 @@ from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
-from .. import _kinds, _payload
+from .. import _kinds
 from .._app import App
 from .._context import Context
+from .._encoding import payload as _payload
+from .._encoding.payload import Payload
 from .._errors import Fail, Snooze
 from .._handler import Declined, Handler, Invocation, failure_in
 from .._options import Spec
-from .._payload import Payload
 from ._backend import TaskdBackend
 from ._compat import base, signals, tasks
 from ._definition import definition_of, has_callbacks, signature_of

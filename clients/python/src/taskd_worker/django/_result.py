@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from .. import _results
+from .._encoding import results as _results
 from ._compat import base
 
 

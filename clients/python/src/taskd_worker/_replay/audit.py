@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 
-from ._log import logger
+from .._log import logger
 
 # Bounds the steps that a warning names.
 _NAMES_MAX = 10

@@ -17,19 +17,22 @@ from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, Literal, NoReturn, TypeVar
 
-from . import _json, _replay_log, _results, _trace
-from ._audit import Audit
-from ._decision import UPGRADE_HINT, Decision, Exceeded
-from ._edition import Defaults
-from ._errors import Fail, LimitExceeded, MessageTimeout, SignalTimeout, TaskdError, TaskFailed, failure_of
-from ._execution import application_frames, describe_error
-from ._exits import is_application
-from ._handle import check_step_name
-from ._history import LEVEL, History
-from ._log import warn_once
-from ._restart import Restart
-from ._submit import Call
-from ._transport import replaying
+from .. import _trace
+from .._client.transport import replaying
+from .._edition import Defaults
+from .._encoding import json as _json
+from .._encoding import results as _results
+from .._errors import Fail, LimitExceeded, MessageTimeout, SignalTimeout, TaskdError, TaskFailed, failure_of
+from .._execution import application_frames, describe_error
+from .._handle import check_step_name
+from .._log import warn_once
+from .._submit import Call
+from . import log as _replay_log
+from .audit import Audit
+from .decision import UPGRADE_HINT, Decision, Exceeded
+from .exits import is_application
+from .history import LEVEL, History
+from .restart import Restart
 
 T = TypeVar("T")
 

@@ -12,9 +12,9 @@ from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
-from . import _json
-from ._errors import Fail
-from ._log import warn_once
+from .._errors import Fail
+from .._log import warn_once
+from . import json as _json
 
 # The only key of the object that replaces a result without a JSON form. Its value is the reason.
 _UNSERIALIZABLE = "$unserializable"

@@ -1,6 +1,6 @@
 // The history of a workflow in test mode. It follows docs/reference/worker-protocol.md.
 
-import { randomId } from "./id.js";
+import { randomId } from "../id.js";
 import {
   type Cleanup,
   type Decision,
@@ -9,8 +9,8 @@ import {
   type NewStep,
   type StepRecord,
   type TaskResult,
-} from "./protocol.js";
-import type { Arrival, Inbox } from "./testing-inbox.js";
+} from "../protocol.js";
+import type { Arrival, Inbox } from "./inbox.js";
 
 // The cluster's charges for an entry of the history, and for an error.
 const ITEM_BYTES = 100;

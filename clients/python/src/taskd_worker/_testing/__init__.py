@@ -15,17 +15,17 @@ from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import unquote
 
-from . import _execution
-from ._context import Context, current
-from ._duration import Duration, milliseconds
-from ._errors import RequestError
-from ._handler import Handler, Invocation
-from ._task import Task
-from ._testing_queue import UNFINISHED, Queue, Record, Submitted
-from ._transport import Request, Transport
+from .. import _execution
+from .._client.transport import Request, Transport
+from .._context import Context, current
+from .._duration import Duration, milliseconds
+from .._errors import RequestError
+from .._handler import Handler, Invocation
+from .._task import Task
+from .queue import UNFINISHED, Queue, Record, Submitted
 
 if TYPE_CHECKING:
-    from ._app import App
+    from .._app import App
 
 T = TypeVar("T")
 

@@ -8,15 +8,17 @@ from contextlib import redirect_stdout
 from traceback import walk_tb
 from typing import Any, Literal, NoReturn
 
-from . import _execution, _payload, _replay_log
-from ._context import Context, current
-from ._exits import is_application
-from ._handle import FINAL_STATES
-from ._handler import Declined
-from ._history import History
-from ._replay import Replay, place
-from ._submit import Call
-from ._workflow import Workflow
+from .. import _execution
+from .._context import Context, current
+from .._encoding import payload as _payload
+from .._handle import FINAL_STATES
+from .._handler import Declined
+from .._submit import Call
+from .._workflow import Workflow
+from . import log as _replay_log
+from .exits import is_application
+from .history import History
+from .replay import Replay, place
 
 
 def problem_of(workflow: Workflow, start: Mapping[str, Any]) -> str | None:

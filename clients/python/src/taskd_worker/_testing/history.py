@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
-from ._errors import RequestError
-from ._history import LEVEL
+from .._errors import RequestError
+from .._replay.history import LEVEL
 
 # The state of a task or a gate, with its result or error.
 Outcome = dict[str, Any]

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Generator
 from contextvars import ContextVar
 from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar
 
-from ._errors import RequestError
+from .._errors import RequestError
 
 S = TypeVar("S")
 T = TypeVar("T")

@@ -93,7 +93,7 @@ class Exits:
 
 
 def is_application(frame: FrameType) -> bool:
-    return frame.f_globals.get("__name__", "").partition(".")[0] not in (__package__, "contextlib")
+    return frame.f_globals.get("__name__", "").partition(".")[0] not in ("taskd_worker", "contextlib")
 
 
 def _is_leaving_with(frame: FrameType) -> bool:

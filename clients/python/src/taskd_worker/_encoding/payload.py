@@ -3,9 +3,10 @@
 import re
 from typing import Any, NamedTuple
 
-from . import _json, _trace
-from ._context import Context
-from ._errors import Fail
+from .. import _trace
+from .._context import Context
+from .._errors import Fail
+from . import json as _json
 
 _SHAPE = '{"args": [...], "kwargs": {...}}'
 

@@ -10,9 +10,10 @@ from contextlib import suppress
 from inspect import Parameter
 from typing import Any, NamedTuple
 
-from . import _json, _results
-from ._log import warn_once
-from ._typed import Codec, UnsupportedType
+from .._log import warn_once
+from . import json as _json
+from . import results as _results
+from .typed import Codec, UnsupportedType
 
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _INJECTED_HINT = "if a decorator supplies arguments, name them in injected=[...]"

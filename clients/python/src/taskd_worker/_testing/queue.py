@@ -11,12 +11,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from . import _execution
-from ._context import Context
-from ._duration import milliseconds
-from ._handler import Handler
-from ._testing_series import Series
-from ._testing_workflow import Run
+from .. import _execution
+from .._context import Context
+from .._duration import milliseconds
+from .._handler import Handler
+from .series import Series
+from .workflow import Run
 
 UNFINISHED = ("blocked", "queued", "scheduled", "running")
 

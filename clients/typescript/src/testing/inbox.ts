@@ -1,8 +1,8 @@
 // The signals and the unread messages of a workflow in test mode, which outlast a restart.
 
-import { RequestError } from "./errors.js";
-import type { Message } from "./message.js";
-import type { TaskDocument } from "./protocol.js";
+import { RequestError } from "../errors.js";
+import type { Message } from "../message.js";
+import type { TaskDocument } from "../protocol.js";
 
 /** The cluster's limit for signals, for unread messages, and for the retained keys of read messages. */
 const EVENTS_MAX = 1000;

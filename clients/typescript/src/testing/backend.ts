@@ -1,14 +1,14 @@
 // The test mode: an in-memory queue that runs attempts with the same code as a worker.
 
-import { type Backend, checkMembers, unknownTask } from "./backend.js";
-import type { Codec } from "./codec.js";
-import { currentAttempt } from "./context.js";
-import type { Handler } from "./definition.js";
-import { RequestError, ResultExpired } from "./errors.js";
-import type { Status } from "./handle.js";
-import { randomId } from "./id.js";
-import type { Message } from "./message.js";
-import { parsePayload } from "./payload.js";
+import { type Backend, checkMembers, unknownTask } from "../backend.js";
+import type { Codec } from "../codec.js";
+import { currentAttempt } from "../context.js";
+import type { Handler } from "../definition.js";
+import { RequestError, ResultExpired } from "../errors.js";
+import type { Status } from "../handle.js";
+import { randomId } from "../id.js";
+import type { Message } from "../message.js";
+import { parsePayload } from "../payload.js";
 import type {
   Decision,
   History,
@@ -19,11 +19,11 @@ import type {
   Submission,
   TaskDocument,
   TaskResult,
-} from "./protocol.js";
-import type { Runtime } from "./runtime.js";
-import { createStub, type Implementation, type Task } from "./task.js";
-import { type Final, Run } from "./testing-workflow.js";
-import { type Duration, milliseconds } from "./time.js";
+} from "../protocol.js";
+import type { Runtime } from "../runtime.js";
+import { createStub, type Implementation, type Task } from "../task.js";
+import { type Final, Run } from "./workflow.js";
+import { type Duration, milliseconds } from "../time.js";
 
 /** Bounds the wait for the result of a task that keeps snoozing. */
 const SNOOZES_MAX = 100;

@@ -7,8 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from ._testing_queue import Queue
-    from ._testing_workflow import Run
+    from .queue import Queue
+    from .workflow import Run
 
 
 class Series:

@@ -8,9 +8,9 @@ import time
 from collections.abc import Collection
 from typing import Any
 
-from . import _json
-from ._errors import RequestError
-from ._transport import Operation, Request, Transport
+from .._encoding import json as _json
+from .._errors import RequestError
+from .transport import Operation, Request, Transport
 
 # The limit of one request.
 IDS_MAX = 1000

@@ -10,7 +10,7 @@ from datetime import datetime
 from types import SimpleNamespace
 from typing import Any
 
-from . import _json
+from . import json as _json
 
 # The first version that can validate a model by field name, regardless of its aliases.
 _PYDANTIC_MIN = (2, 11)

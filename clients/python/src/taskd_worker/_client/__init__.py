@@ -9,11 +9,11 @@ import time
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
 
-from ._backoff import Backoff
-from ._endpoints import Endpoint, Settings
-from ._errors import RequestError
-from ._http import Connection, Response
-from ._transport import Request, Transport
+from .._endpoints import Endpoint, Settings
+from .._errors import RequestError
+from .backoff import Backoff
+from .http import Connection, Response
+from .transport import Request, Transport
 
 # A node that has not responded in this time is skipped. The time doubles whenever all nodes have exceeded it,
 # because a timeout closes the connection, and makes a slow node repeat its work.

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from traceback import walk_stack, walk_tb
 from types import FrameType, TracebackType
 
-from ._blocks import blocks_around
-from ._exits import Exits, is_application
+from .blocks import blocks_around
+from .exits import Exits, is_application
 
 
 class Restart(BaseException):

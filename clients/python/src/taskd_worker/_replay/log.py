@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from ._log import logger as sdk_logger
+from .._log import logger as sdk_logger
 
 # Bounds the records that a replay retains in case it fails.
 _WITHHELD_MAX = 100

@@ -11,9 +11,9 @@ import socket
 import ssl
 from typing import Any, NamedTuple
 
-from . import _json
-from ._endpoints import Endpoint
-from ._errors import RequestError
+from .._encoding import json as _json
+from .._endpoints import Endpoint
+from .._errors import RequestError
 
 _HEAD_BYTES_MAX = 64 * 1024
 

@@ -6,15 +6,15 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from . import _json
-from ._decision import HISTORY_BYTES_MAX, published_problem
-from ._duration import milliseconds
-from ._errors import RequestError, failure_of
-from ._log import logger
-from ._testing_history import Inbox, Journal, Outcome
+from .._duration import milliseconds
+from .._encoding import json as _json
+from .._errors import RequestError, failure_of
+from .._log import logger
+from .._replay.decision import HISTORY_BYTES_MAX, published_problem
+from .history import Inbox, Journal, Outcome
 
 if TYPE_CHECKING:
-    from ._testing_queue import Queue, Record
+    from .queue import Queue, Record
 
 # The cluster's limit for the number of a workflow's ancestors.
 _DEPTH_MAX = 8

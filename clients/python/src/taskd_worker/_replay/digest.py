@@ -6,8 +6,9 @@ from collections.abc import Mapping, Sequence, ValuesView
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from . import _json, _results
-from ._errors import Fail
+from .._encoding import json as _json
+from .._encoding import results as _results
+from .._errors import Fail
 
 # The lowest bits identify the algorithm. Languages represent equal arguments differently, such as 1.0 and 1.
 _ALGORITHM_MASK = 0xF

@@ -6,8 +6,8 @@ import json
 from collections import deque
 from typing import Any, Literal
 
-from . import _json
-from ._history import History
+from .._encoding import json as _json
+from .history import History
 
 # The cluster's limits.
 STEPS_MAX = 1000

@@ -1,8 +1,8 @@
 // The workflow engine of test mode. Its sleeps and timeouts use a simulated clock.
 
-import { RequestError } from "./errors.js";
-import { randomId } from "./id.js";
-import type { Message } from "./message.js";
+import { RequestError } from "../errors.js";
+import { randomId } from "../id.js";
+import type { Message } from "../message.js";
 import {
   type Cleanup,
   type Decision,
@@ -12,11 +12,11 @@ import {
   type RemoteError,
   type Submission,
   type TaskDocument,
-} from "./protocol.js";
-import { publishedProblem } from "./replay/additions.js";
-import { Inbox, type Unread } from "./testing-inbox.js";
-import { Journal } from "./testing-journal.js";
-import { milliseconds } from "./time.js";
+} from "../protocol.js";
+import { publishedProblem } from "../replay/additions.js";
+import { Inbox, type Unread } from "./inbox.js";
+import { Journal } from "./journal.js";
+import { milliseconds } from "../time.js";
 
 /** The cluster's limit for the number of a workflow's ancestors. */
 const DEPTH_MAX = 8;

@@ -1,0 +1,1 @@
+"""Converts arguments, results and payloads to and from JSON, and pickles tasks by reference."""

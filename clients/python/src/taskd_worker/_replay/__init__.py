@@ -1,0 +1,1 @@
+"""Replays workflow functions against their history."""
