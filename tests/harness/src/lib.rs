@@ -9,6 +9,7 @@
 //! | [`s3`] | S3 servers on loopback, and a client that is independent of taskd |
 //! | [`namespace`], [`Network`], [`Disk`], [`WallClock`] | machines of their own, and faults in them |
 //! | [`trace`], [`usage`], [`stats`], [`progress`] | what tasks saw, what processes cost, and how figures are shown |
+//! | [`Stopwatch`], [`promptly`] | latency bounds that exclude the delays of a busy machine |
 //! | the rest, with the feature `servers` | servers and faults for tests in an async runtime |
 //!
 //! ```no_run
@@ -89,6 +90,9 @@ pub use zookeeper::missing;
 mod servers;
 #[cfg(feature = "servers")]
 pub use servers::*;
+
+mod stopwatch;
+pub use stopwatch::{Stopwatch, promptly};
 
 mod skip;
 pub use skip::{REQUIRE_ALL, SKIP_PREFIX, faketime_or_skip, program_or_skip, require_all, skip};

@@ -144,14 +144,15 @@ mod tests {
 
     use super::*;
 
-    const WITHIN: Duration = Duration::from_millis(300);
+    const WITHIN: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn every_question_ends() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         // The kernel accepts the connection, but nothing responds.
-        assert_eq!(query("127.0.0.1", port, Word::Srvr, WITHIN).await, Err(Silence::Late));
+        let brief = Duration::from_millis(300);
+        assert_eq!(query("127.0.0.1", port, Word::Srvr, brief).await, Err(Silence::Late));
         drop(listener);
         assert_eq!(query("127.0.0.1", port, Word::Srvr, WITHIN).await, Err(Silence::NotListening));
 

@@ -6,7 +6,7 @@ use clock::BootClock;
 use coord::{
     ClientRuntime, Fence, Layout, Link, LinkState, Mode, Op, Options, ReadBack, Session, Undo, Write,
 };
-use harness::until;
+use harness::{promptly, until};
 
 /// The session timeout of the tests: four ticks of the harness's servers.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,12 +27,12 @@ pub(crate) fn layout() -> Layout {
     Layout::new("/test/taskd")
 }
 
-/// Opens a session and creates the base nodes of the layout.
+/// Opens a session whose calls outlast the delays of a busy machine, and creates the layout's base nodes.
 pub(crate) async fn session(hosts: impl Into<String>) -> Session {
+    let options = Options { call_deadline: SOON, ..options(hosts) };
     let runtime = ClientRuntime::start().expect("threads can be started");
-    let session = Session::connect(&options(hosts), runtime, BootClock::shared())
-        .await
-        .expect("a session can be opened");
+    let session =
+        Session::connect(&options, runtime, BootClock::shared()).await.expect("a session can be opened");
     skeleton(&session.link()).await;
     session
 }
@@ -40,6 +40,12 @@ pub(crate) async fn session(hosts: impl Into<String>) -> Session {
 /// Creates the base nodes. Retries, because a busy disk may exceed the call deadline of these tests.
 pub(crate) async fn skeleton(link: &Link) {
     until("the skeleton is there", SOON * 3, async || layout().ensure(link).await.ok()).await;
+}
+
+/// Checks that the client's thread exits within a second, instead of continuing to connect.
+pub(crate) async fn assert_no_thread(runtime: &ClientRuntime) {
+    let exited = promptly("the exit of the client's thread", Duration::from_secs(1), runtime.shutdown(SOON));
+    assert!(exited.await, "the client's thread is still running");
 }
 
 pub(crate) fn create(path: &str, mode: Mode) -> Op {

@@ -87,9 +87,15 @@ async fn it_lapses_before_the_server_expires_the_session_and_comes_back() {
     // With all traffic dropped, the lease expires first, and then the server expires the session.
     proxy.blackhole();
     let blackout = BootClock.now();
-    until("the lease has ended", SOON, async || (!flag.holds()).then_some(())).await;
-    let lapsed = BootClock.now().since(blackout);
-    assert!(lapsed <= timing(&link).term() + Duration::from_millis(500), "{lapsed:?}");
+    let bound = timing(&link).term() + Duration::from_millis(500);
+    until("the lease has ended", SOON, async || {
+        // The time is read before the flag, so a delay of this thread cannot fail the test.
+        let silence = BootClock.now().since(blackout);
+        let holds = flag.holds();
+        assert!(!holds || silence <= bound, "the lease still holds after {silence:?}");
+        (!holds).then_some(())
+    })
+    .await;
     assert!(witness.link().exists("/test/leader").await.unwrap().is_some(), "the lease outlived the session");
     crate::common::absent(&witness.link(), "/test/leader").await;
     state(&lease, "lost", |state| matches!(state, LeaseState::Lost { .. })).await;

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clock::BootClock;
 use coord::{ClientRuntime, ConnectError, Options, Session};
-use harness::{Keeper, Zoo};
+use harness::{Keeper, Stopwatch, Zoo};
 use nix::sched::{CloneFlags, unshare};
 
 /// The address of the ZooKeeper server.
@@ -120,14 +120,14 @@ fn answer(query: &[u8]) -> Vec<u8> {
     reply
 }
 
-/// Retries opening a session, as a node does, and returns the elapsed time.
+/// Retries opening a session, as a node does, and returns the elapsed time without the machine's delays.
 async fn joins(runtime: &Arc<ClientRuntime>, hosts: &str) -> Duration {
     let options = Options::new(hosts, "/taskd");
-    let began = Instant::now();
+    let began = Stopwatch::start();
     loop {
         match Session::connect(&options, Arc::clone(runtime), BootClock::shared()).await {
             Ok(session) => {
-                let took = began.elapsed();
+                let took = began.elapsed().saturating_sub(began.lost());
                 session.close(SOON).await.expect("it closes");
                 return took;
             }

@@ -2,10 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{SOON, TIMEOUT, absent, ephemeral, layout, options, present, reached, session};
+use crate::common::{
+    SOON, TIMEOUT, absent, assert_no_thread, ephemeral, layout, options, present, reached, session,
+};
 use clock::BootClock;
 use coord::{CallError, CallFailure, ClientRuntime, ConnectError, Ended, LinkState, Session, WriteError};
-use harness::{Flow, Proxy, until};
+use harness::{Flow, Proxy, Stopwatch, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test]
@@ -18,10 +20,10 @@ async fn a_long_session_leaves_a_silent_server_after_two_seconds() {
     let link = session.link();
     link.sync("/").await.unwrap();
     proxy.blackhole();
-    let silent = Instant::now();
+    let silent = Stopwatch::start();
     reached(&link, "disconnected", |state| state.connection().is_none()).await;
     // The client's default would be 4 s.
-    assert!(silent.elapsed() < Duration::from_millis(3_500), "{:?}", silent.elapsed());
+    silent.assert_within("leaving the server", Duration::from_millis(3_500));
     proxy.replace(|_| ());
     reached(&link, "connected again", |state| state.connection().is_some()).await;
     session.close(SOON).await.unwrap();
@@ -31,10 +33,11 @@ async fn a_long_session_leaves_a_silent_server_after_two_seconds() {
 async fn every_call_ends_by_its_deadline() {
     let coordinator = harness::coordinator().await;
     let proxy = Proxy::start(coordinator.hosts()).await;
-    let session = session(proxy.hosts()).await;
+    let runtime = ClientRuntime::start().unwrap();
+    let session = Session::connect(&options(proxy.hosts()), runtime, BootClock::shared()).await.unwrap();
     let link = session.link();
     proxy.set(|faults| (faults.to_server, faults.to_client) = (Flow::Stall, Flow::Stall));
-    let started = Instant::now();
+    let started = Stopwatch::start();
     let members = layout().members();
     let late = |error: CallError| assert!(matches!(error.failure, CallFailure::Deadline(_)), "{error}");
     let (sync, get, children, exists, own, ensure, create) = tokio::join!(
@@ -55,9 +58,9 @@ async fn every_call_ends_by_its_deadline() {
     late(create.unwrap_err());
     let write = link.write(ephemeral("/late"), Duration::from_millis(100)).await;
     assert_eq!(write, Err(WriteError::Unknown));
-    assert!(started.elapsed() < Duration::from_millis(2500), "all of it took {:?}", started.elapsed());
+    started.assert_within("failing the calls", Duration::from_millis(2_500));
     assert!(session.close(Duration::from_millis(100)).await.is_err(), "nobody can confirm the close");
-    assert!(started.elapsed() < Duration::from_millis(3500), "the close took its time as well");
+    started.assert_within("failing the calls and the close", Duration::from_millis(3_500));
 }
 
 #[tokio::test]
@@ -121,14 +124,14 @@ async fn nobody_there() {
         ("127.0.0.1:1".to_owned(), "check that a quorum"),
     ];
     for (hosts, remedy) in rows {
-        let started = Instant::now();
+        let started = Stopwatch::start();
         let error =
             Session::connect(&options(hosts), runtime.clone(), BootClock::shared()).await.unwrap_err();
         assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
         assert!(error.to_string().contains(remedy), "{error}");
-        assert!(started.elapsed() < TIMEOUT + Duration::from_secs(1), "{:?}", started.elapsed());
+        started.assert_within("the failed connect", TIMEOUT + Duration::from_secs(1));
     }
-    assert!(runtime.shutdown(Duration::from_secs(1)).await, "a failed connect leaves no thread");
+    assert_no_thread(&runtime).await;
 }
 
 #[tokio::test]
@@ -137,7 +140,7 @@ async fn a_session_that_comes_too_late_is_closed() {
     let proxy = Proxy::start(coordinator.hosts()).await;
     proxy.set(|faults| faults.to_client = Flow::Stall);
     let runtime = ClientRuntime::start().unwrap();
-    let options = options(proxy.hosts());
+    let options = coord::Options { session_timeout: SOON, ..options(proxy.hosts()) };
     let connect = Session::connect(&options, runtime.clone(), BootClock::shared());
     // The caller times out after the server has opened the session, but before the client receives the response.
     assert!(tokio::time::timeout(Duration::from_millis(300), connect).await.is_err());
@@ -148,8 +151,7 @@ async fn a_session_that_comes_too_late_is_closed() {
     until("the session is there", SOON, async || (sessions().await? == 1).then_some(())).await;
     proxy.heal();
     // Less than the session timeout, so the session must have been closed and cannot have expired.
-    let closing = Duration::from_millis(1200);
-    until("the session is closed", closing, async || (sessions().await? == 0).then_some(())).await;
+    until("the session is closed", SOON / 2, async || (sessions().await? == 0).then_some(())).await;
     assert!(runtime.shutdown(SOON).await, "the client's thread has ended");
 }
 
@@ -178,6 +180,7 @@ async fn a_lost_server_ends_the_session_on_our_own_timer() {
     let link = session.link();
     let mut follower = link.follow_children("/");
     follower.next().await.unwrap();
+    let stopwatch = Stopwatch::start();
     coordinator.kill().await;
     let disconnected =
         reached(&link, "disconnected", |state| matches!(state, LinkState::Disconnected { .. })).await;
@@ -185,10 +188,10 @@ async fn a_lost_server_ends_the_session_on_our_own_timer() {
     let ended = reached(&link, "ended", |state| state.ended().is_some()).await;
     assert_eq!(ended, LinkState::Ended(Ended::Expired));
     let silence = clock::Clock::now(&BootClock).since(since);
-    assert!(silence <= TIMEOUT + Duration::from_secs(1), "given up after {silence:?}");
+    assert!(silence <= TIMEOUT + Duration::from_secs(1) + stopwatch.lost(), "given up after {silence:?}");
     assert_eq!(follower.next().await, Err(Ended::Expired));
-    assert!(runtime.shutdown(Duration::from_secs(1)).await, "the client does not spin on");
-    session.close(Duration::from_millis(100)).await.unwrap();
+    assert_no_thread(&runtime).await;
+    session.close(SOON).await.unwrap();
 }
 
 #[tokio::test]

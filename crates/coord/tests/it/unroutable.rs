@@ -5,9 +5,10 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 use std::time::Duration;
 
+use crate::common::assert_no_thread;
 use clock::BootClock;
 use coord::{ClientRuntime, Ended, LinkState, Options, Session};
-use harness::{Keeper, Zoo, until};
+use harness::{Keeper, Zoo, promptly, until};
 use nix::sched::{CloneFlags, unshare};
 use zookeeper_client as zk;
 
@@ -77,15 +78,16 @@ fn our_session_ends_and_so_does_its_thread() {
         let mut state = session.link().state();
         route("del");
         let over = state.wait_for(|state| state.ended().is_some());
-        let over = *tokio::time::timeout(TIMEOUT * 2, over).await.expect("the session is given up").unwrap();
+        let over = promptly("the expiry", TIMEOUT * 2, tokio::time::timeout(SOON, over)).await;
+        let over = *over.expect("the session is given up").unwrap();
         assert_eq!(over, LinkState::Ended(Ended::Expired));
-        assert!(runtime.shutdown(Duration::from_secs(1)).await, "the client's thread has ended");
-        session.close(Duration::from_millis(100)).await.unwrap();
+        assert_no_thread(&runtime).await;
+        session.close(SOON).await.unwrap();
         // Further attempts also fail, and leave no spinning thread.
         for _ in 0..2 {
             Session::connect(&options, runtime.clone(), BootClock::shared()).await.unwrap_err();
         }
-        assert!(runtime.shutdown(Duration::from_secs(1)).await, "a failed connect leaves no thread");
+        assert_no_thread(&runtime).await;
         route("add");
         let session = Session::connect(&options, runtime, BootClock::shared()).await.unwrap();
         session.close(SOON).await.unwrap();

@@ -201,8 +201,8 @@ async fn who_says_nothing_keeps_nobody_out() {
     assert_eq!(beat(&client, "n2").await, Ok(node("n2")));
     let mut answer = Vec::new();
     // The eviction closes the connection long before the handshake timeout.
-    let ended = timeout(Duration::from_millis(500), silent.read_to_end(&mut answer)).await;
-    ended.unwrap().unwrap();
+    let ended = timeout(SOON, silent.read_to_end(&mut answer));
+    harness::promptly("the eviction", Duration::from_millis(500), ended).await.unwrap().unwrap();
     let Welcome::Refused { reason, .. } = decode(&answer[4..]).unwrap() else { panic!("{answer:?}") };
     assert!(reason.starts_with("too many pending handshakes"), "{reason}");
     peers.close().await;

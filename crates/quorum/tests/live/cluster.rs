@@ -94,7 +94,7 @@ async fn a_leader_that_is_cut_off_is_replaced_and_comes_back_as_a_follower() {
     cut.manner.ends.store(false, Ordering::SeqCst);
     let lease = cut.view().role.term().expect("it leads").lease.clone();
 
-    let started = Instant::now();
+    let started = harness::Stopwatch::start();
     proxy.blackhole();
     proxy.set(|faults| faults.refuse = true);
     let next = harness::until("another is elected", PATIENCE, async || {
@@ -104,9 +104,8 @@ async fn a_leader_that_is_cut_off_is_replaced_and_comes_back_as_a_follower() {
         Some(elected)
     })
     .await;
-    let took = started.elapsed();
-    println!("another leader after {took:?}");
-    assert!(took <= TIMEOUT + TICK + Duration::from_millis(500), "took {took:?}");
+    println!("another leader after {:?}", started.elapsed());
+    started.assert_within("the election", TIMEOUT + TICK + Duration::from_millis(500));
     let later = others[next].view().role.term().expect("it leads").token.epoch;
     assert!(later > epoch);
     cut.see("no session", |view| view.control.is_none() && view.member.is_none()).await;

@@ -167,10 +167,10 @@ async fn connecting_ends_by_its_deadline_or_when_cancelled() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(&format!("127.0.0.1:{port}"), "n1", dir.path());
     options.join_deadline = Duration::from_secs(3);
-    let started = Instant::now();
+    let started = harness::Stopwatch::start();
     let failed = Quorum::new(options.clone()).connect(CancellationToken::new()).await.map(|_| ());
     assert!(matches!(failed, Err(quorum::ConnectFailure::Failed { .. })), "{failed:?}");
-    assert!(started.elapsed() < Duration::from_secs(6), "took {:?}", started.elapsed());
+    started.assert_within("the failed connect", Duration::from_secs(6));
 
     let cancel = CancellationToken::new();
     let quorum = Quorum::new(options);

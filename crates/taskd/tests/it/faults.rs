@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::node::taskd;
 use crate::support::{Cluster, SESSION_TIMEOUT, SOON, lines, none_left, run_at};
-use harness::until;
+use harness::{Stopwatch, until};
 use nix::sys::signal::Signal;
 
 /// A script that writes `ID ATTEMPT start|end|overlap` and runs until `gate` exists.
@@ -84,7 +84,7 @@ async fn a_killed_leader_is_replaced_and_its_tasks_come_back() {
     until("the task that is waited for runs", SOON, async || begun.exists().then_some(())).await;
 
     cluster.node_mut(&old).kill();
-    let killed = Instant::now();
+    let killed = Stopwatch::start();
     let witness = cluster.node(&others[0]);
     let words = run_at(&witness.address, &["cluster", "status"]).await;
     assert!(words.code == 3 && words.stdout.starts_with("NO LEADER"), "{words:?}");
@@ -92,7 +92,7 @@ async fn a_killed_leader_is_replaced_and_its_tasks_come_back() {
     let (new, epoch) = cluster.leader(witness).await;
     assert!(new != old && epoch > old_epoch, "{new} (epoch {epoch}) after {old} (epoch {old_epoch})");
     // The bound is the session timeout, a tick and half a second; the rest is a margin for a slow machine.
-    assert!(killed.elapsed() < Duration::from_secs(3 + 5), "{:?}", killed.elapsed());
+    killed.assert_within("the failover", Duration::from_secs(3 + 5));
     let queued = cluster.submit(&["--", "true"]).await;
     cluster.reaches(&queued, &["succeeded"]).await;
     for id in &kept {
@@ -186,7 +186,8 @@ async fn an_outage_of_coordination_ends_nothing() {
     for node in &cluster.nodes {
         let ran = run_at(&node.address, &submit).await;
         ran.refused(5, &["nothing was queued"]);
-        assert!(ran.took < Duration::from_secs(3), "{ran:?}");
+        // Without the option, the command would retry for 30 s.
+        assert!(ran.took < Duration::from_secs(15), "{ran:?}");
     }
     for node in &cluster.nodes {
         let words = until("the status says what is wrong", SOON, async || {

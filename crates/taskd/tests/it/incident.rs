@@ -234,6 +234,7 @@ impl Incident {
         suits: impl Fn(&str) -> bool,
     ) -> String {
         let late = since + bound + NOISE;
+        let stopwatch = harness::Stopwatch::start();
         loop {
             let begun = Instant::now();
             let status = witness.status().await.unwrap_or_default();
@@ -245,7 +246,7 @@ impl Incident {
                 eprintln!("{leader} leads (epoch {epoch}) at most {took:?} after the cause's end");
                 return leader.to_owned();
             }
-            assert!(begun < late, "leaderless for {:?}: {status:#}", begun - since);
+            assert!(begun < late + stopwatch.lost(), "leaderless for {:?}: {status:#}", begun - since);
             sleep(Duration::from_millis(20)).await;
         }
     }

@@ -113,7 +113,7 @@ fn last_words(log: &str, component: &str, what: &str, phase: &str) {
 
 /// Checks the failover after the leader has logged a hang. If `turns`, its quorum loop still runs, and deletes `leader`.
 async fn the_leader_hangs(cluster: &mut Cluster, turns: bool) {
-    let gave_up = Instant::now();
+    let gave_up = harness::Stopwatch::start();
     if turns {
         let leads = until("another node leads", SOON, async || others_leader(cluster).await).await;
         eprintln!("{} leads {:?} after n1 gave up", leads.0, gave_up.elapsed());
@@ -128,7 +128,7 @@ async fn the_leader_hangs(cluster: &mut Cluster, turns: bool) {
         cluster.reaches(&task, &["succeeded"]).await;
         let took = gave_up.elapsed();
         eprintln!("a task has run {took:?} after n1 gave up");
-        assert!(took < NOISE, "{took:?}");
+        gave_up.assert_within("running a task", NOISE);
     }
     let (status, _) = cluster.node_mut("n1").ended(SOON).await;
     let ended = Instant::now();
@@ -144,7 +144,7 @@ async fn the_leader_hangs(cluster: &mut Cluster, turns: bool) {
         let took = gave_up.elapsed();
         eprintln!("another node serves {took:?} after n1 gave up");
         let bound = LAST - GIVE_UP + SESSION + TICK + Duration::from_millis(500);
-        assert!(took < bound + NOISE, "{took:?}");
+        gave_up.assert_within("the failover", bound + NOISE);
         let task = cluster.submit(&["--label", "node=n2", "--", "true"]).await;
         cluster.reaches(&task, &["succeeded"]).await;
     }

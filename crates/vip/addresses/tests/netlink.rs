@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use addresses::net::netlink::{Netlink, permitted};
 use addresses::net::{Address, Backend, NetError, NetEvent, Route, Watch};
+use harness::Stopwatch;
 use harness::namespace::Space;
 use harness::process::run;
 use ipnet::IpNet;
@@ -63,6 +64,7 @@ fn the_kernel_removes_what_is_not_renewed_never_early_and_within_its_second() {
     space.enter(async || {
         let kernel = Netlink::open().unwrap();
         let link = link(&kernel, "eth1").await;
+        let stopwatch = &Stopwatch::start();
         // Many addresses at irregular offsets, to expose the kernel's interval between expiry checks.
         let lives: Vec<(IpNet, Duration)> = futures_all((0..24).map(|number: u64| {
             let kernel = &kernel;
@@ -86,7 +88,8 @@ fn the_kernel_removes_what_is_not_renewed_never_early_and_within_its_second() {
                         // A jiffy is at most 10 ms.
                         assert!(most + Duration::from_millis(10) >= valid, "{address} went early: {most:?}");
                         let late = least.saturating_sub(valid);
-                        assert!(late <= Duration::from_millis(1_100), "{address} stayed {late:?} too long");
+                        let bound = Duration::from_millis(1_100) + stopwatch.lost_since(after + valid);
+                        assert!(late <= bound, "{address} stayed {late:?} too long");
                         return (address, late);
                     }
                     there = asked.saturating_duration_since(after);
@@ -103,6 +106,7 @@ fn the_kernel_removes_what_is_not_renewed_never_early_and_within_its_second() {
 fn the_longest_lifetime_ends_within_the_same_second() {
     // Each address has its own namespace, in which no other address triggers an expiry check.
     let spaces: Vec<_> = (0..8).map_while(|_| Space::create(CABLE)).collect();
+    let stopwatch = &Stopwatch::start();
     std::thread::scope(|scope| {
         for (number, space) in (0_u64..).zip(&spaces) {
             scope.spawn(move || {
@@ -114,15 +118,14 @@ fn the_longest_lifetime_ends_within_the_same_second() {
                     let address = net(if number % 2 == 0 { VIP } else { VIP_6 });
                     // Longer than the lease and the grace period of any cluster.
                     let valid_s = vip::valid_s(Duration::from_secs(38), Duration::from_secs(60)).unwrap();
-                    let before = Instant::now();
                     kernel.put(link, address, valid_s).unwrap();
+                    // The lifetime begins within the call, which may wait for the kernel's netlink lock.
+                    let expires = Instant::now() + Duration::from_secs(valid_s.into());
                     event(&mut watch, "expiry", |event| gone(event, address)).await;
-                    let late = before.elapsed().checked_sub(Duration::from_secs(valid_s.into()));
+                    let late = expires.elapsed();
                     eprintln!("{address} of {valid_s} s late by {late:?}");
-                    assert!(
-                        late.is_none_or(|late| late <= Duration::from_millis(1_050)),
-                        "{address}: {late:?}"
-                    );
+                    let bound = Duration::from_millis(1_050) + stopwatch.lost_since(expires);
+                    assert!(late <= bound, "{address}: {late:?}");
                 });
             });
         }

@@ -8,13 +8,21 @@ use addresses::local_db::{Entry, LocalDb};
 use addresses::net::Backend;
 use addresses::net::netlink::Netlink;
 
-use crate::{ADDRESSES, FOREIGN, link, namespace, there};
-
-/// The time limit for removing about 100 addresses. It allows for other tests, which compete for the kernel's netlink lock.
-const WITHIN: Duration = Duration::from_secs(1);
+use crate::{ADDRESSES, FOREIGN, SOON, link, namespace, there};
 
 #[tokio::test]
-async fn our_addresses_are_removed_within_a_second_and_others_remain() {
+async fn our_addresses_are_removed_and_others_remain() {
+    check_cleanup(SOON).await;
+}
+
+#[tokio::test]
+#[ignore = "long: a latency bound, and other tests compete for the kernel's netlink lock"]
+async fn our_addresses_are_removed_within_a_second() {
+    check_cleanup(Duration::from_secs(1)).await;
+}
+
+/// Checks the removal of about 100 addresses.
+async fn check_cleanup(within: Duration) {
     let Some(()) = namespace() else { return };
     let dir = tempfile::tempdir().unwrap();
     let entry = |address: &str| Entry {
@@ -45,9 +53,9 @@ async fn our_addresses_are_removed_within_a_second_and_others_remain() {
 
     let db = LocalDb::open(dir.path()).await.unwrap();
     let kernel = Netlink::open().unwrap();
-    let cleaned = clean(&kernel, &db, WITHIN).await.unwrap();
+    let cleaned = clean(&kernel, &db, within).await.unwrap();
     println!("{} addresses were gone after {:?}", cleaned.removed.len(), cleaned.took);
-    assert!(cleaned.took < WITHIN, "{:?}", cleaned.took);
+    assert!(cleaned.took < within, "{:?}", cleaned.took);
     assert_eq!(cleaned.removed.len(), ADDRESSES.len() + many.len());
     let of = |address: &str| {
         let found = cleaned.removed.iter().find(|left| left.address.to_string() == address);

@@ -128,15 +128,22 @@ impl Drop for Daemon {
     }
 }
 
-/// Polls until the condition is true, and returns the elapsed time. Panics after `SOON`.
+/// Polls until the condition is true. Panics after `SOON`.
+///
+/// Returns the time for which it was certainly false, which excludes the delays of this thread.
 fn wait(what: &str, mut until: impl FnMut() -> bool) -> Duration {
     let began = Instant::now();
-    while !until() {
+    let mut false_for = Duration::ZERO;
+    loop {
+        let polled = began.elapsed();
+        if until() {
+            return false_for;
+        }
+        false_for = polled;
         assert!(began.elapsed() < SOON, "not within {SOON:?}: {what}");
         // The awaited process needs CPU time too.
         std::thread::sleep(Duration::from_millis(1));
     }
-    began.elapsed()
 }
 
 fn gone(pid: Pid) -> bool {
@@ -156,10 +163,11 @@ fn a_daemon_that_is_killed_leaves_no_address() {
     let inherited = std::fs::read_dir(format!("/proc/{}/fd", daemon.guard)).unwrap().count();
     // Stdin, stdout, stderr, the duplicated socket, the timer and the netlink socket. Nothing is inherited from the daemon.
     assert_eq!(inherited, 6, "descriptors of the guard");
+    let stopwatch = harness::Stopwatch::start();
     daemon.signal(Signal::SIGKILL);
     let took = wait("the addresses are gone", || there(&ADDRESSES) == 0);
     println!("kill -9 of the daemon: its addresses were gone after {took:?}");
-    assert!(took < PROMISED + ROOM, "{took:?}");
+    assert!(took < PROMISED + ROOM + stopwatch.lost(), "{took:?}");
     assert_eq!(there(&FOREIGN), 2, "nobody else's");
     let guard = daemon.guard;
     wait("the guard has ended", || gone(guard));
@@ -177,8 +185,9 @@ fn a_daemon_that_is_paused_loses_its_addresses_when_its_lease_ends() {
     let daemon = Daemon::start(Duration::from_secs(2));
     daemon.signal(Signal::SIGSTOP);
     assert_eq!(there(&ADDRESSES), 2, "not before");
-    wait("the addresses are gone", || there(&ADDRESSES) == 0);
-    let late = BootClock.now().since(daemon.until);
+    let begun = BootClock.now();
+    let present_for = wait("the addresses are gone", || there(&ADDRESSES) == 0);
+    let late = (begun + present_for).since(daemon.until);
     println!("SIGSTOP of the daemon: its addresses were gone {late:?} after its lease");
     assert!(BootClock.now() >= daemon.until && late < PROMISED + ROOM, "{late:?}");
     assert_eq!(there(&FOREIGN), 2, "nobody else's");

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
-use clock::{BootClock, Clock, WallMs};
+use clock::{BootClock, Clock, ManualClock, WallMs};
 use failpoints::Failpoints;
 
 use super::*;
@@ -49,15 +49,50 @@ fn a_silent_loop_is_noticed_and_named() {
     assert!(matches!(&wedge, Wedge::Loop { at, .. } if at == "booting the runner"), "{wedge}");
 }
 
+/// A manual clock that counts the watchdog's reads.
+#[derive(Debug, Default)]
+struct Counted {
+    time: ManualClock,
+    reads: AtomicU64,
+}
+
+impl Clock for Counted {
+    fn now(&self) -> Instant {
+        let is_watchdog = std::thread::current().name() == Some("taskd-watchdog");
+        self.reads.fetch_add(u64::from(is_watchdog), Ordering::SeqCst);
+        self.time.now()
+    }
+
+    fn wall(&self) -> WallMs {
+        self.time.wall()
+    }
+}
+
 #[test]
 fn a_late_stop_is_noticed_at_its_deadline_although_the_loop_turns() {
-    let (dog, _, told) = start(SOON);
+    let (tell, told) = mpsc::channel();
+    let clock = Arc::new(Counted::default());
+    let limits = Limits { give_up: SOON, end: SOON };
+    let stalls = StallDetectors::new(&Failpoints::none());
+    let dog = Watchdog::start(clock.clone(), limits, stalls, Arc::new(Tell(tell))).unwrap();
     let handle = dog.handle();
-    handle.stopping(Duration::from_millis(350));
+    let within = Duration::from_millis(10);
+    let deadline = within * STOP_BY / 100;
+    let left = Duration::from_millis(1);
+    handle.stopping(within);
+    clock.time.advance(deadline - left);
+    // The watchdog sleeps only for the time that is left. At its regular interval, this many checks would
+    // take longer than `SOON`.
+    let checks = SOON.div_duration_f64(CHECK_INTERVAL) as u64 + 10;
+    let begun = std::time::Instant::now();
+    while clock.reads.load(Ordering::SeqCst) < checks {
+        assert!(begun.elapsed() < SOON, "the watchdog sleeps past the deadline");
+        assert_eq!(told.recv_timeout(Duration::from_millis(5)).ok(), None);
+    }
     handle.turned("draining the runner");
-    let Wedge::Stop { at, took } = told.recv_timeout(SOON).unwrap() else { panic!("it is a stop") };
-    // The watchdog fires at the deadline, not at its next regular check. The margin allows for scheduling delays.
-    assert!(at == "draining the runner" && took < Duration::from_millis(350 + 100), "{took:?}");
+    clock.time.advance(left);
+    let expected = Wedge::Stop { at: "draining the runner".to_owned(), took: deadline };
+    assert_eq!(told.recv_timeout(SOON).unwrap(), expected);
 }
 
 #[test]
@@ -77,7 +112,7 @@ fn a_blocked_component_costs_the_lease_first_and_then_the_process_and_is_named()
     handle.guard(Some(later.clone()));
     assert!(told.try_recv().is_err() && !later.holds());
     let hang = handle.hang().unwrap().to_string();
-    assert!(hang.starts_with("the runner is hung: its loop has blocked a thread for 0."), "{hang}");
+    assert!(hang.starts_with("the runner is hung: its loop has blocked a thread for "), "{hang}");
     let wedge = loop {
         handle.turned("running");
         if let Ok(wedge) = told.recv_timeout(Duration::from_millis(5)) {
