@@ -11,6 +11,7 @@ use harness::{Interrupt, trace};
 use nix::sys::signal::Signal;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use tooling::workspace::Profile;
 
 use crate::Options;
 use crate::kind::{FaultSchedule, Plan};
@@ -39,19 +40,22 @@ pub(crate) struct Batch {
     pub(crate) number: usize,
     pub(crate) faults: usize,
     pub(crate) timing: Timing,
+    /// The daemon's profile.
+    pub(crate) profile: Profile,
     /// The inconclusive faults of another batch, which are played instead of random ones.
     pub(crate) repeated: Vec<Plan>,
 }
 
 impl Batch {
     pub(crate) fn lateness(&self) -> Lateness {
-        Lateness::new(if self.repeated.is_empty() { Pass::First } else { Pass::Repeat })
+        let pass = if self.repeated.is_empty() { Pass::First } else { Pass::Repeat };
+        Lateness::for_profile(pass, self.profile)
     }
 
     /// Returns the batch that repeats the inconclusive faults of this one, if there are any.
     pub(crate) fn repetition(&self, repeated: Vec<Plan>) -> Option<Self> {
         let (number, faults) = (self.number + REPEAT_OFFSET, repeated.len());
-        (faults > 0).then_some(Self { number, faults, timing: self.timing, repeated })
+        (faults > 0).then_some(Self { number, faults, timing: self.timing, profile: self.profile, repeated })
     }
 }
 
@@ -155,7 +159,7 @@ fn finish(
     };
     if lab.interrupt.until(FINAL * WAIT_FACTOR, all_final)?.is_some() {
         let (took, lost) = (between(over_ns, boot_ns()), noise.within(over_ns, boot_ns()));
-        wrong.extend(lateness.check("finishing all tasks", took, FINAL, lost));
+        wrong.extend(lateness.check_latency("finishing all tasks", took, FINAL, lost));
     } else {
         wrong.push(format!("not every task is final {:?} after the last fault", FINAL * WAIT_FACTOR));
     }

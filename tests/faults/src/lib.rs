@@ -58,6 +58,7 @@ use checkers::history::Timing;
 use clap::ValueEnum;
 use harness::{Interrupt, lock, process};
 use nix::sched::{CloneFlags, unshare};
+use tooling::workspace::Profile;
 
 use crate::batch::Batch;
 use crate::node::Program;
@@ -72,6 +73,8 @@ pub use report::FaultResults;
 pub struct Options {
     /// The daemon, built with fault injection
     pub taskd: PathBuf,
+    /// True if the daemon is a debug build, which may miss latency bounds on a loaded machine
+    pub dev: bool,
     /// Number of faults
     pub faults: usize,
     /// Seed of everything that is drawn
@@ -232,6 +235,7 @@ fn deal(options: &Options) -> VecDeque<Batch> {
             number: index + 1,
             faults: before(index + 1) - before(index),
             timing: if index < options.default_timing { default } else { quick },
+            profile: Profile::from_dev_flag(options.dev),
             repeated: Vec::new(),
         })
         .collect()

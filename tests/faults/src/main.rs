@@ -81,6 +81,7 @@ fn network(workspace: &Workspace, options: &Options) -> Result<()> {
     let options = faults::Options {
         only: options.only()?,
         taskd: options.taskd(workspace)?,
+        dev: options.dev,
         faults: options.faults,
         seed: options.seed,
         labs: options.labs.unwrap_or(2),

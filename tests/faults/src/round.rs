@@ -107,7 +107,9 @@ pub(crate) fn healthy(
     let from_ns = boot_ns();
     let healthy = lab.healthy(since_ns, HEALTHY * WAIT_FACTOR)?;
     let (took, lost) = (between(from_ns, boot_ns()), noise.within(from_ns, boot_ns()));
-    Ok(healthy.and_then(|health| lateness.check("the recovery", took, HEALTHY, lost).map_or(Ok(health), Err)))
+    Ok(healthy.and_then(|health| {
+        lateness.check_latency("the recovery", took, HEALTHY, lost).map_or(Ok(health), Err)
+    }))
 }
 
 /// Waits for the end of the fault's time; tells a node to stop in it, if that is planned.
@@ -222,7 +224,7 @@ fn judge(
         outcome.what.push_str(", and ZooKeeper elected anew");
     }
     let lost = noise.within(from_ns, at_ns);
-    outcome.violations.extend(lateness.check("the return of a leader", back, outcome.bound, lost));
+    outcome.violations.extend(lateness.check_latency("the return of a leader", back, outcome.bound, lost));
     for (name, stopped) in &outcome.stops {
         outcome.violations.extend(wrong_stop(name, stopped, noise, lateness));
     }

@@ -66,7 +66,7 @@ pub(super) fn check(
                 unused.iter().position(|it| it.node == node && (it.from_ns..=it.to_ns).contains(&at_ns));
             if let Some(window) = window.filter(|_| next.is_some_and(|(next, _)| next != node)) {
                 unused.remove(window);
-                harm.extend(lateness.check(
+                harm.extend(lateness.check_latency(
                     &format!("the move of {address}"),
                     gap,
                     gap_max,
@@ -82,7 +82,7 @@ pub(super) fn check(
         }
         for gap in gaps {
             let what = format!("a response from {address}, which stayed in place,");
-            harm.extend(lateness.check(&what, gap.took(), BLACK_HOLE, lost(gap.from_ns, gap.to_ns)));
+            harm.extend(lateness.check_latency(&what, gap.took(), BLACK_HOLE, lost(gap.from_ns, gap.to_ns)));
         }
     }
     (moves, harm)

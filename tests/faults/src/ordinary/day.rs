@@ -46,8 +46,8 @@ pub(super) struct Day<'a> {
     notifications: Notifications<'a>,
     /// The periods in which an operation may move addresses.
     windows: Vec<Window>,
-    /// The daemon's profile, which determines the bound of a planned move.
-    profile: Profile,
+    /// The daemon's profile, which determines the latency bounds.
+    pub(super) profile: Profile,
 }
 
 /// Gives a node the slots for all held commands, a boot ID of its own, and the mocks.

@@ -184,7 +184,7 @@ fn play_round(day: &mut Day<'_>, round: &Round, pass: Pass) -> Result<Round> {
     day.journal.note("the work has begun");
     let mut late = Vec::new();
     let operated = round.iter().try_for_each(|&operation| {
-        let mut lateness = Lateness::new(pass);
+        let mut lateness = Lateness::for_profile(pass, day.profile);
         operate(day, operation, &mut lateness).context(operation.name)?;
         late.extend(lateness.is_inconclusive().then_some(operation));
         anyhow::Ok(())
@@ -198,7 +198,12 @@ fn play_round(day: &mut Day<'_>, round: &Round, pass: Pass) -> Result<Round> {
     operated?;
     let healthy = day.wait(|day| day.run(&["cluster", "status"]));
     day.journal.tolerate(&format!("become healthy after {names}"), healthy);
-    day.check_reports(&[], &mut Lateness::new(Pass::Repeat))?;
+    let mut lateness = Lateness::for_profile(pass, day.profile);
+    day.check_reports(&[], &mut lateness)?;
+    // Any repetition also repeats the end of a round.
+    if lateness.is_inconclusive() && late.is_empty() {
+        late.extend(round.last().copied());
+    }
     day.journal.say(&format!(
         "{names}: {} of {} kinds of work are unharmed",
         verdict.kinds - verdict.harm.len(),
