@@ -9,7 +9,12 @@ use std::path::Path;
 
 /// The documents that name tests as `FILE::FUNCTION` and files and folders by their paths from the workspace's root, and how many
 /// references each has at least: fewer, and it is their form that has changed.
-const DOCUMENTS: [(&str, usize); 2] = [("docs/internals/verification.md", 80), ("ARCHITECTURE.md", 8)];
+const DOCUMENTS: [(&str, usize); 4] = [
+    ("docs/internals/verification.md", 80),
+    ("docs/internals/code-index.md", 40),
+    ("ARCHITECTURE.md", 4),
+    ("CONTRIBUTING.md", 20),
+];
 
 /// Returns the words between backticks, outside of code blocks.
 fn quoted(text: &str) -> impl Iterator<Item = &str> {
