@@ -26,6 +26,10 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+          # The tests take the binaries of earlier releases from the history, or build them from their commits.
+          fetch-depth: 0
+      # The container's user does not own the checkout, and Git would reject it.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # The browser test needs a newer Node.js than Debian 12 has.
       - uses: actions/setup-node@v7
         with:
@@ -35,5 +39,19 @@ jobs:
         with:
           init-shell: none
       # With pip, cargo-nextest and cargo-deny are installed as binaries instead of being compiled.
-      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends python3-pip
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends python3-pip xz-utils
+      - uses: actions/cache/restore@v5
+        id: released
+        with:
+          path: target/released/built
+          key: released-${{ hashFiles('tests/tooling/src/released/list.rs') }}
+          restore-keys: released-
+      - if: steps.released.outputs.cache-hit != 'true'
+        run: cargo xtask released
+      # Saved before the tests, so that a failure does not repeat the build.
+      - if: steps.released.outputs.cache-hit != 'true'
+        uses: actions/cache/save@v5
+        with:
+          path: target/released/built
+          key: ${{ steps.released.outputs.cache-primary-key }}
       - run: .ci/run

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import platform
 import random
 import shutil
 import signal
@@ -51,6 +52,14 @@ def provided(variable: str) -> Path:
     tool = variable.removeprefix("TASKD_").lower()
     reason = f"{'taskd' if tool == 'bin' else tool} is not installed ({variable} is not set)"
     return Path(os.environ.get(variable) or missing(reason)).absolute()
+
+
+def released_binary(release: int) -> Path:
+    """Returns the daemon of an earlier release, which `cargo xtask test` passes if it is available."""
+    if platform.machine() != "x86_64":
+        pytest.skip("the released binaries are for x86-64")
+    reason = f"the binary of release {release} is missing; `cargo xtask released` reports why"
+    return Path(os.environ.get(f"TASKD_RELEASE_{release}") or missing(reason))
 
 
 @pytest.fixture(scope="session")

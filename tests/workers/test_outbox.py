@@ -17,9 +17,9 @@ from typing import Any
 
 import psycopg
 import pytest
-from conftest import provided
+from conftest import provided, released_binary
 from harness.cluster import Node, single_node
-from harness.outbox import COMMANDS, TARGETS, Ledger, released_binary
+from harness.outbox import COMMANDS, TARGETS, Ledger
 from harness.postgres import Postgres, start_pgbouncer
 from harness.processes import DEADLINE_S, Process, free_port, is_running, poll, run
 from harness.proxy import Proxy
@@ -373,7 +373,7 @@ def test_unconfirmed_merged_rows_without_aliases(
     if loss == "eviction":
         node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.state_retention_count": 0})
     else:
-        node = single_node(released_binary(stack, tmp_path, 3), tmp_path, SETTINGS)
+        node = single_node(released_binary(3), tmp_path, SETTINGS)
     stack.callback(node.close)
     ledger.env["TASKD_URL"], kind = node.url, f"{ledger.app}.note"
     options: list[dict[str, Any]] = [{"unique": "a"}, {"key": "b"}, {"unique": "c"}, {"unique": "d"}]
@@ -727,7 +727,7 @@ def test_django(
 
 
 def test_cluster_of_release_3(stack: contextlib.ExitStack, tmp_path: Path, ledger: Ledger) -> None:
-    node = single_node(released_binary(stack, tmp_path, 3), tmp_path, SETTINGS)
+    node = single_node(released_binary(3), tmp_path, SETTINGS)
     stack.callback(node.close)
     ledger.env |= {"TASKD_URL": node.url, "SUITE_WINDOW": "10"}
     workflow = ledger.add(task="approval")

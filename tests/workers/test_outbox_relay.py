@@ -14,9 +14,9 @@ from unittest import mock
 
 import psycopg
 import pytest
-from conftest import provided
+from conftest import provided, released_binary
 from harness.cluster import Node, single_node
-from harness.outbox import COMMANDS, Ledger, released_binary
+from harness.outbox import COMMANDS, Ledger
 from harness.postgres import Postgres
 from harness.processes import Process, poll, run
 from harness.proxy import Proxy
@@ -346,7 +346,7 @@ def test_a_role_without_insert_keeps_relaying(ledger: Ledger) -> None:
 
 @pytest.mark.long
 def test_a_leader_of_release_4(stack: contextlib.ExitStack, tmp_path: Path, ledger: Ledger) -> None:
-    binary = released_binary(stack, tmp_path, 4)
+    binary = released_binary(4)
     rules, tokens = f'operator = ["user:{os.getuid()}"]\nreader = ["token:reader"]\n', {}
     for name in ("reader", "submitter"):
         token = json.loads(run([binary, "token", "new", name, "-o", "json"]))

@@ -178,7 +178,11 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "who may do what is decided without the cluster"
             } else if from == "addresses" && to == "coord" {
                 "this machine's addresses know no cluster"
-            } else if from == "keeper" && own.contains(to) && !["access", "clock"].contains(&to) {
+            } else if from == "keeper"
+                && own.contains(to)
+                && !["access", "clock"].contains(&to)
+                && !(dev && to == "tooling")
+            {
                 "the keeper knows nobody but the clock, and who may connect"
             } else if from == "harness" && own.contains(to) && !["clock", "keeper", "removal"].contains(&to) {
                 "what every test uses, uses the keeper at most"
@@ -283,6 +287,7 @@ mod tests {
             ("taskd", "xtask", None, "automation"),
             ("quorum", "coord", None, ""),
             ("keeper", "clock", None, ""),
+            ("keeper", "tooling", Some("dev"), ""),
             ("keeper", "harness", Some("dev"), "nobody but the clock"),
             ("harness", "keeper", None, ""),
             ("harness", "coord", None, "the keeper at most"),

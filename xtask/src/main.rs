@@ -1,4 +1,4 @@
-//! Project automation: `cargo xtask check|test|suites|run|package|bench|acceptance|faults|conformance`.
+//! Project automation: `cargo xtask check|test|suites|released|run|package|bench|acceptance|faults|conformance`.
 //!
 //! The last four commands build a suite in `tests/` and pass their arguments to it unchanged.
 
@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use tooling::local::ClusterArgs;
+use tooling::released::RELEASES;
 use tooling::workspace::Profile;
 use tooling::{install, shell, workspace};
 
@@ -35,6 +36,8 @@ enum Command {
     Test(test::Options),
     /// Run the long suites that have not passed on this source tree, several at a time (requires root)
     Suites(suites::Options),
+    /// Unpack or build the binaries of earlier releases, and print their paths
+    Released,
     /// Start a local cluster; press Ctrl-C to stop it
     Run(RunArgs),
     /// Build the Debian packages, the RPMs, the tarball, the wheels, the npm package and the container image
@@ -92,6 +95,10 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Check(options) => check::run(&workspace, &options),
         Command::Test(options) => test::run(&workspace, &options),
         Command::Suites(options) => suites::run(&workspace, &options),
+        Command::Released => RELEASES.iter().try_for_each(|release| {
+            println!("{}", release.ensure(&workspace)?.display());
+            Ok(())
+        }),
         Command::Run(args) if args.demo => {
             let options = std::env::args_os().skip(2).filter(|arg| arg != "--demo");
             workspace.launch("acceptance", Profile::Dev, std::iter::once("demo".into()).chain(options))

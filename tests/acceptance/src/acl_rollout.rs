@@ -16,9 +16,8 @@ use harness::client::{Client, Submission, lock};
 use harness::cluster::{Cluster, Host, STOP_WITHIN, Service, Settings};
 use harness::trace::{self, Trace};
 use harness::{Interrupt, Interrupted, process, stats};
+use tooling::released::OLDEST;
 use tooling::workspace::{Profile, Workspace};
-
-use super::package::RELEASES;
 
 const NODES: u16 = 3;
 /// The promise: nobody waits longer than this for a leader.
@@ -45,7 +44,7 @@ pub(crate) fn run(workspace: &Workspace, base_port: u16) -> Result<()> {
     let binaries = workspace.build_for_tests(&["--package=taskd-coord", "--example=strangers"])?;
     let strangers = Command::new(binaries.join("examples/strangers"));
     let dir = workspace.run_dir()?;
-    let older = RELEASES[0].unpack(workspace, dir.path())?;
+    let older = OLDEST.copy_to(workspace, dir.path())?;
     let start = Instant::now();
     let server = |n: u16| (Host::Loopback, SocketAddrV4::new(Ipv4Addr::LOCALHOST, base_port + 10 + 3 * n));
     let ensemble = Service::zookeeper(dir.path(), &[0, 1, 2].map(server), Host::Loopback, Settings::DEFAULT)?;

@@ -3,67 +3,43 @@
 //! A [machine](super::machines) gets this tree's package, and one for each release, with its binary and its unit.
 //! `guest.sh` installs, upgrades and downgrades them while a task runs, and prints how each check ended.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use tooling::shell;
+use tooling::released::{RELEASES, Release};
 use tooling::workspace::{Profile, Workspace, prebuilt};
 
 use super::machines::{Debian, Machines};
 
-/// The releases from which nodes are upgraded. `guest.sh` names the same versions.
-pub(super) const RELEASES: [Release; 5] = [
-    Release { version: "0.1.0", fixtures: "tests/released/1" },
-    Release { version: "0.2.0", fixtures: "tests/released/2" },
-    Release { version: "0.3.0", fixtures: "tests/released/3" },
-    Release { version: "0.4.0", fixtures: "tests/released/4" },
-    Release { version: "0.5.0", fixtures: "tests/released/5" },
-];
 /// Begins a line with the end of a check.
 const RESULT: &str = "RESULT ";
-/// Number of checks in `guest.sh`. A script that ends early fails none of them.
-const CHECKS: usize = 53;
+/// Number of checks in `guest.sh`, which makes seven for each release. A script that ends early fails none.
+const CHECKS: usize = 18 + 7 * RELEASES.len();
 /// Longest that all checks may take; each release takes about two minutes on two busy cores.
-const CHECKED_WITHIN: Duration = Duration::from_secs(1_200);
+const CHECKED_WITHIN: Duration = Duration::from_secs(240 * RELEASES.len() as u64);
 
-/// An earlier release.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Release {
-    pub(super) version: &'static str,
-    /// The directory of its binary and its unit.
-    fixtures: &'static str,
-}
-
-impl Release {
-    /// Unpacks the binary into `dir` and returns its path.
-    pub(super) fn unpack(self, workspace: &Workspace, dir: &Path) -> Result<PathBuf> {
-        let program = dir.join(format!("taskd-{}", self.version));
-        let mut unpack = Command::new("xz");
-        unpack.args(["--format=lzma", "--decompress", "--stdout"]);
-        unpack.arg(workspace.root.join(self.fixtures).join("taskd.lzma"));
-        shell::run("xz", unpack.stdout(File::create(&program)?))?;
-        shell::run("chmod", Command::new("chmod").arg("755").arg(&program))?;
-        Ok(program)
-    }
-
-    /// Builds the release's package in `dir` and returns its path. `format` is `deb` or `rpm`.
-    pub(super) fn package(self, workspace: &Workspace, format: &str, dir: &Path) -> Result<PathBuf> {
-        let mut command = xtask_package(workspace, dir)?;
-        command.args(["--only", format]);
-        command.args(["--dev", "--version", self.version, "--program"]).arg(self.unpack(workspace, dir)?);
-        pack(command.arg("--unit").arg(workspace.root.join(self.fixtures).join("taskd.service")))
-    }
+/// Builds an earlier release's package in `dir` and returns its path. `format` is `deb` or `rpm`.
+pub(super) fn of_release(
+    workspace: &Workspace,
+    release: Release,
+    format: &str,
+    dir: &Path,
+) -> Result<PathBuf> {
+    let mut command = xtask_package(workspace, dir)?;
+    command.args(["--only", format, "--dev", "--version", release.version]);
+    command.arg("--program").arg(release.copy_to(workspace, dir)?);
+    pack(command.arg("--unit").arg(workspace.root.join(release.fixtures()).join("taskd.service")))
 }
 
 pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
     let dir = workspace.run_dir()?;
     let node = build(workspace, profile, dir.path())?;
     let mut packages = vec![("zookeeper", zookeeper(dir.path())), ("new", node)];
-    for release in RELEASES {
-        packages.push((release.version, release.package(workspace, "deb", dir.path())?));
+    for &release in RELEASES {
+        packages.push((release.version, of_release(workspace, release, "deb", dir.path())?));
     }
     let machines = Machines::boot(&Debian::make(workspace)?, 1)?;
     for (name, package) in packages {
@@ -71,7 +47,9 @@ pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
             .with_context(|| format!("failed to copy {}", package.display()))?;
     }
     let start = Instant::now();
-    check(&machines, concat!(include_str!("package/node.sh"), include_str!("package/guest.sh")), "", CHECKS)?;
+    let script = concat!(include_str!("package/node.sh"), include_str!("package/guest.sh"));
+    let versions: Vec<_> = RELEASES.iter().map(|release| release.version).collect();
+    check(&machines, script, &versions.join(" "), CHECKS)?;
     println!("{CHECKS} checks of the package under systemd passed in {} s", start.elapsed().as_secs());
     Ok(())
 }

@@ -8,10 +8,11 @@ use std::fs;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use tooling::released::PREVIOUS;
 use tooling::workspace::{Profile, Workspace};
 
 use crate::machines::{Debian, Machines};
-use crate::package::{self, RELEASES};
+use crate::package;
 
 /// The number of checks in `guest.sh`.
 const CHECKS: usize = 16;
@@ -20,12 +21,11 @@ pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
     let run = workspace.run_dir()?;
     let dir = run.path();
     let version = env!("CARGO_PKG_VERSION");
-    let [.., previous] = RELEASES;
     let binary = workspace.build_taskd(profile)?;
     let packages = [
         ("new", package::around_as(workspace, "rpm", &binary, dir)?),
         ("zookeeper", dir.join(format!("taskd-zookeeper-{version}-1.noarch.rpm"))),
-        ("old", previous.package(workspace, "rpm", dir)?),
+        ("old", package::of_release(workspace, PREVIOUS, "rpm", dir)?),
     ];
     let machines = Machines::boot(&Debian::make(workspace)?, 1)?;
     for (name, package) in packages {
@@ -34,7 +34,7 @@ pub(super) fn run(workspace: &Workspace, profile: Profile) -> Result<()> {
     }
     let start = Instant::now();
     let script = concat!(include_str!("package/node.sh"), include_str!("rpm/guest.sh"));
-    package::check(&machines, script, &format!("{version} {} {ARCH}", previous.version), CHECKS)?;
+    package::check(&machines, script, &format!("{version} {} {ARCH}", PREVIOUS.version), CHECKS)?;
     println!("{CHECKS} checks of the RPMs under systemd passed in {} s", start.elapsed().as_secs());
     Ok(())
 }

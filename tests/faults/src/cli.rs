@@ -154,7 +154,8 @@ pub(crate) enum Part {
     Planted,
     /// Three simulated years of a single node and a TLS cluster, which exceed every retention limit twice
     Years,
-    /// An upgrade from 0.5.0, then all workloads together under random faults, while resource usage has to level off
+    /// An upgrade from the previous release, then all workloads together under random faults, while
+    /// resource usage has to level off
     Soak,
 }
 

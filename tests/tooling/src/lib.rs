@@ -7,7 +7,7 @@
 //! | [`sdk`] | builds both SDKs, and installs their development tools |
 //! | [`checkout`] | identifies the source tree, and installs its commit with `cargo install --git` |
 //! | [`portable`] | builds the daemon for an old C library, and finds the one that a binary needs |
-//! | [`released`] | unpacks the binaries of earlier releases |
+//! | [`released`] | lists the earlier releases, and unpacks or builds their binaries |
 //! | [`shell`] | runs commands with their output visible |
 //! | [`local`] | builds taskd and starts a cluster on loopback, as specified on the command line |
 

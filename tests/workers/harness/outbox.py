@@ -3,20 +3,17 @@
 import contextlib
 import itertools
 import json
-import lzma
 import os
-import platform
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import psycopg
-import pytest
 
 from .journal import read_journal
 from .postgres import Postgres
-from .processes import DEADLINE_S, ROOT, Process, poll, run
+from .processes import DEADLINE_S, Process, poll, run
 from .sdks import CLIENTS, NPM_PACKAGE, ClientProcess, Project
 
 COMMANDS: dict[str, list[str | Path]] = {
@@ -125,17 +122,6 @@ class Ledger:
     def notes(self) -> list[list[Any]]:
         """Returns the task, the attempt, the argument and the start time of each call of `note`."""
         return [json.loads(line) for line in read_journal(self._records)]
-
-
-def released_binary(stack: contextlib.ExitStack, directory: Path, release: int) -> Path:
-    """Unpacks the daemon of an earlier release."""
-    if platform.machine() != "x86_64":
-        pytest.skip("the released binary is for x86_64")
-    binary = directory / "taskd"
-    binary.write_bytes(lzma.decompress((ROOT / f"tests/released/{release}/taskd.lzma").read_bytes()))
-    binary.chmod(0o755)
-    stack.callback(binary.unlink)
-    return binary
 
 
 def _execute(url: str, statement: str, values: Sequence[object] = ()) -> list[Any]:

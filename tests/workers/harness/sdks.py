@@ -37,8 +37,14 @@ def sdk_of(runtime: str) -> str:
 
 
 def releases_with(file: str) -> list[Path]:
-    """Returns the fixture directory of each release that has the file."""
-    return sorted(path.parent for path in ROOT.glob(f"tests/released/*/{file}"))
+    """Returns the fixture directory of each release that has the file, oldest first."""
+    directories = (path.parent for path in ROOT.glob(f"tests/released/[0-9]*/{file}"))
+    return sorted(directories, key=lambda directory: int(directory.name))
+
+
+def previous_release() -> int:
+    """Returns the format version of the newest release."""
+    return int(releases_with("sdks.tar.gz")[-1].name)
 
 
 def unpack(archive: Path, directory: Path) -> Path:

@@ -12,15 +12,15 @@ import psycopg
 from harness.outbox import Ledger
 from harness.postgres import Postgres
 from harness.released import ReleasedRelays
-from harness.sdks import SDKS
+from harness.sdks import SDKS, previous_release
 
 from .load import Report, Service, Task
 
 BATCH_TRANSACTIONS = 24
 # Each relay's application name in PostgreSQL, and the name of its count.
 RELAYS = {
-    "released-python": "rows of the 0.5.0 Python relay",
-    "released-typescript": "rows of the 0.5.0 TypeScript relay",
+    "released-python": "rows of the released Python relay",
+    "released-typescript": "rows of the released TypeScript relay",
     "python": "rows of the Python relay",
     "typescript": "rows of the TypeScript relay",
 }
@@ -68,7 +68,7 @@ def check(orders: Mapping[str, str], tasks: Mapping[str, Task], notes: Sequence[
 
 
 class Outbox:
-    """A database, and for each SDK a producer, a worker and a relay of release 0.5.
+    """A database, and for each SDK a producer, a worker and a relay of the previous release.
 
     Each worker includes a relay.
     """
@@ -84,7 +84,7 @@ class Outbox:
         ledger.call("create")
         ledger.sql("CREATE TABLE orders (name text PRIMARY KEY, task text)")
         ledger.sql(RECORD_RELAYS)
-        relay = ReleasedRelays(stack, ledger, release=5).start
+        relay = ReleasedRelays(stack, ledger, release=previous_release()).start
         worker = functools.partial(ledger.start, "run", "--processes", "1")
         self.services: Sequence[Service] = [
             *(Service(functools.partial(relay, sdk, PGAPPNAME=f"released-{sdk}")) for sdk in SDKS),

@@ -137,6 +137,7 @@ fn build(workspace: &Workspace, options: &Options, suites: &[&Suite], dir: &Path
     }
     let debug = workspace.build_for_tests(&["--workspace", "--all-targets"])?;
     let _ = tooling::install::if_available(tooling::sdk::build_typescript(workspace))?;
+    tooling::released::prepare(workspace)?;
     let needs = |binary: Binary| suites.iter().any(|suite| suite.binary == binary);
     // A copy cannot be replaced by a build while the suites run.
     let keep = |binary: Binary, file: &Path| -> Result<()> {

@@ -86,6 +86,11 @@ impl<'a> Runner<'a> {
             promtool = if_available(Program::ensure(workspace, "promtool", "prometheus", "usr/bin"))?.ok();
             let _ = if_available(install::moto_and_duckdb(workspace))?;
         }
+        // Most named tests need no released binary, so they do not wait for the build of one.
+        let is_optional = selection == Selection::Named && !harness::require_all();
+        if selection != Selection::Tier(Tier::Short) && !is_optional {
+            tooling::released::prepare(workspace)?;
+        }
         if matches!(selection, Selection::Long | Selection::ZooKeeper) {
             install::zookeeper()?;
             install::curator()?;

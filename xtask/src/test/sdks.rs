@@ -42,6 +42,7 @@ pub(super) struct Runner<'a> {
     python: Result<PathBuf, Unavailable>,
     typescript: Result<PathBuf, Unavailable>,
     servers: Variables,
+    released: Vec<(String, PathBuf)>,
 }
 
 impl<'a> Runner<'a> {
@@ -50,7 +51,8 @@ impl<'a> Runner<'a> {
         let python = if_available(sdk::python(workspace))?;
         let typescript = if_available(sdk::build_typescript(workspace))?;
         let servers = if tier == Tier::Short { Variables::new() } else { tools::servers(workspace)? };
-        Ok(Self { workspace, tier, python, typescript, servers })
+        let released = if tier == Tier::Short { Vec::new() } else { tools::released(workspace)? };
+        Ok(Self { workspace, tier, python, typescript, servers, released })
     }
 
     /// Runs the suites from one queue, and prints the output of those that fail.
@@ -132,7 +134,7 @@ impl<'a> Runner<'a> {
         // The packages are installed without bytecode, which each process would otherwise compile again.
         command.env_remove("PYTHONDONTWRITEBYTECODE");
         command.envs(harness::require_all().then_some((harness::REQUIRE_ALL, "1")));
-        command.env("TASKD_BIN", taskd).envs(&self.servers);
+        command.env("TASKD_BIN", taskd).envs(&self.servers).envs(self.released.iter().cloned());
         command.env("TASKD_SUITE_WORKER", self.workspace.target.join("debug").join(RUST_WORKER));
         command.env("TASKD_XTASK", self.workspace.target.join("debug/xtask"));
         Ok(command)

@@ -2,30 +2,13 @@
 
 mod common;
 
-use std::fs::File;
-use std::io::{self, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use clock::BootClock;
 use common::{Client, create, exists, until};
 use keeper::server::{Options, Server};
 use keeper::wire::{Acl, Create, Reply, Request, Stat};
-use lzma_rust2::LzmaReader;
-
-/// Release 1, which does not support containers.
-const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/released/1/taskd.lzma");
-
-fn unpack(dir: &Path) -> PathBuf {
-    let program = dir.join("taskd");
-    let packed = BufReader::new(File::open(RELEASED).expect("the released program"));
-    let mut from = LzmaReader::new_mem_limit(packed, u32::MAX, None).expect("it is packed");
-    let mut to = File::options().write(true).create_new(true).mode(0o755).open(&program).expect("a new file");
-    io::copy(&mut from, &mut to).expect("it is unpacked");
-    program
-}
 
 /// A process that is killed when the test finishes or panics.
 struct Process(Child);
@@ -54,7 +37,9 @@ async fn stats(client: &mut Client, paths: &[String]) -> Vec<Stat> {
 
 #[tokio::test]
 async fn release_1_and_this_version_can_open_each_others_data_with_containers() {
-    let (dir, bin) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    // Release 1 does not support containers.
+    let Some(binary) = tooling::released::OLDEST.find_or_skip().expect("the released binary") else { return };
+    let dir = tempfile::tempdir().expect("a directory");
     let mut options = Options::new(dir.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     options.snapshot_every_txns = 20;
     let start = async |options: &Options| {
@@ -80,7 +65,7 @@ async fn release_1_and_this_version_can_open_each_others_data_with_containers() 
     let before = stats(&mut client, &paths).await;
     server.stop().await.expect("it stops in order");
 
-    let mut released = Command::new(unpack(bin.path()));
+    let mut released = Command::new(binary);
     released.arg("keeper").arg("--data-dir").arg(dir.path()).args(["--listen", &options.listen.to_string()]);
     let released = released.env_clear().stdin(Stdio::null()).spawn().expect("the released program starts");
     let released = Process(released);

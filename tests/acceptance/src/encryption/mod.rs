@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use harness::{Interrupt, Interrupted, stats};
 use tooling::install;
+use tooling::released::OLDEST;
 use tooling::workspace::{Profile, Workspace};
 
 use self::capture::{Capture, has};
@@ -35,7 +36,6 @@ use self::certificates::{Certificates, LOOKED_AT_EVERY};
 use self::lab::{DESK, Lab, NODES, PORT};
 use self::load::{Load, NAME, PAYLOAD};
 use self::stranger::{Held, refused_everywhere};
-use super::package;
 
 /// Time for an order to take effect on every node. Mostly that is a fraction of a second.
 const DONE: Duration = Duration::from_secs(30);
@@ -53,7 +53,7 @@ pub(super) fn run(workspace: &Workspace) -> Result<()> {
     // Ctrl-C ends cargo too.
     interrupt.check()?;
     let (taskd, unpacked) = (taskd?, workspace.run_dir()?);
-    let released = package::RELEASES[0].unpack(workspace, unpacked.path())?;
+    let released = OLDEST.copy_to(workspace, unpacked.path())?;
     let start = Instant::now();
     let mut lab = Lab::start(workspace, taskd, &interrupt)?;
     let mut story = Story { start, last: start };

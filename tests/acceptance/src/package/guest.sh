@@ -1,3 +1,4 @@
+# Usage: guest.sh VERSION…
 # Runs on a booted Debian, as root, with new.deb, zookeeper.deb and a VERSION.deb of each release in this
 # directory, and prints how each check ended:
 #   RESULT ok|FAILED name: what was seen
@@ -138,10 +139,8 @@ $(runs; state "$first"; state "$second"; ls /var/lib/taskd/keeper/reserve 2>&1)"
     "$(systemctl stop taskd-node; pgrep -af '^sleep 987654'; apt purge -y taskd-node; pgrep -af 'taskd|sleep 987654' || echo 'no process')" \
     '^[0-9]+ sleep 987654' '^no process$'
 }
-round_trip 0.1.0 taskd
-round_trip 0.2.0 root
-round_trip 0.3.0 root
-round_trip 0.4.0 root
-round_trip 0.5.0 root
+for version in "$@"; do
+  if [ "$version" = 0.1.0 ]; then round_trip "$version" taskd; else round_trip "$version" root; fi
+done
 echo 'warnings of the nodes:'
 journalctl -u taskd-node --no-pager | grep -E 'WARN|ERROR|systemd.*ail' | tail -n 30

@@ -13,11 +13,15 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use harness::Interrupt;
+use tooling::released::Release;
 use tooling::workspace::{Profile, Workspace};
-use tooling::{install, released, shell};
+use tooling::{install, shell};
 
 use self::subject::Subject;
 use crate::table;
+
+/// The release to which the goals refer.
+const BASELINE_FORMAT: u32 = 5;
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
@@ -39,7 +43,7 @@ pub(crate) struct Options {
     /// Measure this binary instead of building one
     #[arg(long, value_name = "FILE")]
     taskd: Option<PathBuf>,
-    /// Compare with this binary [default: release 0.5.0 from tests/released, for x86-64]
+    /// Compare with this binary [default: release 0.5.0, for x86-64]
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
 }
@@ -83,9 +87,9 @@ impl Figure {
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let interrupt = &Interrupt::install()?;
-    install::programs(&[("xz", "xz-utils"), ("strace", "strace")])?;
+    install::programs(&[("strace", "strace")])?;
     let dir = workspace.run_dir()?;
-    let unpack = || released::unpack(&workspace.root.join("tests/released/5/taskd.lzma"), dir.path());
+    let unpack = || Release::of_format(BASELINE_FORMAT)?.copy_to(workspace, dir.path());
     let baseline = options.baseline.clone().map_or_else(unpack, Ok)?;
     let current = options.taskd.clone().map_or_else(|| workspace.build_taskd(Profile::Release), Ok)?;
     let subjects = [("baseline", baseline), ("current", current)].map(|(name, binary)| Subject {

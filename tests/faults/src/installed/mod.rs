@@ -15,7 +15,6 @@ use checkers::history::Timing;
 use harness::cluster::{Host, Kind, NodeConfig, Settings};
 use harness::{Client, Interrupt, process};
 use nix::sys::signal::Signal;
-use tooling::released;
 
 use self::credentials::Credentials;
 use self::journal::Journal;
@@ -28,8 +27,6 @@ use crate::time::boot_ns;
 use crate::vips::ground::{Ground, VIPS};
 use crate::vips::observer::Observer;
 
-/// The previous release, packed with LZMA.
-pub(crate) const OLD_RELEASE: &str = "tests/released/5/taskd.lzma";
 /// The number of nodes at the start.
 const NODES: usize = 3;
 /// The operator's binary, relative to the run's directory.
@@ -50,7 +47,7 @@ const WATCHDOG_EXIT_CODE: i32 = 70;
 pub(crate) struct Setup<'a> {
     pub(crate) ground: Ground,
     pub(crate) eyes: Observer,
-    /// The packed release that the nodes run until they are upgraded.
+    /// The released binary that the nodes run until they are upgraded.
     pub(crate) old_release: Option<&'a Path>,
     /// The kinds that the application may run and submit.
     pub(crate) kinds: &'static [&'static str],
@@ -93,10 +90,11 @@ impl Site {
         let mut servers = prepare_service(&net, dir, &ground.servers, program, Kind::ZooKeeper, settings)?;
         servers.spawn()?;
         fs::create_dir_all(dir.join("programs"))?;
-        let first = old_release.map_or_else(
-            || Ok(program.taskd.clone()),
-            |packed| released::unpack(packed, &dir.join("programs")),
-        )?;
+        let mut first = program.taskd.clone();
+        if let Some(binary) = old_release {
+            first = dir.join("programs/released");
+            fs::copy(binary, &first).with_context(|| format!("failed to copy {}", binary.display()))?;
+        }
         fs::hard_link(&first, dir.join(COMMAND_LINE))?;
         let credentials = Credentials::create(dir, &dir.join(COMMAND_LINE), &ground, kinds)?;
         servers.start(interrupt)?;

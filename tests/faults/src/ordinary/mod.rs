@@ -38,13 +38,14 @@ use anyhow::{Context, Result};
 use checkers::history::Timing;
 use harness::Interrupt;
 use tooling::install::{self, Unpacked};
+use tooling::released::PREVIOUS;
 use tooling::workspace::{Profile, Workspace};
 
 use self::connections::Connections;
 use self::day::Day;
 use self::operations::{Operation, UPGRADE};
 use crate::installed::journal::Journal;
-use crate::installed::{OLD_RELEASE, PEOPLE_ADDRESS, Setup, Site};
+use crate::installed::{PEOPLE_ADDRESS, Setup, Site};
 use crate::lateness::{Lateness, Pass};
 use crate::node::Program;
 use crate::pace;
@@ -86,6 +87,8 @@ struct Tools {
     python: PathBuf,
     postgres: Unpacked,
     prometheus: Unpacked,
+    /// The binary of the previous release, if an operation upgrades from it.
+    old_release: Option<PathBuf>,
 }
 
 /// Runs the suite.
@@ -94,12 +97,14 @@ struct Tools {
 /// An operation is unknown, the cluster cannot be started, or the suite is [interrupted](crate::Interrupted).
 pub fn run(workspace: &Workspace, options: &Options) -> Result<TaskResults> {
     let rounds = operations::select(&options.only, options.sample)?;
-    install::programs(&[("xz", "xz-utils"), ("python3", "python3"), ("jq", "jq")])?;
+    install::programs(&[("python3", "python3"), ("jq", "jq")])?;
+    let upgrades = rounds.iter().flatten().any(|operation| operation.name == UPGRADE);
     let tools = Tools {
         root: workspace.root.clone(),
         python: install::virtual_env(workspace, "clients/python/requirements-dev.txt", "python-sdk")?,
         postgres: Unpacked::postgres(workspace)?,
         prometheus: Unpacked::ensure(workspace, "prometheus")?,
+        old_release: upgrades.then(|| PREVIOUS.ensure(workspace)).transpose()?,
     };
     let scratch = tasks::Options::of(&options.taskd, options.keep_logs.as_deref());
     tasks::in_scratch_dir(&scratch, &|_, program, dir, interrupt| {
@@ -123,12 +128,10 @@ fn play(
     let mut ground = Ground::create(1, 4, 0)?;
     // As in the installation guide, the servers run on the machines of the first nodes.
     ground.servers = ground.nodes[..3].to_vec();
-    let upgrades = rounds.iter().flatten().any(|operation| operation.name == UPGRADE);
-    let old_release = upgrades.then(|| tools.root.join(OLD_RELEASE));
     let setup = Setup {
         eyes: Observer::start(&ground)?,
         ground,
-        old_release: old_release.as_deref(),
+        old_release: tools.old_release.as_deref(),
         timing: INSTALLED,
         kinds: &["shop.*"],
         prepare: &|node| day::prepare(node, dir),

@@ -19,8 +19,8 @@ use super::sdks::{CURRENT, Sdks};
 
 /// The name of the process, its log and its directory.
 const NAME: &str = "applications";
-const OLD_PYTHON_RELAY: &str = "rows of the 0.5.0 Python relay";
-const OLD_TYPESCRIPT_RELAY: &str = "rows of the 0.5.0 TypeScript relay";
+const OLD_PYTHON_RELAY: &str = "rows of the released Python relay";
+const OLD_TYPESCRIPT_RELAY: &str = "rows of the released TypeScript relay";
 /// The counts that the program must report.
 const COUNTS: [&str; 19] = [
     "recoveries from a backlog",
@@ -72,7 +72,7 @@ impl Tools {
 }
 
 impl Applications {
-    /// Starts the outbox, and waits until both relays of 0.5.0 have submitted rows.
+    /// Starts the outbox, and waits until both released relays have submitted rows.
     pub(super) fn start(sdks: &Sdks, tools: &Tools, seed: u64, interrupt: &Interrupt) -> Result<Self> {
         let (dir, mut command) = (sdks.dir.clone(), sdks.command(CURRENT, &tools.python));
         File::options().create(true).append(true).open(dir.join(COPY))?;
@@ -85,7 +85,7 @@ impl Applications {
         command.env("TMPDIR", &dir);
         let mut daemon = sdks.daemon(NAME);
         daemon.start(&mut command)?;
-        interrupt.poll("rows from the relays of 0.5.0", START_WITHIN, || {
+        interrupt.poll("rows from the released relays", START_WITHIN, || {
             ensure!(daemon.ended()?.is_none(), "{NAME} exited: {}", daemon.last_words());
             let (counts, _) = results(&dir);
             let is_idle =

@@ -1,7 +1,7 @@
 //! `cargo xtask faults --parts soak`: all workloads together on a production build, under random faults.
 //!
 //! ```text
-//!   0.5.0 ─► rolling upgrade ─► random faults ·································► drain ─► final checks
+//!   previous release ─► rolling upgrade ─► random faults ······················► drain ─► final checks
 //!   commands, schedules, virtual IPs, jobs, notifications, old and new workers ─┤
 //!   the outbox, with old and new relays ────────────────────────────────────────┤
 //!                               cancellations, other applications ──────────────┤
@@ -42,6 +42,7 @@ use nix::sys::signal::Signal;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tooling::install;
+use tooling::released::PREVIOUS;
 use tooling::workspace::Workspace;
 
 use self::applications::{Applications, Tools};
@@ -51,8 +52,8 @@ use self::loads::Loads;
 use self::monitor::Monitor;
 use self::sdks::Sdks;
 use self::workers::Workers;
+use crate::installed::Site;
 use crate::installed::journal::Journal;
-use crate::installed::{OLD_RELEASE, Site};
 use crate::node::Program;
 use crate::tasks::pipelines::{self, StopOnDrop};
 use crate::tasks::{self, TaskResults};
@@ -86,17 +87,19 @@ pub struct Options {
 /// # Errors
 /// The cluster cannot be started or upgraded, or the suite is [interrupted](crate::Interrupted). The logs are then retained.
 pub fn run(workspace: &Workspace, options: &Options) -> Result<TaskResults> {
-    install::programs(&[("xz", "xz-utils"), ("gzip", "gzip"), ("python3", "python3")])?;
+    install::programs(&[("gzip", "gzip"), ("python3", "python3")])?;
     tooling::sdk::build_typescript(workspace)?;
     let tools = Tools::install(workspace)?;
+    let old_release = PREVIOUS.ensure(workspace)?;
     let scratch = tasks::Options::of(&options.taskd, options.keep_logs.as_deref());
     tasks::in_scratch_dir(&scratch, &|_, program, dir, interrupt| {
-        play(&workspace.root, &tools, options, program, dir, interrupt)
+        play(&workspace.root, &old_release, &tools, options, program, dir, interrupt)
     })
 }
 
 fn play(
     root: &Path,
+    old_release: &Path,
     tools: &Tools,
     options: &Options,
     program: &Program,
@@ -104,11 +107,11 @@ fn play(
     interrupt: &Interrupt,
 ) -> Result<TaskResults> {
     let archive_age = (options.length / 7).max(ARCHIVE_AGE_MIN);
-    let mut site = site::start(dir, &root.join(OLD_RELEASE), program, archive_age, interrupt)?;
+    let mut site = site::start(dir, old_release, program, archive_age, interrupt)?;
     let sdks = Sdks::copy(root, &tools.rust_worker, &site)?;
     let (mut workers, submissions) = workers::prepare(&sdks)?;
     let journal = &Journal::create(dir)?;
-    journal.say(&format!("three nodes run 0.5.0; logs and samples are in {}", dir.display()));
+    journal.say(&format!("three nodes run {}; logs and samples are in {}", PREVIOUS.version, dir.display()));
     let loads = &Loads::start(&site, submissions, options.seed)?;
     let monitor = &Monitor::new(&site, loads, journal, options.length)?;
     monitor.follow(&site, &workers);
@@ -289,9 +292,11 @@ fn conclude(
         growing.into_iter().for_each(|text| journal.violation(text));
     }
     let table = format!(
-        "{}\nsoak of {} min from 0.5.0, seed {}: {}; {deleted} archive files expired; slowest stop {:.2} s; {verdict}; {} violations",
+        "{}\nsoak of {} min from {}, seed {}: {}; {deleted} archive files expired; slowest stop {:.2} s; \
+         {verdict}; {} violations",
         levels.table(),
         options.length.as_secs() / 60,
+        PREVIOUS.version,
         options.seed,
         monitor.describe(&counts),
         site.slowest_stop.as_secs_f64(),

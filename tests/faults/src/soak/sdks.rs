@@ -6,6 +6,7 @@ use std::process::Command;
 use anyhow::Result;
 use harness::cluster::Host;
 use harness::{Daemon, process};
+use tooling::released::PREVIOUS;
 
 use crate::installed::Site;
 use crate::vips::ground::CLIENT;
@@ -34,6 +35,7 @@ impl Sdks {
     pub(super) fn copy(root: &Path, rust_worker: &Path, site: &Site) -> Result<Self> {
         let (dir, mut copy) = (site.lab.dir.clone(), Command::new("sh"));
         copy.args(["-c", include_str!("copy_sdks.sh"), "sh"]).args([root, rust_worker]);
+        copy.arg(PREVIOUS.fixtures());
         process::run(copy.current_dir(&dir), "")?;
         Ok(Self {
             dir,

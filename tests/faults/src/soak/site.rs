@@ -35,11 +35,11 @@ const KINDS: &[&str] = &[
     "ledger*",
 ];
 
-/// Starts ZooKeeper and three nodes of the release in the LZMA file `packed`, and applies the virtual IPs. The archive
+/// Starts ZooKeeper and three nodes of the binary `old_release`, and applies the virtual IPs. The archive
 /// retains its files for `archive_age`.
 pub(super) fn start(
     dir: &Path,
-    packed: &Path,
+    old_release: &Path,
     program: &Program,
     archive_age: Duration,
     interrupt: &Interrupt,
@@ -57,7 +57,8 @@ pub(super) fn start(
         })
     };
     let eyes = Observer::addresses(&ground, ADDRESS_INTERVAL)?;
-    let setup = Setup { ground, eyes, old_release: Some(packed), kinds: KINDS, timing: DEFAULT, prepare };
+    let setup =
+        Setup { ground, eyes, old_release: Some(old_release), kinds: KINDS, timing: DEFAULT, prepare };
     let mut site = Site::start(dir, program, setup, interrupt)?;
     site.lab.spared = Some(STEADY);
     apply(&site, "")?;

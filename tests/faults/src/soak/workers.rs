@@ -55,14 +55,14 @@ const SDKS: [Sdk; 4] = [
         release: RELEASED,
         module: "released",
         is_python: true,
-        counts: ["0.5.0 Python tasks", "0.5.0 Python submissions"],
+        counts: ["released Python tasks", "released Python submissions"],
     },
     Sdk {
         name: "old-typescript",
         release: RELEASED,
         module: "released",
         is_python: false,
-        counts: ["0.5.0 TypeScript tasks", "0.5.0 TypeScript submissions"],
+        counts: ["released TypeScript tasks", "released TypeScript submissions"],
     },
 ];
 /// The Rust worker that is never restarted, so that its leaks accumulate.

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 /// A tool is missing, and no installation was attempted because it needs root or a missing package manager.
 #[derive(Debug)]
-pub struct Unavailable(pub(super) String);
+pub struct Unavailable(pub(crate) String);
 
 impl fmt::Display for Unavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

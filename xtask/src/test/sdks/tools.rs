@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use harness::process;
+use tooling::released::RELEASES;
 
 use crate::install::{self, Program, Unpacked, if_available};
 use crate::workspace::Workspace;
@@ -28,6 +29,17 @@ pub(super) fn servers(workspace: &Workspace) -> Result<Variables> {
     }
     if let Ok(dir) = if_available(postgres(workspace))? {
         variables.insert("TASKD_POSTGRES", dir.into());
+    }
+    Ok(variables)
+}
+
+/// Returns a variable `TASKD_RELEASE_N` for each released binary that is available without a build.
+pub(super) fn released(workspace: &Workspace) -> Result<Vec<(String, PathBuf)>> {
+    let mut variables = Vec::new();
+    for release in RELEASES {
+        if let Ok(binary) = if_available(release.find(workspace))? {
+            variables.push((format!("TASKD_RELEASE_{}", release.format), binary));
+        }
     }
     Ok(variables)
 }

@@ -55,7 +55,8 @@ async fn the_released_command_line_is_refused_in_the_same_words() {
     }
     let (dir, address, _, mut node) = started(|_| ()).await;
     for release in Release::all() {
-        let taskd = Program::copied(&release.program(), dir.path());
+        let Some(binary) = release.program_or_skip() else { continue };
+        let taskd = Program::copied(&binary, dir.path());
         assert_eq!(taskd.run(ROOT, &address, &["task", "submit", "--wait", "--", "true"]).code, 0);
         // A client that retried the rejected request would not return.
         let ran = taskd.run(NOBODY, &address, &["task", "submit", "--submit-timeout", "1h", "--", "id"]);

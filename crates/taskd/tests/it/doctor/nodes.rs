@@ -13,6 +13,7 @@ const OTHER_BOOT: &str = r#"mount --bind "$BOOT" /proc/sys/kernel/random/boot_id
 async fn differences_between_nodes_are_found() {
     let Some(machine) = Machine::new() else { return };
     let Some(faketime) = harness::faketime_or_skip() else { return };
+    let Some(released) = Release::oldest().program_or_skip() else { return };
     let disk = on_disk();
     let boot = disk.path().join("boot_id");
     fs::write(&boot, "00000000-0000-0000-0000-000000000001\n").unwrap();
@@ -23,7 +24,7 @@ async fn differences_between_nodes_are_found() {
     });
     // The oldest release creates the cluster.
     let old = cluster.node_mut("n1");
-    old.program = Release::all().remove(0).program();
+    old.program = released;
     old.spawn();
     cluster.healthy(1).await;
     let abroad = cluster.node_mut("n2");

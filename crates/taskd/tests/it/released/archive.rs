@@ -50,7 +50,8 @@ async fn indexed(stored: &Stored, records_min: u64) -> u64 {
 async fn an_archive_is_readable_after_an_upgrade_and_a_rollback() {
     for release in Release::all().into_iter().filter(Release::has_archive) {
         let recorded: Value = serde_json::from_str(&release.read("history.json")).unwrap();
-        let (old, new) = (release.program(), Path::new(TASKD));
+        let Some(old) = release.program_or_skip() else { continue };
+        let new = Path::new(TASKD);
         let mut stored = Stored::unpack(&release, new);
         let flush = ("TASKD_ARCHIVE__FLUSH_INTERVAL".to_owned(), "100ms".to_owned());
         stored.cluster.nodes[0].environment.extend([flush]);

@@ -3,11 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use proto::level::{SIXTH, THIRD};
+use futures::future::join_all;
+use proto::level::THIRD;
 
 use super::release::Release;
 use crate::support::node::TASKD;
 use crate::support::{Cluster, SOON, free_addresses, run_at};
+
+/// The feature level of the current version.
+const LEVEL: u32 = tooling::released::PREVIOUS.format + 1;
 
 /// Stops a node and starts it with another binary.
 async fn replace(cluster: &mut Cluster, node: &str, program: &Path) {
@@ -22,21 +26,30 @@ async fn notes(cluster: &Cluster) -> String {
     cluster.node("n1").status().await.unwrap()["notes"].to_string()
 }
 
+/// The oldest release predates feature levels, so its nodes take other paths than those of any later release.
 #[tokio::test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
 async fn nodes_are_upgraded_one_by_one_and_go_back_until_it_is_finished() {
-    futures::future::join_all(Release::all().iter().map(upgrade_and_finish)).await;
+    join_all([Release::oldest(), Release::previous()].iter().map(upgrade_and_finish)).await;
+}
+
+#[tokio::test]
+#[ignore = "long: runs three nodes of each release"]
+async fn upgrade_from_every_release_is_finished() {
+    join_all(Release::all().iter().map(upgrade_and_finish)).await;
 }
 
 async fn upgrade_and_finish(release: &Release) {
-    let (was, now) = (release.version(), env!("CARGO_PKG_VERSION"));
+    let Some(old) = release.program_or_skip() else { return };
+    let new = Path::new(TASKD);
+    let was = release.version();
+    let now = env!("CARGO_PKG_VERSION");
     let level = release.level();
     let mut cluster = Cluster::prepare(3, |config| {
         super::named(config);
         config.set("tasks.on_stop", "\"leave\"");
     })
     .await;
-    let (old, new) = (release.program(), Path::new(TASKD));
     for node in &mut cluster.nodes {
         node.program = old.clone();
     }
@@ -61,7 +74,7 @@ async fn upgrade_and_finish(release: &Release) {
         .await
         .refused(1, &[&format!("nothing was changed: n3 runs {was}: upgrade n3")]);
     let asked = finish(&cluster, "n3", &[]).await;
-    asked.refused(1, &[&was, "upgrade"]);
+    asked.refused(1, &[was, "upgrade"]);
     assert!(asked.took < Duration::from_secs(5), "{asked:?}");
     if level < THIRD {
         let worker_task = ["task", "submit", "--worker", "--kind", "shop.charge"];
@@ -93,10 +106,10 @@ async fn upgrade_and_finish(release: &Release) {
 
     let finished = finish(&cluster, "n2", &["-o", "json"]).await.json();
     let away = "n9 is offline; start it with this release, because older releases can no longer join";
-    assert_eq!(finished, serde_json::json!({ "was": level, "level": SIXTH, "notes": [away] }));
+    assert_eq!(finished, serde_json::json!({ "was": level, "level": LEVEL, "notes": [away] }));
     let again = finish(&cluster, "n3", &[]).await;
     assert!(
-        again.code == 0 && again.stdout.contains(&format!("already at feature level {SIXTH}")),
+        again.code == 0 && again.stdout.contains(&format!("already at feature level {LEVEL}")),
         "{again:?}"
     );
     assert!(!notes(&cluster).await.contains(now), "nothing is left to do");

@@ -126,9 +126,8 @@ async fn takes(program: &Path, command: &str, more: &[&str]) -> bool {
     !ran.stderr.contains("unexpected argument") && !ran.stderr.contains("unrecognized subcommand")
 }
 
-/// Describes each incompatibility with the commands and flags in `was`.
-async fn missed(was: &Commands, program: &Path) -> Vec<String> {
-    let now = walk(program).await;
+/// Describes each incompatibility of `program`, which has the commands `now`, with the commands in `was`.
+async fn missed(was: &Commands, now: &Commands, program: &Path) -> Vec<String> {
     let mut missed = Vec::new();
     for (command, flags) in was {
         let Some(known) = now.get(command) else {
@@ -173,7 +172,9 @@ async fn missed(was: &Commands, program: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn no_flag_is_gone() {
+    let program = Path::new(TASKD);
+    let now = walk(program).await;
     for release in Release::all() {
-        release.keeps_working(&missed(&parse(&release.read("flags.txt")), Path::new(TASKD)).await);
+        release.keeps_working(&missed(&parse(&release.read("flags.txt")), &now, program).await);
     }
 }

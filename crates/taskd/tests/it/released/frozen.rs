@@ -90,7 +90,7 @@ async fn install(cluster: &mut Cluster, program: &Path) {
 #[tokio::test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
 async fn a_frozen_cluster_recovers_when_upgraded_and_can_be_rolled_back() {
-    let old = Release::all().iter().find(|release| release.level() == 3).unwrap().program();
+    let Some(old) = Release::of_level(3).program_or_skip() else { return };
     let mut cluster = Cluster::prepare(2, |config| {
         config.set("tasks.log_bytes_budget", &BUDGET_BYTES.to_string());
         config.set("tasks.log_bytes_reserve", &(BUDGET_BYTES / 8).to_string());

@@ -1,31 +1,44 @@
 //! One release: its directory in `tests/released/`, its binary, and its compatibility guarantees.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use lzma_rust2::LzmaReader;
+use tooling::released::{self, OLDEST, PREVIOUS, RELEASES};
+use tooling::workspace::Workspace;
 
 use crate::support::node::{TASKD, taskd};
 
 #[derive(Debug)]
 pub(crate) struct Release {
+    row: released::Release,
     /// The directory's name: the format version that was released.
     name: String,
     dir: PathBuf,
 }
 
 impl Release {
-    /// Returns every release that has a directory, oldest first.
+    fn new(row: released::Release) -> Self {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(row.fixtures());
+        Self { row, name: row.format.to_string(), dir }
+    }
+
+    /// Returns every release, oldest first.
     pub(crate) fn all() -> Vec<Self> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
-        let entries = fs::read_dir(&root).unwrap().map(|entry| entry.unwrap().path());
-        let mut dirs: Vec<_> = entries.filter(|path| path.is_dir()).collect();
-        dirs.sort();
-        assert!(!dirs.is_empty(), "{} has no release", root.display());
-        let name = |dir: &Path| dir.file_name().unwrap().to_str().unwrap().to_owned();
-        dirs.into_iter().map(|dir| Self { name: name(&dir), dir }).collect()
+        RELEASES.iter().copied().map(Self::new).collect()
+    }
+
+    pub(crate) fn of_level(level: u32) -> Self {
+        Self::new(released::Release::of_format(level).unwrap())
+    }
+
+    pub(crate) fn oldest() -> Self {
+        Self::new(OLDEST)
+    }
+
+    /// Returns the newest release, from which the current version is an upgrade.
+    pub(crate) fn previous() -> Self {
+        Self::new(PREVIOUS)
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -34,7 +47,7 @@ impl Release {
 
     /// The highest feature level that the release supports.
     pub(crate) fn level(&self) -> u32 {
-        self.name.parse().unwrap()
+        self.row.format
     }
 
     pub(crate) fn has_archive(&self) -> bool {
@@ -47,8 +60,8 @@ impl Release {
     }
 
     /// The release's version, such as `0.2.0`.
-    pub(crate) fn version(&self) -> String {
-        format!("0.{}.0", self.name)
+    pub(crate) fn version(&self) -> &'static str {
+        self.row.version
     }
 
     /// Every release that has the HTTP API, metrics, access rules and feature levels: all but the first.
@@ -81,28 +94,14 @@ impl Release {
         file
     }
 
-    /// Returns the released binary for x86-64 Linux. It is unpacked once, into cargo's temporary directory for tests.
+    /// Returns the released binary for x86-64 Linux. If it is unavailable, marks the test as skipped.
+    pub(crate) fn program_or_skip(&self) -> Option<PathBuf> {
+        self.row.find_or_skip().unwrap()
+    }
+
+    /// Returns the released binary for a long test, which fails without it.
     pub(crate) fn program(&self) -> PathBuf {
-        let packed = self.path("taskd.lzma");
-        let bytes = fs::metadata(&packed).unwrap().len();
-        let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("taskd-{}-{bytes}", self.name));
-        if program.exists() {
-            return program;
-        }
-        // Tests run as concurrent processes: one unpacks the binary, and the others wait.
-        let lock = File::create(program.with_extension("lock")).unwrap();
-        lock.lock().unwrap();
-        if !program.exists() {
-            let part = program.with_extension("part");
-            let from = BufReader::new(File::open(&packed).unwrap());
-            let mut from = LzmaReader::new_mem_limit(from, u32::MAX, None).unwrap();
-            let mut to =
-                OpenOptions::new().write(true).create(true).truncate(true).mode(0o755).open(&part).unwrap();
-            io::copy(&mut from, &mut to).unwrap();
-            drop(to);
-            fs::rename(&part, &program).unwrap();
-        }
-        program
+        self.row.find(&Workspace::load().unwrap()).unwrap()
     }
 
     /// Fails with each message in `broken`, as a violation of the first guarantee.

@@ -153,7 +153,7 @@ async fn a_cluster_is_upgraded_and_goes_back_under_load() {
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
 async fn a_command_outlives_an_upgrade_and_the_way_back() {
     for release in Release::all() {
-        let old = release.program();
+        let Some(old) = release.program_or_skip() else { continue };
         let mut stored = Stored::unpack(&release, &old);
         let leave = ("TASKD_TASKS__ON_STOP".to_owned(), "leave".to_owned());
         stored.cluster.nodes[0].environment.extend([leave]);
