@@ -3,7 +3,7 @@
 name: taskd
 
 x-container: &container
-  image: localhost/taskd:0.6.0
+  image: localhost/taskd:0.7.0
   pull_policy: never
   restart: unless-stopped
   read_only: true

@@ -18,6 +18,7 @@
 //! | 4 | 0.4.0 |
 //! | 5 | 0.5.0 |
 //! | 6 | 0.6.0 |
+//! | 7 | 0.7.0 |
 //!
 //! Code names the [`Feature`] that it depends on, and uses a number only where its subject is the level itself.
 
@@ -48,6 +49,9 @@ pub const FIFTH: u32 = 5;
 
 /// The level of release 0.6.0, which all of its features share.
 pub const SIXTH: u32 = 6;
+
+/// The level of release 0.7.0, which all of its features share.
+pub const SEVENTH: u32 = 7;
 
 /// Returns the feature with the highest level among those that a task uses. Features below [`THIRD`] are not included.
 pub fn of_task(spec: &TaskSpec) -> Option<Feature> {

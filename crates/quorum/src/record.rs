@@ -18,7 +18,7 @@ pub const FORMAT: u32 = 2;
 pub(crate) const FORMAT_WITHOUT_LEVELS: u32 = 1;
 
 /// Highest [level](proto::level) that this release supports: the newest features that a cluster of such nodes can use.
-pub const FEATURE_LEVEL: u32 = proto::level::SIXTH;
+pub const FEATURE_LEVEL: u32 = proto::level::SEVENTH;
 
 /// Content of `<root>/cluster`, which identifies the cluster. Created by its first node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

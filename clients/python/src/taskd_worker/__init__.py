@@ -24,7 +24,7 @@ from ._outbox import Outbox
 from ._task import Task
 from ._testing import Testing
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 __all__ = [
     "App",
