@@ -26,7 +26,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-          # The tests take the binaries of earlier releases from the history, or build them from their commits.
+          # The binaries of earlier releases are read from the history, or built from their commits.
           fetch-depth: 0
       # The container's user does not own the checkout, and Git would reject it.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -1,4 +1,5 @@
-//! Project automation: `cargo xtask check|test|suites|released|run|package|bench|acceptance|faults|conformance`.
+//! Project automation:
+//! `cargo xtask check|test|suites|released|run|package|bench|acceptance|faults|conformance`.
 //!
 //! The last four commands build a suite in `tests/` and pass their arguments to it unchanged.
 

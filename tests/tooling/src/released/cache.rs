@@ -1,5 +1,5 @@
-//! Unpacks and builds released binaries. Concurrent processes may share the cache: each entry is written under a
-//! lock, and appears by a rename.
+//! Unpacks and builds released binaries. Concurrent processes may share the cache: each entry is written
+//! under a lock, and appears by a rename.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -36,10 +36,8 @@ impl Cache {
         if is_packed && self.has_commit(&self.packed_commit) {
             let blob = format!("{}:tests/released/{}/taskd.lzma", self.packed_commit, release.format);
             unpack(release, &binary, &|packed| {
-                shell::run(
-                    "git cat-file",
-                    self.git(&["cat-file", "blob", &blob]).stdout(File::create(packed)?),
-                )
+                let mut git = self.git(&["cat-file", "blob", &blob]);
+                shell::run("git cat-file", git.stdout(File::create(packed)?))
             })?;
             return Ok(binary);
         }
@@ -53,7 +51,7 @@ impl Cache {
         if built.exists() {
             return Ok(built);
         }
-        let commit = if is_packed { &self.packed_commit } else { release.commit };
+        let commit = if is_packed { self.packed_commit.as_str() } else { release.commit };
         bail!(Unavailable(format!(
             "the binary of release {} is missing: {}, or set {DIRECTORY} to a directory that contains {}",
             release.version,
@@ -94,10 +92,8 @@ impl Cache {
         fs::create_dir_all(&source)?;
         let archive = source.join("source.tar");
         process::run(self.git(&["archive", "--output"]).arg(&archive).arg(release.commit), "")?;
-        process::run(
-            Command::new("tar").arg("--no-same-owner").arg("-xf").arg(&archive).current_dir(&source),
-            "",
-        )?;
+        let mut tar = Command::new("tar");
+        process::run(tar.args(["--no-same-owner", "-xf"]).arg(&archive).current_dir(&source), "")?;
 
         let target = source.join("target");
         let mut cargo = shell::command(shell::cargo());

@@ -6,8 +6,8 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Creates the repository `full`, its clone `shallow`, the source tree `tarball` and the directory `published`.
-/// The first commit has the binary of release 1 and the source of release 6. Prints that commit.
+/// Creates the repository `full`, its clone `shallow`, the source tree `tarball` and the directory
+/// `published`. Prints the first commit, which has the binary of release 1 and the source of release 6.
 const SETUP: &str = r#"
 export GIT_CONFIG_GLOBAL=/dev/null
 commit() { git add . && git -c user.name=test -c user.email=test@example.invalid commit -qm "$1"; }
