@@ -238,12 +238,13 @@ class Project:
         self.stack.callback(process.close)
         return process
 
-    def script(self, file: str, url: str, cwd: Path | None = None, **env: str) -> str:
+    def script(
+        self, file: str, url: str, cwd: Path | None = None, *, args: Sequence[str] = (), **env: str
+    ) -> str:
         """Runs a Python or JavaScript file of the project, and returns its output."""
         interpreter = sys.executable if file.endswith(".py") else "node"
-        return run(
-            [interpreter, self.directory / file], cwd or self.directory, self._environment(url, "") | env
-        )
+        command: list[str | Path] = [interpreter, self.directory / file, *args]
+        return run(command, cwd or self.directory, self._environment(url, "") | env)
 
     def program(self, sdk: str, module: str, url: str, *args: str) -> Process:
         """Starts an SDK's variant of a module."""

@@ -17,6 +17,9 @@
 //! | `frozen` | a cluster whose full log froze release 0.3.0 recovers when it is upgraded |
 //! | `record` | not a test: it records a release's behavior for the tests above |
 //!
+//! The fixtures of every release are checked in CI. A scenario that restarts released binaries runs there
+//! only with the previous release, and with the oldest where that differs. A long test repeats it with each.
+//!
 //! With `TASKD_UPGRADE_FULL=1`, the upgrade uses 1,000 tasks instead of 100.
 
 /// Gives a node its name as a label, which release 0.1.0 does not do automatically.

@@ -12,6 +12,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use harness::until;
+use proto::level::SIXTH;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -433,5 +434,26 @@ async fn a_snapshot_comes_back_whole() {
         let cluster = restore(&release, Path::new(TASKD), 1).await;
         let now = Seen::of(Path::new(TASKD), &cluster.addresses(), &coordination(&cluster)).await;
         release.opens_whole(&Seen::read(&release).missed(&now));
+    }
+}
+
+/// The other fixtures come from a keeper, on which the leader does not compress the task log.
+#[tokio::test]
+async fn a_compressed_task_log_is_readable() {
+    let payload = "x".repeat(2_000);
+    for release in Release::all().into_iter().filter(|release| release.level() >= SIXTH) {
+        let snapshot = release.path("compressed.snapshot");
+        let bytes = fs::read(&snapshot).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains(&payload), "the fixture is not compressed");
+
+        let cluster = Cluster::prepare(1, |_| ()).await;
+        let target = coordination(&cluster);
+        let restore = ["snapshot", "restore", snapshot.to_str().unwrap(), "--coordination", &target];
+        let restored = run_release(Path::new(TASKD), &restore).await;
+        assert_eq!(restored.code, 0, "{restored:?}");
+        let cluster = cluster.started().await;
+        let listed = cluster.cli(&["task", "list", "--name", "compressed", "-o", "json"]).await.json();
+        let task = cluster.task(listed["tasks"][0]["id"].as_str().unwrap()).await;
+        assert_eq!(task["spec"]["payload"], payload);
     }
 }

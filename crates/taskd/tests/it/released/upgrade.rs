@@ -148,11 +148,21 @@ async fn a_cluster_is_upgraded_and_goes_back_under_load() {
     }
 }
 
-/// With `--on-stop leave`, one command keeps running under the daemons of both releases.
 #[tokio::test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
 async fn a_command_outlives_an_upgrade_and_the_way_back() {
-    for release in Release::all() {
+    check_command_survives([Release::oldest(), Release::previous()].into()).await;
+}
+
+#[tokio::test]
+#[ignore = "long: starts three nodes for each release"]
+async fn command_outlives_an_upgrade_from_every_release() {
+    check_command_survives(Release::all()).await;
+}
+
+/// With `--on-stop leave`, one command keeps running under the released and the current daemon.
+async fn check_command_survives(releases: Vec<Release>) {
+    for release in releases {
         let Some(old) = release.program_or_skip() else { continue };
         let mut stored = Stored::unpack(&release, &old);
         let leave = ("TASKD_TASKS__ON_STOP".to_owned(), "leave".to_owned());
