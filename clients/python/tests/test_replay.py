@@ -58,6 +58,14 @@ def result(decision: dict[str, Any]) -> Any:
     return json.loads(decision["outcome"]["result"])
 
 
+def test_a_traceback_starts_at_the_workflow_function() -> None:
+    def broken(flow: Flow) -> None:
+        raise KeyError("missing")
+
+    first_frame = suspension(broken)["traceback"].splitlines()[1]
+    assert first_frame.endswith("in broken")
+
+
 def race(flow: Flow) -> str:
     members = [
         flow.start("task", act.step()),
