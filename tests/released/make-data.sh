@@ -1,7 +1,8 @@
 #!/bin/sh
-# Records a release's sample data, binary, SDKs and configuration template.
-# Usage: make-data.sh TASKD FOLDER, at the root of the release's checkout, with the ports 14001 and 14002 free.
-# FOLDER contains the static fixtures, and `python3` can import pydantic and Celery.
+# Records a release's sample data, SDKs and configuration template.
+# Usage: make-data.sh TASKD FOLDER, at the root of the release's checkout, with the ports 14001 to 14003 free.
+# FOLDER contains the static fixtures, `python3` can import pydantic and Celery, and Debian's
+# ZooKeeper is installed.
 set -eu
 program=$(realpath "$1")
 mkdir -p "$2"
@@ -13,6 +14,10 @@ taskd() { "$program" "$@"; }
 submit() { taskd task submit "$@"; }
 eventually() { for _ in $(seq 1200); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; return 1; }
 shows() { taskd $1 -o json | grep -q "$2"; }
+# The leader removes a step's mark together with its payload.
+is_discarded() {
+  shows "task list --steps --kind $1" "$1" && ! shows "task list --steps --kind $1" discards_payload
+}
 start() {
   env TASKD_ARCHIVE__FLUSH_INTERVAL=100ms "$@" \
     "$program" serve --embedded --allow-exec --node-id n1 --listen $TASKD_ADDR --data-dir "$work/data" 2>>"$work/log" &
@@ -21,10 +26,13 @@ start() {
 }
 stop() { kill $node && wait $node && node=; }
 stop_worker() { kill $worker && wait $worker && worker=; }
-trap 'kill ${worker:-} ${node:-} 2>/dev/null || true; rm -rf "$work"' EXIT
-(cd clients/typescript && npm ci --silent)
+trap 'kill ${worker:-} ${node:-} ${zookeeper:-} 2>/dev/null || true; rm -rf "$work"' EXIT
+mkdir "$work/clients"
+git archive HEAD:clients python/src typescript | tar -x -C "$work/clients"
+# Only `--check` emits the declarations of the ES modules, from which the tests list the public names.
+(cd "$work/clients/typescript" && npm ci --silent --ignore-scripts && node scripts/build.mjs --check)
 # The applications use a copy of the SDKs, so that stored tracebacks do not contain the checkout's path.
-tar -czf "$folder/sdks.tar.gz" -C clients --exclude __pycache__ python/src typescript/dist typescript/package.json
+tar -czf "$folder/sdks.tar.gz" -C "$work/clients" python/src typescript/dist typescript/package.json
 tar -xzf "$folder/sdks.tar.gz" -C "$work"
 
 # Tasks that are only in the archive.
@@ -41,6 +49,7 @@ start
 # Tasks in every state that lasts.
 submit --name ok --prefer node=n1 --wait -- sh -c 'echo out-of-the-past; echo err >&2'
 submit --name fails --retries 1 --retry-backoff 100ms --wait -- sh -c 'exit 3' || true
+submit --name disk-full --wait -- sh -c 'echo "error: the disk is full" >&2; exit 1' || true
 submit --name unicode-äöü --idempotency-key key-1 --env GREETING=grüß --cwd /tmp --wait -- sh -c 'echo $GREETING'
 submit --name later --delay 80000h --priority 7 --lock array-7 --limit net=3 -- true
 waits=$(echo 'stdin text' | submit --name waits-for-label --require disk=nvme --prefer zone=a --spread g --slots 2 --stdin - -- cat)
@@ -83,6 +92,10 @@ step.install = { command = ["true"], after = ["dump"] }
 step.verify = { signal = "verified", after = ["install"] }
 step.settle = { sleep = "1h", after = ["verify"] }
 step.uninstall = { command = ["echo", "rolled back"], undoes = "install", on = "failure" }
+[job.migration]
+step.dump = { command = ["true"], once = true }
+step.migrate = { command = ["sh", "-c", "echo 'error: the table is locked'; exit 1"], after = ["dump"] }
+step.restore = { command = ["true"], undoes = "migrate", on = "failure" }
 [notify.ops]
 webhook = { secret = "ops-webhook" }
 events = ["failed"]
@@ -138,6 +151,23 @@ worker=$!
 typescript_cart=$(node carts.mjs)
 stop_worker
 
+# A chat of each SDK, with a business key, discarded arguments and a message for its successor.
+python3 -m taskd_worker run chats:app --concurrency 2 2>>"$work/log" &
+worker=$!
+python_chat=$(python3 chats.py)
+stop_worker
+mv answered counted "$folder"
+node node_modules/taskd-worker/dist/cli.js run chats.mjs 2>>"$work/log" &
+worker=$!
+typescript_chat=$(node chats.mjs)
+stop_worker
+cmp answered "$folder/answered"
+cmp counted "$folder/counted"
+eventually is_discarded chats.answer
+
+# Celery tasks of two names that wait in the order of their queue.
+feed=$(CELERY_LOADER=taskd_worker.celery:Loader python3 feed.py)
+
 # Celery's results, records and unfinished canvases. Its schedule is paused, so that time adds no tasks.
 python3 -m taskd_worker run --celery proj --concurrency 1 2>>"$work/log" &
 worker=$!
@@ -147,7 +177,8 @@ beat=$(taskd schedule list | grep -o '^proj[^ ]*')
 taskd schedule pause "$beat"
 python3 -m json.tool --indent 2 >"$folder/waiting.json" <<END
 {"python": "$python", "typescript": "$typescript", "outbox": "$row", "celery": $celery, "beat": "$beat",
- "carts": {"python": "$python_cart", "typescript": "$typescript_cart"}}
+ "carts": {"python": "$python_cart", "typescript": "$typescript_cart"},
+ "chats": {"python": "$python_chat", "typescript": "$typescript_chat"}, "feed": "$feed"}
 END
 cd "$OLDPWD"
 
@@ -163,7 +194,22 @@ rm -f "$folder/snapshot"
 taskd snapshot save "$folder/snapshot" --coordination $TASKD_COORDINATION__EMBEDDED_LISTEN/taskd
 stop
 tar -czf "$folder/data.tar.gz" -C "$work" data
-xz --format=lzma -9e <"$program" >"$folder/taskd.lzma"
+
+# The leader compresses the task log only on ZooKeeper.
+printf '%s\n' "dataDir=$work/zookeeper" clientPortAddress=127.0.0.1 clientPort=14003 admin.enableServer=false \
+  >"$work/zoo.cfg"
+java -cp /usr/share/java/zookeeper.jar org.apache.zookeeper.server.ZooKeeperServerMain "$work/zoo.cfg" \
+  >>"$work/log" 2>&1 &
+zookeeper=$!
+"$program" serve --coordination 127.0.0.1:14003/taskd --node-id n1 --listen $TASKD_ADDR \
+  --data-dir "$work/compressed" 2>>"$work/log" &
+node=$!
+eventually taskd cluster status
+submit --kind noop --name compressed --payload "$(head -c 2000 /dev/zero | tr '\0' x)" --require disk=nvme
+rm -f "$folder/compressed.snapshot"
+taskd snapshot save "$folder/compressed.snapshot" --coordination 127.0.0.1:14003/taskd
+stop
+
 cp etc/taskd.toml "$folder/taskd.toml"
 cp etc/taskd-node.service "$folder/taskd.service"
 cp docs/openapi.json "$folder/openapi.json"
