@@ -1,10 +1,12 @@
 //! `cargo xtask check`: static checks of the workspace.
 
+mod deny;
 mod features;
-mod github;
+mod files;
 mod linted;
 mod prose;
 mod scripts;
+mod shell_scripts;
 
 use std::process::Command;
 use std::thread;
@@ -33,7 +35,7 @@ pub(crate) struct Options {
 /// A check. They run in this order, the cheapest first.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
-    /// The code is formatted with rustfmt
+    /// The Rust code of every workspace is formatted with rustfmt
     Format,
     /// Dependencies between crates and modules match the recorded graph and follow the rules
     Graph,
@@ -45,10 +47,12 @@ enum Step {
     Failpoints,
     /// `cargo xtask run` and both tiers of tests select the same features, and so share their build
     Features,
-    /// Python passes ruff and mypy, JavaScript and TypeScript pass ESLint and tsc, and workflows pass actionlint
+    /// Python, JavaScript, TypeScript, shell scripts and workflows pass their linters and type checkers
     Scripts,
-    /// Licenses, banned crates, sources and advisories pass cargo-deny
+    /// Licenses, banned crates and sources pass cargo-deny
     Deny,
+    /// No dependency has a security advisory; not run if their database is unreachable
+    Advisories,
     /// Reports newer time zone rules than those in Cargo.lock; never fails
     Zones,
     /// The code and the tests have no compiler or clippy warnings
@@ -56,8 +60,10 @@ enum Step {
     /// The public API is compatible with every release, has only accepted additions, and has no rustdoc warnings
     #[value(alias = "face")]
     PublicApi,
-    /// The binary compiles without the features that tests enable; only when named, or with --all
+    /// taskd and taskd-worker each compile without the features that tests enable; only when named, or with --all
     Product,
+    /// The Rust programs of `bench peers` have no compiler or clippy warnings; only when named, or with --all
+    Peers,
     /// The docs of every crate build without a warning; only when named, or with --all
     Docs,
     /// mdBook builds the manual into target/book; only when named, or with --all
@@ -65,6 +71,11 @@ enum Step {
     /// Each crate compiles alone; only when named, or with --all
     Alone,
 }
+
+/// The manifest of the Rust programs of `bench peers`, which have a workspace of their own.
+const PEERS: &str = "--manifest-path=tests/bench/rust/Cargo.toml";
+/// The manifest of the fuzz targets, which also have one.
+const FUZZ: &str = "--manifest-path=tests/fuzz/Cargo.toml";
 
 /// End of a step that did not fail.
 #[derive(Debug)]
@@ -76,6 +87,20 @@ enum Outcome {
     Noticed(String),
 }
 
+/// The result of a step in the final report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Passed,
+    NotRun,
+    Failed,
+}
+
+impl Step {
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
 /// Runs the steps, also after one has failed, and names those that failed. After a failure, nothing more is compiled.
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let steps = if options.steps.is_empty() { Step::value_variants() } else { &options.steps };
@@ -84,18 +109,22 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     // The script checks mostly wait for downloads on a fresh machine, so they run during the build.
     let overlaps = steps.contains(&Step::Scripts) && steps.contains(&Step::Clippy);
     steps.retain(|step| !overlaps || *step != Step::Scripts);
-    let mut failed = thread::scope(|scope| {
+    let verdicts = thread::scope(|scope| {
         let scripts = overlaps.then(|| scope.spawn(|| run_step(workspace, Step::Scripts, options.bless)));
-        let mut failed = Vec::new();
+        let mut verdicts = Vec::new();
         for step in steps {
-            if step >= Step::Clippy && !failed.is_empty() {
+            if step >= Step::Clippy && verdicts.iter().any(|(_, verdict)| *verdict == Verdict::Failed) {
                 break;
             }
-            failed.extend(run_step(workspace, step, options.bless).err());
+            verdicts.push((step, run_step(workspace, step, options.bless)));
         }
-        failed.extend(scripts.and_then(|it| it.join().unwrap_or_else(|_| Err("scripts".to_owned())).err()));
-        failed
+        verdicts.extend(scripts.map(|thread| (Step::Scripts, thread.join().unwrap_or(Verdict::Failed))));
+        verdicts
     });
+    let names = |wanted: Verdict| -> Vec<String> {
+        verdicts.iter().filter(|(_, verdict)| *verdict == wanted).map(|(step, _)| step.name()).collect()
+    };
+    let (mut failed, not_run) = (names(Verdict::Failed), names(Verdict::NotRun));
     if options.all
         && failed.is_empty()
         && let Err(error) = suites::run(workspace, &suites::Options::default())
@@ -105,25 +134,32 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     if !failed.is_empty() {
         bail!("check failed: {}", failed.join(", "));
     }
-    println!("check passed");
+    if not_run.is_empty() {
+        println!("check passed");
+    } else {
+        println!("check passed, but these steps were not run: {}", not_run.join(", "));
+    }
     Ok(())
 }
 
-/// Runs a step and prints its outcome. The error is the name of the step.
-fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Result<(), String> {
-    let name = format!("{step:?}").to_lowercase();
+/// Runs a step and prints its outcome.
+fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Verdict {
+    let name = step.name();
     println!("== {name}");
     let start = Instant::now();
     let passed = |()| Outcome::Passed;
     let done = match step {
-        Step::Format => cargo(workspace, &["fmt", "--all", "--check"]).map(passed),
+        Step::Format => format(workspace).map(passed),
         Step::Graph => depgraph::check(workspace, bless).map(passed),
         Step::Prose => prose::run(workspace).map(passed),
         Step::Lock => lock_file(workspace).map(passed),
         Step::Clippy => clippy(workspace).map(passed),
         Step::Failpoints => has_no_failpoints(workspace).map(passed),
         Step::Features => features::run(workspace).map(passed),
-        Step::Product => alone(workspace, "taskd").map(passed),
+        Step::Product => {
+            ["taskd", "taskd-worker"].iter().try_for_each(|package| alone(workspace, package)).map(passed)
+        }
+        Step::Peers => peers(workspace).map(passed),
         Step::Docs => docs(workspace).map(passed),
         Step::Book => book(workspace).map(passed),
         Step::Alone => {
@@ -131,23 +167,38 @@ fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Result<(), String
         }
         Step::PublicApi => public_api(workspace, bless).map(passed),
         Step::Scripts => scripts::run(workspace).map(passed),
-        Step::Deny => deny(workspace),
+        Step::Deny => deny::policies(workspace),
+        Step::Advisories => deny::advisories(workspace),
         Step::Zones => zones(workspace),
     };
     match done {
         Ok(Outcome::Passed) => println!("ok: {name} ({})", stats::human(start.elapsed())),
-        Ok(Outcome::Skipped(reason)) => println!("skipped: {name}: {reason}"),
+        Ok(Outcome::Skipped(reason)) => {
+            println!("NOT RUN: {name}: {reason}");
+            return Verdict::NotRun;
+        }
         Ok(Outcome::Noticed(what)) => println!("NOTICE: {name}: {what}"),
         Err(error) => {
             eprintln!("FAILED: {name}: {error:#}");
-            return Err(name);
+            return Verdict::Failed;
         }
     }
-    Ok(())
+    Verdict::Passed
 }
 
 fn cargo(workspace: &Workspace, args: &[&str]) -> Result<()> {
     shell::run(&format!("cargo {}", args.join(" ")), &mut workspace.cargo(args))
+}
+
+fn format(workspace: &Workspace) -> Result<()> {
+    cargo(workspace, &["fmt", "--all", "--check"])?;
+    [PEERS, FUZZ].iter().try_for_each(|manifest| cargo(workspace, &["fmt", "--check", manifest]))
+}
+
+fn peers(workspace: &Workspace) -> Result<()> {
+    let mut command = workspace.cargo(&["clippy", "--quiet", "--locked", PEERS, "--target-dir"]);
+    command.arg(workspace.target.join("peers")).args(["--", "-D", "warnings"]);
+    shell::run("cargo clippy for tests/bench/rust", &mut command)
 }
 
 /// Fails when Cargo.lock lags behind the manifests, which a fresh clone would only notice much later.
@@ -215,33 +266,6 @@ fn public_api(workspace: &Workspace, bless: bool) -> Result<()> {
         command.arg("--all-targets");
     }
     shell::run("the public API", command.arg(if bless { "bless" } else { "check" }))
-}
-
-/// cargo-deny. Advisories come from a repository outside the crate registry, which some places cannot reach: then the
-/// rest is checked, and that is said.
-fn deny(workspace: &Workspace) -> Result<Outcome> {
-    let program = match install::DENY.find(workspace) {
-        Some(program) => program,
-        None if shell::require_all() => install::DENY.install(workspace)?,
-        None => {
-            let reason =
-                format!("cargo-deny is not installed; to install it, run: {}", install::DENY.remedy());
-            return Ok(Outcome::Skipped(reason));
-        }
-    };
-    let deny = |args: &[&str]| {
-        let mut command = Command::new(&program);
-        command.current_dir(&workspace.root).args(args);
-        command
-    };
-    let mut checks = vec!["check", "bans", "licenses", "sources"];
-    if process::succeeds(deny(&["fetch", "db"]).env("GIT_TERMINAL_PROMPT", "0")) {
-        checks.push("advisories");
-    } else {
-        println!("not checked: advisories (cannot fetch the advisory database)");
-    }
-    shell::run("cargo deny", &mut deny(&checks))?;
-    Ok(Outcome::Passed)
 }
 
 /// Says when there are newer time zones to release. This is no failure: with each new law every branch would fail, whatever

@@ -1,13 +1,14 @@
-//! `cargo xtask check scripts`: checks Python with ruff and mypy, JavaScript and TypeScript with ESLint and tsc, and the GitHub workflows.
+//! `cargo xtask check scripts`: checks Python with ruff and mypy, JavaScript and TypeScript with ESLint,
+//! Prettier and tsc, and the shell scripts and GitHub workflows.
 
 use std::path::Path;
 use std::process::Command;
 use std::thread;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use tooling::sdk;
 
-use super::github;
+use super::{files, shell_scripts};
 use crate::workspace::Workspace;
 use crate::{install, shell};
 
@@ -45,12 +46,14 @@ const JAVASCRIPT: &[&str] = &[
 ];
 /// The type declarations of the web UI. Its `tsconfig.json` lists the files that tsc and ESLint skip.
 const PAGE_TYPES: &str = "crates/taskd/web/types";
-/// The pinned versions and the settings of both linters.
+/// The extensions of the files that Prettier checks.
+const FORMATTED: [&str; 6] = [".cjs", ".cts", ".js", ".mjs", ".mts", ".ts"];
+/// The pinned versions and the settings of the linters.
 const LINTERS: &str = "xtask/lint";
 
 /// Runs the checks concurrently, because installing them takes most of the time.
 pub(super) fn run(workspace: &Workspace) -> Result<()> {
-    let checks: [fn(&Workspace) -> Result<()>; 5] = [ruff, mypy, javascript, tsc, github::run];
+    let checks: [fn(&Workspace) -> Result<()>; 5] = [ruff, mypy, javascript, tsc, shell_scripts::run];
     thread::scope(|scope| {
         let threads = checks.map(|check| scope.spawn(move || check(workspace)));
         threads.map(shell::join).into_iter().collect()
@@ -85,12 +88,12 @@ fn tsc(workspace: &Workspace) -> Result<()> {
     sdk::build_typescript(workspace).map(drop)
 }
 
-/// Runs ESLint and the type check of the web UI, which share one installation.
+/// Runs ESLint, Prettier and the type check of the web UI, which share one installation.
 fn javascript(workspace: &Workspace) -> Result<()> {
     let project = install::npm_project(workspace, LINTERS, "eslint")?;
     thread::scope(|scope| {
         let types = scope.spawn(|| page_types(workspace, &project));
-        eslint(workspace, &project).and(shell::join(types))
+        eslint(workspace, &project).and(prettier(workspace, &project)).and(shell::join(types))
     })
 }
 
@@ -104,4 +107,14 @@ fn eslint(workspace: &Workspace, project: &Path) -> Result<()> {
     // The copy of the configuration is next to the packages that it imports.
     command.current_dir(&workspace.root).arg("--config").arg(project.join("eslint.config.js"));
     shell::run("eslint", command.args(["--max-warnings", "0"]).args(JAVASCRIPT))
+}
+
+fn prettier(workspace: &Workspace, project: &Path) -> Result<()> {
+    let mut sources = files::all(workspace)?;
+    sources.retain(|file| FORMATTED.iter().any(|extension| file.ends_with(extension)));
+    let program = project.join("node_modules/.bin/prettier");
+    let mut command = Command::new(&program);
+    command.current_dir(&workspace.root).args(["--check", "--log-level=warn"]).args(sources);
+    shell::run("prettier", &mut command)
+        .with_context(|| format!("to format a file, run {} --write FILE", program.display()))
 }
