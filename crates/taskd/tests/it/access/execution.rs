@@ -302,8 +302,32 @@ impl Raw {
     }
 }
 
+/// Selects the cases of the table that a test runs.
+#[derive(Debug)]
+enum Coverage {
+    All,
+    /// A case runs if it is the first with its outcome for a pair of request, rights and kind of task. Each
+    /// request is thus allowed and denied, wherever the table has both, under all rights and for each task.
+    Pairs(BTreeSet<String>),
+}
+
+impl Coverage {
+    fn sample() -> Self {
+        Self::Pairs(BTreeSet::new())
+    }
+
+    fn selects(&mut self, case: &Case, rights: &str, task: usize) -> bool {
+        let Self::Pairs(covered) = self else { return true };
+        let request = format!("{} {:?}", case.call, case.request);
+        let before = covered.len();
+        let pairs = [format!("{request} {rights}"), format!("{request} {task}"), format!("{rights} {task}")];
+        covered.extend(pairs.map(|pair| format!("{pair} {}", case.starts)));
+        covered.len() > before
+    }
+}
+
 /// Checks `requests` under every role and grant. The leader runs the binary `leader`.
-async fn check_table(leader: &Path, requests: &[(&'static str, Request)]) {
+async fn check_table(leader: &Path, requests: &[(&'static str, Request)], mut coverage: Coverage) {
     let dir = tempfile::tempdir().unwrap();
     let (access, jobs) = (dir.path().join("access.toml"), dir.path().join("jobs.toml"));
     std::fs::write(&access, rules("operator", "none")).unwrap();
@@ -336,24 +360,28 @@ async fn check_table(leader: &Path, requests: &[(&'static str, Request)]) {
 
     let mut table = Vec::new();
     for (role, grant) in ROLES.into_iter().flat_map(|role| GRANTS.map(|grant| (role, grant))) {
-        let cases = requests
-            .iter()
-            .flat_map(|request| tasks(role, grant).map(|task| Case::new(*request, task, role)));
-        // Release 0.3.0 has no failure callbacks.
-        let is_known =
-            |case: &Case| leader == Path::new(TASKD) || case.spec["rules"]["on_failure_kind"].is_null();
-        let cases: Vec<_> = cases.flatten().filter(is_known).collect();
+        let rights = format!("role {role}, grant {grant}");
+        let mut cases = Vec::new();
+        for request in requests {
+            for (number, task) in tasks(role, grant).into_iter().enumerate() {
+                let Some(case) = Case::new(*request, task, role) else { continue };
+                // Release 0.3.0 has no failure callbacks.
+                let is_known = leader == Path::new(TASKD) || case.spec["rules"]["on_failure_kind"].is_null();
+                if is_known && coverage.selects(&case, &rights, number) {
+                    cases.push(case);
+                }
+            }
+        }
         for cases in cases.chunks(CONCURRENCY) {
             join_all(cases.iter().map(|case| case.prepare(&caller))).await;
         }
-        table.push((role, grant, cases));
+        table.push((role, grant, rights, cases));
     }
-    for (reloads, (role, grant, cases)) in (1..).zip(table) {
+    for (reloads, (role, grant, rights, cases)) in (1..).zip(table) {
         // The leader keeps the original rules: those of the receiving node decide.
         std::fs::write(&access, rules(role, grant)).unwrap();
         follower.signal(Signal::SIGHUP);
         follower.logged("SIGHUP: ", reloads, SOON).await;
-        let rights = format!("role {role}, grant {grant}");
         for cases in cases.chunks(CONCURRENCY) {
             join_all(cases.iter().map(|case| case.check(&caller, &root, &rights))).await;
         }
@@ -402,8 +430,18 @@ async fn current_rights_decide_every_request_that_causes_execution() {
             assert!(listed.contains(call), "add {call} to REQUESTS, FOR_OPERATORS or START_NOTHING");
         }
     }
-    check_table(Path::new(TASKD), &REQUESTS).await;
-    check_table(Path::new(TASKD), &[("bulk", Request::Archived)]).await;
+    check_table(Path::new(TASKD), &REQUESTS, Coverage::sample()).await;
+    check_table(Path::new(TASKD), &[("bulk", Request::Archived)], Coverage::sample()).await;
+}
+
+#[tokio::test]
+#[ignore = "long: runs the whole table"]
+async fn current_rights_decide_in_every_combination() {
+    if !crate::support::root_or_skip() {
+        return;
+    }
+    check_table(Path::new(TASKD), &REQUESTS, Coverage::All).await;
+    check_table(Path::new(TASKD), &[("bulk", Request::Archived)], Coverage::All).await;
 }
 
 #[tokio::test]
@@ -418,7 +456,7 @@ async fn current_rights_decide_under_a_leader_of_release_3() {
         .filter(|(_, request)| ![Request::Group, Request::Backfill].contains(request))
         .filter(|(call, _)| *call != "bulk_search")
         .collect();
-    check_table(&release.program(), &known).await;
+    check_table(&release.program(), &known, Coverage::All).await;
 }
 
 #[tokio::test]
