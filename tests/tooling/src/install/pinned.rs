@@ -14,6 +14,8 @@ use crate::workspace::Workspace;
 const NODE_MIN: [u32; 2] = [20, 0];
 const PYTHON_MIN: [u32; 2] = [3, 10];
 
+const SYSTEM_PYTHON: &str = "/usr/bin/python3";
+
 /// Copies the files of the npm project `source` to `target/tools/NAME`, installs its locked packages there, and returns the copy.
 pub fn npm_project(workspace: &Workspace, source: &str, name: &str) -> Result<PathBuf> {
     let (source, dir) = (workspace.root.join(source), workspace.target.join("tools").join(name));
@@ -41,12 +43,7 @@ pub fn npm_packages(dir: &Path) -> Result<()> {
 pub fn virtual_env(workspace: &Workspace, requirements: &str, name: &str) -> Result<PathBuf> {
     let (requirements, dir) = (workspace.root.join(requirements), workspace.target.join("tools").join(name));
     let python = dir.join("bin/python");
-    let base = if has_module("ensurepip") {
-        "python3"
-    } else {
-        debian::python()?;
-        "/usr/bin/python3"
-    };
+    let base = base_interpreter()?;
     require_version(base, PYTHON_MIN)?;
     install_if_changed(&requirements, &dir, || {
         run_installer(Command::new(base).args(["-m", "venv", "--clear"]).arg(&dir))?;
@@ -58,12 +55,25 @@ pub fn virtual_env(workspace: &Workspace, requirements: &str, name: &str) -> Res
     Ok(python)
 }
 
+/// Selects the interpreter for virtual environments. The distribution's is preferred, because it is built with
+/// profile-guided optimization, and needs a quarter less CPU time than a default build from source.
+fn base_interpreter() -> Result<&'static str> {
+    if has_module(SYSTEM_PYTHON, "ensurepip") && require_version(SYSTEM_PYTHON, PYTHON_MIN).is_ok() {
+        return Ok(SYSTEM_PYTHON);
+    }
+    if has_module("python3", "ensurepip") {
+        return Ok("python3");
+    }
+    debian::python()?;
+    Ok(SYSTEM_PYTHON)
+}
+
 /// Installs the wheels in `SOURCE/requirements.txt` into `target/tools/NAME`, and returns that directory. This is faster than a
 /// virtual environment, but suits only self-contained binaries and modules on `PYTHONPATH`.
 pub fn wheels(workspace: &Workspace, source: &str, name: &str) -> Result<PathBuf> {
     let requirements = workspace.root.join(source).join("requirements.txt");
     let dir = workspace.target.join("tools").join(name);
-    debian::install_unless(has_module("pip"), &["python3-pip"])?;
+    debian::install_unless(has_module("python3", "pip"), &["python3-pip"])?;
     require_version("python3", PYTHON_MIN)?;
     let mut pip = Command::new("python3");
     pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input", "--no-deps"]);
@@ -104,8 +114,8 @@ fn is_at_least(version: &str, minimum: [u32; 2]) -> bool {
     version.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse::<u32>().ok()).ge(minimum)
 }
 
-fn has_module(name: &str) -> bool {
-    process::succeeds(Command::new("python3").args(["-c", &format!("import {name}")]))
+fn has_module(python: &str, name: &str) -> bool {
+    process::succeeds(Command::new(python).args(["-c", &format!("import {name}")]))
 }
 
 fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
