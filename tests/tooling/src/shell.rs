@@ -6,6 +6,9 @@ use std::thread::ScopedJoinHandle;
 
 use anyhow::{Context, Result, anyhow, bail};
 
+/// The nice value of work that may use only the CPU time that tests with deadlines leave.
+pub const LOWEST_PRIORITY: i32 = 19;
+
 /// The cargo that started us, or the one on the path.
 pub fn cargo() -> String {
     std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned())

@@ -19,6 +19,8 @@ pub(super) enum Binary {
 
 /// The CPU use of a suite that measures performance or tests tight deadlines, and therefore runs alone.
 pub(super) const ALONE: u32 = u32::MAX;
+/// The CPU use of a suite without deadlines, which runs at the lowest priority beside any other.
+pub(super) const BACKGROUND: u32 = 0;
 
 #[derive(Debug)]
 pub(super) struct Suite {
@@ -51,7 +53,7 @@ impl Suite {
     }
 }
 
-const fn suite(
+pub(super) const fn suite(
     name: &'static str,
     minutes: u64,
     cpu: u32,
@@ -204,10 +206,11 @@ mod tests {
     #[test]
     fn the_manual_has_a_row_for_every_suite() {
         let page = include_str!("../../../docs/internals/verification.md");
-        for suite in SUITES {
+        let all = || SUITES.iter().chain(super::super::gate::GATE);
+        for suite in all() {
             let row = format!("| `{}` | {} | `{}` |\n", suite.name, suite.description, suite.command());
             assert!(page.contains(&row), "{row}");
-            assert_eq!(SUITES.iter().filter(|other| other.name == suite.name).count(), 1, "{row}");
+            assert_eq!(all().filter(|other| other.name == suite.name).count(), 1, "{row}");
         }
     }
 

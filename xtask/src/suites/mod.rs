@@ -1,5 +1,7 @@
-//! `cargo xtask suites`: runs the long suites concurrently, and records their results in `target/suites`.
+//! `cargo xtask suites`: runs the long suites or the gate's steps concurrently, and records their results in
+//! `target/suites`.
 
+mod gate;
 mod list;
 mod results;
 mod running;
@@ -18,7 +20,8 @@ use nix::sys::signal::Signal;
 use tooling::checkout;
 use tooling::portable::{self, Glibc};
 
-use self::list::{ALONE, Binary, SUITES, Suite};
+use self::gate::GATE;
+use self::list::{ALONE, BACKGROUND, Binary, SUITES, Suite};
 use self::results::Outcome;
 use self::running::Running;
 use self::schedule::Queue;
@@ -31,6 +34,8 @@ const TIMEOUT_FACTOR: u64 = 3;
 const INSTALL_MINUTES: u64 = 10;
 /// The pause between two starts. Suites use the most CPU time while they start their clusters.
 const START_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of lines at the end of a failed step's log that `--gate` prints.
+const LOG_LINES_MAX: usize = 2_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug, Default)]
@@ -38,6 +43,9 @@ pub(crate) struct Options {
     /// Run only these suites
     #[arg(value_name = "NAME", value_parser = names())]
     only: Vec<String>,
+    /// Run the steps of .ci/run that follow `check` and `test`, and print the logs of those that fail
+    #[arg(long)]
+    gate: bool,
     /// Omit these suites
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = names(), hide_possible_values = true)]
     skip: Vec<String>,
@@ -59,10 +67,21 @@ pub(crate) struct Options {
 }
 
 fn names() -> PossibleValuesParser {
-    PossibleValuesParser::new(SUITES.iter().map(|suite| suite.name))
+    PossibleValuesParser::new(SUITES.iter().chain(GATE).map(|suite| suite.name))
 }
 
 impl Options {
+    /// Returns the suites to select from. The name of one of the gate's steps implies `--gate`.
+    fn suites(&self) -> Vec<&'static Suite> {
+        let is_named = |suite: &&Suite| self.only.iter().any(|name| name == suite.name);
+        let is_gate = self.gate || GATE.iter().any(|step| is_named(&step));
+        if is_gate {
+            GATE.iter().chain(SUITES.iter().filter(is_named)).collect()
+        } else {
+            SUITES.iter().collect()
+        }
+    }
+
     fn selects(&self, suite: &Suite) -> bool {
         let is_in = |names: &[String]| names.iter().any(|name| name == suite.name);
         (self.only.is_empty() || is_in(&self.only)) && !is_in(&self.skip)
@@ -103,8 +122,10 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let (dir, inputs) = (workspace.target.join("suites"), Inputs::read(workspace, options)?);
     let has_passed =
         |suite: &Suite| Outcome::read(&dir, suite).is_some_and(|it| it.has_passed(&inputs.of(suite)));
-    let pending: Vec<_> = SUITES
+    let suites = options.suites();
+    let pending: Vec<_> = suites
         .iter()
+        .copied()
         .filter(|suite| options.selects(suite) && (options.again || !has_passed(suite)))
         .collect();
     let cores = u32::try_from(std::thread::available_parallelism()?.get())?;
@@ -112,7 +133,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     println!("source tree {} in {}", inputs.tree, workspace.root.display());
     println!("{}", forecast(queue.clone()));
     if options.list {
-        print!("{}", table(&dir, &inputs));
+        print!("{}", table(&suites, &dir, &inputs));
         return Ok(());
     }
 
@@ -121,11 +142,17 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     lock.try_lock().with_context(|| format!("another run is using {}", dir.display()))?;
     build(workspace, options, &pending, &dir)?;
     let ran = run_queue(workspace, queue, &dir, &inputs);
-    let table = table(&dir, &inputs);
+    let failed: Vec<_> = pending.iter().filter(|suite| !has_passed(suite)).map(|suite| suite.name).collect();
+    if options.gate && ran.is_ok() {
+        // In CI, only the output outlives the run.
+        for name in &failed {
+            println!("\n== the log of {name}\n{}", process::tail(&log_of(name, &dir), LOG_LINES_MAX));
+        }
+    }
+    let table = table(&suites, &dir, &inputs);
     print!("\n{table}");
     fs::write(dir.join("results.md"), table)?;
     ran?;
-    let failed: Vec<_> = pending.iter().filter(|suite| !has_passed(suite)).map(|suite| suite.name).collect();
     ensure!(failed.is_empty(), "suites failed: {}; their logs are in {}", failed.join(" "), dir.display());
     Ok(())
 }
@@ -182,15 +209,21 @@ fn copy_of(binary: Binary, dir: &Path) -> Option<PathBuf> {
     }
 }
 
+fn log_of(name: &str, dir: &Path) -> PathBuf {
+    dir.join(format!("{name}.log"))
+}
+
 fn run_queue(workspace: &Workspace, mut queue: Queue<'static>, dir: &Path, inputs: &Inputs) -> Result<()> {
     let (interrupt, begun) = (Interrupt::install()?, Instant::now());
     let say = |text: String| println!("{:>4} min  {text}", begun.elapsed().as_secs() / 60);
     let mut running: Vec<(&Suite, Running)> = Vec::new();
     loop {
-        if running.last().is_none_or(|(_, latest)| latest.elapsed() >= START_INTERVAL)
+        if running
+            .iter()
+            .all(|(suite, process)| suite.cpu == BACKGROUND || process.elapsed() >= START_INTERVAL)
             && let Some(suite) = queue.take(running.iter().map(|(suite, _)| *suite))
         {
-            let log = dir.join(format!("{}.log", suite.name));
+            let log = log_of(suite.name, dir);
             let within = Duration::from_secs(60 * (suite.minutes * TIMEOUT_FACTOR + INSTALL_MINUTES));
             running.push((suite, Running::start(&mut command(workspace, suite, dir), &log, within)?));
             say(format!("started {}", suite.name));
@@ -223,7 +256,9 @@ fn command(workspace: &Workspace, suite: &Suite, dir: &Path) -> Command {
         driver @ ("acceptance" | "bench" | "conformance" | "faults") => (driver, &words[1..]),
         _ => ("xtask", &words[..]),
     };
-    let mut command = process::tied_to_us(workspace.target.join("debug").join(program), Signal::SIGINT, None);
+    let mut command = process::tied_to_us("nice", Signal::SIGINT, None);
+    let niceness = if suite.cpu == BACKGROUND { shell::LOWEST_PRIORITY } else { 0 };
+    command.args(["-n", &niceness.to_string()]).arg(workspace.target.join("debug").join(program));
     shell::without_package_variables(process::without_settings(&mut command));
     command.args(args).envs(variable).current_dir(&workspace.root);
     command.env(workspace::BUILT, "1").env(harness::REQUIRE_ALL, "1");
@@ -238,7 +273,11 @@ fn forecast(queue: Queue<'_>) -> String {
     let plan = queue.forecast();
     let mut rows = vec![["suite", "start", "minutes", "CPU", "binary"].map(str::to_owned).to_vec()];
     for (start, suite) in &plan {
-        let cpu = if suite.cpu == ALONE { "alone".to_owned() } else { format!("{}%", suite.cpu) };
+        let cpu = match suite.cpu {
+            ALONE => "alone".to_owned(),
+            BACKGROUND => "background".to_owned(),
+            percent => format!("{percent}%"),
+        };
         let binary = format!("{:?}", suite.binary).to_lowercase();
         rows.push(vec![suite.name.to_owned(), start.to_string(), suite.minutes.to_string(), cpu, binary]);
     }
@@ -251,8 +290,8 @@ fn forecast(queue: Queue<'_>) -> String {
 }
 
 /// Returns a Markdown table with the latest result of each suite.
-fn table(dir: &Path, inputs: &Inputs) -> String {
-    let rows = SUITES.iter().map(|suite| {
+fn table(suites: &[&Suite], dir: &Path, inputs: &Inputs) -> String {
+    let rows = suites.iter().map(|suite| {
         let result = Outcome::read(dir, suite)
             .map_or_else(|| "**not run**".to_owned(), |it| it.cell(&inputs.of(suite)));
         format!("| `{}` | {} | `{}` | {result} |\n", suite.name, suite.description, suite.command())

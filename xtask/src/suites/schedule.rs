@@ -43,8 +43,19 @@ impl<'a> Queue<'a> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::gate::GATE;
     use super::super::list::SUITES;
     use super::*;
+
+    #[test]
+    fn the_background_step_of_the_gate_starts_first_and_delays_no_other() {
+        let starts = |suites: &'static [Suite]| -> Vec<_> {
+            let plan = Queue::new(suites.iter().collect(), 200).forecast();
+            plan.iter().map(|(start, suite)| (*start, suite.name)).collect()
+        };
+        let (with, without) = (starts(GATE), starts(&GATE[1..]));
+        assert_eq!((with[0], &with[1..]), ((0, "gate-builds"), &without[..]));
+    }
 
     #[test]
     fn every_suite_starts_once_and_shares_the_machine_only_within_the_limit() {

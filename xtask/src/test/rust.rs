@@ -4,6 +4,7 @@ mod doctests;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::thread;
 
 use anyhow::{Context, Result};
 
@@ -18,6 +19,9 @@ use crate::workspace::{TEST_FEATURES, Workspace};
 /// Selects the packages whose simulations grow with `TASKD_LONG`.
 const SIMULATIONS: &str =
     "--filterset=package(dispatcher) | package(/^taskd-task-(engine|store)$/) | package(vip)";
+
+/// Selects the tests outside the short tier that only compute, in virtual time.
+const COMPUTING: &str = "(package(=dispatcher) | package(=taskd-runs)) & kind(lib) | package(=model)";
 
 /// Selects the test of the OpenAPI document. It has a build of its own, because its derives would slow down
 /// every other build.
@@ -48,15 +52,18 @@ impl Selection {
         workspace.build_for_tests(&args)
     }
 
-    /// Returns the arguments for each run of nextest.
+    /// Returns the arguments for each run of nextest that has deadlines. These run one after the other.
     fn runs(self, workspace: &Workspace, has_args: bool) -> Vec<Vec<String>> {
         let whole = |args: &[&str]| ["--workspace"].iter().chain(args).map(|&arg| arg.to_owned()).collect();
         match self {
             Self::Tier(tier) => {
                 let mut args = tier.packages(workspace);
-                args.push(format!("--filterset={}", tier.filterset(workspace)));
-                let openapi = (tier != Tier::Short).then(|| OPENAPI.map(str::to_owned).to_vec());
-                [args].into_iter().chain(openapi).collect()
+                args.push(format!(
+                    "--filterset=({}) - ({})",
+                    tier.filterset(workspace),
+                    computing(workspace)
+                ));
+                vec![args]
             }
             Self::Named => vec![whole(&["--run-ignored=all"])],
             Self::Long if has_args => vec![whole(&["--profile=long", "--run-ignored=all"])],
@@ -65,6 +72,11 @@ impl Selection {
             Self::ZooKeeper => vec![whole(&["--profile=zookeeper", "--run-ignored=all"])],
         }
     }
+}
+
+/// Returns the filterset of the tests that run in the background.
+fn computing(workspace: &Workspace) -> String {
+    format!("({COMPUTING}) & ({})", Tier::Rest.filterset(workspace))
 }
 
 /// A selection of tests, with their tools.
@@ -103,14 +115,36 @@ impl<'a> Runner<'a> {
 
     /// Runs the tests, passing `args` to nextest.
     pub(super) fn run(&self, binaries: &Path, args: &[String], summary: &mut Summary) -> Result<()> {
-        for run in self.selection.runs(self.workspace, !args.is_empty()) {
-            summary.add("Rust", self.nextest(binaries, &[&run, args].concat())?);
-        }
-        if matches!(self.selection, Selection::Tier(Tier::Rest | Tier::All)) {
-            summary.add("Rust doctests", doctests::run(self.workspace)?);
-            self.workspace.sync()?;
-        }
-        Ok(())
+        let has_background = matches!(self.selection, Selection::Tier(Tier::Rest | Tier::All));
+        thread::scope(|scope| {
+            let background = has_background.then(|| scope.spawn(|| self.run_in_background(binaries)));
+            for run in self.selection.runs(self.workspace, !args.is_empty()) {
+                summary.add("Rust", self.nextest(binaries, &[&run, args].concat())?);
+            }
+            if let Some(background) = background {
+                shell::join(background)?
+                    .into_iter()
+                    .for_each(|(group, outcomes)| summary.add(group, outcomes));
+                self.workspace.sync()?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Runs the tests without deadlines at the lowest priority, in the CPU time that waiting clusters leave.
+    fn run_in_background(&self, binaries: &Path) -> Result<[(&'static str, Vec<Outcome>); 3]> {
+        // On Linux, this affects only the calling thread and the processes that it starts.
+        rustix::process::nice(shell::LOWEST_PRIORITY).context("failed to lower the priority")?;
+        let nextest = |args: &[&str]| {
+            // Two progress bars would overwrite each other.
+            let args = args.iter().chain(&["--profile=background", "--show-progress=none"]);
+            self.nextest(binaries, &args.map(|&arg| arg.to_owned()).collect::<Vec<_>>())
+        };
+        Ok([
+            ("Rust", nextest(&["--workspace", &format!("--filterset={}", computing(self.workspace))])?),
+            ("Rust", nextest(&OPENAPI)?),
+            ("Rust doctests", doctests::run(self.workspace)?),
+        ])
     }
 
     fn nextest(&self, binaries: &Path, args: &[String]) -> Result<Vec<Outcome>> {
