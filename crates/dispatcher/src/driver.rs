@@ -373,8 +373,8 @@ impl Driver {
             }
             self.behind = self.advance_bulk(now);
             self.behind |= self.core.dispatch(now);
-            let left =
-                self.core.engine.next_rate_timer().map(|at| at.since(now.at)).filter(|left| *left < TICK);
+            let timer = self.core.engine.start_conditions().next_rate_timer();
+            let left = timer.map(|at| at.since(now.at)).filter(|left| *left < TICK);
             self.rate_timer = left.map(|left| tokio::time::Instant::now() + left);
         }
         if effective {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::TaskId;
 use proto::notify::{Event, Route};
 use proto::task::TaskState;
-use task_engine::{Control, Engine, Now};
+use task_engine::{Control, Definition, Engine, Now};
 use task_store::Task;
 use text::span;
 
@@ -159,7 +159,8 @@ pub(crate) fn due_ms(task: &Task) -> Option<u64> {
 
 /// Returns the duration after which a task or a started run is overlong, in milliseconds.
 fn warn_after_ms(engine: &Engine, task: &Task) -> Option<u64> {
-    let of_job =
-        || task.run.as_ref()?.started_ms.and_then(|_| engine.definition(task.id())?.job.warn_after_ms);
+    let of_job = || {
+        task.run.as_ref()?.started_ms.and_then(|_| Definition::of(engine.db(), task.id())?.job.warn_after_ms)
+    };
     task.spec.rules().warn_after_ms.or_else(of_job)
 }

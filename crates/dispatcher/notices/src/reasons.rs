@@ -4,7 +4,7 @@ use ordered::CollectMap as _;
 use proto::cause::with_output;
 use proto::message::without_item;
 use proto::task::TaskState;
-use task_engine::{Engine, cause_of};
+use task_engine::{Definition, Engine, cause_of};
 use task_store::Task;
 
 use crate::routing::REASON_BYTES_MAX;
@@ -32,7 +32,7 @@ pub(crate) fn outcome(engine: &Engine, task: &Task, shows_output: bool) -> Strin
     let reason = text::excerpt(&reason, REASON_BYTES_MAX);
     let Some(run) = task.run.as_ref().filter(|_| task.state().is_failure()) else { return reason };
     // A workflow has no definition, and its code decides which failures matter.
-    let steps = engine.definition(task.id()).unwrap_or_default().job.steps;
+    let steps = Definition::of(engine.db(), task.id()).unwrap_or_default().job.steps;
     let allowed = steps.iter().filter_map(|it| Some((&it.name, it.allow_failure.as_ref()?))).collect_map();
     let has_failed = |step: &&Task| {
         let state = step.first_outcome();

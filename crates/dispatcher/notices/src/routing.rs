@@ -78,7 +78,7 @@ impl Notices {
         let is_stale = |name: &&str| match name.split_once(' ') {
             _ if routes.is_empty() => true,
             Some(("schedule", name)) => !name.parse().is_ok_and(|name| engine.db().schedule(&name).is_some()),
-            Some(("job", name)) => !name.parse().is_ok_and(|name| engine.job(&name).is_ok()),
+            Some(("job", name)) => !name.parse().is_ok_and(|name| engine.jobs().find(&name).is_ok()),
             Some((conditions::PREFIX | expiries::PREFIX | suspensions::PREFIX, _)) => false,
             Some((targets::PREFIX, name)) => !routes.contains_key(name),
             Some((_, node)) => !engine.db().has_entry(Owner::Nodes, node),

@@ -14,7 +14,7 @@ impl Notices {
     /// Describes the routes that miss events: those that are [`unmatched`], and those with untracked conditions.
     pub fn route_problems(&self, engine: &Engine) -> Vec<String> {
         let schedules = engine.db().schedules_after(None).map(|schedule| schedule.name().as_str());
-        let jobs = engine.jobs().map(|(name, _)| name.as_str());
+        let jobs = engine.jobs().iter().map(|(name, _)| name.as_str());
         let mut problems = unmatched(&self.routes, schedules.collect(), jobs.collect());
         problems.extend(self.conditions.untracked());
         problems

@@ -1,4 +1,4 @@
-//! Conditions that tasks wait for other than a slot, and the timers of the term.
+//! The delays and dependencies that tasks wait for, and the timers of the term.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -33,7 +33,7 @@ pub struct Completion {
     pub end: Option<TaskState>,
 }
 
-/// All conditions other than a free slot that tasks can wait for, and all timers.
+/// The delays and dependencies that tasks wait for, and all timers.
 #[derive(Debug, Default)]
 pub struct Waiting {
     /// Times at which the delays of scheduled and retrying tasks expire.
@@ -46,8 +46,6 @@ pub struct Waiting {
     dependents: BTreeMap<TaskId, BTreeSet<TaskId>>,
     /// Completions that have yet to be delivered to the dependent tasks.
     completions: VecDeque<Completion>,
-    /// For each lock or limit, the attempts that hold it.
-    holders: BTreeMap<String, BTreeSet<AttemptId>>,
     /// Deadlines after which attempts on drained nodes are terminated, by the keys of the nodes' records.
     drain_deadlines: BTreeMap<u128, Instant>,
     timers: BTreeSet<(Instant, Timer)>,
@@ -147,27 +145,6 @@ impl Waiting {
     /// Returns true if a completion is queued.
     pub fn has_completions(&self) -> bool {
         !self.completions.is_empty()
-    }
-
-    /// Makes an attempt hold the lock or limit `key`.
-    pub fn hold(&mut self, key: &str, attempt: AttemptId) {
-        self.holders.entry(key.to_owned()).or_default().insert(attempt);
-    }
-
-    /// Undoes [`hold`](Self::hold).
-    pub fn release(&mut self, key: &str, attempt: AttemptId) {
-        if let Some(holders) = self.holders.get_mut(key) {
-            holders.remove(&attempt);
-            if holders.is_empty() {
-                self.holders.remove(key);
-            }
-        }
-    }
-
-    /// Returns the attempts that hold the lock or limit `key`.
-    pub fn holders(&self, key: &str) -> impl ExactSizeIterator<Item = AttemptId> {
-        static NONE: BTreeSet<AttemptId> = BTreeSet::new();
-        self.holders.get(key).unwrap_or(&NONE).iter().copied()
     }
 
     /// Sets the time at which attempts on a drained node are terminated; none clears it. `key` is the key of the node's record.

@@ -9,7 +9,7 @@ use task_store::Database;
 
 /// Returns the current jobs.
 pub fn current_jobs(engine: &Engine) -> BTreeMap<JobName, Job> {
-    engine.jobs().map(|(name, job)| (name.clone(), job.clone())).collect_map()
+    engine.jobs().iter().map(|(name, job)| (name.clone(), job.clone())).collect_map()
 }
 
 /// Returns the reasons why the new and changed jobs of a configuration cannot run in this cluster, and the bytes that they need.
@@ -28,7 +28,7 @@ pub fn examine_jobs(engine: &Engine, jobs: &BTreeMap<JobName, Job>) -> (Vec<Stri
 
 /// Replaces the jobs. Returns those for which there is no room, one line each. Existing runs keep their definitions.
 pub fn configure_jobs(engine: &mut Control<'_>, jobs: BTreeMap<JobName, Job>, room: &mut u64) -> Vec<String> {
-    let removed = engine.jobs().map(|(name, _)| name).filter(|name| !jobs.contains_key(name));
+    let removed = engine.jobs().iter().map(|(name, _)| name).filter(|name| !jobs.contains_key(name));
     for name in removed.cloned().collect::<Vec<_>>() {
         engine.set_job(name, None);
     }
@@ -48,5 +48,5 @@ pub fn configure_jobs(engine: &mut Control<'_>, jobs: BTreeMap<JobName, Job>, ro
 }
 
 fn has_same_job(engine: &Engine, name: &JobName, job: &Job) -> bool {
-    engine.job(name).is_ok_and(|known| known == job)
+    engine.jobs().find(name).is_ok_and(|known| known == job)
 }

@@ -45,7 +45,7 @@ pub(crate) fn load_nodes(engine: &Engine, task: &Task) -> Vec<NodeRun> {
 pub(crate) fn load_as(engine: &Engine, task: &Task, record: &RunRecord, mode: Mode) -> Run {
     let run = if task.spec.rules().job.is_some() {
         // A run has no definition only if it has failed for that reason.
-        let Definition { job, params } = engine.definition(task.id()).unwrap_or_default();
+        let Definition { job, params } = Definition::of(engine.db(), task.id()).unwrap_or_default();
         Run::new(job, params)
     } else {
         Run::on_all_nodes(&task.spec)

@@ -92,7 +92,7 @@ pub(crate) fn next_record(engine: &Engine, task: &Task) -> (RunRecord, bool) {
 
 /// Returns the steps that a plain retry of this task [would keep](ResumePlan::kept_before_rollback).
 pub fn kept_before_rollback(engine: &Engine, task: &Task) -> Vec<String> {
-    let definition = task.spec.rules().job.as_ref().and_then(|_| engine.definition(task.id()));
+    let definition = task.spec.rules().job.as_ref().and_then(|_| Definition::of(engine.db(), task.id()));
     let Some(Definition { job, .. }) =
         definition.filter(|it| it.job.steps.iter().any(|step| step.is_rollback))
     else {
@@ -228,7 +228,7 @@ fn plan_resume(
         cleanups: cleanups.map(|step| run.job().steps[step].name.clone()).collect(),
         steps: steps.collect(),
         nodes: if run.job().node_by_node && !record.starts_over { pending_nodes } else { Vec::new() },
-        outdated: engine.job(name).is_ok_and(|job| job != run.job()),
+        outdated: engine.jobs().find(name).is_ok_and(|job| job != run.job()),
         risk: None,
         kept_before_rollback: kept.into_iter().map(|step| run.job().steps[step].name.clone()).collect(),
     };
@@ -291,7 +291,7 @@ fn replace_definition(
     record: &mut RunRecord,
 ) -> Result<(Definition, NodeLists), ApiError> {
     let name = task.spec.rules().job.as_ref().ok_or_else(|| invalid("the task runs no job"))?;
-    let job = engine.job(name)?.clone();
+    let job = engine.jobs().find(name)?.clone();
     let mut given = proto::job::params(&task.spec.payload).map_err(invalid)?;
     given.extend(old.params().clone());
     given.retain(|name, _| job.params.iter().any(|param| param.name == *name));

@@ -92,7 +92,7 @@ impl Runs {
             step_view(engine, &listing, step, tasks)
         });
         let mut view = task.view(false);
-        let current = task.spec.rules().job.as_ref().and_then(|name| engine.job(name).ok());
+        let current = task.spec.rules().job.as_ref().and_then(|name| engine.jobs().find(name).ok());
         if let Some(note) = view
             .note
             .as_mut()
@@ -181,7 +181,7 @@ pub(crate) fn why_open_step(step: &Task, why_step: impl FnOnce(&Task) -> String)
 /// # Errors
 /// No job has this name.
 pub fn job_list(engine: &Engine, only: Option<&JobName>) -> Result<JobList, ApiError> {
-    only.map(|name| engine.job(name)).transpose()?;
+    only.map(|name| engine.jobs().find(name)).transpose()?;
     let mut schedules: BTreeMap<&JobName, Vec<ScheduleName>> = BTreeMap::new();
     for schedule in engine.db().schedules_after(None) {
         let names = schedule.spec.task.rules().job.as_ref().map(|job| schedules.entry(job).or_default());
@@ -189,7 +189,7 @@ pub fn job_list(engine: &Engine, only: Option<&JobName>) -> Result<JobList, ApiE
             names.push(schedule.name().clone());
         }
     }
-    let jobs = engine.jobs().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let jobs = engine.jobs().iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
     let mut approvals_left = APPROVALS_MAX;
     let jobs = jobs.map(|(name, job)| JobView {
         name: name.clone(),

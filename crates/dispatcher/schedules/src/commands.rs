@@ -254,7 +254,8 @@ impl Schedules {
 /// Rejects a trigger or a backfill that would let its caller approve its own run. Such a run belongs to the schedule's owner.
 pub(crate) fn check_manual_start(engine: &Engine, schedule: &Schedule) -> Result<(), ApiError> {
     let Some(name) = &schedule.spec.task.rules().job else { return Ok(()) };
-    let mut gates = engine.job(name).into_iter().flat_map(|job| &job.steps).flat_map(|step| &step.gate);
+    let mut gates =
+        engine.jobs().find(name).into_iter().flat_map(|job| &job.steps).flat_map(|step| &step.gate);
     if !gates.any(|gate| gate.excludes_owner) {
         return Ok(());
     }
@@ -273,7 +274,7 @@ fn check_schedule(engine: &Engine, now: Now, spec: &ScheduleSpec) -> Result<Tick
     spec.check().map_err(invalid)?;
     let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
     check_schedule_task(engine, spec)?;
-    if engine.resolve_job(&spec.task)?.is_some() && ticks.is_reboot() {
+    if engine.jobs().resolve(&spec.task)?.is_some() && ticks.is_reboot() {
         return Err(invalid(
             "a @reboot schedule runs a task on the node that has booted, so it cannot run a job",
         ));

@@ -269,7 +269,7 @@ pub(crate) fn waiting_runs<'a>(engine: &'a Engine, name: &ScheduleName) -> impl 
 fn last_start_ms(engine: &Engine, name: &ScheduleName) -> u64 {
     // The open attempts are bounded by the cluster's slots.
     let key = lock_key(name);
-    let open = engine.waiting().holders(&key).filter_map(|attempt| engine.db().get(attempt.task));
+    let open = engine.start_conditions().holders(&key).filter_map(|attempt| engine.db().get(attempt.task));
     let runs = open
         .filter(|run| !run.is_backfill())
         .chain(engine.db().unfinished_runs(name).take(RUNS_MAX))

@@ -103,7 +103,8 @@ impl Core {
         if bytes > self.engine.definition_room(room) {
             examined.rejections.push(self.engine.log_is_full().message);
         }
-        examined.notes.extend(self.engine.rename_notes(workload));
+        let notes = self.engine.start_conditions().rename_notes(self.db(), self.engine.jobs(), workload);
+        examined.notes.extend(notes);
         examined.rejections.extend(self.too_many(workload));
         for kind in workload.quotas.keys() {
             if let Some(kinds) = self.engine.fleet().kinds_without(kind) {

@@ -7,7 +7,7 @@ use proto::api::{ApiError, ListFilter, TaskPage};
 use proto::arguments::preview;
 use proto::search::Conditions;
 use proto::workflow::WorkflowStatus;
-use task_engine::Incomplete;
+use task_engine::{Definition, Incomplete};
 use task_store::{Cursor, Slice, Task};
 
 use super::Core;
@@ -56,7 +56,7 @@ impl Core {
         let selects_run = conditions.selects_workflows().then_some(selects_run);
         let slice = self.db().slice(filter, from, group.map(|group| group.digest), selects_run)?;
         let runs = slice.job_runs().filter(|_| conditions.argument.is_some());
-        let params = runs.filter_map(|id| Some((id, self.engine.definition(id)?.params))).collect();
+        let params = runs.filter_map(|id| Some((id, Definition::of(self.engine.db(), id)?.params))).collect();
         Ok((slice, params))
     }
 

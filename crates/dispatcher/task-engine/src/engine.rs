@@ -15,10 +15,9 @@ mod heartbeats;
 pub(crate) mod hook_dispatch;
 pub(crate) mod hook_environment;
 mod idempotency;
-pub(crate) mod job_definitions;
+mod job_definitions;
 mod kind_pause;
-mod lock_order;
-pub(crate) mod locks;
+mod locks;
 pub(crate) mod log_space;
 pub(crate) mod maintenance;
 mod node_shutdown;
@@ -26,10 +25,8 @@ pub(crate) mod operations;
 mod outcomes;
 mod payloads;
 mod quotas;
-mod rate_limits;
 pub(crate) mod reboots;
 mod release;
-mod renames;
 mod reports;
 pub(crate) mod requeue;
 pub(crate) mod restore;
@@ -37,7 +34,6 @@ mod results;
 mod reused_ids;
 mod revocations;
 mod run_now;
-mod start_conditions;
 mod starts;
 mod tables;
 #[cfg(any(test, feature = "testing"))]
@@ -46,11 +42,11 @@ mod timers;
 mod tolerance_limit;
 mod unique;
 mod unplaceable;
+mod waits;
 mod why_queued;
 pub(crate) mod workers;
 pub(crate) mod workflow_space;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use attempts::{Attempts, Fence, Sent, Sessions, attempt_id};
@@ -58,11 +54,10 @@ use clock::Instant;
 use coord::log::Change;
 use lifecycle::Progress;
 use placement::{
-    Fleet, HookSlots, MemberInfo, Now, Queue, Rates, Waiting, extract_requirements, lacks_requirements,
+    Fleet, HookSlots, MemberInfo, Now, Queue, Waiting, extract_requirements, lacks_requirements,
 };
 use proto::TaskId;
 use proto::api::ApiError;
-use proto::job::{Job, JobName};
 use proto::level::Feature;
 use proto::status::LogStatus;
 use proto::task::{TaskState, TaskView};
@@ -71,11 +66,12 @@ use task_store::{ArchiveGrace, Database, EventCursor, Retention, Tally, Task, Tr
 
 use self::backpressure::Backpressure;
 use self::clock_steps::ClockSteps;
-use self::lock_order::LockOrder;
 use self::reboots::RebootGuard;
 use crate::effect::Effect;
 use crate::errors::Rejection;
+use crate::job_catalog::JobCatalog;
 use crate::settings::Settings;
+use crate::start_conditions::StartConditions;
 
 /// Number of heartbeat intervals after its last acknowledged heartbeat for which a runner counts as present.
 pub const FRESH_HEARTBEATS: u32 = 3;
@@ -86,15 +82,13 @@ pub struct Engine {
     settings: Settings,
     db: Database,
     queue: Queue,
-    lock_order: LockOrder,
     fleet: Fleet,
     sessions: Box<Sessions>,
     attempts: Attempts,
     waiting: Waiting,
     clock_steps: ClockSteps,
-    rates: Box<Rates>,
-    /// The jobs of the configuration, each with the size of its definition in the log.
-    jobs: BTreeMap<JobName, (Job, u64)>,
+    start_conditions: Box<StartConditions>,
+    jobs: JobCatalog,
     /// The position up to which task completions have been delivered to their dependents.
     cursor: EventCursor,
     hook_slots: Box<HookSlots>,
@@ -118,10 +112,6 @@ pub struct Engine {
     dispatch_due: bool,
     /// Time at which to check again for `requeue-now` tasks on nodes that are not members but may still be running.
     requeue_due: Option<Instant>,
-    /// The held locks of jobs and schedules that have been removed; see [`renames`].
-    removed_keys: BTreeSet<String>,
-    /// The kinds for whose quotas the steps of workflows wait. New submissions must not overtake them.
-    reserved_quotas: BTreeSet<String>,
     rng: StdRng,
 }
 
@@ -141,16 +131,13 @@ impl Engine {
             settings,
             db,
             queue: Queue::default(),
-            lock_order: LockOrder::default(),
             fleet: Fleet::new(epoch, fresh, now.at + fresh / FRESH_HEARTBEATS),
             sessions: Box::default(),
             attempts: Attempts::new(fence),
             waiting: Waiting::default(),
             clock_steps: ClockSteps::new(now),
-            rates: Box::default(),
-            jobs: BTreeMap::new(),
-            removed_keys: BTreeSet::new(),
-            reserved_quotas: BTreeSet::new(),
+            start_conditions: Box::default(),
+            jobs: JobCatalog::default(),
             cursor: EventCursor::default(),
             hook_slots: Box::default(),
             measured: None,
@@ -175,7 +162,7 @@ impl Engine {
         engine.db.begin_holds(now.wall_ms);
         engine.enable_archive();
         engine.db.set_hook_for_all(engine.settings.on_failure.command.is_some());
-        engine.recover_jobs();
+        engine.jobs = JobCatalog::recover(&engine.db);
 
         let mut waiting = Vec::new();
         let mut running = Vec::new();
@@ -224,7 +211,7 @@ impl Engine {
             engine.db.charge(id);
         }
         engine.recover_operations(now);
-        engine.recover_rates(now, &rated);
+        engine.start_conditions.recover_rates(now, rated.iter().filter_map(|id| engine.db.get(*id)));
         for id in waiting.iter().map(|(id, _)| id).chain(&scheduled).chain(&blocked) {
             if engine.db.get(*id).is_some_and(|task| lacks_requirements(&task.spec)) {
                 engine.db.change(*id, |task| extract_requirements(&mut task.spec));
@@ -326,7 +313,7 @@ impl Engine {
         &self.attempts
     }
 
-    /// Returns the delays and the holders of locks.
+    /// Returns the delays, the timers and the dependents of tasks.
     #[inline]
     pub fn waiting(&self) -> &Waiting {
         &self.waiting

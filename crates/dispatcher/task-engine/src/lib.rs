@@ -52,7 +52,9 @@ mod effect;
 mod engine;
 mod errors;
 mod incomplete;
+mod job_catalog;
 mod settings;
+mod start_conditions;
 #[cfg(test)]
 mod tests;
 
@@ -69,8 +71,6 @@ pub use self::engine::control::runs::RunClaim;
 pub use self::engine::control::{Annotation, Control};
 pub use self::engine::hook_dispatch::HOOK_LIMIT;
 pub use self::engine::hook_environment::{Inherited, json_bytes};
-pub use self::engine::job_definitions::Definition;
-pub use self::engine::locks::lock_key;
 pub use self::engine::log_space::LogState;
 pub use self::engine::maintenance::Maintenance;
 pub use self::engine::operations::stamp;
@@ -85,4 +85,7 @@ pub use self::engine::workflow_space::{Applicant, Shortage};
 pub use self::engine::{Engine, FRESH_HEARTBEATS};
 pub use self::errors::{Rejection, UnsupportedKind, invalid, superseded};
 pub use self::incomplete::{InStart, InView, Incomplete};
+pub use self::job_catalog::{Definition, JobCatalog};
 pub use self::settings::{OnFailure, Settings};
+pub use self::start_conditions::StartConditions;
+pub use self::start_conditions::locks::lock_key;

@@ -12,9 +12,9 @@ use proto::{TaskId, job};
 use task_store::{Task, Transition, hook_task, record_bytes, rules_bytes};
 
 use super::Engine;
-use super::unique::record_growth;
 use crate::effect::Effect;
 use crate::errors::{Rejection, UnsupportedKind, disk_full, log_full};
+use crate::start_conditions::unique::{check_merge, record_growth};
 
 /// Upper bound on the options and the inline payload of a task, in bytes. With its attempts, the record must fit into a log segment of
 /// 64 KiB, or the leader could not write it.
@@ -53,12 +53,12 @@ impl Engine {
         if let Some(Err(message)) = spec.origin.as_deref().map(|origin| self.check_origin(spec, origin)) {
             return reject(ApiErrorKind::Invalid, message);
         }
-        if let Err(error) = self.check_runnable(spec).and_then(|()| self.resolve_job(spec)) {
+        if let Err(error) = self.check_runnable(spec).and_then(|()| self.jobs.resolve(spec)) {
             return Some(Submitted::Refused(error));
         }
         let room = || match self.db.waiting_duplicate(spec) {
-            Some(waiting) => self.check_merge(waiting, spec),
-            None => self.check_room(spec).and_then(|()| self.check_unreserved(&spec.kind)),
+            Some(waiting) => check_merge(&self.db, waiting, spec),
+            None => self.check_room(spec).and_then(|()| self.start_conditions.check_unreserved(&spec.kind)),
         };
         self.check_hook(spec)
             .and_then(|()| self.check_capabilities(spec))
@@ -207,7 +207,9 @@ impl Engine {
             ApiErrorKind::Full if self.check_quota(&spec.kind, spec.payload.len() as u64).is_err() => {
                 Rejection::Quota
             }
-            ApiErrorKind::Full if self.check_unreserved(&spec.kind).is_err() => Rejection::Quota,
+            ApiErrorKind::Full if self.start_conditions.check_unreserved(&spec.kind).is_err() => {
+                Rejection::Quota
+            }
             ApiErrorKind::Full => Rejection::Log,
             _ => Rejection::Invalid,
         }
@@ -314,8 +316,8 @@ impl Engine {
 
     /// Returns the room that is left in the log after a new task with `payload_bytes` in its record. Returns `None` if it does not fit.
     pub(super) fn room_after(&self, room: u64, spec: &TaskSpec, payload_bytes: usize) -> Option<u64> {
-        let job = spec.rules().job.as_ref().and_then(|name| self.jobs.get(name));
-        let definition_bytes = job.map_or(0, |(_, bytes)| bytes + payload_bytes as u64);
+        let job = spec.rules().job.as_ref().and_then(|name| self.jobs.definition_bytes(name));
+        let definition_bytes = job.map_or(0, |bytes| bytes + payload_bytes as u64);
         self.admit_bytes(room, spec, record_bytes(spec) + payload_bytes as u64 + definition_bytes)
     }
 
@@ -329,7 +331,7 @@ impl Engine {
 
     /// Like [`admit`](Self::admit), for a task that a client requests, which yields to accepted work.
     pub fn admit_request(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
-        self.check_unreserved(&spec.kind)?;
+        self.start_conditions.check_unreserved(&spec.kind)?;
         if self.is_disk_full() { Err(self.log_is_full()) } else { self.admit(room, spec) }
     }
 

@@ -175,7 +175,7 @@ impl Engine {
         {
             *visits += 1;
             let Some(task) = self.db.get(id).filter(|_| seen.insert(id)) else { continue };
-            let holders = |lock: &Limit| Vec::from_iter(self.waiting.holders(&lock.key).map(|it| it.task));
+            let holders = || self.start_conditions.blocking_holders(&self.db, &self.jobs, &self.fleet, task);
             match task.state() {
                 TaskState::Blocked => stack.extend(task.waits_for.iter().map(|dependency| dependency.task)),
                 // Held steps of other runs may occupy the space that the first step needs.
@@ -183,12 +183,10 @@ impl Engine {
                     blockers.push((Account::in_log(&task.spec), id))
                 }
                 TaskState::Running => stack.extend(self.db.unfinished_steps(id)),
-                TaskState::Queued if task.run.is_some() => {
-                    stack.extend(self.run_lock(task).iter().flat_map(holders))
-                }
+                TaskState::Queued if task.run.is_some() => stack.extend(holders().into_iter().flatten()),
                 TaskState::Queued | TaskState::Retrying if self.waiting.delayed_until(id).is_none() => {
-                    match self.exhausted(&task.spec.rules().limits) {
-                        Some(lock) => stack.extend(holders(lock)),
+                    match holders() {
+                        Some(holders) => stack.extend(holders),
                         None => blockers.extend(self.hold_cause(task).map(|(_, account)| (account, id))),
                     }
                 }

@@ -14,13 +14,13 @@ use proto::task::{TaskSpec, TaskState};
 use proto::worker::TaskError;
 use rand::RngExt;
 use serde::Serialize;
-use task_store::{Database, Owner, Returned, RunRecord, Schedule, TaskEvent};
+use task_store::{Owner, Returned, RunRecord, Schedule, TaskEvent};
 
 use super::Engine;
-use super::locks::concurrency_key;
-use super::renames::added_entry;
 use super::requeue::Unmet;
 use super::results::TAIL;
+use crate::start_conditions::locks::concurrency_key;
+use crate::start_conditions::renames::added_entry;
 
 /// A controller's access to the engine: all queries, and only the changes that this type defines.
 #[derive(Debug)]
@@ -83,11 +83,7 @@ impl Control<'_> {
 
     /// Sets whether accepted work waits for the quota of a kind, so that new submissions are rejected.
     pub fn reserve_quota(&mut self, kind: &str, is_reserved: bool) {
-        if is_reserved {
-            self.0.reserved_quotas.insert(kind.to_owned());
-        } else {
-            self.0.reserved_quotas.remove(kind);
-        }
+        self.0.start_conditions.reserve_quota(kind, is_reserved);
     }
 
     /// Records that the idempotency key of `spec` refers to an existing task.
@@ -129,19 +125,18 @@ impl Control<'_> {
     pub fn set_job(&mut self, name: JobName, job: Option<Job>) {
         self.recheck_lock(&concurrency_key(&name));
         if let Some(job) = job {
-            if !self.jobs.contains_key(&name) {
+            if !self.jobs.contains(&name) {
                 let added_ms = self.db.wall_ms().max(self.db.newest_ms());
                 self.put_entry(Owner::Jobs, &added_entry(&name), &added_ms);
             }
             self.put_entry(Owner::Jobs, name.as_str(), &job);
-            let bytes = Database::entry_bytes(&job);
-            self.0.jobs.insert(name, (job, bytes));
+            self.0.jobs.insert(name, job);
         } else {
             self.remove_entry(Owner::Jobs, name.as_str());
             self.remove_entry(Owner::JobResults, name.as_str());
             self.remove_entry(Owner::Jobs, &added_entry(&name));
             self.0.jobs.remove(&name);
-            self.0.track_removal(concurrency_key(&name));
+            self.0.start_conditions.track_removal(concurrency_key(&name));
         }
     }
 

@@ -7,15 +7,16 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use attempts::{Open, Sent, attempt_id};
-use placement::{Head, Next, Now, queue_limit};
+use placement::{Head, Need, Next, Now, queue_limit};
 use proto::level::Feature;
 use proto::task::Attempt;
 use proto::{AttemptId, NodeId, TaskId};
 use rand::RngExt;
-use task_store::{Account, Task, Transition};
+use task_store::{Task, Transition};
 
 use super::Engine;
 use crate::effect::Effect;
+use crate::start_conditions::quotas::kind_exhausted;
 
 /// Number of steps after which an assignment pass yields, so that other requests are not delayed.
 const STEPS_MAX: usize = 4_096;
@@ -109,7 +110,7 @@ impl Engine {
         if free.is_none() && gathers.is_none() {
             return self.queue.park(class, self.fleet.parking(&need));
         }
-        if let Some(limit) = self.kind_exhausted(&need.kind) {
+        if let Some(limit) = kind_exhausted(&self.fleet, &need.kind) {
             return self.queue.hold(place, limit);
         }
         if let Some(limit) = self.hold_for_space(task) {
@@ -120,18 +121,12 @@ impl Engine {
         }
         let stored = self.db.get(task);
         let rules = stored.map(|task| task.spec.rules());
-        if let Some(limit) = rules.and_then(|rules| self.exhausted(&rules.limits)) {
-            return self.queue.set_aside(place, limit.clone());
-        }
-        if let Some(lock) = stored.and_then(|it| self.overlap_lock(it).or_else(|| self.unique_lock(it))) {
-            return self.queue.set_aside(place, lock);
-        }
-        let rate = stored.and_then(Task::rate);
-        if let Some(limit) =
-            rate.and_then(|(key, rate)| self.rates.wait(Account::of(stored?), key, rate, now.at))
+        if let Some(stored) = stored
+            && let Some(limit) = self.start_conditions.hold(now, &self.db, &self.jobs, stored)
         {
             return self.queue.set_aside(place, limit);
         }
+        let rate = stored.and_then(Task::rate);
         let limits = rules.into_iter().flat_map(|rules| rules.limits.iter().cloned());
         let limits = limits.chain(rate.map(|(key, rate)| queue_limit(key, rate)));
         if self.queue.follow_older(place, limits) || self.queue.defer(place, now.wall_ms) {
@@ -176,6 +171,22 @@ impl Engine {
         }
     }
 
+    /// Starts an older task of another kind that shares a lock with `id`, if it can start now. Returns
+    /// true if so.
+    fn yield_to_older(&mut self, now: Now, id: TaskId) -> bool {
+        let Some(task) = self.start_conditions.older_lock_user(&self.db, &self.fleet, id) else {
+            return false;
+        };
+        let older = task.id();
+        let place = self.place(task);
+        let Some(node) = self.fleet.best(&Need::of(&task.spec), None).cloned() else { return false };
+        let starts = self.hold_for_space(older).is_none() && self.queue.remove(place).is_some();
+        if starts {
+            self.assign(now, older, node);
+        }
+        starts
+    }
+
     /// Creates an attempt of a waiting task on a node that has room for it.
     pub(super) fn assign(&mut self, now: Now, id: TaskId, node: NodeId) {
         let Some(runner) = self.fleet.get(&node) else { return };
@@ -216,11 +227,10 @@ impl Engine {
             self.db.charge(id);
         }
         if let Some(task) = self.db.get(id) {
-            self.lock_order.remove(task);
+            self.start_conditions.assigned(now, task);
             self.reboots.observe(task);
         }
         self.waiting.clear_queue_deadline(id);
-        self.count_rate(now, id);
         let attempt_id = attempt_id(id, attempt.number);
         self.track_attempt(now, attempt_id, &attempt, Sent::Unsent);
         if self.attempts.get(attempt_id).is_some_and(|open| open.is_on_worker) {
@@ -241,8 +251,10 @@ impl Engine {
         // An earlier leader may have recorded processes that the node cannot terminate.
         let left = task.filter(|task| task.attempt_count == id.number).and_then(|task| task.left.clone());
         self.fleet.take_slots(&node, incarnation, slots, now.at);
-        self.count_attempt(id, &node);
-        let keys = self.acquire_locks(id);
+        if let Some(task) = task {
+            self.fleet.began(&task.spec.kind, task.spread(), &node);
+        }
+        let keys = self.start_conditions.acquire(&self.db, &self.jobs, id);
         let open = Open {
             node,
             incarnation,

@@ -10,6 +10,7 @@ use proto::operate::{Annotation, check_kind};
 use super::Engine;
 use super::operations::stamp;
 use crate::describe::by_clause;
+use crate::start_conditions::quotas::check_quota_count;
 
 impl Engine {
     /// Pauses a kind, or resumes it if `pause` is `None`. Returns false if the kind was already in that state.
@@ -27,7 +28,7 @@ impl Engine {
             let message = "runs cannot be paused by kind; pause their schedules or the kinds of their steps";
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         }
-        self.check_quota_count(kind)?;
+        check_quota_count(&self.db, kind)?;
         let pause = pause.map(|annotation| stamp(now, annotation)).transpose()?;
         self.announcements.push(match &pause {
             Some(annotation) => format!("kind {kind} was paused{}", by_clause(annotation)),

@@ -13,6 +13,7 @@ use task_store::{EndCause, Spared, Task, Transition};
 
 use super::Engine;
 use crate::effect::Effect;
+use crate::start_conditions::quotas::kind_key;
 
 /// Time for which a node receives no further tasks after it failed to run one, long enough for the node to report its fault.
 const HOLD_UNHEALTHY: Duration = Duration::from_secs(1);
@@ -52,10 +53,13 @@ impl Engine {
         // Saves a pending checkpoint, unless the outcome included a newer one.
         self.close_checkpoint(attempt, None);
         let open = self.close(now, attempt);
-        if budget == Budget::Free && open.is_some() {
-            self.refund_rate(now, attempt);
-        }
         let Some(task) = self.db.get(attempt.task) else { return };
+        if budget == Budget::Free
+            && open.is_some()
+            && let Some(key) = self.start_conditions.refund_start(now, task, attempt.number)
+        {
+            self.dispatch_due |= self.queue.release(&key);
+        }
         let present = task.attempt_count == attempt.number
             && matches!(task.state(), TaskState::Running | TaskState::Cancelling);
         if present && task.reboots() && may_have_rebooted(&end, budget) {
@@ -203,7 +207,12 @@ impl Engine {
             self.waiting.clear_timer(at, Timer::Overdue(attempt));
         }
         self.release_locks(attempt, &open.keys);
-        self.uncount_attempt(attempt, &open.node);
+        if let Some(task) = self.db.get(attempt.task) {
+            let has_quota = self.fleet.ended(&task.spec.kind, task.spread(), &open.node);
+            if has_quota {
+                self.dispatch_due |= self.queue.release(&kind_key(&task.spec.kind));
+            }
+        }
         self.hook_closed(now, attempt, &open.node);
         self.fleet.free_slots(attempt, &open.node, open.incarnation, open.slots, now.at);
         self.dispatch_due = true;

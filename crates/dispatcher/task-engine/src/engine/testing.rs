@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use attempts::Attempts;
-use placement::{Fleet, Rates};
+use placement::Fleet;
 use proto::level::Levels;
 use proto::status::LogStatus;
 use proto::{ClusterId, Epoch, FencingToken};
@@ -30,7 +30,7 @@ use task_store::{Database, Retention};
 use tokio::sync::watch;
 
 use super::Engine;
-use crate::{Now, Settings};
+use crate::{Now, Settings, StartConditions};
 
 pub use coord::log::Change;
 
@@ -46,15 +46,15 @@ pub struct Internals<'a> {
     pub db: &'a mut Database,
     pub fleet: &'a mut Fleet,
     pub attempts: &'a mut Attempts,
-    pub rates: &'a mut Rates,
+    pub start_conditions: &'a mut StartConditions,
     pub dispatch_due: &'a mut bool,
 }
 
 impl Engine {
     /// Returns the private state.
     pub fn internals(&mut self) -> Internals<'_> {
-        let Self { settings, db, fleet, attempts, rates, dispatch_due, .. } = self;
-        Internals { settings, db, fleet, attempts, rates, dispatch_due }
+        let Self { settings, db, fleet, attempts, start_conditions, dispatch_due, .. } = self;
+        Internals { settings, db, fleet, attempts, start_conditions, dispatch_due }
     }
 
     /// Returns the last measurement of the log.

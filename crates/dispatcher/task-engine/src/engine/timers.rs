@@ -58,7 +58,7 @@ impl Engine {
                 None => self.queue.insert(need, place, id),
             }
             self.hook_slots.enqueue(task);
-            self.lock_order.insert(task);
+            self.start_conditions.queued(task);
             self.dispatch_due = true;
             self.set_queue_deadline(now, id);
             self.check_placement(now, id);
@@ -70,7 +70,7 @@ impl Engine {
         self.waiting.clear_queue_deadline(id);
         self.unblock(id);
         self.hook_slots.dequeue(id);
-        self.db.get(id).into_iter().for_each(|task| self.lock_order.remove(task));
+        self.db.get(id).into_iter().for_each(|task| self.start_conditions.dequeued(task));
         if self.waiting.end_delay(id) {
             return;
         }
@@ -145,7 +145,9 @@ impl Engine {
 
     /// Handles at most [`FIRED_MAX`] due timers. The rest are left for the next call.
     pub(super) fn fire_timers(&mut self, now: Now) {
-        self.fire_rate_timers(now);
+        for key in self.start_conditions.take_due_rates(now) {
+            self.dispatch_due |= self.queue.release(&key);
+        }
         for _ in 0..FIRED_MAX {
             let Some(timer) = self.waiting.next_due(now.at) else { return };
             match timer {

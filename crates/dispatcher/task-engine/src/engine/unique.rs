@@ -1,4 +1,4 @@
-//! Unique tasks: a submission is merged into the waiting task with its key, and attempts hold an implicit lock on the key.
+//! Unique tasks: a submission is merged into the waiting task with its key.
 //!
 //! From level 4 on, the ID and the idempotency key of a merged submission become aliases of the task, so a repetition is never
 //! merged again.
@@ -8,29 +8,16 @@ use std::time::Duration;
 use coord::log::BodyRef;
 use placement::{Need, Now, extract_requirements};
 use proto::TaskId;
-use proto::api::{ApiError, Submission, Submitted};
-use proto::hint::Hint;
+use proto::api::{Submission, Submitted};
 use proto::level::Feature;
-use proto::task::{Limit, TaskSpec, TaskState};
-use task_store::{Task, Transition, unique_key};
+use proto::task::{TaskSpec, TaskState};
+use task_store::Transition;
 
 use super::Engine;
-use crate::describe::Explanation;
 use crate::effect::Effect;
+use crate::start_conditions::unique::{debounce_ms, debounced_until_ms, is_debounced};
 
 impl Engine {
-    /// Checks whether the quota allows merging `spec` into `waiting`. A merge adds no task, so only a larger payload counts.
-    ///
-    /// # Errors
-    /// The quota of payload bytes is used up.
-    pub(super) fn check_merge(&self, waiting: &Task, spec: &TaskSpec) -> Result<(), ApiError> {
-        let before = waiting.payload_bytes();
-        match (spec.payload.len() as u64).saturating_sub(before) {
-            growth @ 1.. if is_debounced(spec) => self.check_payload_quota(&spec.kind, growth),
-            _ => Ok(()),
-        }
-    }
-
     /// Merges a submission into the waiting task `id`, and returns the response to it.
     pub(super) fn merge(
         &mut self,
@@ -93,55 +80,4 @@ impl Engine {
         }
         replaced.flatten()
     }
-
-    /// Returns the lock for which the task has to wait, because another task with its unique key has an open attempt.
-    pub(super) fn unique_lock(&self, task: &Task) -> Option<Limit> {
-        let key = unique_lock_key(task)?;
-        let is_held = self.waiting.holders(&key).next().is_some();
-        is_held.then_some(Limit { key, max: 1 })
-    }
-
-    /// Explains that another task with the same unique key is running. Returns `None` if none is.
-    pub(super) fn why_not_unique(&self, task: &Task) -> Option<Explanation> {
-        let other = self.waiting.holders(&unique_lock_key(task)?).next()?.task;
-        Some(Explanation::new(
-            format!("task {other} has the same unique key and is running"),
-            Hint::Explain(other),
-        ))
-    }
-}
-
-/// Returns the key of the lock that the task's attempts hold for its unique key, if it has one.
-pub(crate) fn unique_lock_key(task: &Task) -> Option<String> {
-    unique_key(&task.spec).map(|key| format!("\u{1}unique {key:032x}"))
-}
-
-fn is_debounced(spec: &TaskSpec) -> bool {
-    debounce_ms(spec).is_some()
-}
-
-fn debounce_ms(spec: &TaskSpec) -> Option<u64> {
-    spec.rules().keys.as_ref()?.debounce_ms
-}
-
-/// Returns the number of bytes by which merging `spec` into `waiting` grows the task's record. `has_body` is true if the new
-/// payload is stored separately.
-pub(crate) fn record_growth(waiting: &Task, spec: &TaskSpec, has_body: bool) -> u64 {
-    let inline = if is_debounced(spec) && !has_body { spec.payload.len() } else { 0 };
-    inline.saturating_sub(waiting.spec.payload.len()) as u64
-}
-
-/// Returns the start time of a waiting task after another submission, in Unix milliseconds. The stricter of the two maximum delays
-/// applies, and a start time that was set with `delay` or `at` is never brought forward.
-fn debounced_until_ms(now: Now, task: &Task, spec: &TaskSpec) -> u64 {
-    let [stored, submitted] = [&task.spec, spec].map(|spec| spec.rules().keys.as_deref());
-    let delay_ms = submitted.and_then(|keys| keys.debounce_ms).unwrap_or(0);
-    let max_ms = [stored, submitted].into_iter().filter_map(|keys| keys?.debounce_max_ms).min();
-    let latest_ms = max_ms.map_or(u64::MAX, |max| task.submitted_ms.saturating_add(max));
-    let advance_ms = debounce_ms(&task.spec).unwrap_or(0).saturating_sub(delay_ms);
-    let own_ms = task
-        .start_ms()
-        .filter(|_| task.state() == TaskState::Scheduled)
-        .map(|ms| ms.saturating_sub(advance_ms));
-    now.wall_ms.saturating_add(delay_ms).min(latest_ms).max(own_ms.unwrap_or(0))
 }

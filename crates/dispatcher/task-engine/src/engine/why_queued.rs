@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use placement::{Need, Now, Runner};
+use proto::NodeId;
 use proto::hint::Hint;
 use proto::runner::NodeFault;
 use proto::task::TaskSpec;
-use proto::{AttemptId, NodeId};
 use task_store::Task;
 
 use super::Engine;
-use super::locks::limited_job;
 use super::unplaceable::why_unsupported;
 use crate::describe::{Explanation, attribution, bounded};
+use crate::start_conditions::quotas::why_quota;
 
 /// Upper bound on the number of tasks ahead in the queue that an explanation counts.
 const AHEAD_MAX: usize = 10_000;
@@ -183,24 +183,9 @@ impl Engine {
 
     /// Explains why a queued task cannot start even with a free slot. `None` if it can.
     fn why_held(&self, now: Now, need: &Need, task: &Task) -> Option<Explanation> {
-        if let Some(reason) = self.why_quota(need).or_else(|| self.why_no_space(task)) {
-            return Some(reason);
-        }
-        if let Some(limit) = self.exhausted(&task.spec.rules().limits) {
-            return Some(self.why_limited(&limit.key, limit.max));
-        }
-        if let Some(reason) = self.why_not_unique(task).or_else(|| self.why_rate_limited(now, task)) {
-            return Some(reason);
-        }
-        let lock = self.overlap_lock(task)?;
-        if let Some(reason) = self.why_renamed(task, &lock) {
-            return Some(reason);
-        }
-        let other = self.waiting.holders(&lock.key).next()?;
-        Some(Explanation::new(
-            format!("the task's schedule forbids overlapping runs, and task {} is running", other.task),
-            Hint::Explain(other.task),
-        ))
+        why_quota(&self.fleet, need)
+            .or_else(|| self.why_no_space(task))
+            .or_else(|| self.start_conditions.why_held(now, &self.db, &self.jobs, &self.attempts, task))
     }
 
     /// Explains why a queued run does not start.
@@ -208,56 +193,7 @@ impl Engine {
         if self.db.settings().paused().is_some() {
             return self.why_unassigned(now, &task.spec, None);
         }
-        if let Some(reason) = self.why_not_unique(task) {
-            return reason;
-        }
-        let lock = self.run_lock(task);
-        let Some((lock, holder)) =
-            lock.as_ref().and_then(|lock| Some((lock, self.waiting.holders(&lock.key).next()?)))
-        else {
-            return Explanation::without_hint("the run is about to start");
-        };
-        if let Some(reason) = self.why_renamed(task, lock) {
-            return reason;
-        }
-        let reason = match limited_job(&lock.key) {
-            Some(job) => {
-                format!(
-                    "job {job} has reached its concurrency limit of {}; run {} is in progress",
-                    lock.max, holder.task
-                )
-            }
-            _ if self.overlap_lock(task).as_ref() == Some(lock) => {
-                format!("the run's schedule forbids overlapping runs, and task {} is running", holder.task)
-            }
-            _ => return self.why_limited(&lock.key, lock.max),
-        };
-        Explanation::new(reason, Hint::Explain(holder.task))
-    }
-
-    /// Explains that a lock is held or a limit is reached.
-    fn why_limited(&self, key: &str, max: u32) -> Explanation {
-        let mut holders = self.waiting.holders(key);
-        let count = holders.len();
-        let Some(attempt) = holders.next() else {
-            return Explanation::without_hint("the task is about to be assigned");
-        };
-        let by = self.describe_holder(attempt);
-        let reason = if max == 1 {
-            format!("lock {key:?} is held by {by}")
-        } else {
-            format!("limit {key:?} has been reached: {count} tasks are running (limit {max}), including {by}")
-        };
-        Explanation::new(reason, Hint::Explain(attempt.task))
-    }
-
-    /// Describes the attempt or run that holds a lock.
-    fn describe_holder(&self, holder: AttemptId) -> String {
-        match self.attempts.get(holder) {
-            Some(open) if open.is_on_worker => format!("task {} on worker {}", holder.task, open.node),
-            Some(open) => format!("task {} on node {}", holder.task, open.node),
-            None => format!("run {}", holder.task),
-        }
+        self.start_conditions.why_run_waits(&self.db, &self.jobs, &self.fleet, &self.attempts, task)
     }
 
     /// Describes the position of a task in the queue.
@@ -285,23 +221,6 @@ impl Engine {
         };
         let only = if count > 1 { "" } else { ", the only eligible node," };
         Explanation::new(format!("{node}{only} was drained {drain}{others}"), Hint::Undrain(node.clone()))
-    }
-
-    /// Explains that the quota for tasks of this kind is used up. Returns `None` if it is not.
-    fn why_quota(&self, need: &Need) -> Option<Explanation> {
-        let kind = &need.kind;
-        let (running, quota) = self.fleet.of_kind(kind)?;
-        if let Some(max) = quota.running.filter(|max| running >= *max) {
-            return Some(Explanation::new(
-                format!("quota reached: {running} tasks of kind {kind:?} are running (limit {max})"),
-                Hint::RaiseRunningQuota(kind.clone()),
-            ));
-        }
-        let max = quota.per_node.filter(|_| self.fleet.kind_is_full_on_all(need))?;
-        Some(Explanation::new(
-            format!("per-node quota reached: every eligible node is running {max} tasks of kind {kind:?}"),
-            Hint::RaisePerNodeQuota(kind.clone()),
-        ))
     }
 }
 

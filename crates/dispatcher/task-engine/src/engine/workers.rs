@@ -38,6 +38,7 @@ use super::Engine;
 use super::log_space::LogState;
 use crate::effect::Effect;
 use crate::errors::superseded;
+use crate::start_conditions::quotas::kind_exhausted;
 
 /// The end of the kind of Celery's ticks. Workers remove these schedules without an operator.
 const BEAT_KIND_SUFFIX: &str = ".taskd.beat";
@@ -106,7 +107,7 @@ impl Engine {
     fn may_unblock(&self, attempt: AttemptId) -> bool {
         let Some(task) = self.db.get(attempt.task) else { return false };
         let has_locks = self.attempts.get(attempt).is_some_and(|open| !open.keys.is_empty());
-        let is_limited = has_locks || self.kind_exhausted(&task.spec.kind).is_some();
+        let is_limited = has_locks || kind_exhausted(&self.fleet, &task.spec.kind).is_some();
         self.db.is_input(attempt.task) || task.is_in_workflow() || is_limited && self.queue.len() > 0
     }
 

@@ -5,9 +5,10 @@ use proto::job::CLEANUP_SLOTS;
 use proto::level::Feature;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
-use task_store::{Account, Task};
+use task_store::Task;
 
 use super::Control;
+use crate::start_conditions::quotas::kind_exhausted;
 
 impl Control<'_> {
     /// Assigns a waiting step to the node on which it must run, if the step [ignores](Task::ignores_drain) that node's drain, or
@@ -49,13 +50,11 @@ impl Control<'_> {
             && runner.hold_until.is_none()
             && runner.suits(&need)
             && self.db.settings().paused().is_none()
-            && self.kind_exhausted(&need.kind).is_none()
-            && self.exhausted(&task.spec.rules().limits).is_none();
+            && kind_exhausted(&self.fleet, &need.kind).is_none()
+            && self.start_conditions.exhausted(&task.spec.rules().limits).is_none();
         let engine = &mut *self.0;
-        let rate =
-            engine.db.get(id).filter(|_| may_start).and_then(|task| Some((Account::of(task), task.rate()?)));
-        let is_throttled = rate
-            .is_some_and(|(account, (key, rate))| engine.rates.wait(account, key, rate, now.at).is_some());
+        let task = engine.db.get(id).filter(|_| may_start);
+        let is_throttled = task.and_then(|task| engine.start_conditions.hold_for_rate(now, task)).is_some();
         may_start
             && !is_throttled
             && engine.hold_for_space(id).is_none()

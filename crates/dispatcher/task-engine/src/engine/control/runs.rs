@@ -2,12 +2,13 @@
 
 use clock::Instant;
 use placement::{Now, Timer};
+use proto::TaskId;
 use proto::level::Feature;
 use proto::task::TaskState;
-use proto::{AttemptId, TaskId};
 use task_store::{Task, TaskEvent, Transition};
 
 use super::Control;
+use crate::start_conditions::locks::{run_holder, run_limits};
 
 /// The locks and the timeout of an active run. [`Control::finish_run`] releases them.
 #[derive(Debug)]
@@ -34,7 +35,9 @@ impl Control<'_> {
             self.abort(now, id, TaskState::Failed, &message);
             return false;
         }
-        if self.db.get(id).is_some_and(|task| self.exhausted(&self.run_limits(task)).is_some()) {
+        if self.db.get(id).is_some_and(|task| {
+            self.start_conditions.exhausted(&run_limits(&self.db, &self.jobs, task)).is_some()
+        }) {
             // The run has only now received its definition, and with it further locks.
             self.0.db.publish(TaskEvent::RunReady(id));
             return false;
@@ -55,9 +58,7 @@ impl Control<'_> {
 
     /// Takes the locks of a run that this or an earlier leader has started, and stops the run at `deadline`.
     pub fn claim_run(&mut self, now: Now, id: TaskId, deadline: Option<Instant>) -> RunClaim {
-        let keys = self.db.get(id).map(|task| self.run_keys(task)).unwrap_or_default();
-        keys.iter().for_each(|key| self.0.waiting.hold(key, lock_holder(id)));
-        self.0.track_removed_keys(id);
+        let keys = self.0.start_conditions.acquire_for_run(&self.0.db, &self.0.jobs, id);
         if let Some(at) = deadline {
             self.0.waiting.set_timer(at, Timer::RunTimeout(id));
         }
@@ -87,14 +88,9 @@ impl Control<'_> {
     /// Finishes a run that has no unfinished steps.
     pub fn finish_run(&mut self, now: Now, claim: RunClaim, state: TaskState, note: Option<&str>) {
         self.0.finish(now, claim.id, state, note);
-        self.0.release_locks(lock_holder(claim.id), &claim.keys);
+        self.0.release_locks(run_holder(claim.id), &claim.keys);
         if let Some(at) = claim.deadline {
             self.0.waiting.clear_timer(at, Timer::RunTimeout(claim.id));
         }
     }
-}
-
-/// Returns the ID under which a run holds its locks. No attempt has the number zero.
-const fn lock_holder(run: TaskId) -> AttemptId {
-    AttemptId { task: run, number: 0 }
 }

@@ -14,6 +14,7 @@ use crate::engine::Engine;
 use crate::engine::log_space::LogState;
 use crate::engine::results::result_bytes;
 use crate::incomplete::{InStart, Incomplete};
+use crate::start_conditions::locks::is_locked;
 
 /// Size of a start without its payload, checkpoint and inputs, in bytes.
 const START_BYTES: usize = 400;
@@ -222,7 +223,7 @@ impl Engine {
             isolate: Some(
                 task.isolated || task.spec.on_lost == LostPolicy::Fail || disconnect_tolerance_ms.is_some(),
             ),
-            locked: self.is_locked(task),
+            locked: is_locked(&self.db, &self.jobs, task),
             // A lost step would overlap with its cleanup.
             at_most_once: task.spec.on_lost == LostPolicy::Fail
                 && step.is_none()

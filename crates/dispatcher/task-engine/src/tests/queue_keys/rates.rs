@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use placement::KEYS_MAX;
+use proto::TaskId;
 use proto::task::{Rate, TaskSpec, TaskState};
-use task_store::Account;
+use task_store::Task;
 
 use super::Cluster;
 use crate::testing::LeaderCore;
-use crate::testing::queue_keys::task;
+use crate::testing::queue_keys::{rules, task};
 
 fn limited(count: u32, seconds: u64) -> TaskSpec {
     task(|keys| keys.rate = Some(Rate::new(count, Duration::from_secs(seconds))))
@@ -37,7 +38,7 @@ fn starts_and_retries_share_a_sliding_window() {
         seconds.extend(cluster.round(0).iter().map(|_| (cluster.ms - 1_000) as f64 / 1e3));
     }
     assert_eq!(seconds, [10.0, 14.0, 14.0]);
-    assert_eq!(cluster.core.engine.next_rate_timer(), None);
+    assert_eq!(cluster.core.engine.start_conditions().next_rate_timer(), None);
 }
 
 #[test]
@@ -62,10 +63,12 @@ fn a_new_leader_continues_the_window_although_retention_is_short() {
 fn a_kind_that_has_exhausted_its_rate_keys_does_not_delay_another() {
     let (mut cluster, spec) = (Cluster::with_slots(8), limited(3, 10));
     let waiting = cluster.accept(spec.clone());
-    let (account, now) = (Account::of(cluster.core.db().get(waiting).expect("queued")), cluster.now().at);
+    let now = cluster.now();
     for user in 0..KEYS_MAX {
-        let rate = Rate::new(3, Duration::from_secs(if user < 10 { 10 } else { 86_400 }));
-        cluster.core.engine.internals().rates.add(account, &user.to_string(), rate, 1, now, Duration::ZERO);
+        let mut spec = limited(3, if user < 10 { 10 } else { 86_400 });
+        rules(&mut spec).keys.get_or_insert_default().rate_key = Some(user.to_string());
+        let task = Task::new(TaskId::from_u128(1), spec, None, now.wall_ms);
+        cluster.core.engine.internals().start_conditions.assigned(now, &task);
     }
     assert_eq!(cluster.round(0), []);
     cluster.assert_why(waiting, "too many rate keys");

@@ -1,40 +1,23 @@
-//! Rate limits of tasks. A start is counted when the attempt is assigned, and a new leader recounts the retained attempts.
+//! Rate limits of tasks. A start is counted when the attempt is assigned, and a new leader recounts the
+//! retained attempts.
 
 use std::time::Duration;
 
 use clock::Instant;
 use placement::{KEYS_MAX, Now, queue_limit};
 use proto::hint::Hint;
-use proto::{AttemptId, TaskId};
+use proto::task::Limit;
 use task_store::{Account, Task};
 use text::span;
 
-use super::Engine;
+use super::StartConditions;
 use crate::describe::Explanation;
 
-impl Engine {
-    /// Counts a start of the task against its rate, if it has one.
-    pub(super) fn count_rate(&mut self, now: Now, id: TaskId) {
-        if let Some(task) = self.db.get(id)
-            && let Some((key, rate)) = task.rate()
-        {
-            self.rates.add(Account::of(task), key, rate, 1, now.at, Duration::ZERO);
-        }
-    }
-
-    /// Stops counting an attempt that never started, so that its task can use the start again.
-    pub(super) fn refund_rate(&mut self, now: Now, attempt: AttemptId) {
-        let Some(task) = self.db.get(attempt.task) else { return };
-        if let (Some((key, rate)), Some(attempt)) = (task.rate(), task.attempt(attempt.number)) {
-            self.rates.refund(key, now.at, age(now, attempt.assigned_ms));
-            self.dispatch_due |= self.queue.release(&queue_limit(key, rate).key);
-        }
-    }
-
+impl StartConditions {
     /// Counts the starts of earlier leaders that are still within their periods.
-    pub(super) fn recover_rates(&mut self, now: Now, tasks: &[TaskId]) {
+    pub(crate) fn recover_rates<'a>(&mut self, now: Now, tasks: impl Iterator<Item = &'a Task>) {
         let mut starts = Vec::new();
-        for task in tasks.iter().filter_map(|id| self.db.get(*id)) {
+        for task in tasks {
             let Some((key, rate)) = task.rate() else { continue };
             let recent =
                 task.starts().filter(|(at_ms, _)| at_ms.saturating_add(rate.period_ms) > now.wall_ms);
@@ -46,16 +29,42 @@ impl Engine {
         }
     }
 
-    /// Makes dispatch examine the tasks whose rates allow a start again.
-    pub(super) fn fire_rate_timers(&mut self, now: Now) {
-        for key in self.rates.take_due(now.at) {
-            self.dispatch_due |= self.queue.release(&key);
+    /// Counts a start of the task against its rate, if it has one.
+    pub(super) fn count_start(&mut self, now: Now, task: &Task) {
+        if let Some((key, rate)) = task.rate() {
+            self.rates.add(Account::of(task), key, rate, 1, now.at, Duration::ZERO);
         }
     }
 
-    /// Returns the time at which [`dispatch`](Self::dispatch) should be called because a rate allows another start.
+    /// Stops counting an attempt that never started, so that its task can use the start again. Returns the
+    /// key under which tasks wait for that rate.
+    pub(crate) fn refund_start(&mut self, now: Now, task: &Task, number: u32) -> Option<String> {
+        let (key, rate) = task.rate()?;
+        self.rates.refund(key, now.at, age(now, task.attempt(number)?.assigned_ms));
+        Some(queue_limit(key, rate).key)
+    }
+
+    /// Returns the limit under which a task has to wait for its rate, and sets a timer for the end of the
+    /// wait.
+    pub(crate) fn hold_for_rate(&mut self, now: Now, task: &Task) -> Option<Limit> {
+        let (key, rate) = task.rate()?;
+        self.rates.wait(Account::of(task), key, rate, now.at)
+    }
+
+    /// Returns the keys of the limits whose rates allow a start again.
+    #[inline]
+    pub(crate) fn take_due_rates(&mut self, now: Now) -> Vec<String> {
+        self.rates.take_due(now.at)
+    }
+
+    /// Returns the earliest time at which a rate allows a waiting task to start.
     pub fn next_rate_timer(&self) -> Option<Instant> {
         self.rates.next_timer()
+    }
+
+    /// Returns the number of rate keys with a start within their period.
+    pub(crate) const fn rate_keys_len(&self) -> usize {
+        self.rates.keys_len()
     }
 
     /// Explains that the task's rate does not allow a start. Returns `None` if it does.

@@ -1,18 +1,20 @@
 //! The order of worker tasks of different kinds that share a lock.
 //!
-//! Kinds take turns in the queue, so a task can get its turn before an older one of another kind. If the two share a lock and the
-//! older one can start, it uses that turn. Nothing waits for a task that cannot start.
+//! Kinds take turns in the queue, so a task can get its turn before an older one of another kind. If the two
+//! share a lock and the older one can start, it uses that turn. Nothing waits for a task that cannot start.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use placement::{Need, Now, Place};
+use placement::Fleet;
 use proto::TaskId;
-use task_store::Task;
+use task_store::{Database, Task};
 
-use super::Engine;
+use super::StartConditions;
+use super::quotas::kind_exhausted;
 
-/// The queued worker tasks that wait for nothing but a slot and their locks and limits, by the [`lines`] that they are in.
+/// The queued worker tasks that wait for nothing but a slot and their locks and limits, by the [`lines`] that
+/// they are in.
 #[derive(Debug, Default)]
 pub(super) struct LockOrder(BTreeSet<(u64, u64, TaskId)>);
 
@@ -51,22 +53,17 @@ impl LockOrder {
     }
 }
 
-impl Engine {
-    /// Starts an older task of another kind that shares a lock with `id`, if it can start now. Returns true if so.
-    pub(super) fn yield_to_older(&mut self, now: Now, id: TaskId) -> bool {
-        let Some((older, place, need)) = self.older_lock_user(id) else { return false };
-        let Some(node) = self.fleet.best(&need, None).cloned() else { return false };
-        let starts = self.hold_for_space(older).is_none() && self.queue.remove(place).is_some();
-        if starts {
-            self.assign(now, older, node);
-        }
-        starts
-    }
-
-    fn older_lock_user(&self, id: TaskId) -> Option<(TaskId, Place, Need)> {
-        let task = self.db.get(id)?;
-        let older =
-            self.lock_order.older(task).filter_map(|id| self.db.get(id)).min_by_key(|it| it.order())?;
+impl StartConditions {
+    /// Returns an older queued task of another kind that shares a lock with `id`, if its own conditions are
+    /// met.
+    pub(crate) fn older_lock_user<'a>(
+        &self,
+        db: &'a Database,
+        fleet: &Fleet,
+        id: TaskId,
+    ) -> Option<&'a Task> {
+        let task = db.get(id)?;
+        let older = self.lock_order.older(task).filter_map(|id| db.get(id)).min_by_key(|it| it.order())?;
         let has_preferences = older
             .spec
             .rules()
@@ -76,8 +73,8 @@ impl Engine {
         let may_start = older.spec.kind != task.spec.kind
             && !has_preferences
             && !older.reboots()
-            && self.kind_exhausted(&older.spec.kind).is_none()
+            && kind_exhausted(fleet, &older.spec.kind).is_none()
             && self.exhausted(&older.spec.rules().limits).is_none();
-        may_start.then(|| (older.id(), self.place(older), Need::of(&older.spec)))
+        may_start.then_some(older)
     }
 }
