@@ -10,7 +10,6 @@ use proto::{AttemptId, Incarnation, NodeId, TaskId};
 
 use crate::attempt::{Open, Sent, attempt_id};
 use crate::checkpoints::Checkpoints;
-use crate::fence::Fence;
 
 /// The unfinished attempts of one incarnation, in the order of their tolerances, so that a tick examines only those that are due.
 #[derive(Debug, Default)]
@@ -34,24 +33,27 @@ impl Held {
     }
 }
 
-/// All unfinished attempts with their checkpoints, and the fence that bounds how long they can run on unresponsive runners.
-#[derive(Debug)]
+/// An attempt that a restarted daemon has adopted.
+#[derive(Clone, Copy, Debug)]
+pub struct Adoption {
+    /// The incarnation that held the attempt.
+    pub from: Incarnation,
+    /// The number of slots that the attempt occupies.
+    pub slots: u32,
+}
+
+/// All unfinished attempts with their checkpoints.
+#[derive(Debug, Default)]
 pub struct Attempts {
     /// No decision may depend on the order of this map, which differs between processes.
     open: HashMap<AttemptId, Open, RandomState>,
     /// Unfinished attempts by node and incarnation, which is one run of the node's daemon. No set is empty.
     on: BTreeMap<(NodeId, Incarnation), Held>,
-    fence: Fence,
     /// The checkpoints that have yet to be written to the log.
     pub checkpoints: Checkpoints,
 }
 
 impl Attempts {
-    /// Creates an empty index.
-    pub fn new(fence: Fence) -> Self {
-        Self { open: HashMap::default(), on: BTreeMap::new(), fence, checkpoints: Checkpoints::default() }
-    }
-
     /// Returns the number of open attempts.
     #[expect(clippy::len_without_is_empty, reason = "only the count is needed")]
     pub fn len(&self) -> usize {
@@ -136,15 +138,15 @@ impl Attempts {
         }
     }
 
-    /// Transfers an unfinished attempt to the restarted daemon `incarnation`, whose predecessors are `ended`. Returns the number
-    /// of slots that the attempt occupies, or `None` if it was not sent to a predecessor.
+    /// Transfers an unfinished attempt to the restarted daemon `incarnation`, whose predecessors are
+    /// `ended`. Returns `None` if it was not sent to a predecessor.
     pub fn adopt(
         &mut self,
         attempt: AttemptId,
         node: &NodeId,
         incarnation: Incarnation,
         ended: &[Incarnation],
-    ) -> Option<u32> {
+    ) -> Option<Adoption> {
         let open = self.open.get_mut(&attempt).filter(|open| {
             open.node == *node
                 && open.incarnation != incarnation
@@ -156,8 +158,7 @@ impl Attempts {
         let entry = (open.tolerance, attempt);
         self.leave(entry, node, from);
         self.on.entry((node.clone(), incarnation)).or_default().0.insert(entry);
-        self.fence.inherit(node, from, incarnation);
-        Some(slots)
+        Some(Adoption { from, slots })
     }
 
     /// Records the progress of the attempt's start request.
@@ -225,26 +226,6 @@ impl Attempts {
         if let Some(open) = self.open.get_mut(&attempt) {
             open.evicted = true;
         }
-    }
-
-    /// Returns the fence, for queries.
-    #[inline]
-    pub const fn fence(&self) -> &Fence {
-        &self.fence
-    }
-
-    /// Returns the fence, to record revocations and confirmed deadlines.
-    pub const fn fence_mut(&mut self) -> &mut Fence {
-        &mut self.fence
-    }
-
-    /// Removes the heartbeat times of incarnations that can no longer run attempts, unless `keep` returns true for them.
-    pub fn prune_responses(&mut self, now: Instant, keep: impl Fn(&NodeId, Incarnation) -> bool) {
-        let on = &self.on;
-        self.fence.retain(now, |node, incarnation| {
-            on.contains_key(&(node.clone(), incarnation)) || keep(node, incarnation)
-        });
-        self.fence.retain_ended_extensions(|node| on.range(incarnations(node)).next().is_some());
     }
 }
 

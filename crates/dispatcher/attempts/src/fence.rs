@@ -12,7 +12,7 @@
 //! A runner that holds a grant of this term rejects the responses of earlier leaders. The deadline that it reports from then on
 //! is therefore a second bound for the rights of earlier terms, and the lower bound applies.
 //!
-//! Two extensions let an attempt run beyond the fence. `engine::abandonment` waits for both (ADR 25).
+//! Two extensions let an attempt run beyond the fence. `task_engine::Fences` waits for both (ADR 25).
 //!
 //! | extension | expires at the latest | because |
 //! |---|---|---|
@@ -170,7 +170,7 @@ impl Fence {
 
     /// Treats the incarnation `to` as able to run attempts for at least as long as `from`, because it has adopted the attempts of
     /// `from`.
-    pub(crate) fn inherit(&mut self, node: &NodeId, from: Incarnation, to: Incarnation) {
+    pub fn inherit(&mut self, node: &NodeId, from: Incarnation, to: Incarnation) {
         let from = self.holder(node, from);
         let acknowledged = from.acknowledged.unwrap_or(self.claimed + self.session_timeout);
         let to = self.holder_mut(node, to);
@@ -217,7 +217,7 @@ impl Fence {
     }
 
     /// Removes the past restarts of nodes without attempts.
-    pub(crate) fn retain_ended_extensions(&mut self, has_attempts: impl Fn(&NodeId) -> bool) {
+    pub fn retain_ended_extensions(&mut self, has_attempts: impl Fn(&NodeId) -> bool) {
         self.ended_extensions.retain(|node, _| has_attempts(node));
     }
 

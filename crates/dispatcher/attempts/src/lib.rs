@@ -12,7 +12,7 @@ pub mod retry;
 mod sessions;
 
 pub use self::attempt::{Budget, Open, Sent, attempt_id};
-pub use self::attempts::{Attempts, Held};
+pub use self::attempts::{Adoption, Attempts, Held};
 pub use self::checkpoints::Checkpoints;
 pub use self::fence::{Fence, millis};
 pub use self::sessions::{OpenSync, SESSIONS_MAX, Sessions, Worker, WorkerId, worker_name};

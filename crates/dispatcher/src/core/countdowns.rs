@@ -9,7 +9,7 @@ use proto::AttemptId;
 use proto::hint::Hint;
 use proto::status::FenceStatus;
 use proto::task::{LostPolicy, TaskState};
-use task_engine::{Explanation, Now, span};
+use task_engine::{Explanation, Now, may_overlap, span};
 use task_store::{Task, unique_key};
 
 use super::Core;
@@ -33,19 +33,18 @@ enum Awaited {
 impl Core {
     /// Returns the earliest time at which an attempt can be abandoned without its node's confirmation, and the cause of the wait.
     fn countdown(&self, now: Now, attempt: AttemptId, open: &Open) -> (Instant, Awaited) {
-        let promised = self.engine.promised_until(now, &open.node);
+        let promised = self.engine.fences().promised_until(now, &open.node);
         let is_member =
             self.engine.fleet().get(&open.node).is_some_and(|it| it.member == Some(open.incarnation));
         if let Some(until) = promised
-            && self.engine.may_overlap(attempt)
+            && self.db().get(attempt.task).is_some_and(may_overlap)
             && !is_member
-            && !self.engine.may_return(now, &open.node)
+            && !self.engine.fences().may_return(now, &open.node, self.engine.fleet())
         {
             return (until, Awaited::Promise);
         }
-        let until =
-            self.engine.attempts().fence().tolerated_until(&open.node, open.incarnation, open.tolerance);
-        match self.engine.may_abandon(now, &open.node, open.incarnation) {
+        let until = self.engine.fences().tolerated_until(open);
+        match self.engine.fences().may_abandon(now, &open.node, open.incarnation) {
             Err(Blocked::Unadmitted) => (until.max(promised.unwrap_or_default()), Awaited::Admission),
             Err(Blocked::Promised(end)) if end > until && promised.is_some() => (end, Awaited::Promise),
             Err(Blocked::Promised(end)) if end > until => (end, Awaited::UnknownPromises),
@@ -121,7 +120,7 @@ impl Core {
                 format!("once the leader is admitted to the failsafe roster{rest}")
             }
         };
-        if self.engine.is_stranded(now, open) {
+        if self.engine.fences().is_stranded(now, open, self.engine.fleet()) {
             return Explanation::new(
                 format!(
                     "node {node} no longer has a record of attempt {number}; the task will be {then} {when}"

@@ -179,7 +179,8 @@ impl Core {
         if there {
             return Explanation::new(why, Hint::KillProcesses(node.clone()));
         }
-        let silence = if self.engine.is_over(now, open) { "; the node is no longer responding" } else { "" };
+        let silence =
+            if self.engine.fences().is_over(now, open) { "; the node is no longer responding" } else { "" };
         Explanation::new(why + silence, Hint::KillProcessesOrRelease(node.clone()))
     }
 

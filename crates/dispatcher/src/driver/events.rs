@@ -82,7 +82,7 @@ impl Driver {
         if self.write_limit.is_some() {
             // Parts that need a commit are omitted. Without any response, the node would terminate all of its attempts.
             response.end.clear();
-            response.fence_after_ms = self.core.engine.cap_fence(response.fence_after_ms);
+            response.fence_after_ms = self.core.engine.fences().cap_fence(response.fence_after_ms);
         }
         if !workspaces.is_empty() && !self.is_stalled(now) {
             // A removal waits for the commit of its reason, but the response that renews the node's fence must not.
@@ -95,12 +95,14 @@ impl Driver {
                 self.held.push(Release::Obsolete(uncommitted.into_iter().map(|(id, _)| id).collect()));
             }
         }
-        let withdrawing = self.core.engine.is_withdrawing(&node);
+        let fences = self.core.engine.fences();
+        let withdrawing = fences.is_withdrawing(&node);
         let beat = Release::Heartbeat(reply, response, node, incarnation);
         // Termination requests, fence extensions and acknowledgments of a shutdown wait for the commit of their cause. So does
         // the renewal of a right that the log may still show as revoked.
         if !withdrawing
-            && matches!(&beat, Release::Heartbeat(_, response, ..) if !parting && response.end.is_empty() && !self.core.engine.is_extended(response.fence_after_ms))
+            && matches!(&beat, Release::Heartbeat(_, response, ..)
+                if !parting && response.end.is_empty() && !fences.is_extended(response.fence_after_ms))
         {
             self.release(beat);
         } else {

@@ -115,7 +115,7 @@ impl Driver {
                 let _ = reply.send(response); // The caller may have timed out.
             };
             // The renewal of a lease that the log may still show as revoked waits for the commit as well.
-            if only_renews && !self.core.engine.is_withdrawing(&name) {
+            if only_renews && !self.core.engine.fences().is_withdrawing(&name) {
                 respond();
             } else {
                 self.held.push(Release::Reply(Box::new(respond)));

@@ -50,7 +50,6 @@ pub(crate) mod workflow_space;
 use std::time::Duration;
 
 use attempts::{Attempts, Fence, Sent, Sessions, attempt_id};
-use clock::Instant;
 use coord::log::Change;
 use lifecycle::Progress;
 use placement::{
@@ -69,12 +68,10 @@ use self::clock_steps::ClockSteps;
 use self::reboots::RebootGuard;
 use crate::effect::Effect;
 use crate::errors::Rejection;
+use crate::fences::{FRESH_HEARTBEATS, Fences};
 use crate::job_catalog::JobCatalog;
 use crate::settings::Settings;
 use crate::start_conditions::StartConditions;
-
-/// Number of heartbeat intervals after its last acknowledged heartbeat for which a runner counts as present.
-pub const FRESH_HEARTBEATS: u32 = 3;
 
 /// The tasks, attempts, nodes and workers of one term of leadership.
 #[derive(Debug)]
@@ -85,6 +82,7 @@ pub struct Engine {
     fleet: Fleet,
     sessions: Box<Sessions>,
     attempts: Attempts,
+    fences: Box<Fences>,
     waiting: Waiting,
     clock_steps: ClockSteps,
     start_conditions: Box<StartConditions>,
@@ -110,8 +108,6 @@ pub struct Engine {
     start_delays: Vec<Duration>,
     /// True if there may be a free slot for a waiting task, so that the queue has to be examined.
     dispatch_due: bool,
-    /// Time at which to check again for `requeue-now` tasks on nodes that are not members but may still be running.
-    requeue_due: Option<Instant>,
     rng: StdRng,
 }
 
@@ -119,7 +115,7 @@ impl Engine {
     /// Builds the state of a new term from the database that was read from the log. Advances `progress` for each task.
     pub fn recover(
         settings: Settings,
-        db: Database,
+        mut db: Database,
         fence: Fence,
         fresh: Duration,
         rng: StdRng,
@@ -127,13 +123,17 @@ impl Engine {
         progress: &Progress,
     ) -> Self {
         let epoch = settings.token.epoch;
+        db.set_wall(now.wall_ms);
+        db.granted(settings.fence_after);
+        let fences = Box::new(Fences::recover(fence, &settings, fresh, db.meta()));
         let mut engine = Self {
             settings,
             db,
             queue: Queue::default(),
             fleet: Fleet::new(epoch, fresh, now.at + fresh / FRESH_HEARTBEATS),
             sessions: Box::default(),
-            attempts: Attempts::new(fence),
+            attempts: Attempts::default(),
+            fences,
             waiting: Waiting::default(),
             clock_steps: ClockSteps::new(now),
             start_conditions: Box::default(),
@@ -152,12 +152,8 @@ impl Engine {
             rejections: Vec::new(),
             start_delays: Vec::new(),
             dispatch_due: true,
-            requeue_due: None,
             rng,
         };
-        engine.db.set_wall(now.wall_ms);
-        engine.db.granted(engine.settings.fence_after);
-        engine.recover_fences();
         engine.db.begin(engine.settings.token.epoch);
         engine.db.begin_holds(now.wall_ms);
         engine.enable_archive();

@@ -20,14 +20,14 @@
 //! (d) an operator has released the node.
 //!
 //! **Invariant:** a timeout releases a fenced attempt only after this node's ledger has recorded the abandonment, which it does
-//! not do while a failsafe promise may be in force (`engine::abandonment`).
+//! not do while a failsafe promise may be in force (`fences::abandonment`).
 //!
 //! **Invariant:** a node that is not a member keeps its attempts while it sends heartbeats, and is given no new ones.
 //!
 //! **Invariant:** no heartbeat renews a right to run while the log may contain its revocation.
 //!
 //! **Invariant:** every start to a node that sends heartbeats is resolved. If the leader's calls fail, the node is quarantined,
-//! and its unconfirmed starts are revoked through the heartbeat responses (`engine::revocations`).
+//! and its unconfirmed starts are revoked through the heartbeat responses (`fences::unconfirmed`).
 //!
 //! **Invariant:** if a node has reported processes that it lacks permission to terminate, no timeout releases their attempt.
 //!
@@ -51,6 +51,7 @@ mod describe;
 mod effect;
 mod engine;
 mod errors;
+mod fences;
 mod incomplete;
 mod job_catalog;
 mod settings;
@@ -66,6 +67,7 @@ pub use self::describe::{
     why_finished,
 };
 pub use self::effect::Effect;
+pub use self::engine::Engine;
 pub use self::engine::admission::check_record_size;
 pub use self::engine::control::runs::RunClaim;
 pub use self::engine::control::{Annotation, Control};
@@ -82,8 +84,9 @@ pub use self::engine::testing;
 pub use self::engine::workers::WorkerSync;
 pub use self::engine::workers::outcomes::error_summary;
 pub use self::engine::workflow_space::{Applicant, Shortage};
-pub use self::engine::{Engine, FRESH_HEARTBEATS};
 pub use self::errors::{Rejection, UnsupportedKind, invalid, superseded};
+pub use self::fences::abandonment::may_overlap;
+pub use self::fences::{FRESH_HEARTBEATS, Fences};
 pub use self::incomplete::{InStart, InView, Incomplete};
 pub use self::job_catalog::{Definition, JobCatalog};
 pub use self::settings::{OnFailure, Settings};

@@ -1,4 +1,4 @@
-//! Grants that were replaced in order to revoke starts. `engine::revocations` explains the protocol.
+//! Grants that were replaced in order to revoke starts. `task_engine::fences::unconfirmed` has the protocol.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

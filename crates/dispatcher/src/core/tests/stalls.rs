@@ -155,7 +155,8 @@ fn an_unavailable_node_is_reported_unless_it_returns_soon() {
 fn an_announced_restart_is_not_reported_until_its_time_is_over() {
     let mut cluster = cluster();
     add(&mut cluster, EVERY_SECOND, Overlap::Forbid, requiring("backup"));
-    cluster.core.engine.internals().settings.fence_after = std::time::Duration::from_secs(10);
+    let fence_after = std::time::Duration::from_secs(10);
+    cluster.core.engine.internals().reconfigure(|settings| settings.fence_after = fence_after);
     let node = cluster.nodes[0].id.clone();
     cluster.core.engine.granted_fence(cluster.now(), &node, Some(30_000));
     cluster.nodes[0].member = false;

@@ -19,7 +19,7 @@ impl Engine {
     /// Handles a heartbeat and returns the response. Returns `None` if the heartbeat must not be acknowledged. The caller has to call
     /// [`acknowledged`](Self::acknowledged) when it sends the response.
     pub fn heartbeat(&mut self, now: Now, beat: Heartbeat) -> Option<HeartbeatReply> {
-        if self.ignores_responses(now, &beat) {
+        if self.fences.ignores_responses(now, &beat, &self.attempts, &self.fleet) {
             return None;
         }
         self.fleet.ensure(&beat.node);
@@ -27,7 +27,8 @@ impl Engine {
         let known = self.fleet.has_reported(&beat.node, beat.incarnation);
         let grant = self.fleet.record_heartbeat(now.at, &beat, used);
         if grant.is_some() {
-            self.renew_fence(now, &beat);
+            let withdrawals = self.fences.renew(now, &beat, &self.attempts);
+            self.write_withdrawals(now, &beat.node, withdrawals);
         }
         let grant = grant.map(|grant| self.revoke_unconfirmed(now, &beat).unwrap_or(grant));
         let Heartbeat { node, incarnation, ended_incarnations, capacity, running, reports, leave_ms, .. } =
@@ -48,7 +49,7 @@ impl Engine {
         }
         let right = self.granted_fence(now, &node, leave_ms);
         let end = self.reconcile(now, &node, incarnation, &running);
-        self.reconciled(&node);
+        self.fences.reconciled(&node);
         self.reports(now, &node, incarnation, &running, reports);
         self.query_predecessors(now, &node, &ended_incarnations);
         if let Some(ended) = shutdown_report
@@ -77,7 +78,7 @@ impl Engine {
 
     /// Records that the response to a heartbeat is sent now.
     pub fn acknowledged(&mut self, now: Now, node: &NodeId, incarnation: Incarnation) {
-        self.attempts.fence_mut().acknowledged(node, incarnation, now.at);
+        self.fences.acknowledged(now, node, incarnation);
         self.fleet.acknowledged(node, incarnation, now.at);
     }
 
@@ -297,9 +298,8 @@ impl Engine {
         let departed = self.fleet.iter().filter(|(_, runner)| runner.member.is_none());
         let busy: Vec<NodeId> =
             departed.map(|(node, _)| node.clone()).filter(|node| self.attempts_in(node) > 0).collect();
-        let Self { fleet, attempts, .. } = self;
-        fleet.remove_idle(now.at, |node| busy.contains(node));
-        attempts.prune_responses(now.at, |node, incarnation| fleet.has_reported(node, incarnation));
+        self.fleet.remove_idle(now.at, |node| busy.contains(node));
+        self.fences.prune(now, &self.attempts, &self.fleet);
         self.expire_sessions(now);
     }
 }

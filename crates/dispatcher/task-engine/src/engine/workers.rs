@@ -181,7 +181,7 @@ impl Engine {
 
     /// Returns true if every worker has had the time to reach this leader.
     fn knows_workers(&self, now: Now) -> bool {
-        self.attempts.fence().serving_for(now.at) > self.worker_silence_max()
+        self.fences.serving_for(now) > self.worker_silence_max()
     }
 
     /// Returns a connected worker that declares a schedule. Only workers of its owner or of its kind count.
@@ -238,7 +238,8 @@ impl Engine {
         worker.schedules = schedules;
         worker.is_leaving |= leaving;
         let is_leaving = worker.is_leaving;
-        self.renew_lease(now, id);
+        let withdrawals = self.fences.renew_lease(now, id);
+        self.write_withdrawals(now, &id.name, withdrawals);
         let capacity = Capacity { slots, kinds, labels, ..Capacity::default() };
         self.fleet.offer_worker(&id.name, now.at, capacity);
         self.fleet.set_versions(&id.name, versions);
@@ -264,7 +265,7 @@ impl Engine {
         }
         let has_updates =
             log != LogState::Stalled && self.reconcile_worker(now, id, &open.holding, is_leaving);
-        self.reconciled(&id.name);
+        self.fences.reconciled(&id.name);
         self.sessions.open(&id.name, open);
         if has_updates {
             self.sessions.wake(&id.name);
@@ -337,8 +338,10 @@ impl Engine {
         self.fleet.set_knows_workers(knows_workers);
         for (name, silence) in self.sessions.silent(now.at, self.worker_silence_max()) {
             self.fleet.set_seat(&name, Seat::Absent, now.at);
-            if knows_workers {
-                self.requeue_silent_worker(now, &name);
+            // A node may have obtained a promise for the worker.
+            if knows_workers && self.fences.promised_until(now, &name).is_none() {
+                let attempts = self.attempts.on_node(&name).collect();
+                self.requeue_now(now, attempts, "the worker stopped responding");
             }
             if silence > self.settings.fence_after && self.attempts.on_node(&name).next().is_none() {
                 self.sessions.remove(&name);

@@ -12,7 +12,7 @@ impl SimulatedCluster {
     /// Returns a world whose leader has a ledger, and in which node 0 runs one task and has lost its session.
     fn disconnected(roster: &[&str], choice: u8) -> (Self, SharedLedger, TaskId) {
         let (mut world, ledger) = (Self::with(3, FENCE_MS), ledger(roster, FENCE_MS));
-        world.core.engine.internals().settings.ledger = Some(ledger.clone());
+        world.core.engine.internals().reconfigure(|settings| settings.ledger = Some(ledger.clone()));
         world.beat(0);
         let id = world.submit_and_work(choice);
         assert_eq!(world.machines[0].processes.len(), 1);
@@ -56,8 +56,8 @@ fn attempts_are_abandoned_only_after_the_last_promise() {
 #[test]
 fn a_tolerant_attempt_can_get_promises_until_it_is_abandoned() {
     let (mut world, ledger) = (SimulatedCluster::with(3, FENCE_MS), ledger(&["n1", "n0"], FENCE_MS));
-    (world.core.engine.internals().settings.ledger, world.setup.tolerance_ms) =
-        (Some(ledger.clone()), Some(FENCE_MS));
+    world.core.engine.internals().reconfigure(|settings| settings.ledger = Some(ledger.clone()));
+    world.setup.tolerance_ms = Some(FENCE_MS);
     let id = world.one_runs();
     world.live(2 * FENCE_MS - 20, Some(0));
     assert!(world.renew(&ledger));

@@ -190,7 +190,8 @@ fn the_attempts_of_a_restarted_daemon_are_resolved_without_the_fence() {
     world.machines[0].inbound = Inbound::Rejected;
     // A planned restart would make the fence this long.
     let node = world.machines[0].node.clone();
-    world.core.engine.internals().attempts.fence_mut().extend(&node, at(world.ms), Duration::from_secs(90));
+    let now = world.now();
+    assert!(world.core.engine.internals().fences.extend(now, &node, Some(90_000)).is_some());
     world.members();
     world.live(2_000, None);
     assert!(matches!(world.runs_on(id)[..], [1 | 2]));

@@ -21,8 +21,8 @@ impl SimulatedCluster {
         let (incarnation, parting) = (beat.incarnation, beat.farewell.is_some());
         if let Some(reply) = self.core.engine.heartbeat(now, beat) {
             let node = self.machines[index].node.clone();
-            let extended = self.core.engine.is_extended(reply.fence_after_ms);
-            if extended || parting || self.core.engine.is_withdrawing(&node) {
+            let extended = self.core.engine.fences().is_extended(reply.fence_after_ms);
+            if extended || parting || self.core.engine.fences().is_withdrawing(&node) {
                 // Such a response waits for the commit of its cause, so a leader that crashes earlier never sends it.
                 self.write(Vec::new(), None);
                 if answer_lost {

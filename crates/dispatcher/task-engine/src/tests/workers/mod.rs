@@ -123,7 +123,10 @@ fn a_worker_that_returns_in_time_keeps_its_attempt() {
     leader.sync(&mut worker);
     leader.pass(FENCE_MS - 2_000);
     leader.send(&mut worker).expect("accepted");
-    assert!(leader.core.engine.is_withdrawing(&worker.id.name), "the response must wait for the commit");
+    assert!(
+        leader.core.engine.fences().is_withdrawing(&worker.id.name),
+        "the response must wait for the commit"
+    );
     leader.commit(usize::MAX);
     leader.fail_over();
     leader.pass(FENCE_MS - 2_000);
