@@ -162,7 +162,7 @@ impl Relay<'_> {
 
 /// Returns true if the session is a relay whose latest report shows that it can read its outbox.
 pub(super) fn can_read(engine: &Engine, name: &NodeId) -> bool {
-    let Some(session) = engine.sessions().get(name) else { return false };
+    let Some(session) = engine.workers().get(name) else { return false };
     session.relay.as_deref().is_some_and(|report| Relay { session, report }.is_readable())
 }
 
@@ -351,9 +351,9 @@ impl Outboxes {
             by_name.insert((record.principal.as_deref(), record.name.as_str()), (key, record.id.is_some()));
         }
         let mut connected = Vec::new();
-        for (_, session) in engine.sessions().iter() {
+        for (_, session) in engine.workers().iter() {
             let is_connected =
-                !session.is_leaving && now.at.since(session.seen) <= engine.worker_silence_max();
+                !session.is_leaving && now.at.since(session.seen) <= engine.workers().silence_max();
             let Some(report) = session.relay.as_deref().filter(|_| is_connected) else { continue };
             connected.push(Relay { session, report });
         }

@@ -103,7 +103,7 @@ impl Core {
             finding(format!("task {}: {reason}", task.id()), Some(bounded(hint.to_string())), None)
         });
         work.lost_results = self.engine.lost_results();
-        work.worker_problems = self.engine.worker_problems();
+        work.worker_problems = self.engine.workers().problems();
         work.worker_problems.extend(self.outboxes.problems(&self.engine, now));
         work.worker_problems.extend(self.runs.leftover_problems(&self.engine));
         work.worker_problems.extend(runs::workflow_problems(&self.runs, &self.engine));

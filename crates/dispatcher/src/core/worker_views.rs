@@ -32,7 +32,7 @@ impl Core {
             let view = kinds.entry(kind).or_default();
             (view.queued, view.running, view.deferred) = (backlog.queued, backlog.running, backlog.deferred);
         }
-        for (name, worker) in self.engine.sessions().iter() {
+        for (name, worker) in self.engine.workers().iter() {
             let Some(runner) = self.engine.fleet().get(name) else { continue };
             if worker.is_leaving && runner.used == 0 {
                 continue;
@@ -85,7 +85,7 @@ impl Core {
     }
 
     fn worker_state(&self, now: Now, worker: &Worker, runner: &Runner) -> WorkerState {
-        if now.at.since(worker.seen) > self.engine.worker_silence_max() {
+        if now.at.since(worker.seen) > self.engine.workers().silence_max() {
             WorkerState::Unresponsive
         } else if worker.is_leaving || runner.capacity.slots == 0 || runner.drained() {
             WorkerState::Draining
@@ -97,8 +97,8 @@ impl Core {
     /// Explains the state of an attempt on a worker.
     pub(super) fn why_on_worker(&self, now: Now, task: &Task, open: &Open) -> Explanation {
         let (worker, number) = (&open.node, task.attempt_count);
-        let is_silent = |it: &Worker| now.at.since(it.seen) > self.engine.worker_silence_max();
-        if self.engine.sessions().get(worker).is_none_or(is_silent) {
+        let is_silent = |it: &Worker| now.at.since(it.seen) > self.engine.workers().silence_max();
+        if self.engine.workers().get(worker).is_none_or(is_silent) {
             return self.why_lost(now, task, open);
         }
         if task.state() == TaskState::Cancelling {

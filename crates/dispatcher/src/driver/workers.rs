@@ -95,7 +95,7 @@ impl Driver {
 
     /// Responds to the workers that have updates or whose wait has expired.
     pub(super) fn respond_to_workers(&mut self, now: Now) {
-        let due = self.core.engine.due_syncs(now);
+        let due = self.core.engine.workers().due(now);
         if due.is_empty() {
             return;
         }

@@ -44,12 +44,12 @@ mod unique;
 mod unplaceable;
 mod waits;
 mod why_queued;
-pub(crate) mod workers;
+mod workers;
 pub(crate) mod workflow_space;
 
 use std::time::Duration;
 
-use attempts::{Attempts, Fence, Sent, Sessions, attempt_id};
+use attempts::{Attempts, Fence, Sent, attempt_id};
 use coord::log::Change;
 use lifecycle::Progress;
 use placement::{
@@ -72,6 +72,7 @@ use crate::fences::{FRESH_HEARTBEATS, Fences};
 use crate::job_catalog::JobCatalog;
 use crate::settings::Settings;
 use crate::start_conditions::StartConditions;
+use crate::workers::Workers;
 
 /// The tasks, attempts, nodes and workers of one term of leadership.
 #[derive(Debug)]
@@ -80,7 +81,7 @@ pub struct Engine {
     db: Database,
     queue: Queue,
     fleet: Fleet,
-    sessions: Box<Sessions>,
+    workers: Box<Workers>,
     attempts: Attempts,
     fences: Box<Fences>,
     waiting: Waiting,
@@ -126,12 +127,13 @@ impl Engine {
         db.set_wall(now.wall_ms);
         db.granted(settings.fence_after);
         let fences = Box::new(Fences::recover(fence, &settings, fresh, db.meta()));
+        let workers = Box::new(Workers::new(settings.fence_after, fresh));
         let mut engine = Self {
             settings,
             db,
             queue: Queue::default(),
             fleet: Fleet::new(epoch, fresh, now.at + fresh / FRESH_HEARTBEATS),
-            sessions: Box::default(),
+            workers,
             attempts: Attempts::default(),
             fences,
             waiting: Waiting::default(),
@@ -313,12 +315,6 @@ impl Engine {
     #[inline]
     pub fn waiting(&self) -> &Waiting {
         &self.waiting
-    }
-
-    /// Returns the sessions of workers.
-    #[inline]
-    pub fn sessions(&self) -> &Sessions {
-        &self.sessions
     }
 
     /// Returns the waiting and running hooks.

@@ -58,6 +58,7 @@ mod settings;
 mod start_conditions;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 pub use placement::Now;
 
@@ -81,8 +82,6 @@ pub use self::engine::requeue::Unmet;
 pub use self::engine::restore::{RestoreOptions, deferral};
 #[cfg(any(test, feature = "testing"))]
 pub use self::engine::testing;
-pub use self::engine::workers::WorkerSync;
-pub use self::engine::workers::outcomes::error_summary;
 pub use self::engine::workflow_space::{Applicant, Shortage};
 pub use self::errors::{Rejection, UnsupportedKind, invalid, superseded};
 pub use self::fences::abandonment::may_overlap;
@@ -92,3 +91,5 @@ pub use self::job_catalog::{Definition, JobCatalog};
 pub use self::settings::{OnFailure, Settings};
 pub use self::start_conditions::StartConditions;
 pub use self::start_conditions::locks::lock_key;
+pub use self::workers::outcomes::error_summary;
+pub use self::workers::{WorkerSync, Workers};

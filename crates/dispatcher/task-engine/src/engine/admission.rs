@@ -15,6 +15,7 @@ use super::Engine;
 use crate::effect::Effect;
 use crate::errors::{Rejection, UnsupportedKind, disk_full, log_full};
 use crate::start_conditions::unique::{check_merge, record_growth};
+use crate::workers::admission::check_worker_task;
 
 /// Upper bound on the options and the inline payload of a task, in bytes. With its attempts, the record must fit into a log segment of
 /// 64 KiB, or the leader could not write it.
@@ -92,7 +93,7 @@ impl Engine {
     /// Checks whether a node or a worker could run the task. A worker task is accepted while no worker is connected.
     ///
     /// # Errors
-    /// The queue keys or the options of runs are invalid. See also [`check_kind`](Self::check_kind) and [`check_worker_task`](Self::check_worker_task).
+    /// The queue keys or the options of runs are invalid, or no node or worker can run such a task.
     pub fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_level(spec)?;
         if spec.rules().limits.iter().any(|limit| limit.key.starts_with('\u{1}')) {
@@ -119,7 +120,8 @@ impl Engine {
     /// Checks whether a node or a worker could run a task of this kind.
     fn check_kind_of(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         if spec.rules().worker {
-            return self.check_worker_task(spec);
+            self.require(Feature::Workers)?;
+            return check_worker_task(&self.db, spec);
         }
         self.check_kind(&spec.kind).map_err(crate::invalid)
     }

@@ -146,7 +146,7 @@ impl Engine {
         let declined = stored.filter(|it| it.is_for_worker() && it.never_started(it.attempt_count));
         let node = if let Some(task) = declined.filter(|task| task.attempt_count > 0) {
             // Workers that have not declined such a task come first. Ties are random, because that record is bounded.
-            let declined_at = |name: &NodeId| self.sessions.get(name)?.declined_at(&task.spec);
+            let declined_at = |name: &NodeId| self.workers.get(name)?.declined_at(&task.spec);
             self.fleet
                 .with_place(&need)
                 .min_by_key(|name| (declined_at(name), self.rng.random::<u32>()))
@@ -235,7 +235,7 @@ impl Engine {
         self.track_attempt(now, attempt_id, &attempt, Sent::Unsent);
         if self.attempts.get(attempt_id).is_some_and(|open| open.is_on_worker) {
             // The response waits for the commit.
-            self.sessions.wake(&attempt.node);
+            self.workers.wake(&attempt.node);
         } else {
             self.effects.push(Effect::Start(attempt_id));
         }

@@ -43,8 +43,8 @@ impl Engine {
         let withdrawn = self.fences.withdraw_idle(now, &self.attempts);
         self.effects.extend(withdrawn.into_iter().map(Effect::Withdrawn));
         if self.has_feature(Feature::FenceRevocations) {
-            let silence_max = self.worker_silence_max();
-            let worker_limit = |holder: &NodeId| self.sessions.get(holder).map(|_| silence_max);
+            let silence_max = self.workers.silence_max();
+            let worker_limit = |holder: &NodeId| self.workers.get(holder).map(|_| silence_max);
             self.fences.revoke_silent(now, &self.attempts, &self.fleet, worker_limit);
         }
         self.record_fences(now, Precision::Coarse);

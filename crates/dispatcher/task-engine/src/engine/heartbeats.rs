@@ -198,7 +198,7 @@ impl Engine {
         let Some(open) = self.attempts.get(attempt) else { return };
         // An unsent attempt that is no longer wanted is dropped from the outbox instead.
         if open.is_on_worker {
-            self.sessions.wake(&open.node);
+            self.workers.wake(&open.node);
         } else if open.sent != Sent::Unsent {
             self.fleet.query(&open.node, attempt, cancel, now.at);
         }

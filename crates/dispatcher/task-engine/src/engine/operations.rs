@@ -20,6 +20,7 @@ use super::Engine;
 use crate::describe::by_clause;
 use crate::effect::Effect;
 use crate::errors::invalid;
+use crate::workers::hosted_worker;
 
 impl Engine {
     /// Applies an operator's command. Returns false if it was already in effect.
@@ -127,7 +128,7 @@ impl Engine {
 
     fn set_drained(&mut self, now: Now, node: &NodeId, is_drained: bool) {
         self.fleet.set_drained(node, is_drained, now.at);
-        if let Some(worker) = self.worker_of(node) {
+        if let Some(worker) = hosted_worker(&self.fleet, node) {
             self.share_drain(now, node, &worker);
         }
     }

@@ -10,6 +10,7 @@ use proto::operate::NodeReleased;
 use proto::{AttemptId, NodeId};
 
 use super::Engine;
+use crate::workers::hosted_worker;
 
 impl Engine {
     /// Abandons all attempts on an absent node, including those with processes that the node could not kill. On a node that is
@@ -21,7 +22,7 @@ impl Engine {
     pub fn release_node(&mut self, now: Now, node: &NodeId) -> Result<NodeReleased, ApiError> {
         let mut attempts: Vec<AttemptId> = self.attempts.on_node(node).collect();
         let check_absent = |holder: &NodeId| {
-            self.fences.check_absent(now, holder, &self.attempts, &self.fleet, self.worker_silence_max())
+            self.fences.check_absent(now, holder, &self.attempts, &self.fleet, self.workers.silence_max())
         };
         if let Err(error) = check_absent(node) {
             let is_stranded = |open| self.fences.is_stranded(now, open, &self.fleet);
@@ -30,7 +31,8 @@ impl Engine {
                 return Err(error);
             }
         } else if let Some(incarnation) = self.fleet.get(node).and_then(|runner| runner.incarnation) {
-            if let Some(worker) = self.worker_of(node).filter(|it| self.attempts.on_node(it).next().is_some())
+            if let Some(worker) =
+                hosted_worker(&self.fleet, node).filter(|it| self.attempts.on_node(it).next().is_some())
             {
                 check_absent(&worker)?;
                 attempts.extend(self.attempts.on_node(&worker));

@@ -17,7 +17,7 @@ impl Engine {
             table("unfinished_tasks", db.open_len(), self.settings.queue_tasks_max),
             table("dependencies", db.inputs_len(), task_store::Database::INPUTS_LIMIT),
             table("rate_keys", self.start_conditions.rate_keys_len(), placement::KEYS_MAX),
-            table("worker_sessions", self.sessions.iter().count(), attempts::SESSIONS_MAX),
+            table("worker_sessions", self.workers.iter().count(), attempts::SESSIONS_MAX),
             table("schedules", db.schedules_len(), SCHEDULES_MAX),
             table("jobs", self.jobs.iter().len(), JOBS_MAX),
             table("quotas", db.settings().quotas().len(), SETTINGS_MAX),

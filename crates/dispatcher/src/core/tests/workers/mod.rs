@@ -91,7 +91,7 @@ fn leaving_requeues_without_using_up_retries() {
     assert_eq!((starts.len(), start.checkpoint.as_deref()), (2, Some("row 7")));
     assert!(leader.core.db().iter().all(|task| (task.failed, task.lost) == (0, 0)));
     leader.pass(2 * FENCE_MS);
-    assert_eq!(leader.core.engine.sessions().iter().count(), 0);
+    assert_eq!(leader.core.engine.workers().iter().count(), 0);
 }
 
 #[test]

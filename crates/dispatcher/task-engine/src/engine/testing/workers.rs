@@ -164,7 +164,7 @@ impl<C: LeaderCore> Leader<C> {
     /// Returns the response to the worker's open request, if it is due. The worker does not see it.
     pub fn respond(&mut self, worker: &Worker) -> Option<SyncResponse> {
         self.core.dispatch(self.now());
-        self.core.engine().due_syncs(self.now()).get(&worker.id.name)?;
+        self.core.engine().workers().due(self.now()).get(&worker.id.name)?;
         self.core.respond(self.now(), &worker.id.name, self.log_state)
     }
 

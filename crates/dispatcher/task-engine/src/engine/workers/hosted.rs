@@ -4,23 +4,17 @@
 //! before its first request.
 
 use placement::Now;
-use proto::worker::hosted_session;
 use proto::{AttemptId, NodeId};
 
 use crate::engine::Engine;
+use crate::workers::hosted_worker;
 
 impl Engine {
     /// Returns the number of attempts of a node, including those of its worker.
     pub fn attempts_in(&self, node: &NodeId) -> usize {
-        let hosted = self.worker_of(node).map_or(0, |worker| self.attempts.on_node(&worker).count());
+        let hosted =
+            hosted_worker(&self.fleet, node).map_or(0, |worker| self.attempts.on_node(&worker).count());
         self.attempts.on_node(node).count() + hosted
-    }
-
-    /// Returns the name that a worker inside this node has.
-    pub(crate) fn worker_of(&self, node: &NodeId) -> Option<NodeId> {
-        let runner = self.fleet.get(node)?;
-        let incarnation = runner.member.or(runner.incarnation)?;
-        attempts::worker_name(&hosted_session(node, incarnation), node.as_str())
     }
 
     /// Applies the drain of `host`, or its absence, to the worker inside it.

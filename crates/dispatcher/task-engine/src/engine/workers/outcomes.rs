@@ -1,24 +1,16 @@
 //! The outcomes that workers report, and the storage of their results and errors.
 
-use std::time::Duration;
-
 use attempts::{Budget, Sent, WorkerId};
 use placement::Now;
 use proto::AttemptId;
 use proto::progress::Checkpoint;
 use proto::task::{AttemptEnd, Rules};
-use proto::worker::{RESULT_BYTES_MAX, TaskError, WorkerEnd, WorkerOutcome};
-use task_store::{EndCause, Returned, Task};
+use proto::worker::{RESULT_BYTES_MAX, WorkerEnd, WorkerOutcome};
+use task_store::{Returned, Task};
 
-use super::{WorkerSync, one_line};
 use crate::engine::Engine;
-
-/// Time for which a worker gets no attempt after it has declined one, which prevents a busy loop.
-const DECLINED_PAUSE: Duration = Duration::from_millis(100);
-
-/// Time for which a result waits for room in the log. The task then succeeds without it: the log may be full of tasks that need
-/// this slot, or of results that are retained for tasks that depend on this one.
-const DEFERRAL_MAX: Duration = Duration::from_secs(30);
+use crate::workers::WorkerSync;
+use crate::workers::outcomes::{Verdict, fail_if_too_large, stored_error, task_of_end};
 
 impl Engine {
     /// Returns true if the outcome has a result that must be stored separately before [`begin_sync`](Self::begin_sync).
@@ -33,19 +25,7 @@ impl Engine {
 
     /// Returns the task of a reported outcome, unless the report is a duplicate or not from the session that holds the attempt.
     pub fn task_of_end(&self, id: &WorkerId, end: &WorkerEnd) -> Option<&Task> {
-        let task = self.db.get(end.attempt.task)?;
-        let attempt = task.attempt(end.attempt.number)?;
-        let counts = match &attempt.end {
-            None => self.attempts.get(end.attempt).is_some_and(|open| open.sent != Sent::Unsent),
-            // The success of an attempt that was abandoned is still recorded.
-            Some(AttemptEnd::Lost { .. }) => {
-                end.outcome == WorkerOutcome::Succeeded
-                    && !task.never_started(attempt.number)
-                    && end.result.as_ref().is_none_or(|result| result.len() <= RESULT_BYTES_MAX)
-            }
-            Some(_) => false,
-        };
-        (counts && attempt.node == id.name && attempt.incarnation == id.incarnation).then_some(task)
+        task_of_end(id, end, &self.db, &self.attempts)
     }
 
     /// Handles the outcome of an attempt. Returns false if its result has to wait for room in the log.
@@ -75,7 +55,7 @@ impl Engine {
             WorkerOutcome::Failed
             | WorkerOutcome::TimedOut
             | WorkerOutcome::NoProgress
-            | WorkerOutcome::Lost => Some(self.stored_error(task, &mut end)),
+            | WorkerOutcome::Lost => Some(stored_error(&mut end, || self.has_room_for_log_records(task))),
             _ => None,
         };
         if let Some(returned) = returned {
@@ -85,9 +65,7 @@ impl Engine {
             // A dependent that is assigned in the same turn must not survive a crash that this outcome does not survive.
             self.db.write_first(attempt.task);
         }
-        if let Some(worker) = self.sessions.get_mut(&id.name) {
-            worker.deferred.remove(&attempt);
-        }
+        self.workers.ended(&id.name, attempt);
         if end.isolate {
             self.db.change(attempt.task, |task| task.isolated = true);
         }
@@ -96,30 +74,10 @@ impl Engine {
         self.db.note_start(attempt, end.started_ms);
         let delay_ms = end.retry_after_ms.map(|ms| ms.min(Rules::DELAY_MS_MAX));
         self.attempts.set_retry_after(attempt, delay_ms);
-        let message =
-            || end.error.as_ref().map_or_else(|| "no reason was reported".to_owned(), error_summary);
-        let detail = end.error.as_ref().map(error_summary);
-        let (outcome, budget) = match end.outcome {
-            WorkerOutcome::Succeeded => (AttemptEnd::Exited { code: 0 }, Budget::Counts),
-            WorkerOutcome::Failed if end.snoozed => (EndCause::Snoozed.to_end(None), Budget::Snoozed),
-            WorkerOutcome::Failed if end.permanent => {
-                (AttemptEnd::Refused { message: message() }, Budget::Counts)
-            }
-            WorkerOutcome::Failed => (AttemptEnd::Failed { message: message() }, Budget::Counts),
-            WorkerOutcome::TimedOut => (AttemptEnd::TimedOut, Budget::Counts),
-            WorkerOutcome::NoProgress => {
-                (AttemptEnd::NoProgress { after_ms: progress_timeout_ms }, Budget::Counts)
-            }
-            WorkerOutcome::Cancelled => (AttemptEnd::Cancelled, Budget::Counts),
-            WorkerOutcome::Lost => (EndCause::LostByWorker.to_end(Some(&message())), Budget::Counts),
-            WorkerOutcome::Released => (EndCause::ReleasedByWorker.to_end(detail.as_deref()), Budget::Moved),
-            WorkerOutcome::Declined => {
-                let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
-                self.decline(now, id, attempt, delay_ms, &format!("the worker declined the attempt{detail}"));
-                return true;
-            }
-        };
-        self.finish_attempt(now, attempt, outcome, budget);
+        match Verdict::of(&end, progress_timeout_ms) {
+            Verdict::Finished { outcome, budget } => self.finish_attempt(now, attempt, outcome, budget),
+            Verdict::Declined { reason } => self.decline(now, id, attempt, delay_ms, &reason),
+        }
         true
     }
 
@@ -132,26 +90,15 @@ impl Engine {
         delay_ms: Option<u64>,
         reason: &str,
     ) {
-        if let Some((worker, task)) = self.sessions.get_mut(&id.name).zip(self.db.get(attempt.task)) {
-            worker.decline(&task.spec, now.at);
-        }
-        // If the task waits, the worker can continue with other tasks.
-        if delay_ms.is_none_or(|ms| Duration::from_millis(ms) < DECLINED_PAUSE) {
-            self.fleet.hold(&id.name, now.at + DECLINED_PAUSE, now.at);
+        let spec = self.db.get(attempt.task).map(|task| &task.spec);
+        if let Some(until) = self.workers.declined(now, &id.name, spec, delay_ms) {
+            self.fleet.hold(&id.name, until, now.at);
         }
         self.attempts.set_retry_after(attempt, delay_ms);
         self.never_started(now, attempt, reason);
     }
 
-    /// Returns the record of an attempt's error, with its log records if the task log has room for them.
-    fn stored_error(&self, task: &Task, end: &mut WorkerEnd) -> Option<Returned> {
-        let log = end.log.take().filter(|log| !log.is_empty() && self.has_room_for_log_records(task));
-        let mut error = end.error.clone().or_else(|| log.as_ref().map(|_| TaskError::default()))?;
-        error.log = log;
-        Some(Returned::error(error))
-    }
-
-    /// Stores a result, or discards it after [`DEFERRAL_MAX`]. Returns false if it has to wait.
+    /// Stores a result, or discards it after a long wait for room. Returns false if it has to wait.
     fn admit_result(&mut self, now: Now, sync: &mut WorkerSync, attempt: AttemptId, text: String) -> bool {
         let Some(task) = self.db.get(attempt.task) else { return true };
         let fits = self.has_room_for_result(task, text.len()) && !sync.rejected.contains(&attempt);
@@ -163,8 +110,7 @@ impl Engine {
             self.admit_result_bytes(attempt.task, text.len());
             self.db.note_returned(attempt.task, Some(Returned::Body(body)));
         } else {
-            let Some(worker) = self.sessions.get_mut(&sync.id.name) else { return false };
-            if now.at.since(*worker.deferred.entry(attempt).or_insert(now.at)) < DEFERRAL_MAX {
+            if self.workers.defer_result(now, &sync.id.name, attempt) {
                 return false;
             }
             tracing::warn!(target: "dispatcher::workers", %attempt, "result discarded: the task log has no room; raise tasks.log_bytes_budget");
@@ -183,26 +129,4 @@ impl Engine {
             self.finish_attempt(now, attempt, AttemptEnd::Refused { message }, Budget::Counts);
         }
     }
-}
-
-/// Turns a success whose result exceeds the limit into a permanent failure.
-fn fail_if_too_large(end: &mut WorkerEnd) {
-    let bytes = end.result.as_ref().map_or(0, String::len);
-    if end.outcome == WorkerOutcome::Succeeded && bytes > RESULT_BYTES_MAX {
-        let mut error = TaskError::default();
-        error.message = format!(
-            "the result is too large ({bytes} bytes, maximum {RESULT_BYTES_MAX}): put the data on shared \
-             storage and return its location"
-        );
-        (end.outcome, end.permanent, end.error) = (WorkerOutcome::Failed, true, Some(error));
-    }
-}
-
-/// Returns the type and the first line of the message of an error.
-pub fn error_summary(error: &TaskError) -> String {
-    let parts =
-        [&error.type_name, &error.message].map(|part| part.trim_start().lines().next().unwrap_or_default());
-    let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-    // Failure groups depend on the beginning, so the end is omitted instead of the middle.
-    one_line(&text::shorten(&parts.join(": "), 512))
 }

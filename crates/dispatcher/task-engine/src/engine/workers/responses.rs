@@ -15,6 +15,8 @@ use crate::engine::log_space::LogState;
 use crate::engine::results::result_bytes;
 use crate::incomplete::{InStart, Incomplete};
 use crate::start_conditions::locks::is_locked;
+use crate::workers::requests::Closed;
+use crate::workers::responses::{Delivery, is_wanted};
 
 /// Size of a start without its payload, checkpoint and inputs, in bytes.
 const START_BYTES: usize = 400;
@@ -34,14 +36,13 @@ impl Engine {
         name: &NodeId,
         log: LogState,
     ) -> Option<(SyncResponse, Vec<AttemptId>)> {
-        let (id, open) = self.close_sync(now, name)?;
+        let Closed { id, request, .. } = self.close_sync(now, name)?;
         let mut response = SyncResponse::default();
         let starts =
-            (log != LogState::Stalled).then(|| self.add_cancellations(now, &id, open, &mut response));
-        let worker = self.sessions.get_mut(name)?;
+            (log != LogState::Stalled).then(|| self.add_cancellations(now, &id, request, &mut response));
         response.worker = name.to_string();
-        response.registered = !std::mem::replace(&mut worker.is_registered, true);
-        if let Some(relay) = self.sessions.get(name).and_then(|worker| worker.relay.as_ref()) {
+        response.registered = self.workers.responded(name);
+        if let Some(relay) = self.workers.get(name).and_then(|worker| worker.relay.as_ref()) {
             let by_kind = |count: &dyn Fn(&str) -> u64| {
                 relay.kinds.iter().map(|it| (it.clone(), count(it))).collect_map()
             };
@@ -67,7 +68,8 @@ impl Engine {
     ) -> Vec<AttemptId> {
         let OpenSync { holding, acknowledged, .. } = open;
         response.acknowledged = acknowledged;
-        response.cancel = holding.iter().copied().filter(|attempt| !self.is_wanted(id, *attempt)).collect();
+        let is_unwanted = |attempt: &AttemptId| !is_wanted(id, *attempt, &self.db, &self.attempts);
+        response.cancel = holding.iter().copied().filter(is_unwanted).collect();
         let is_lost = |attempt: &AttemptId| {
             self.db
                 .get(attempt.task)
@@ -76,39 +78,23 @@ impl Engine {
         response.lost = response.cancel.iter().copied().filter(is_lost).collect();
         let mut starts = Vec::new();
         for attempt in self.attempts.on(&id.name, id.incarnation) {
-            let is_unsent = self.attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent);
             let Some(task) = self.db.get(attempt.task).filter(|_| !holding.contains(&attempt)) else {
                 continue;
             };
-            // The node has authorized the kinds of this request, not those of earlier ones.
-            let runs_kind =
-                self.fleet.get(&id.name).is_some_and(|it| it.capacity.kinds.contains(&task.spec.kind));
-            // An older SDK would run a plain task of the same kind instead of the decision.
-            if task.is_decision() && !self.sessions.get(&id.name).is_some_and(|it| it.runs_workflows) {
-                let delay_ms = 1_000 * u64::from(1 + attempt.number / 5).min(60);
-                self.decline(now, id, attempt, Some(delay_ms), "the worker's SDK does not support workflows");
-            } else if runs_kind && self.is_wanted(id, attempt) {
-                starts.push(attempt);
-            } else if is_unsent {
-                self.never_started(now, attempt, "the attempt was no longer needed");
-            } else {
-                response.cancel.push(attempt);
+            match self.workers.delivery(id, attempt, task, &self.attempts, &self.fleet) {
+                Delivery::Start => starts.push(attempt),
+                Delivery::Decline { delay_ms } => {
+                    let reason = "the worker's SDK does not support workflows";
+                    self.decline(now, id, attempt, Some(delay_ms), reason);
+                }
+                Delivery::Withdraw => self.never_started(now, attempt, "the attempt was no longer needed"),
+                Delivery::Cancel => response.cancel.push(attempt),
             }
         }
-        if let Some(worker) = self.sessions.get_mut(&id.name) {
-            worker.cancelling = response.cancel.iter().copied().collect();
-            worker.deferred.retain(|attempt, _| holding.contains(attempt));
-        }
+        self.workers.cancelled(&id.name, &holding, &response.cancel);
         let fifo_task = |attempt: &AttemptId| self.db.get(attempt.task).filter(|task| task.spec.rules().fifo);
         starts.sort_by_cached_key(|attempt| fifo_task(attempt).map(|task| self.place(task)));
         starts
-    }
-
-    /// Returns true if the attempt is assigned to this session and should run to completion.
-    pub(crate) fn is_wanted(&self, id: &WorkerId, attempt: AttemptId) -> bool {
-        let open = self.attempts.get(attempt).filter(|open| open.incarnation == id.incarnation);
-        open.is_some_and(|open| !(open.overdue || open.ending || open.evicted))
-            && self.db.get(attempt.task).is_some_and(|task| task.state() == TaskState::Running)
     }
 
     /// Adds a start to a response, and returns its size in bytes. `inputs` are the outcomes of earlier steps. If the attempt cannot
