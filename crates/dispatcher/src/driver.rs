@@ -447,7 +447,7 @@ impl Driver {
                     bodies.map(|body| Release::Effect(Effect::DeleteBody(body))).collect();
                 self.held.extend(orphans);
                 let error = match result {
-                    Err(BodyFailure::Full) => self.core.engine.log_is_full(),
+                    Err(BodyFailure::Full) => self.core.engine.log_space().full_error(),
                     Err(BodyFailure::Rejected(why)) => ApiError::new(
                         proto::api::ApiErrorKind::Full,
                         format!("cannot store the payload: {why}; nothing was queued"),

@@ -146,7 +146,7 @@ fn create_hook(
     engine.check_kind(task_spec::EXEC).map_err(HookError::Kind)?;
     engine.check_room_for_hook(&spec).map_err(HookError::QueueFull)?;
     let bytes = record_bytes(&spec) + spec.payload.len() as u64;
-    *room = engine.admit_bytes(*room, &spec, bytes).ok_or(HookError::LogFull)?;
+    *room = engine.log_space().admit_bytes(engine.db(), *room, &spec, bytes).ok_or(HookError::LogFull)?;
     create_follow_up(engine, now, hook, spec);
     Ok(Some(hook))
 }

@@ -58,7 +58,7 @@ impl Leftovers {
                 jobs.entry(job).or_insert((*id, 0)).1 += bytes.unwrap_or(0);
             }
         }
-        let space = engine.leftover_bytes_max();
+        let space = engine.log_space().leftover_bytes_max(engine.db());
         let is_full = jobs.values().map(|(_, bytes)| bytes).sum::<u64>() > space;
         let share = space / jobs.len().max(1) as u64;
         let blocked = jobs.into_iter().filter(|(_, (_, bytes))| is_full && *bytes > share);

@@ -368,8 +368,8 @@ fn admit(
     }
     // The space of a run's finished steps is freed only if the run continues.
     let has_steps = || engine.db().get(run).is_some_and(|it| engine.db().steps_of(it).next().is_some());
-    let must_continue = || has_steps() || engine.is_exempt(run);
-    let left = engine.admit_bytes(room, spec, record_bytes(spec) + bytes);
+    let must_continue = || has_steps() || engine.log_space().is_exempt(run);
+    let left = engine.log_space().admit_bytes(engine.db(), room, spec, record_bytes(spec) + bytes);
     left.or_else(|| (is_idle && must_continue()).then_some(0)).ok_or(Obstacle::LogFull)
 }
 

@@ -100,8 +100,8 @@ impl Core {
                 examined.notes.push(note);
             }
         }
-        if bytes > self.engine.definition_room(room) {
-            examined.rejections.push(self.engine.log_is_full().message);
+        if bytes > self.engine.log_space().definition_room(self.engine.db(), room) {
+            examined.rejections.push(self.engine.log_space().full_error().message);
         }
         let notes = self.engine.start_conditions().rename_notes(self.db(), self.engine.jobs(), workload);
         examined.notes.extend(notes);

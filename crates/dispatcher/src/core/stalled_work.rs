@@ -102,7 +102,7 @@ impl Core {
             let (reason, hint) = self.engine.why_no_node(now, &task.spec);
             finding(format!("task {}: {reason}", task.id()), Some(bounded(hint.to_string())), None)
         });
-        work.lost_results = self.engine.lost_results();
+        work.lost_results = task_engine::lost_results(self.engine.db());
         work.worker_problems = self.engine.workers().problems();
         work.worker_problems.extend(self.outboxes.problems(&self.engine, now));
         work.worker_problems.extend(self.runs.leftover_problems(&self.engine));

@@ -118,7 +118,9 @@ impl Driver {
         reply: Reply<Result<Vec<Submitted>, ApiError>>,
     ) {
         // A full disk rejects every new task, so its payload is not written.
-        if self.core.engine.is_disk_full() || !tasks.iter().any(|task| self.core.engine.needs_body(task)) {
+        if self.core.engine.log_space().is_disk_full()
+            || !tasks.iter().any(|task| self.core.engine.needs_body(task))
+        {
             let tasks = tasks.into_iter().map(|task| (task, None)).collect();
             return self.accept(now, tasks, reply);
         }
@@ -137,7 +139,8 @@ impl Driver {
             if self.core.engine.needs_body(task) {
                 let (key, payload) = (self.next_body_key(), Bytes::copy_from_slice(&task.spec.payload));
                 bytes += payload.len() as u64;
-                let write = if self.core.engine.fits_allowance(&task.spec, bytes) {
+                let log_space = self.core.engine.log_space();
+                let write = if log_space.fits_allowance(self.core.db(), &task.spec, bytes) {
                     self.parts.log.put_urgent_body(key, payload)
                 } else {
                     self.parts.log.put_body(key, payload)

@@ -4,7 +4,6 @@ mod abandonment;
 pub(crate) mod admission;
 mod adoption;
 mod archive;
-mod backpressure;
 mod cancellation;
 mod clock_steps;
 pub(crate) mod control;
@@ -18,7 +17,7 @@ mod idempotency;
 mod job_definitions;
 mod kind_pause;
 mod locks;
-pub(crate) mod log_space;
+mod log_space;
 pub(crate) mod maintenance;
 mod node_shutdown;
 pub(crate) mod operations;
@@ -45,7 +44,6 @@ mod unplaceable;
 mod waits;
 mod why_queued;
 mod workers;
-pub(crate) mod workflow_space;
 
 use std::time::Duration;
 
@@ -58,18 +56,17 @@ use placement::{
 use proto::TaskId;
 use proto::api::ApiError;
 use proto::level::Feature;
-use proto::status::LogStatus;
 use proto::task::{TaskState, TaskView};
 use rand::rngs::StdRng;
-use task_store::{ArchiveGrace, Database, EventCursor, Retention, Tally, Task, Transition};
+use task_store::{ArchiveGrace, Database, EventCursor, Tally, Task, Transition};
 
-use self::backpressure::Backpressure;
 use self::clock_steps::ClockSteps;
 use self::reboots::RebootGuard;
 use crate::effect::Effect;
 use crate::errors::Rejection;
 use crate::fences::{FRESH_HEARTBEATS, Fences};
 use crate::job_catalog::JobCatalog;
+use crate::log_space::LogSpace;
 use crate::settings::Settings;
 use crate::start_conditions::StartConditions;
 use crate::workers::Workers;
@@ -91,15 +88,7 @@ pub struct Engine {
     /// The position up to which task completions have been delivered to their dependents.
     cursor: EventCursor,
     hook_slots: Box<HookSlots>,
-    /// The last measured size of the log, and the retention limits derived from it. `None` before the first measurement.
-    measured: Option<(LogStatus, Retention)>,
-    /// Bytes beyond the log's budget that accounts share.
-    reserve_bytes: u64,
-    /// The keeper's disk, if it limits the log.
-    disk: Option<coord::log::KeeperDisk>,
-    /// Size of the results that unfinished work needs and that have not been written yet.
-    unwritten_result_bytes: u64,
-    backpressure: Box<Backpressure>,
+    log_space: Box<LogSpace>,
     reboots: Box<RebootGuard>,
     archive_grace: Box<ArchiveGrace>,
     effects: Vec<Effect>,
@@ -142,11 +131,7 @@ impl Engine {
             jobs: JobCatalog::default(),
             cursor: EventCursor::default(),
             hook_slots: Box::default(),
-            measured: None,
-            reserve_bytes: 0,
-            disk: None,
-            unwritten_result_bytes: 0,
-            backpressure: Box::default(),
+            log_space: Box::default(),
             reboots: Box::default(),
             archive_grace: Box::default(),
             effects: Vec::new(),
@@ -277,8 +262,10 @@ impl Engine {
 
     /// Returns the changes that have to be appended to the log, in this order, and treats them as written.
     pub fn take_changes(&mut self) -> Vec<Change> {
-        self.unwritten_result_bytes = 0;
-        self.recheck_few_holds();
+        self.log_space.written();
+        for key in self.log_space.lift_few_holds() {
+            self.dispatch_due |= self.queue.release(&key);
+        }
         self.db.take_changes()
     }
 

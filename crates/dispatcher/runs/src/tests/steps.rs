@@ -168,10 +168,11 @@ fn a_retry_repeats_a_step_whose_result_found_no_room() {
     leader.exit("a", 0, Some(&result));
     assert_eq!(leader.states(run), (TaskState::Failed, "succeeded ".repeat(10) + "failed"));
     assert!(
-        leader.core().engine.lost_results().is_some_and(|it| it.remedy.unwrap().contains(&run.to_string()))
+        task_engine::lost_results(leader.core().engine.db())
+            .is_some_and(|it| it.remedy.unwrap().contains(&run.to_string()))
     );
     set_budget(leader.core(), 1 << 30);
     leader.retry(run);
     leader.exit("a", 0, Some(&result));
-    assert_eq!((leader.names().as_str(), leader.core().engine.lost_results()), ("b", None));
+    assert_eq!((leader.names().as_str(), task_engine::lost_results(leader.core().engine.db())), ("b", None));
 }

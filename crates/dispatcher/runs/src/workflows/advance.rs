@@ -232,7 +232,9 @@ impl Runs {
         let first = specs.first().filter(|_| !turn.standing.is_admitted);
         if let Some(Err(shortage)) = first.map(|spec| self.check_space(engine, turn, spec)) {
             // The decisions of the waiting workflows could otherwise fill the log. A later decision requests the steps again.
-            if let Some(decider) = turn.standing.decider.filter(|_| engine.is_over_budget()) {
+            if let Some(decider) =
+                turn.standing.decider.filter(|_| engine.log_space().is_over_budget(engine.db()))
+            {
                 if engine.db().is_unwritten(decider) {
                     return self.again(turn);
                 }
@@ -271,7 +273,8 @@ impl Runs {
             return Err(Shortage::Budget);
         }
         let decision_bytes = decider.and_then(|id| engine.db().get(id)).map_or(0, Task::charged_bytes);
-        engine.check_workflow_space(Applicant { account, has_begun, has_waited, decision_bytes }, spec)
+        let applicant = Applicant { account, has_begun, has_waited, decision_bytes };
+        engine.log_space().check_workflow_space(engine.db(), applicant, engine.check_queue(spec, 1).is_err())
     }
 }
 

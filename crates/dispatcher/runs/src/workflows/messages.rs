@@ -122,7 +122,7 @@ pub(super) fn check_room(
             format!("workflow {id} has {MESSAGES_MAX} unread messages; nothing was stored. Try again later");
         return Err(ApiError::new(ApiErrorKind::Full, message));
     }
-    engine.check_event_space(history.run, bytes)
+    engine.log_space().check_event_space(engine.db(), history.run, bytes)
 }
 
 /// Assigns the oldest unread messages to the awaited steps. Unless the workflow needs all of them, only one receives a message.

@@ -75,7 +75,7 @@ pub(crate) fn signal_without_gate(
         let message = format!("workflow {id} has reached the limit of {STEPS_MAX} signals");
         return Err(ApiError::new(ApiErrorKind::Conflict, message));
     }
-    engine.check_event_space(run, Database::entry_bytes(&signal.value))?;
+    engine.log_space().check_event_space(engine.db(), run, Database::entry_bytes(&signal.value))?;
     let mut received = signal.received(now.wall_ms);
     received.sequence = Some(events::next_sequence(engine, id));
     engine.put_entry(owner, &name, &(&received, &signal.value));

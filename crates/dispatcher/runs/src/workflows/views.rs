@@ -167,7 +167,7 @@ pub fn workflow_problems(runs: &Runs, engine: &Engine) -> impl Iterator<Item = F
         let (reason, hint) = oversized_step(kind);
         Some(finding(format!("workflow {id} cannot continue: {reason}"), Some(hint.to_string()), None))
     });
-    suspended.chain(oversized.take(KINDS_MAX)).chain(engine.stopped_workflows())
+    suspended.chain(oversized.take(KINDS_MAX)).chain(engine.log_space().stopped_workflows(engine.db()))
 }
 
 /// Returns a workflow without its steps and its version, at a cost that does not depend on its history.

@@ -13,7 +13,7 @@ use task_store::{Task, Transition, hook_task, record_bytes, rules_bytes};
 
 use super::Engine;
 use crate::effect::Effect;
-use crate::errors::{Rejection, UnsupportedKind, disk_full, log_full};
+use crate::errors::{Rejection, UnsupportedKind};
 use crate::start_conditions::unique::{check_merge, record_growth};
 use crate::workers::admission::check_worker_task;
 
@@ -183,25 +183,6 @@ impl Engine {
         responses
     }
 
-    /// Returns the error for a submission when the task log has no room left.
-    pub fn log_is_full(&self) -> ApiError {
-        if let Some(disk) = &self.disk {
-            return disk_full(disk);
-        }
-        let keys = self
-            .measured
-            .and_then(|(log, _)| Some((proto::status::dominant_key_bytes(&log)?, log.budget_bytes)));
-        let Some((key_bytes, budget_bytes)) = keys else { return log_full() };
-        let message = format!(
-            "the task log budget is exhausted by idempotency keys of finished tasks ({} of {} bytes); \
-             nothing was queued. Raise tasks.log_bytes_budget, or lower tasks.idempotency_count or \
-             tasks.idempotency_retention",
-            text::count(key_bytes),
-            text::count(budget_bytes)
-        );
-        ApiError::new(ApiErrorKind::Full, message)
-    }
-
     /// Returns the reason why a task was just rejected.
     fn rejection_reason(&self, error: &ApiError, spec: &TaskSpec) -> Rejection {
         match error.kind {
@@ -234,15 +215,20 @@ impl Engine {
             }
             let inline = if body.is_some() { 0 } else { spec.payload.len() };
             let left = match self.db.waiting_duplicate(spec) {
-                Some(waiting) => self.admit_bytes(*room, spec, record_growth(waiting, spec, body.is_some())),
+                Some(waiting) => self.log_space.admit_bytes(
+                    &self.db,
+                    *room,
+                    spec,
+                    record_growth(waiting, spec, body.is_some()),
+                ),
                 None => self.room_after(*room, spec, inline),
             };
-            match left.filter(|_| !self.is_disk_full()) {
+            match left.filter(|_| !self.log_space.is_disk_full()) {
                 Some(left) => {
                     *room = left;
                     None
                 }
-                None => Some(Submitted::Refused(self.log_is_full())),
+                None => Some(Submitted::Refused(self.log_space.full_error())),
             }
         });
         if let Some(response) = response {
@@ -320,7 +306,12 @@ impl Engine {
     pub(super) fn room_after(&self, room: u64, spec: &TaskSpec, payload_bytes: usize) -> Option<u64> {
         let job = spec.rules().job.as_ref().and_then(|name| self.jobs.definition_bytes(name));
         let definition_bytes = job.map_or(0, |bytes| bytes + payload_bytes as u64);
-        self.admit_bytes(room, spec, record_bytes(spec) + payload_bytes as u64 + definition_bytes)
+        self.log_space.admit_bytes(
+            &self.db,
+            room,
+            spec,
+            record_bytes(spec) + payload_bytes as u64 + definition_bytes,
+        )
     }
 
     /// Takes the space for a new task with an inline payload from `room`.
@@ -334,13 +325,14 @@ impl Engine {
     /// Like [`admit`](Self::admit), for a task that a client requests, which yields to accepted work.
     pub fn admit_request(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
         self.start_conditions.check_unreserved(&spec.kind)?;
-        if self.is_disk_full() { Err(self.log_is_full()) } else { self.admit(room, spec) }
+        if self.log_space.is_disk_full() { Err(self.log_space.full_error()) } else { self.admit(room, spec) }
     }
 
     /// Like [`admit`](Self::admit), but ignores the quota.
     pub fn admit_beyond_quota(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_queue(spec, 1)?;
-        *room = self.room_after(*room, spec, spec.payload.len()).ok_or_else(|| self.log_is_full())?;
+        *room =
+            self.room_after(*room, spec, spec.payload.len()).ok_or_else(|| self.log_space.full_error())?;
         Ok(())
     }
 }

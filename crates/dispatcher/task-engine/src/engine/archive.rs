@@ -21,7 +21,7 @@ impl Engine {
 
     /// Decides whether the next purge waits for an archive whose backlog exceeds its limit.
     pub(super) fn review_archive_grace(&mut self, now: Now) {
-        if let (Some(backlog), Some((log, _))) = (self.db.archive_backlog(), self.measured) {
+        if let (Some(backlog), Some(log)) = (self.db.archive_backlog(), self.log_space.status()) {
             let applies = self.archive_grace.applies(
                 now.at.since(Default::default()),
                 backlog.bytes,

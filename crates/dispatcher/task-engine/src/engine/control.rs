@@ -118,7 +118,8 @@ impl Control<'_> {
     /// # Errors
     /// The log is full.
     pub fn admit_definition(&mut self, room: &mut u64, bytes: u64) -> Result<(), ApiError> {
-        if self.0.admit_definition(room, bytes) { Ok(()) } else { Err(self.log_is_full()) }
+        let fits = self.0.log_space.admit_definition(&self.0.db, room, bytes);
+        if fits { Ok(()) } else { Err(self.log_space.full_error()) }
     }
 
     /// Stores or deletes the definition of a job.

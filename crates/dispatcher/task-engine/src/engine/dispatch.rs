@@ -113,7 +113,7 @@ impl Engine {
         if let Some(limit) = kind_exhausted(&self.fleet, &need.kind) {
             return self.queue.hold(place, limit);
         }
-        if let Some(limit) = self.hold_for_space(task) {
+        if let Some(limit) = self.log_space.hold(&self.db, task) {
             return self.queue.set_aside(place, limit);
         }
         if self.await_repeated_input(now, task) {
@@ -180,7 +180,7 @@ impl Engine {
         let older = task.id();
         let place = self.place(task);
         let Some(node) = self.fleet.best(&Need::of(&task.spec), None).cloned() else { return false };
-        let starts = self.hold_for_space(older).is_none() && self.queue.remove(place).is_some();
+        let starts = self.log_space.hold(&self.db, older).is_none() && self.queue.remove(place).is_some();
         if starts {
             self.assign(now, older, node);
         }

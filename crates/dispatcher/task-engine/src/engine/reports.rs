@@ -72,7 +72,7 @@ impl Engine {
         let Some(task) = self.db.get(attempt.task) else { return };
         let bytes = checkpoint.as_bytes().len();
         let known = task.checkpoint.as_deref().map_or(bytes == 0, |kept| *kept == checkpoint);
-        if !known && self.has_room_for_checkpoint(task, bytes) {
+        if !known && self.log_space.has_room_for_checkpoint(&self.db, task, bytes) {
             let checkpoint = (!checkpoint.as_bytes().is_empty()).then(|| Box::new(checkpoint));
             self.db.change(attempt.task, |task| task.checkpoint = checkpoint);
         }

@@ -87,7 +87,9 @@ impl Engine {
         *room = pending
             .map_or(Ok(()), |dependency| Err(deferral(dependency)))
             .and_then(|()| self.check_restore(&task, unmet, &options.gaps, permit))
-            .and_then(|()| self.room_after(*room, &task.spec, inline_bytes).ok_or_else(|| self.log_is_full()))
+            .and_then(|()| {
+                self.room_after(*room, &task.spec, inline_bytes).ok_or_else(|| self.log_space.full_error())
+            })
             .inspect_err(|_| self.effects.extend(task.body.take().map(Effect::DeleteBody)))?;
         if task.body.is_some() {
             task.spec.payload = Vec::new();

@@ -148,7 +148,8 @@ impl Engine {
     /// Stores a result in the task's record or in an entry. It is committed with the task's success. `None` is a result that is not available.
     pub(super) fn store_result(&mut self, id: TaskId, result: Option<String>) {
         let result = result.filter(|text| text.len() <= RESULT_BYTES_MAX);
-        let returned = match result.filter(|text| self.admit_result_bytes(id, text.len())) {
+        let returned = match result.filter(|text| self.log_space.admit_result_bytes(&self.db, id, text.len()))
+        {
             None => Returned::Discarded,
             Some(text) if text.len() <= self.settings.payload_inline_max => Returned::Result(text.into()),
             Some(text) => {
@@ -188,7 +189,7 @@ impl Engine {
             Some(state)
                 if (state.is_failure() || is_step)
                     && stores_tails
-                    && self.admit_result_bytes(id, tail.len()) =>
+                    && self.log_space.admit_result_bytes(&self.db, id, tail.len()) =>
             {
                 self.db.put_entry(Owner::Task(id), TAIL, tail);
             }

@@ -11,7 +11,7 @@ impl Engine {
     /// Returns the usage of the bounded tables. The cost does not depend on the number of tasks.
     pub fn tables(&self) -> Vec<Table> {
         let db = &self.db;
-        let retention = self.measured.as_ref().map_or(&self.settings.retention, |(_, fitted)| fitted);
+        let retention = &self.log_space.retention().unwrap_or(self.settings.retention);
         let table = |name, entries, limit| Table { name, entries, limit };
         vec![
             table("unfinished_tasks", db.open_len(), self.settings.queue_tasks_max),

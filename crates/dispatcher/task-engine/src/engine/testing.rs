@@ -65,11 +65,6 @@ impl Engine {
         let Self { settings, db, fleet, attempts, fences, start_conditions, dispatch_due, .. } = self;
         Internals { settings, db, fleet, attempts, fences, start_conditions, dispatch_due }
     }
-
-    /// Returns the last measurement of the log.
-    pub const fn measured(&self) -> Option<(LogStatus, Retention)> {
-        self.measured
-    }
 }
 
 /// Returns the time `ms` milliseconds after the origin of both clocks.

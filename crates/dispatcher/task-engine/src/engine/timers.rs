@@ -129,7 +129,7 @@ impl Engine {
         self.enable_archive();
         self.discard_payloads();
         self.review_archive_grace(now);
-        let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);
+        let retention = self.log_space.retention().unwrap_or(self.settings.retention);
         let mut outputs = Vec::new();
         for task in self.db.expire(&retention, now.wall_ms, EXPIRE_MAX) {
             if task.spec.kind == task_spec::EXEC {

@@ -184,7 +184,7 @@ impl Engine {
     /// Explains why a queued task cannot start even with a free slot. `None` if it can.
     fn why_held(&self, now: Now, need: &Need, task: &Task) -> Option<Explanation> {
         why_quota(&self.fleet, need)
-            .or_else(|| self.why_no_space(task))
+            .or_else(|| self.log_space.why_no_space(&self.db, task))
             .or_else(|| self.start_conditions.why_held(now, &self.db, &self.jobs, &self.attempts, task))
     }
 

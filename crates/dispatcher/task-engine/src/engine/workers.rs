@@ -25,8 +25,8 @@ use proto::{AttemptId, NodeId};
 use task_store::Schedule;
 
 use super::Engine;
-use super::log_space::LogState;
 use crate::effect::Effect;
+use crate::log_space::LogState;
 use crate::start_conditions::quotas::kind_exhausted;
 use crate::workers::admission::{Admission, name_in_use};
 use crate::workers::requests::{Accepted, Closed, Presence};

@@ -170,7 +170,7 @@ fn finished_tasks_yield_to_the_budget_and_keys_do_not() {
     cluster.measure(BUDGET);
     cluster.pass(Duration::ZERO);
     assert!((BUDGET / 2..=BUDGET / 4 * 3).contains(&cluster.live_bytes()), "{}", cluster.live_bytes());
-    assert!(!cluster.core.engine.log_is_full().message.contains("idempotency"));
+    assert!(!cluster.core.engine.log_space().full_error().message.contains("idempotency"));
 
     let mut cluster = Cluster::new(3, Retention::default());
     let key = |n: u64| Some(format!("{n:0100}"));
@@ -184,14 +184,14 @@ fn finished_tasks_yield_to_the_budget_and_keys_do_not() {
     }
     assert!(cluster.core.db().finished_bytes() <= BUDGET / 32);
     assert_eq!(cluster.submit(5_000, &[], key(1)), Submitted::Existing { id: id(1), state: Succeeded });
-    let message = cluster.core.engine.log_is_full().message;
+    let message = cluster.core.engine.log_space().full_error().message;
     assert!(
         message.contains("by idempotency keys") && message.contains("tasks.idempotency_count"),
         "{message}"
     );
     let keys = cluster.records("key");
     let stored: u64 = keys.map(|live| live.body.len() as u64 + 48).sum();
-    let reported = cluster.core.engine.measured().and_then(|(log, _)| log.key_bytes).expect("measured");
+    let reported = cluster.core.engine.log_space().status().and_then(|log| log.key_bytes).expect("measured");
     assert!(reported.abs_diff(stored) < stored / 50, "{reported} and {stored}");
 }
 

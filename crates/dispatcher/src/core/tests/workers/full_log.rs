@@ -99,7 +99,7 @@ fn a_lost_result_is_reported_and_only_an_explicit_retry_repeats_its_task() {
     worker.succeed(attempt_id(producer, 2), "again");
     let starts = leader.sync(&mut worker).starts;
     assert_eq!(Vec::from_iter(starts.iter().map(|it| it.inputs[0].result.as_deref())), [Some("again"); 2]);
-    assert_eq!(leader.core.engine.lost_results(), None);
+    assert_eq!(task_engine::lost_results(leader.core.engine.db()), None);
 }
 
 #[test]

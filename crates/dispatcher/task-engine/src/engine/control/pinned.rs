@@ -57,7 +57,7 @@ impl Control<'_> {
         let is_throttled = task.and_then(|task| engine.start_conditions.hold_for_rate(now, task)).is_some();
         may_start
             && !is_throttled
-            && engine.hold_for_space(id).is_none()
+            && engine.log_space.hold(&engine.db, id).is_none()
             && engine.hold_reboot(now, id, node).is_none()
             && engine.queue.remove(place).is_some()
     }

@@ -19,7 +19,9 @@ impl Engine {
         (self.settings.payload_inline_max + 1..=RESULT_BYTES_MAX).contains(&bytes)
             && end.outcome == WorkerOutcome::Succeeded
             && self.task_of_end(id, end).is_some_and(|task| {
-                !task.has_succeeded() && task.step_of().is_none() && self.has_room_for_result(task, bytes)
+                !task.has_succeeded()
+                    && task.step_of().is_none()
+                    && self.log_space.has_room_for_result(&self.db, task, bytes)
             })
     }
 
@@ -55,7 +57,9 @@ impl Engine {
             WorkerOutcome::Failed
             | WorkerOutcome::TimedOut
             | WorkerOutcome::NoProgress
-            | WorkerOutcome::Lost => Some(stored_error(&mut end, || self.has_room_for_log_records(task))),
+            | WorkerOutcome::Lost => {
+                Some(stored_error(&mut end, || self.log_space.has_room_for_log_records(&self.db, task)))
+            }
             _ => None,
         };
         if let Some(returned) = returned {
@@ -101,13 +105,14 @@ impl Engine {
     /// Stores a result, or discards it after a long wait for room. Returns false if it has to wait.
     fn admit_result(&mut self, now: Now, sync: &mut WorkerSync, attempt: AttemptId, text: String) -> bool {
         let Some(task) = self.db.get(attempt.task) else { return true };
-        let fits = self.has_room_for_result(task, text.len()) && !sync.rejected.contains(&attempt);
+        let fits = self.log_space.has_room_for_result(&self.db, task, text.len())
+            && !sync.rejected.contains(&attempt);
         if fits && (task.step_of().is_some() || text.len() <= self.settings.payload_inline_max) {
             self.store_result(attempt.task, Some(text));
         } else if fits {
             // Any other failure to store the result is temporary.
             let Some(body) = sync.bodies.remove(&attempt) else { return false };
-            self.admit_result_bytes(attempt.task, text.len());
+            self.log_space.admit_result_bytes(&self.db, attempt.task, text.len());
             self.db.note_returned(attempt.task, Some(Returned::Body(body)));
         } else {
             if self.workers.defer_result(now, &sync.id.name, attempt) {

@@ -11,9 +11,9 @@ use proto::{AttemptId, NodeId, TaskId};
 use task_store::{INPUTS_MAX, Task};
 
 use crate::engine::Engine;
-use crate::engine::log_space::LogState;
 use crate::engine::results::result_bytes;
 use crate::incomplete::{InStart, Incomplete};
+use crate::log_space::LogState;
 use crate::start_conditions::locks::is_locked;
 use crate::workers::requests::Closed;
 use crate::workers::responses::{Delivery, is_wanted};

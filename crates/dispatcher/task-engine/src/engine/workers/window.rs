@@ -10,8 +10,8 @@ impl Engine {
     /// Tasks that wait for something of their own, such as a retry or a lock, do not count. They do once the cluster is half full,
     /// so that a relay never fills it.
     pub(super) fn runnable(&self, now: Now, kind: &str) -> u64 {
-        let is_half_full = self.db.open_len() > self.settings.queue_tasks_max / 2
-            || self.space().is_some_and(|space| space.used > space.budget / 2);
+        let is_half_full =
+            self.db.open_len() > self.settings.queue_tasks_max / 2 || self.log_space.is_half_full(&self.db);
         if is_half_full {
             return self.db.backlog_of(kind).waiting();
         }

@@ -128,7 +128,11 @@ fn expected_results_are_stored_although_their_space_was_taken_and_block_only_the
     set_budget(&mut leader.core, 4 << 20);
     assert_eq!(leader.sync(&mut worker).acknowledged.len(), 24);
     assert_eq!(
-        [task(&[]), idle(&[])].map(|spec| leader.core.engine.fits_allowance(&spec, 1_000)),
+        [task(&[]), idle(&[])].map(|spec| leader.core.engine.log_space().fits_allowance(
+            leader.core.engine.db(),
+            &spec,
+            1_000
+        )),
         [false, true]
     );
 }

@@ -1,23 +1,24 @@
 //! All rules for the space that workflows occupy in the log. ADR 28 has the rationale.
 //!
-//! Only finishing frees the space of a workflow. An account that has outgrown the budget therefore works in this order:
+//! Only finishing frees the space of a workflow. An account that has outgrown the budget therefore works in
+//! this order:
 //!
 //! 1. The steps that exist run.
 //! 2. Workflows that have begun continue, [`STEPS_AT_ONCE`] steps at a time, until the log reaches its *ceiling*.
 //! 3. Other workflows begin once there is room in the budget again.
 //!
-//! No rule applies to a small account, to a cleanup, to an awaited signal or message, or to the decision that follows a step.
+//! No rule applies to a small account, to a cleanup, to an awaited signal or message, or to the decision that
+//! follows a step.
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::finding::{Finding, finding};
-use proto::task::TaskSpec;
 use proto::worker::RESULT_BYTES_MAX;
-use task_store::{Account, Task};
+use task_store::{Account, Database, Task};
 
-use super::Engine;
-use super::log_space::Space;
+use super::{LogSpace, Space};
 
-/// Number of an account's queued and running steps from which its workflows add no further ones to a full log or queue.
+/// Number of an account's queued and running steps from which its workflows add no further ones to a full log
+/// or queue.
 const STEPS_AT_ONCE: u64 = 64;
 
 /// Size of a result up to which its step runs even at the ceiling, in bytes.
@@ -32,7 +33,8 @@ pub struct Applicant {
     pub has_begun: bool,
     /// True if it has had to wait.
     pub has_waited: bool,
-    /// The size of its stored decision, in bytes. It does not count, so that a workflow that may decide may also add the steps.
+    /// The size of its stored decision, in bytes. It does not count, so that a workflow that may decide may
+    /// also add the steps.
     pub decision_bytes: u64,
 }
 
@@ -50,24 +52,31 @@ pub enum Shortage {
     Ceiling,
 }
 
-impl Engine {
-    /// Checks whether a workflow may add tasks such as `spec`.
+impl LogSpace {
+    /// Checks whether a workflow may add tasks. `is_queue_full` is true if the limit on unfinished tasks
+    /// allows none of them.
     ///
     /// # Errors
     /// The workflow has to wait.
-    pub fn check_workflow_space(&self, applicant: Applicant, spec: &TaskSpec) -> Result<(), Shortage> {
+    pub fn check_workflow_space(
+        &self,
+        db: &Database,
+        applicant: Applicant,
+        is_queue_full: bool,
+    ) -> Result<(), Shortage> {
         let Applicant { account, has_begun, has_waited, decision_bytes } = applicant;
-        let balance = self.db.balance(account);
-        // The waiting workflows would otherwise all decide at once, and take the place of those that are further.
+        let balance = db.balance(account);
+        // The waiting workflows would otherwise all decide at once, and take the place of those that are
+        // further.
         let (steps, steps_max) = match has_waited {
             true => (balance.producers + balance.decisions, STEPS_AT_ONCE / 2),
             false => (balance.producers, STEPS_AT_ONCE),
         };
-        let mut is_full = self.check_queue(spec, 1).is_err();
-        if let Some(space) = self.space() {
+        let mut is_full = is_queue_full;
+        if let Some(space) = self.space(db) {
             let space = Space { used: space.used.saturating_sub(decision_bytes), ..space };
             let expected =
-                steps * u64::from(self.db.largest_result_bytes(account).unwrap_or(RESULT_BYTES_MAX as u32));
+                steps * u64::from(db.largest_result_bytes(account).unwrap_or(RESULT_BYTES_MAX as u32));
             let own = (balance.open_bytes + balance.pinned_bytes).saturating_sub(decision_bytes) + expected;
             if space.used + expected > space.budget && !self.is_small(space, own) {
                 if space.used > self.ceiling(space) {
@@ -81,37 +90,40 @@ impl Engine {
         if is_full && steps >= steps_max { Err(Shortage::Steps) } else { Ok(()) }
     }
 
-    /// Checks whether the log has room for a signal or message of `bytes` that the workflow `run` does not wait for.
+    /// Checks whether the log has room for a signal or message of `bytes` that the workflow `run` does not
+    /// wait for.
     ///
     /// # Errors
     /// The workflow's account has no room.
-    pub fn check_event_space(&self, run: &Task, bytes: u64) -> Result<(), ApiError> {
-        let account = self.db.balance(Account::in_log(&run.spec));
-        if !self.space().is_some_and(|space| space.plus(bytes).is_exceeded_by(account.open_bytes + bytes)) {
+    pub fn check_event_space(&self, db: &Database, run: &Task, bytes: u64) -> Result<(), ApiError> {
+        let account = db.balance(Account::in_log(&run.spec));
+        if !self.space(db).is_some_and(|space| space.plus(bytes).is_exceeded_by(account.open_bytes + bytes)) {
             return Ok(());
         }
         let message = format!(
-            "the task log budget is exhausted, and workflow {} is not waiting for this event; nothing was stored. Try again later",
+            "the task log budget is exhausted, and workflow {} is not waiting for this event; \
+             nothing was stored. Try again later",
             run.id()
         );
         Err(ApiError::new(ApiErrorKind::Full, message))
     }
 
-    /// Returns true if a queued step of a workflow has to wait. Without this exception, unexpectedly large results would have no bound.
-    pub(super) fn is_step_held(&self, task: &Task) -> bool {
+    /// Returns true if a queued step of a workflow has to wait. Without this exception, unexpectedly large
+    /// results would have no bound.
+    pub(super) fn is_step_held(&self, db: &Database, task: &Task) -> bool {
         task.is_in_workflow()
             && !task.is_cleanup()
-            && self.is_stopped(Account::in_log(&task.spec))
-            && self.db.known_growth_bytes(task) > SMALL_RESULT_BYTES
+            && self.is_stopped(db, Account::in_log(&task.spec))
+            && db.known_growth_bytes(task) > SMALL_RESULT_BYTES
     }
 
     /// Reports that workflows have reached the ceiling, and names the kind that occupies the most space.
-    pub fn stopped_workflows(&self) -> Option<Finding> {
-        self.space().filter(|space| space.used > self.ceiling(*space))?;
-        let stopped = self.db.pinned_results().filter(|(account, _)| self.is_stopped(*account));
+    pub fn stopped_workflows(&self, db: &Database) -> Option<Finding> {
+        self.space(db).filter(|space| space.used > self.ceiling(*space))?;
+        let stopped = db.pinned_results().filter(|(account, _)| self.is_stopped(db, *account));
         let kinds = stopped.filter_map(|(account, mut results)| {
-            let kind = self.db.get(results.next()?.1)?.step_of()?.workflow.as_deref()?;
-            Some((self.account_bytes(account), kind))
+            let kind = db.get(results.next()?.1)?.step_of()?.workflow.as_deref()?;
+            Some((account_bytes(db, account), kind))
         });
         let (_, kind) = kinds.max()?;
         let problem = format!(
@@ -121,18 +133,14 @@ impl Engine {
         Some(finding(problem, Some(hint.to_owned()), None))
     }
 
-    fn is_stopped(&self, account: Account) -> bool {
-        self.space().is_some_and(|space| {
-            space.used > self.ceiling(space) && !self.is_small(space, self.account_bytes(account))
+    fn is_stopped(&self, db: &Database, account: Account) -> bool {
+        self.space(db).is_some_and(|space| {
+            space.used > self.ceiling(space) && !self.is_small(space, account_bytes(db, account))
         })
     }
 
-    fn account_bytes(&self, account: Account) -> u64 {
-        let balance = self.db.balance(account);
-        balance.open_bytes + balance.pinned_bytes
-    }
-
-    /// Returns the size of the log at which workflows stop growing, in bytes. A quota or a small disk leaves only the reserve.
+    /// Returns the size of the log at which workflows stop growing, in bytes. A quota or a small disk leaves
+    /// only the reserve.
     fn ceiling(&self, space: Space) -> u64 {
         let is_limited = self.measured.is_some_and(|(log, _)| log.limit.is_some());
         space.budget + if is_limited { space.reserve / 2 } else { space.reserve.max(space.budget / 2) }
@@ -142,4 +150,9 @@ impl Engine {
     fn is_small(&self, space: Space, bytes: u64) -> bool {
         bytes <= Space { budget: self.ceiling(space), ..space }.allowance()
     }
+}
+
+fn account_bytes(db: &Database, account: Account) -> u64 {
+    let balance = db.balance(account);
+    balance.open_bytes + balance.pinned_bytes
 }
