@@ -15,7 +15,7 @@ use proto::operate::Annotation;
 use proto::permit::Permit;
 use proto::task::TaskState;
 use proto::workflow::WorkflowState;
-use task_engine::{Now, Unmet, deferral, stamp};
+use task_engine::{Now, Unmet, deferral, restorable_dependency, stamp, with_cancelled_dependents};
 use task_spec::search::Matcher;
 use task_store::{Cursor, Database, Task};
 use text::count;
@@ -234,7 +234,7 @@ impl Core {
 
     fn conclude(&self, bulk: &mut Bulk) -> BulkDone {
         if !bulk.retried.is_empty() {
-            let tasks = self.engine.with_cancelled_dependents(&bulk.retried, bulk.dependents_from);
+            let tasks = with_cancelled_dependents(self.engine.db(), &bulk.retried, bulk.dependents_from);
             bulk.done.with_cancelled_dependents = tasks.into_iter().take(REFUSED_MAX).collect();
         }
         std::mem::take(&mut bulk.done)
@@ -349,7 +349,7 @@ impl Core {
         {
             let deferred =
                 task.spec.rules().after.iter().map(|it| it.task).find(|it| bulk.deferred.contains(it));
-            if let Some(dependency) = deferred.or_else(|| self.engine.restorable_dependency(task)) {
+            if let Some(dependency) = deferred.or_else(|| restorable_dependency(self.engine.db(), task)) {
                 bulk.deferred.insert(id);
                 return reject(&mut bulk.done, id, deferral(dependency));
             }

@@ -8,7 +8,7 @@ use proto::hint::Hint;
 use proto::level::Feature;
 use proto::message::ResumeAdvice;
 use proto::task::TaskState;
-use task_engine::Unmet;
+use task_engine::{Unmet, root_cause, unmet_dependency};
 use task_store::Task;
 
 use super::Core;
@@ -29,11 +29,11 @@ impl Core {
                 _ => Some(Hint::Explain(run.id())),
             };
         }
-        match self.engine.root_cause(task) {
+        match root_cause(self.engine.db(), task) {
             // A resumed run creates new tasks for its steps, so no retry restores the dependents of an old one.
             Some(cause) if cause.step_of().is_some() => Some(Hint::Explain(cause.id())),
             // The search for the cause has reached its limit, or reused IDs form a cycle.
-            Some(cause) if self.engine.root_cause(cause).is_some() => Some(Hint::Explain(cause.id())),
+            Some(cause) if root_cause(self.engine.db(), cause).is_some() => Some(Hint::Explain(cause.id())),
             Some(cause) => hint_of(cause),
             None => self.own_retry_hint(task, with_dependents),
         }
@@ -43,7 +43,7 @@ impl Core {
         let id = task.id();
         if task.retry_blocker().is_some() {
             let can_force = self.engine.has_feature(Feature::ForcedRetries)
-                && self.engine.unmet_dependency(task).is_none();
+                && unmet_dependency(self.engine.db(), task).is_none();
             return can_force.then_some(Hint::PreviewForcedRetry(id));
         }
         // A full queue or quota is temporary, and its error has a hint of its own.

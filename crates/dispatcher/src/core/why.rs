@@ -9,7 +9,9 @@ use proto::api::Why;
 use proto::hint::Hint;
 use proto::schedule::Origin;
 use proto::task::TaskState;
-use task_engine::{Explanation, Now, attribution, last_end, leftovers_clause, why_finished};
+use task_engine::{
+    Explanation, Now, attribution, failed_task_of, last_end, leftovers_clause, root_cause, why_finished,
+};
 use task_store::{Task, hook_key, hook_of, hook_task};
 use text::span;
 
@@ -54,7 +56,8 @@ impl Core {
         reason.push_str(&leftovers_clause(task));
         reason.push_str(&self.origin_clause(task));
         reason.push_str(&self.hook_clause(task));
-        let cause = self.engine.root_cause(task).filter(|_| task.state().is_final()).map(|cause| cause.id());
+        let cause =
+            root_cause(self.engine.db(), task).filter(|_| task.state().is_final()).map(|cause| cause.id());
         let dependents = self.engine.cancelled_dependents(task) as u64;
         if dependents > 0 && cause.is_none() {
             let tasks = if dependents == 1 { "task was" } else { "tasks were" };
@@ -118,7 +121,7 @@ impl Core {
     /// Returns the reason for a task's final state. If the task never started because another task failed, it names the root cause.
     fn why_final(&self, task: &Task) -> String {
         let mut reason = why_finished(task);
-        let Some(cause) = self.engine.root_cause(task) else { return reason };
+        let Some(cause) = root_cause(self.engine.db(), task) else { return reason };
         if !reason.contains(&cause.id().to_string()) {
             reason.push_str(&format!("; the root cause is task {}", cause.id()));
         }
@@ -251,7 +254,7 @@ impl Core {
         if let Some(failed) = hook_of(task) {
             return format!("; this task is the on-failure hook of task {failed}");
         }
-        if let Some(failed) = self.engine.failed_task_of(task) {
+        if let Some(failed) = failed_task_of(self.engine.db(), task) {
             return format!("; this task is the failure callback of task {}", failed.id());
         }
         let hook = task.state().is_failure().then(|| hook_task(&hook_key(task)));

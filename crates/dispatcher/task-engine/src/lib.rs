@@ -46,6 +46,7 @@
 //! without retries survives a lost node, and a task that crashes its nodes eventually finishes. Attempts that no runner started
 //! do not count.
 
+mod dependencies;
 mod dependency_order;
 mod describe;
 mod effect;
@@ -63,6 +64,8 @@ mod workers;
 
 pub use placement::Now;
 
+pub use self::dependencies::cancelled::with_cancelled_dependents;
+pub use self::dependencies::{failed_task_of, restorable_dependency, root_cause, unmet_dependency};
 pub use self::dependency_order::dependencies_first;
 pub use self::describe::{
     Explanation, attribution, bounded, by_clause, cause_of, label, last_end, leftovers_clause, span,

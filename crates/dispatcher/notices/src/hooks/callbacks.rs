@@ -6,7 +6,7 @@
 use proto::TaskId;
 use proto::placement::Placing;
 use proto::task::{Condition, Dependency, Rules, TaskSpec, TaskState};
-use task_engine::{Control, Now};
+use task_engine::{Control, Now, failed_task_of};
 use task_store::Task;
 
 use super::create_follow_up;
@@ -20,7 +20,7 @@ pub(crate) fn create_callback(engine: &mut Control<'_>, now: Now, failed: TaskId
     let id = task.callback_id();
     let waits = |it: &Task| {
         !matches!(it.state(), TaskState::Running | TaskState::Cancelling)
-            && engine.failed_task_of(it).is_some()
+            && failed_task_of(engine.db(), it).is_some()
     };
     if engine.db().state_of(id).is_some() || engine.db().consumers(failed).any(waits) {
         return;

@@ -12,6 +12,7 @@ use proto::{TaskId, job};
 use task_store::{Task, Transition, hook_task, record_bytes, rules_bytes};
 
 use super::Engine;
+use crate::dependencies::{pending_dependencies, unknown_dependency};
 use crate::effect::Effect;
 use crate::errors::{Rejection, UnsupportedKind};
 use crate::start_conditions::unique::{check_merge, record_growth};
@@ -207,7 +208,7 @@ impl Engine {
     ) -> Submitted {
         let response = self.examine(&submission).or_else(|| {
             let spec = &submission.spec;
-            if let Some(unknown) = self.unknown_dependency(&spec.rules().after) {
+            if let Some(unknown) = unknown_dependency(&self.db, &spec.rules().after) {
                 let message = format!(
                     "dependency {unknown} not found; submit it first, or earlier in the same request"
                 );
@@ -266,7 +267,7 @@ impl Engine {
         }
         let runs_job = spec.rules().job.is_some();
         let mut task = Task::new(id, spec, body, now.wall_ms);
-        match self.pending_dependencies(&task.spec.rules().after) {
+        match pending_dependencies(&self.db, &task.spec.rules().after) {
             _ if task.gate().is_some() => task.transition(Transition::Block),
             Ok(pending) => {
                 task.not_before_ms = task.start_ms().filter(|ms| *ms > now.wall_ms);

@@ -15,6 +15,7 @@ use rand::RngExt;
 use task_store::{Task, Transition};
 
 use super::Engine;
+use crate::dependencies::is_released_by_old_result;
 use crate::effect::Effect;
 use crate::start_conditions::quotas::kind_exhausted;
 
@@ -102,7 +103,7 @@ impl Engine {
     /// same node requirements.
     fn try_head(&mut self, now: Now, head: Head) {
         let Head { class, need, place, task } = head;
-        if self.db.get(task).is_some_and(|task| self.is_released_by_old_result(task)) {
+        if self.db.get(task).is_some_and(|task| is_released_by_old_result(&self.db, task)) {
             return self.check_dependencies_again(now, task);
         }
         let free = self.fleet.best(&need, None).cloned();

@@ -3,32 +3,25 @@
 //! **Invariant:** a retry starts no task against the condition of one of its dependencies, unless the request specifies
 //! [`Unmet::Ignore`].
 
-use std::collections::BTreeSet;
-
 use placement::Now;
 use proto::TaskId;
-use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
+use proto::api::{ApiError, ApiErrorKind};
 use proto::level::Feature;
 use proto::permit::Permit;
-use proto::task::{AttemptEnd, Condition, Dependency, TaskState};
+use proto::task::AttemptEnd;
 use task_spec::authorize;
 use task_store::{Owner, Spared, Task, TaskEvent, Transition};
 
 use super::Engine;
 use super::results::TAIL;
-use crate::dependency_order::dependencies_first;
+use crate::dependencies::cancelled::{Dependents, VISITS_MAX, dependents};
+use crate::dependencies::{purged_input, rejection, unfinished_dependencies, unmet_dependency};
 
 /// Upper bound on the number of dependent tasks that one retry queues again, because their records are written together.
 const DEPENDENTS_MAX: usize = 10_000;
 
-/// Upper bound on the number of cancelled tasks that one request examines, so that other requests do not wait for long.
-const VISITS_MAX: usize = 100_000;
-
 /// Number of rounds in which pending completions are delivered before a retry begins. If any remain, the client must try again.
 const DELIVERY_ROUNDS: u32 = 4;
-
-/// Upper bound on the dependency chain that an explanation follows to find the root cause.
-const CAUSES_MAX: usize = 1_000;
 
 /// The behavior of a retry if a dependency has finished with a result that does not allow the task to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,17 +30,6 @@ pub enum Unmet {
     Reject,
     /// Runs the task anyway.
     Ignore,
-}
-
-/// Tasks that were cancelled because they depend on one task, directly or through others.
-#[derive(Debug, Default)]
-struct Dependents {
-    /// The dependents that can wait again once that task is retried, in the order of submission.
-    restorable: Vec<TaskId>,
-    /// True if there are any, including those that another dependency keeps from running.
-    any: bool,
-    /// True if the search stopped at [`VISITS_MAX`].
-    incomplete: bool,
 }
 
 impl Engine {
@@ -81,10 +63,10 @@ impl Engine {
             );
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
-        if let Some(dependency) = self.unmet_dependency(task).filter(|_| unmet == Unmet::Reject) {
-            return Err(self.rejection(task, dependency));
+        if let Some(dependency) = unmet_dependency(&self.db, task).filter(|_| unmet == Unmet::Reject) {
+            return Err(rejection(&self.db, task, dependency));
         }
-        if let Some(input) = self.purged_input(task).filter(|_| unmet == Unmet::Reject) {
+        if let Some(input) = purged_input(&self.db, task).filter(|_| unmet == Unmet::Reject) {
             let message = format!(
                 "cannot repeat task {id}: the result of its dependency {input} is no longer retained. Submit both \
                  again, or use --ignore-dependencies"
@@ -93,12 +75,6 @@ impl Engine {
         }
         self.check_queue(&task.spec, 1)?;
         self.check_quota(&task.spec.kind, task.payload_bytes())
-    }
-
-    /// Returns a purged input of a task that has lost its result. Repeating the task would turn its success into a failure.
-    fn purged_input(&self, task: &Task) -> Option<TaskId> {
-        let inputs = task.has_lost_result().then(|| self.db.inputs(task))??;
-        inputs.into_iter().find(|input| self.db.get(*input).is_none())
     }
 
     /// Retries a task, and with `with_dependents` also the tasks that were cancelled because they depend on it, directly or through
@@ -174,120 +150,16 @@ impl Engine {
         }
     }
 
-    /// Returns the tasks in `retried` that have a cancelled dependent that could now be restored. `order` is the lowest
-    /// [`Task::dependents_from`] among them.
-    pub fn with_cancelled_dependents(&self, retried: &BTreeSet<TaskId>, order: u64) -> BTreeSet<TaskId> {
-        let cancelled = self.db.in_state_from(TaskState::Cancelled, order).take(VISITS_MAX);
-        cancelled
-            .filter(|task| task.was_cancelled_by_dependency() && self.unmet_dependency(task).is_none())
-            .flat_map(|task| &task.spec.rules().after)
-            .map(|dependency| dependency.task)
-            .filter(|id| retried.contains(id))
-            .collect()
-    }
-
-    /// Finds the cancelled dependents of `root` in one pass, which visits each task after its dependencies.
     fn dependents(&self, root: &Task) -> Dependents {
-        let mut found = Dependents::default();
-        let mut reached = BTreeSet::from([root.id()]);
-        let mut reopened: BTreeSet<_> = root.can_be_retried().then_some(root.id()).into_iter().collect();
-        found.restorable = self.failed_consumers(root);
-        reached.extend(&found.restorable);
-        reopened.extend(&found.restorable);
-        let mut cancelled = self.db.in_state_from(TaskState::Cancelled, root.dependents_from());
-        let is_candidate = |task: &&Task| task.was_cancelled_by_dependency() && task.id() != root.id();
-        let mut candidates: Vec<_> = cancelled.by_ref().take(VISITS_MAX).filter(is_candidate).collect();
-        if candidates.iter().any(|task| task.may_be_restored()) {
-            candidates = dependencies_first(candidates, |task| (task.id(), &task.spec));
-        }
-        for task in candidates {
-            let after = &task.spec.rules().after;
-            if !after.iter().any(|dependency| reached.contains(&dependency.task)) {
-                continue;
-            }
-            found.any = true;
-            if after.iter().all(|it| reopened.contains(&it.task) || !self.is_unmet(task, *it)) {
-                reached.insert(task.id());
-                reopened.insert(task.id());
-                found.restorable.push(task.id());
-            }
-        }
-        found.incomplete = cancelled.next().is_some();
-        found
-    }
-
-    /// Returns the worker tasks that have failed without the lost result of `root`.
-    fn failed_consumers(&self, root: &Task) -> Vec<TaskId> {
         // The guards of older nodes authorize only cancelled dependents.
-        let is_supported = self.has_feature(Feature::LostResultRetries);
-        let visits = if is_supported && root.has_lost_result() { VISITS_MAX } else { 0 };
-        let failed = self.db.in_state_from(TaskState::Failed, root.dependents_from()).take(visits);
-        let needs_root = |task: &&Task| self.db.inputs(task).is_some_and(|it| it.contains(&root.id()));
-        let can_run = |task: &&Task| {
-            task.is_for_worker()
-                && task.spec.owner == root.spec.owner
-                && task.retry_blocker().is_none()
-                && self.unmet_dependency(task).is_none()
-        };
-        failed.filter(can_run).filter(needs_root).map(Task::id).collect()
-    }
-
-    /// Returns the first dependency whose result does not allow the finished `task` to run again.
-    pub fn unmet_dependency(&self, task: &Task) -> Option<Dependency> {
-        task.spec.rules().after.iter().copied().find(|dependency| self.is_unmet(task, *dependency))
-    }
-
-    fn is_unmet(&self, task: &Task, dependency: Dependency) -> bool {
-        match self.db.state_of(dependency.task) {
-            Some(state) => state.is_final() && !dependency.on.is_met_by(state),
-            // Not even the final state is retained.
-            None => match dependency.on {
-                Condition::Always => false,
-                // A success is permanent, so the condition still holds unless the task finished while it was blocked.
-                Condition::Success => task.ended_while_blocked(),
-                // A failure may have been retried with success since.
-                Condition::Failure => true,
-            },
-        }
-    }
-
-    /// Returns the error for a retry that `dependency` does not allow.
-    fn rejection(&self, task: &Task, dependency: Dependency) -> ApiError {
-        let Dependency { task: other, on } = dependency;
-        let known = self.db.get(other);
-        let name = known.and_then(|it| it.spec.name.as_ref()).map(|name| format!(" ({name})"));
-        let result = match self.db.state_of(other) {
-            Some(state) => format!("that task's state is {state}"),
-            None => "that task's result is no longer retained".to_owned(),
-        };
-        let advice = match known.filter(|_| on == Condition::Success) {
-            Some(known) => format!(
-                "Retry the dependency first (taskd task retry --with-dependents {}), or use",
-                self.root_cause(known).unwrap_or(known).id()
-            ),
-            None => "Use".to_owned(),
-        };
-        let message = format!(
-            "task {} may run only if task {other}{} {on}, but {result}. {advice} --ignore-dependencies to run it anyway",
-            task.id(),
-            name.unwrap_or_default(),
-        );
-        ApiError {
-            code: Some(ApiErrorCode::UnmetDependency),
-            ..ApiError::new(ApiErrorKind::Conflict, message)
-        }
-    }
-
-    pub(super) fn unfinished_dependencies(&self, task: &Task) -> Vec<Dependency> {
-        let open = |it: &&Dependency| self.db.get(it.task).is_some_and(|task| !task.state().is_final());
-        task.spec.rules().after.iter().filter(open).copied().collect()
+        dependents(&self.db, root, self.has_feature(Feature::LostResultRetries))
     }
 
     /// Makes a finished task wait again: for its unfinished dependencies, then for `start_ms`, then for a slot.
     pub(super) fn reopen(&mut self, now: Now, id: TaskId, start_ms: Option<u64>) {
         self.db.remove_entry(Owner::Task(id), TAIL);
         let Some(task) = self.db.get(id) else { return };
-        let waits_for = self.unfinished_dependencies(task);
+        let waits_for = unfinished_dependencies(&self.db, task);
         let later = start_ms.filter(|ms| *ms > now.wall_ms);
         if task.run.is_some() {
             self.db.publish(TaskEvent::RunRetried(id));
@@ -318,23 +190,6 @@ impl Engine {
     fn authorize_dependents(&self, permit: Option<&Permit>, ids: &[TaskId]) -> Result<(), ApiError> {
         let Some(permit) = permit else { return Ok(()) };
         ids.iter().try_for_each(|id| authorize::dependent(permit, &self.task(*id)?.spec))
-    }
-
-    /// Returns the task whose failure prevented `task` from starting, directly or through other tasks, if there is one.
-    pub fn root_cause<'a>(&'a self, task: &'a Task) -> Option<&'a Task> {
-        let mut cause = None;
-        let mut next = Some(task);
-        for _ in 0..CAUSES_MAX {
-            let Some(task) = next.filter(|task| task.was_cancelled_by_dependency()) else { break };
-            let failed = |on: Condition, state: TaskState| {
-                on == Condition::Success && state.is_final() && state != TaskState::Succeeded
-            };
-            let after = task.spec.rules().after.iter();
-            next =
-                after.filter_map(|it| self.db.get(it.task).filter(|task| failed(it.on, task.state()))).next();
-            cause = next.or(cause);
-        }
-        cause
     }
 
     /// Rejects the retry of a single step, because the decisions that followed from its outcome would no longer hold.

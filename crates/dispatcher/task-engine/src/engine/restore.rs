@@ -6,12 +6,12 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::Gap;
 use proto::level::Feature;
 use proto::permit::Permit;
-use proto::task::{Condition, TaskState};
 use task_spec::authorize;
 use task_store::Task;
 
 use super::Engine;
 use super::requeue::Unmet;
+use crate::dependencies::{restorable_dependency, unfinished_dependencies};
 use crate::effect::Effect;
 
 /// The options for a retry of archived tasks.
@@ -62,16 +62,6 @@ impl Engine {
         self.check_retry(task, unmet)
     }
 
-    /// Returns a purged dependency that is not known to have succeeded, which a later page of the archive may therefore restore.
-    pub fn restorable_dependency(&self, task: &Task) -> Option<TaskId> {
-        let mut purged = task.spec.rules().after.iter().filter(|it| self.db.get(it.task).is_none());
-        let found = purged.find(|it| match self.db.state_of(it.task) {
-            Some(state) => state != TaskState::Succeeded,
-            None => it.on != Condition::Success || task.ended_while_blocked(),
-        });
-        found.map(|it| it.task)
-    }
-
     /// Queues an archived task with all of its retries, and takes its size from `room`.
     pub fn restore(
         &mut self,
@@ -83,7 +73,7 @@ impl Engine {
     ) -> Result<(), ApiError> {
         let inline_bytes = if task.body.is_some() { 0 } else { task.spec.payload.len() };
         let unmet = if options.ignore_dependencies { Unmet::Ignore } else { Unmet::Reject };
-        let pending = self.restorable_dependency(&task).filter(|_| options.has_more_pages);
+        let pending = restorable_dependency(&self.db, &task).filter(|_| options.has_more_pages);
         *room = pending
             .map_or(Ok(()), |dependency| Err(deferral(dependency)))
             .and_then(|()| self.check_restore(&task, unmet, &options.gaps, permit))
@@ -94,7 +84,7 @@ impl Engine {
         if task.body.is_some() {
             task.spec.payload = Vec::new();
         }
-        let (id, waits_for) = (task.id(), self.unfinished_dependencies(&task));
+        let (id, waits_for) = (task.id(), unfinished_dependencies(&self.db, &task));
         self.reclaim_key(&task.spec);
         self.db.insert(task.into_retried(waits_for, now.wall_ms));
         self.await_start(now, id);

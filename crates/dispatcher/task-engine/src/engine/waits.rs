@@ -11,6 +11,7 @@ use proto::task::{Condition, Dependency, TaskState};
 use task_store::{Task, TaskEvent, Transition};
 
 use super::Engine;
+use crate::dependencies::{is_met, pending_dependencies, unmet};
 
 /// Upper bound on the completions that are delivered to dependents in one turn, so that requests are not delayed.
 const COMPLETIONS_MAX: usize = 2_048;
@@ -20,11 +21,6 @@ impl Engine {
     /// with other fairness keys, it is the position within its key.
     pub fn place(&self, task: &Task) -> Place {
         Place::new(task.spec.priority, task.ranks_from_ms(), self.settings.priority_ageing, task.order())
-    }
-
-    /// Returns the first dependency that does not exist, or `None` if all exist.
-    pub(super) fn unknown_dependency(&self, after: &[Dependency]) -> Option<TaskId> {
-        after.iter().map(|dependency| dependency.task).find(|id| self.db.state_of(*id).is_none())
     }
 
     /// Makes a task wait according to its state: for its dependencies, its start time or a free slot.
@@ -53,17 +49,6 @@ impl Engine {
         }
     }
 
-    /// Returns true if a queued task was released by the failure of a dependency that has been retried since, and has not failed
-    /// again. A task that has started before, or that was itself retried, is examined only if it is a callback.
-    pub(crate) fn is_released_by_old_result(&self, task: &Task) -> bool {
-        let outdated = |dependency: &Dependency| {
-            dependency.on != Condition::Success
-                && self.db.state_of(dependency.task).is_some_and(|state| !dependency.on.is_met_by(state))
-        };
-        task.spec.rules().after.iter().any(outdated)
-            && (task.attempt_count == 0 && !task.was_retried() || self.failed_task_of(task).is_some())
-    }
-
     /// Blocks a queued worker task if one of its inputs is being repeated because its result was lost. Returns true if so.
     pub(super) fn await_repeated_input(&mut self, now: Now, id: TaskId) -> bool {
         let task = self.db.get(id).filter(|task| task.is_for_worker());
@@ -88,7 +73,7 @@ impl Engine {
         let after = task.spec.rules().after.iter();
         // A dependency that is no longer known has been met.
         let known: Vec<_> = after.filter(|it| self.db.state_of(it.task).is_some()).copied().collect();
-        let pending = match self.pending_dependencies(&known) {
+        let pending = match pending_dependencies(&self.db, &known) {
             Ok(pending) => pending,
             Err(note) => return self.abort(now, id, TaskState::Cancelled, &note),
         };
@@ -201,53 +186,5 @@ impl Engine {
         };
         let note = format!("queue timeout exceeded: {reason} within {}", text::span(timeout));
         self.abort(now, id, TaskState::TimedOut, &note);
-    }
-
-    /// Returns the unfinished dependencies among `after`.
-    ///
-    /// # Errors
-    /// A finished dependency does not meet its condition. The error is the note for the cancelled task.
-    pub(super) fn pending_dependencies(&self, after: &[Dependency]) -> Result<Vec<Dependency>, String> {
-        let pending = after.iter().filter_map(|dependency| match self.db.state_of(dependency.task) {
-            Some(state) if !state.is_final() => Some(Ok(*dependency)),
-            end => (!is_met(*dependency, end)).then(|| Err(unmet(*dependency, end))),
-        });
-        pending.collect()
-    }
-
-    /// Returns the failed task for which `task` is the callback.
-    pub fn failed_task_of(&self, task: &Task) -> Option<&Task> {
-        let [Dependency { task: failed, on: Condition::Failure }] = task.spec.rules().after[..] else {
-            return None;
-        };
-        self.db.get(failed).filter(|failed| {
-            failed.spec.rules().on_failure_kind.as_deref() == Some(&task.spec.kind)
-                && failed.spec.owner == task.spec.owner
-                && task.spec.payload.is_empty()
-                && task.body.is_none()
-        })
-    }
-}
-
-fn is_met(dependency: Dependency, end: Option<TaskState>) -> bool {
-    match end {
-        Some(end) => dependency.on.is_met_by(end),
-        // The task has finished and been purged, so its result is not known.
-        None => dependency.on == Condition::Always,
-    }
-}
-
-fn unmet(dependency: Dependency, end: Option<TaskState>) -> String {
-    let Dependency { task, on } = dependency;
-    let result = match end {
-        Some(TaskState::Succeeded) => "succeeded".to_owned(),
-        Some(TaskState::Failed) => "failed".to_owned(),
-        Some(end) => format!("finished in state {end}"),
-        None => "was purged and its result is unknown".to_owned(),
-    };
-    if on == Condition::Success {
-        format!("dependency {task} {result}")
-    } else {
-        format!("dependency {task} {result}; this task runs only if the dependency {on}")
     }
 }

@@ -8,6 +8,7 @@ use proto::task::TaskState;
 use task_store::{Task, TaskEvent, Transition};
 
 use super::Control;
+use crate::dependencies::is_released_by_old_result;
 use crate::start_conditions::locks::{run_holder, run_limits};
 
 /// The locks and the timeout of an active run. [`Control::finish_run`] releases them.
@@ -21,7 +22,7 @@ pub struct RunClaim {
 impl Control<'_> {
     /// Blocks or cancels a queued run if a dependency has been retried since it released the run. Returns true if so.
     pub fn recheck_dependencies(&mut self, now: Now, id: TaskId) -> bool {
-        let is_outdated = self.db.get(id).is_some_and(|task| self.is_released_by_old_result(task));
+        let is_outdated = self.db.get(id).is_some_and(|task| is_released_by_old_result(&self.db, task));
         if is_outdated {
             self.0.check_dependencies_again(now, id);
         }

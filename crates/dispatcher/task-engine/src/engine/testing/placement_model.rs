@@ -10,6 +10,7 @@ use proto::task::{TaskSpec, TaskState};
 use proto::{AttemptId, NodeId, TaskId};
 use task_store::Task;
 
+use crate::dependencies::is_released_by_old_result;
 use crate::{Engine, Now};
 
 type Places = BTreeMap<TaskId, NodeId>;
@@ -23,7 +24,7 @@ fn expected(engine: &Engine) -> Places {
     let waits = |task: &&Task| {
         matches!(task.state(), TaskState::Queued | TaskState::Retrying)
             && engine.waiting().delayed_until(task.id()).is_none()
-            && !engine.is_released_by_old_result(task)
+            && !is_released_by_old_result(&engine.db, task)
     };
     let mut waiting: Vec<&Task> = engine.db().iter().filter(waits).collect();
     waiting.sort_by_key(|task| engine.place(task));

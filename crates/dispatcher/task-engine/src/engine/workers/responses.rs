@@ -10,6 +10,7 @@ use proto::worker::{INPUTS_BYTES_MAX, ResultAccess, SyncResponse, TaskResult, Un
 use proto::{AttemptId, NodeId, TaskId};
 use task_store::{INPUTS_MAX, Task};
 
+use crate::dependencies::failed_task_of;
 use crate::engine::Engine;
 use crate::engine::results::result_bytes;
 use crate::incomplete::{InStart, Incomplete};
@@ -143,7 +144,7 @@ impl Engine {
         mut inputs: Vec<TaskResult>,
     ) -> Result<Prepared, String> {
         let too_many = || format!("the task has more than {INPUTS_MAX} dependencies");
-        let failed = self.failed_task_of(task);
+        let failed = failed_task_of(&self.db, task);
         if let Some(retried) = failed.filter(|failed| !failed.state().is_failure()) {
             return Err(format!("the failed task {} has been retried", retried.id()));
         }
