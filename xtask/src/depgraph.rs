@@ -1,5 +1,6 @@
 //! The workspace's own dependency graph: a snapshot that has to be changed on purpose, and the rules it keeps.
 
+mod engine_size;
 mod interface;
 mod modules;
 mod names;
@@ -41,6 +42,7 @@ pub(crate) fn check(workspace: &Workspace, bless: bool) -> Result<()> {
     broken.extend(violations(&packages));
     broken.extend(modules::violations(&packages)?);
     broken.extend(interface::violations(&packages)?);
+    broken.extend(engine_size::violations(&packages)?);
     if !broken.is_empty() {
         bail!("the dependency rules are broken:\n  {}", broken.join("\n  "));
     }

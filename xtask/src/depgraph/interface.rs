@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use super::modules::product_tokens;
 use crate::workspace::Package;
 
-const ENGINE: &str = "task-engine";
+pub(super) const ENGINE: &str = "task-engine";
 
 /// The list in the engine's directory. Each line is a method, a comment or empty.
 const LIST: &str = "controller-interface.txt";
