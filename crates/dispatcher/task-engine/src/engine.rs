@@ -1,4 +1,5 @@
-//! The state of the engine. Each submodule holds the operations of one topic.
+//! The state of the engine. Each submodule holds the operations of one topic, or applies the decisions of one
+//! of the [parts](crate#parts).
 
 mod abandonment;
 pub(crate) mod admission;

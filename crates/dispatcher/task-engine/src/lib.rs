@@ -7,10 +7,42 @@
 //!                  schedules, runs, notices
 //! ```
 //!
-//! The engine never calls a controller. Controllers read its [events](task_store::TaskEvent), query it through `&Engine`, and
-//! change it through [`Control`]. `controller-interface.txt` lists every method that they may call.
-//!
 //! Log targets begin with `dispatcher::`, because `log.level` filters refer to them.
+//!
+//! # Parts
+//!
+//! [`Engine`] owns the database, the queue, the fleet and the open attempts, and changes them. Four parts
+//! have state of their own. Each takes events and read-only inputs, and returns decisions that the engine
+//! applies. Their fields are private, and their modules do not import the engine.
+//!
+//! | Part | Owns | Decides |
+//! |---|---|---|
+//! | [`LogSpace`] | The log's measured size, holds, exemptions | What fits, and which tasks wait for space |
+//! | [`Workers`] | Sessions and their open requests | What is admitted, and what a response contains |
+//! | [`Fences`] | Rights to run, revocations, the use of the ledger | When attempts may be abandoned |
+//! | [`StartConditions`] | Holders of locks, rates, reserved quotas | Whether a queued task may start |
+//!
+//! [`JobCatalog`] has the definitions of jobs, and `dependencies` has the queries that need only the
+//! database. `cargo xtask check graph` limits the number of the engine's methods.
+//!
+//! # Controllers
+//!
+//! The engine neither imports nor calls a controller. Controllers read its [events](task_store::TaskEvent),
+//! query it through `&Engine`, and change it through [`Control`]. `controller-interface.txt` lists the
+//! methods of these two types that they may call.
+//!
+//! However, the engine knows the controllers' records, and has the rules that cannot wait for an event. Some
+//! events, such as `RunReady`, exist for one controller.
+//!
+//! | Subject | The engine |
+//! |---|---|
+//! | Runs | Holds their locks, enforces their timeouts, cancels their steps, expires gates, delays reboots |
+//! | Jobs | Keeps their definitions, validates parameters, copies the definition into each run |
+//! | Workflows | Stores their decisions and payloads, limits their space in the log |
+//! | Schedules | Enforces overlap locks, also across renames, and knows which workers declare them |
+//! | Failure hooks | Gives them slots, and stores the variables that they inherit |
+//!
+//! # Invariants
 //!
 //! **Invariant:** an attempt number is never reused, even if no runner started the attempt.
 //!
