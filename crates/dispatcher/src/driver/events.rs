@@ -82,7 +82,7 @@ impl Driver {
         if self.write_limit.is_some() {
             // Parts that need a commit are omitted. Without any response, the node would terminate all of its attempts.
             response.end.clear();
-            response.fence_after_ms = self.core.engine.cap_fence(response.fence_after_ms);
+            response.fence_after_ms = self.core.engine.fences().cap_fence(response.fence_after_ms);
         }
         if !workspaces.is_empty() && !self.is_stalled(now) {
             // A removal waits for the commit of its reason, but the response that renews the node's fence must not.
@@ -95,12 +95,14 @@ impl Driver {
                 self.held.push(Release::Obsolete(uncommitted.into_iter().map(|(id, _)| id).collect()));
             }
         }
-        let withdrawing = self.core.engine.is_withdrawing(&node);
+        let fences = self.core.engine.fences();
+        let withdrawing = fences.is_withdrawing(&node);
         let beat = Release::Heartbeat(reply, response, node, incarnation);
         // Termination requests, fence extensions and acknowledgments of a shutdown wait for the commit of their cause. So does
         // the renewal of a right that the log may still show as revoked.
         if !withdrawing
-            && matches!(&beat, Release::Heartbeat(_, response, ..) if !parting && response.end.is_empty() && !self.core.engine.is_extended(response.fence_after_ms))
+            && matches!(&beat, Release::Heartbeat(_, response, ..)
+                if !parting && response.end.is_empty() && !fences.is_extended(response.fence_after_ms))
         {
             self.release(beat);
         } else {
@@ -116,7 +118,9 @@ impl Driver {
         reply: Reply<Result<Vec<Submitted>, ApiError>>,
     ) {
         // A full disk rejects every new task, so its payload is not written.
-        if self.core.engine.is_disk_full() || !tasks.iter().any(|task| self.core.engine.needs_body(task)) {
+        if self.core.engine.log_space().is_disk_full()
+            || !tasks.iter().any(|task| self.core.engine.needs_body(task))
+        {
             let tasks = tasks.into_iter().map(|task| (task, None)).collect();
             return self.accept(now, tasks, reply);
         }
@@ -135,7 +139,8 @@ impl Driver {
             if self.core.engine.needs_body(task) {
                 let (key, payload) = (self.next_body_key(), Bytes::copy_from_slice(&task.spec.payload));
                 bytes += payload.len() as u64;
-                let write = if self.core.engine.fits_allowance(&task.spec, bytes) {
+                let log_space = self.core.engine.log_space();
+                let write = if log_space.fits_allowance(self.core.db(), &task.spec, bytes) {
                     self.parts.log.put_urgent_body(key, payload)
                 } else {
                     self.parts.log.put_body(key, payload)

@@ -1,10 +1,10 @@
-//! The state of the engine. Each submodule holds the operations of one topic.
+//! The state of the engine. Each submodule holds the operations of one topic, or applies the decisions of one
+//! of the [parts](crate#parts).
 
 mod abandonment;
 pub(crate) mod admission;
 mod adoption;
 mod archive;
-mod backpressure;
 mod cancellation;
 mod clock_steps;
 pub(crate) mod control;
@@ -15,21 +15,18 @@ mod heartbeats;
 pub(crate) mod hook_dispatch;
 pub(crate) mod hook_environment;
 mod idempotency;
-pub(crate) mod job_definitions;
+mod job_definitions;
 mod kind_pause;
-mod lock_order;
-pub(crate) mod locks;
-pub(crate) mod log_space;
+mod locks;
+mod log_space;
 pub(crate) mod maintenance;
 mod node_shutdown;
 pub(crate) mod operations;
 mod outcomes;
 mod payloads;
 mod quotas;
-mod rate_limits;
 pub(crate) mod reboots;
 mod release;
-mod renames;
 mod reports;
 pub(crate) mod requeue;
 pub(crate) mod restore;
@@ -37,7 +34,6 @@ mod results;
 mod reused_ids;
 mod revocations;
 mod run_now;
-mod start_conditions;
 mod starts;
 mod tables;
 #[cfg(any(test, feature = "testing"))]
@@ -46,39 +42,35 @@ mod timers;
 mod tolerance_limit;
 mod unique;
 mod unplaceable;
+mod waits;
 mod why_queued;
-pub(crate) mod workers;
-pub(crate) mod workflow_space;
+mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use attempts::{Attempts, Fence, Sent, Sessions, attempt_id};
-use clock::Instant;
+use attempts::{Attempts, Fence, Sent, attempt_id};
 use coord::log::Change;
 use lifecycle::Progress;
 use placement::{
-    Fleet, HookSlots, MemberInfo, Now, Queue, Rates, Waiting, extract_requirements, lacks_requirements,
+    Fleet, HookSlots, MemberInfo, Now, Queue, Waiting, extract_requirements, lacks_requirements,
 };
 use proto::TaskId;
 use proto::api::ApiError;
-use proto::job::{Job, JobName};
 use proto::level::Feature;
-use proto::status::LogStatus;
 use proto::task::{TaskState, TaskView};
 use rand::rngs::StdRng;
-use task_store::{ArchiveGrace, Database, EventCursor, Retention, Tally, Task, Transition};
+use task_store::{ArchiveGrace, Database, EventCursor, Tally, Task, Transition};
 
-use self::backpressure::Backpressure;
 use self::clock_steps::ClockSteps;
-use self::lock_order::LockOrder;
 use self::reboots::RebootGuard;
 use crate::effect::Effect;
 use crate::errors::Rejection;
+use crate::fences::{FRESH_HEARTBEATS, Fences};
+use crate::job_catalog::JobCatalog;
+use crate::log_space::LogSpace;
 use crate::settings::Settings;
-
-/// Number of heartbeat intervals after its last acknowledged heartbeat for which a runner counts as present.
-pub const FRESH_HEARTBEATS: u32 = 3;
+use crate::start_conditions::StartConditions;
+use crate::workers::Workers;
 
 /// The tasks, attempts, nodes and workers of one term of leadership.
 #[derive(Debug)]
@@ -86,27 +78,18 @@ pub struct Engine {
     settings: Settings,
     db: Database,
     queue: Queue,
-    lock_order: LockOrder,
     fleet: Fleet,
-    sessions: Box<Sessions>,
+    workers: Box<Workers>,
     attempts: Attempts,
+    fences: Box<Fences>,
     waiting: Waiting,
     clock_steps: ClockSteps,
-    rates: Box<Rates>,
-    /// The jobs of the configuration, each with the size of its definition in the log.
-    jobs: BTreeMap<JobName, (Job, u64)>,
+    start_conditions: Box<StartConditions>,
+    jobs: JobCatalog,
     /// The position up to which task completions have been delivered to their dependents.
     cursor: EventCursor,
     hook_slots: Box<HookSlots>,
-    /// The last measured size of the log, and the retention limits derived from it. `None` before the first measurement.
-    measured: Option<(LogStatus, Retention)>,
-    /// Bytes beyond the log's budget that accounts share.
-    reserve_bytes: u64,
-    /// The keeper's disk, if it limits the log.
-    disk: Option<coord::log::KeeperDisk>,
-    /// Size of the results that unfinished work needs and that have not been written yet.
-    unwritten_result_bytes: u64,
-    backpressure: Box<Backpressure>,
+    log_space: Box<LogSpace>,
     reboots: Box<RebootGuard>,
     archive_grace: Box<ArchiveGrace>,
     effects: Vec<Effect>,
@@ -116,12 +99,6 @@ pub struct Engine {
     start_delays: Vec<Duration>,
     /// True if there may be a free slot for a waiting task, so that the queue has to be examined.
     dispatch_due: bool,
-    /// Time at which to check again for `requeue-now` tasks on nodes that are not members but may still be running.
-    requeue_due: Option<Instant>,
-    /// The held locks of jobs and schedules that have been removed; see [`renames`].
-    removed_keys: BTreeSet<String>,
-    /// The kinds for whose quotas the steps of workflows wait. New submissions must not overtake them.
-    reserved_quotas: BTreeSet<String>,
     rng: StdRng,
 }
 
@@ -129,7 +106,7 @@ impl Engine {
     /// Builds the state of a new term from the database that was read from the log. Advances `progress` for each task.
     pub fn recover(
         settings: Settings,
-        db: Database,
+        mut db: Database,
         fence: Fence,
         fresh: Duration,
         rng: StdRng,
@@ -137,27 +114,25 @@ impl Engine {
         progress: &Progress,
     ) -> Self {
         let epoch = settings.token.epoch;
+        db.set_wall(now.wall_ms);
+        db.granted(settings.fence_after);
+        let fences = Box::new(Fences::recover(fence, &settings, fresh, db.meta()));
+        let workers = Box::new(Workers::new(settings.fence_after, fresh));
         let mut engine = Self {
             settings,
             db,
             queue: Queue::default(),
-            lock_order: LockOrder::default(),
             fleet: Fleet::new(epoch, fresh, now.at + fresh / FRESH_HEARTBEATS),
-            sessions: Box::default(),
-            attempts: Attempts::new(fence),
+            workers,
+            attempts: Attempts::default(),
+            fences,
             waiting: Waiting::default(),
             clock_steps: ClockSteps::new(now),
-            rates: Box::default(),
-            jobs: BTreeMap::new(),
-            removed_keys: BTreeSet::new(),
-            reserved_quotas: BTreeSet::new(),
+            start_conditions: Box::default(),
+            jobs: JobCatalog::default(),
             cursor: EventCursor::default(),
             hook_slots: Box::default(),
-            measured: None,
-            reserve_bytes: 0,
-            disk: None,
-            unwritten_result_bytes: 0,
-            backpressure: Box::default(),
+            log_space: Box::default(),
             reboots: Box::default(),
             archive_grace: Box::default(),
             effects: Vec::new(),
@@ -165,17 +140,13 @@ impl Engine {
             rejections: Vec::new(),
             start_delays: Vec::new(),
             dispatch_due: true,
-            requeue_due: None,
             rng,
         };
-        engine.db.set_wall(now.wall_ms);
-        engine.db.granted(engine.settings.fence_after);
-        engine.recover_fences();
         engine.db.begin(engine.settings.token.epoch);
         engine.db.begin_holds(now.wall_ms);
         engine.enable_archive();
         engine.db.set_hook_for_all(engine.settings.on_failure.command.is_some());
-        engine.recover_jobs();
+        engine.jobs = JobCatalog::recover(&engine.db);
 
         let mut waiting = Vec::new();
         let mut running = Vec::new();
@@ -224,7 +195,7 @@ impl Engine {
             engine.db.charge(id);
         }
         engine.recover_operations(now);
-        engine.recover_rates(now, &rated);
+        engine.start_conditions.recover_rates(now, rated.iter().filter_map(|id| engine.db.get(*id)));
         for id in waiting.iter().map(|(id, _)| id).chain(&scheduled).chain(&blocked) {
             if engine.db.get(*id).is_some_and(|task| lacks_requirements(&task.spec)) {
                 engine.db.change(*id, |task| extract_requirements(&mut task.spec));
@@ -292,8 +263,10 @@ impl Engine {
 
     /// Returns the changes that have to be appended to the log, in this order, and treats them as written.
     pub fn take_changes(&mut self) -> Vec<Change> {
-        self.unwritten_result_bytes = 0;
-        self.recheck_few_holds();
+        self.log_space.written();
+        for key in self.log_space.lift_few_holds() {
+            self.dispatch_due |= self.queue.release(&key);
+        }
         self.db.take_changes()
     }
 
@@ -326,16 +299,10 @@ impl Engine {
         &self.attempts
     }
 
-    /// Returns the delays and the holders of locks.
+    /// Returns the delays, the timers and the dependents of tasks.
     #[inline]
     pub fn waiting(&self) -> &Waiting {
         &self.waiting
-    }
-
-    /// Returns the sessions of workers.
-    #[inline]
-    pub fn sessions(&self) -> &Sessions {
-        &self.sessions
     }
 
     /// Returns the waiting and running hooks.

@@ -7,10 +7,42 @@
 //!                  schedules, runs, notices
 //! ```
 //!
-//! The engine never calls a controller. Controllers read its [events](task_store::TaskEvent), query it through `&Engine`, and
-//! change it through [`Control`]. `controller-interface.txt` lists every method that they may call.
-//!
 //! Log targets begin with `dispatcher::`, because `log.level` filters refer to them.
+//!
+//! # Parts
+//!
+//! [`Engine`] owns the database, the queue, the fleet and the open attempts, and changes them. Four parts
+//! have state of their own. Each takes events and read-only inputs, and returns decisions that the engine
+//! applies. Their fields are private, and their modules do not import the engine.
+//!
+//! | Part | Owns | Decides |
+//! |---|---|---|
+//! | [`LogSpace`] | The log's measured size, holds, exemptions | What fits, and which tasks wait for space |
+//! | [`Workers`] | Sessions and their open requests | What is admitted, and what a response contains |
+//! | [`Fences`] | Rights to run, revocations, the use of the ledger | When attempts may be abandoned |
+//! | [`StartConditions`] | Holders of locks, rates, reserved quotas | Whether a queued task may start |
+//!
+//! [`JobCatalog`] has the definitions of jobs, and `dependencies` has the queries that need only the
+//! database. `cargo xtask check graph` limits the number of the engine's methods.
+//!
+//! # Controllers
+//!
+//! The engine neither imports nor calls a controller. Controllers read its [events](task_store::TaskEvent),
+//! query it through `&Engine`, and change it through [`Control`]. `controller-interface.txt` lists the
+//! methods of these two types that they may call.
+//!
+//! However, the engine knows the controllers' records, and has the rules that cannot wait for an event. Some
+//! events, such as `RunReady`, exist for one controller.
+//!
+//! | Subject | The engine |
+//! |---|---|
+//! | Runs | Holds their locks, enforces their timeouts, cancels their steps, expires gates, delays reboots |
+//! | Jobs | Keeps their definitions, validates parameters, copies the definition into each run |
+//! | Workflows | Stores their decisions and payloads, limits their space in the log |
+//! | Schedules | Enforces overlap locks, also across renames, and knows which workers declare them |
+//! | Failure hooks | Gives them slots, and stores the variables that they inherit |
+//!
+//! # Invariants
 //!
 //! **Invariant:** an attempt number is never reused, even if no runner started the attempt.
 //!
@@ -20,14 +52,14 @@
 //! (d) an operator has released the node.
 //!
 //! **Invariant:** a timeout releases a fenced attempt only after this node's ledger has recorded the abandonment, which it does
-//! not do while a failsafe promise may be in force (`engine::abandonment`).
+//! not do while a failsafe promise may be in force (`fences::abandonment`).
 //!
 //! **Invariant:** a node that is not a member keeps its attempts while it sends heartbeats, and is given no new ones.
 //!
 //! **Invariant:** no heartbeat renews a right to run while the log may contain its revocation.
 //!
 //! **Invariant:** every start to a node that sends heartbeats is resolved. If the leader's calls fail, the node is quarantined,
-//! and its unconfirmed starts are revoked through the heartbeat responses (`engine::revocations`).
+//! and its unconfirmed starts are revoked through the heartbeat responses (`fences::unconfirmed`).
 //!
 //! **Invariant:** if a node has reported processes that it lacks permission to terminate, no timeout releases their attempt.
 //!
@@ -46,32 +78,38 @@
 //! without retries survives a lost node, and a task that crashes its nodes eventually finishes. Attempts that no runner started
 //! do not count.
 
+mod dependencies;
 mod dependency_order;
 mod describe;
 mod effect;
 mod engine;
 mod errors;
+mod fences;
 mod incomplete;
+mod job_catalog;
+mod log_space;
 mod settings;
+mod start_conditions;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 pub use placement::Now;
 
+pub use self::dependencies::cancelled::with_cancelled_dependents;
+pub use self::dependencies::{failed_task_of, restorable_dependency, root_cause, unmet_dependency};
 pub use self::dependency_order::dependencies_first;
 pub use self::describe::{
     Explanation, attribution, bounded, by_clause, cause_of, label, last_end, leftovers_clause, span,
     why_finished,
 };
 pub use self::effect::Effect;
+pub use self::engine::Engine;
 pub use self::engine::admission::check_record_size;
 pub use self::engine::control::runs::RunClaim;
 pub use self::engine::control::{Annotation, Control};
 pub use self::engine::hook_dispatch::HOOK_LIMIT;
 pub use self::engine::hook_environment::{Inherited, json_bytes};
-pub use self::engine::job_definitions::Definition;
-pub use self::engine::locks::lock_key;
-pub use self::engine::log_space::LogState;
 pub use self::engine::maintenance::Maintenance;
 pub use self::engine::operations::stamp;
 pub use self::engine::reboots::Reboots;
@@ -79,10 +117,16 @@ pub use self::engine::requeue::Unmet;
 pub use self::engine::restore::{RestoreOptions, deferral};
 #[cfg(any(test, feature = "testing"))]
 pub use self::engine::testing;
-pub use self::engine::workers::WorkerSync;
-pub use self::engine::workers::outcomes::error_summary;
-pub use self::engine::workflow_space::{Applicant, Shortage};
-pub use self::engine::{Engine, FRESH_HEARTBEATS};
 pub use self::errors::{Rejection, UnsupportedKind, invalid, superseded};
+pub use self::fences::abandonment::may_overlap;
+pub use self::fences::{FRESH_HEARTBEATS, Fences};
 pub use self::incomplete::{InStart, InView, Incomplete};
+pub use self::job_catalog::{Definition, JobCatalog};
+pub use self::log_space::backpressure::lost_results;
+pub use self::log_space::workflows::{Applicant, Shortage};
+pub use self::log_space::{LogSpace, LogState};
 pub use self::settings::{OnFailure, Settings};
+pub use self::start_conditions::StartConditions;
+pub use self::start_conditions::locks::lock_key;
+pub use self::workers::outcomes::error_summary;
+pub use self::workers::{WorkerSync, Workers};

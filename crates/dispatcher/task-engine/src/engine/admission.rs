@@ -12,9 +12,11 @@ use proto::{TaskId, job};
 use task_store::{Task, Transition, hook_task, record_bytes, rules_bytes};
 
 use super::Engine;
-use super::unique::record_growth;
+use crate::dependencies::{pending_dependencies, unknown_dependency};
 use crate::effect::Effect;
-use crate::errors::{Rejection, UnsupportedKind, disk_full, log_full};
+use crate::errors::{Rejection, UnsupportedKind};
+use crate::start_conditions::unique::{check_merge, record_growth};
+use crate::workers::admission::check_worker_task;
 
 /// Upper bound on the options and the inline payload of a task, in bytes. With its attempts, the record must fit into a log segment of
 /// 64 KiB, or the leader could not write it.
@@ -53,12 +55,12 @@ impl Engine {
         if let Some(Err(message)) = spec.origin.as_deref().map(|origin| self.check_origin(spec, origin)) {
             return reject(ApiErrorKind::Invalid, message);
         }
-        if let Err(error) = self.check_runnable(spec).and_then(|()| self.resolve_job(spec)) {
+        if let Err(error) = self.check_runnable(spec).and_then(|()| self.jobs.resolve(spec)) {
             return Some(Submitted::Refused(error));
         }
         let room = || match self.db.waiting_duplicate(spec) {
-            Some(waiting) => self.check_merge(waiting, spec),
-            None => self.check_room(spec).and_then(|()| self.check_unreserved(&spec.kind)),
+            Some(waiting) => check_merge(&self.db, waiting, spec),
+            None => self.check_room(spec).and_then(|()| self.start_conditions.check_unreserved(&spec.kind)),
         };
         self.check_hook(spec)
             .and_then(|()| self.check_capabilities(spec))
@@ -92,7 +94,7 @@ impl Engine {
     /// Checks whether a node or a worker could run the task. A worker task is accepted while no worker is connected.
     ///
     /// # Errors
-    /// The queue keys or the options of runs are invalid. See also [`check_kind`](Self::check_kind) and [`check_worker_task`](Self::check_worker_task).
+    /// The queue keys or the options of runs are invalid, or no node or worker can run such a task.
     pub fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_level(spec)?;
         if spec.rules().limits.iter().any(|limit| limit.key.starts_with('\u{1}')) {
@@ -119,7 +121,8 @@ impl Engine {
     /// Checks whether a node or a worker could run a task of this kind.
     fn check_kind_of(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         if spec.rules().worker {
-            return self.check_worker_task(spec);
+            self.require(Feature::Workers)?;
+            return check_worker_task(&self.db, spec);
         }
         self.check_kind(&spec.kind).map_err(crate::invalid)
     }
@@ -181,25 +184,6 @@ impl Engine {
         responses
     }
 
-    /// Returns the error for a submission when the task log has no room left.
-    pub fn log_is_full(&self) -> ApiError {
-        if let Some(disk) = &self.disk {
-            return disk_full(disk);
-        }
-        let keys = self
-            .measured
-            .and_then(|(log, _)| Some((proto::status::dominant_key_bytes(&log)?, log.budget_bytes)));
-        let Some((key_bytes, budget_bytes)) = keys else { return log_full() };
-        let message = format!(
-            "the task log budget is exhausted by idempotency keys of finished tasks ({} of {} bytes); \
-             nothing was queued. Raise tasks.log_bytes_budget, or lower tasks.idempotency_count or \
-             tasks.idempotency_retention",
-            text::count(key_bytes),
-            text::count(budget_bytes)
-        );
-        ApiError::new(ApiErrorKind::Full, message)
-    }
-
     /// Returns the reason why a task was just rejected.
     fn rejection_reason(&self, error: &ApiError, spec: &TaskSpec) -> Rejection {
         match error.kind {
@@ -207,7 +191,9 @@ impl Engine {
             ApiErrorKind::Full if self.check_quota(&spec.kind, spec.payload.len() as u64).is_err() => {
                 Rejection::Quota
             }
-            ApiErrorKind::Full if self.check_unreserved(&spec.kind).is_err() => Rejection::Quota,
+            ApiErrorKind::Full if self.start_conditions.check_unreserved(&spec.kind).is_err() => {
+                Rejection::Quota
+            }
             ApiErrorKind::Full => Rejection::Log,
             _ => Rejection::Invalid,
         }
@@ -222,7 +208,7 @@ impl Engine {
     ) -> Submitted {
         let response = self.examine(&submission).or_else(|| {
             let spec = &submission.spec;
-            if let Some(unknown) = self.unknown_dependency(&spec.rules().after) {
+            if let Some(unknown) = unknown_dependency(&self.db, &spec.rules().after) {
                 let message = format!(
                     "dependency {unknown} not found; submit it first, or earlier in the same request"
                 );
@@ -230,15 +216,20 @@ impl Engine {
             }
             let inline = if body.is_some() { 0 } else { spec.payload.len() };
             let left = match self.db.waiting_duplicate(spec) {
-                Some(waiting) => self.admit_bytes(*room, spec, record_growth(waiting, spec, body.is_some())),
+                Some(waiting) => self.log_space.admit_bytes(
+                    &self.db,
+                    *room,
+                    spec,
+                    record_growth(waiting, spec, body.is_some()),
+                ),
                 None => self.room_after(*room, spec, inline),
             };
-            match left.filter(|_| !self.is_disk_full()) {
+            match left.filter(|_| !self.log_space.is_disk_full()) {
                 Some(left) => {
                     *room = left;
                     None
                 }
-                None => Some(Submitted::Refused(self.log_is_full())),
+                None => Some(Submitted::Refused(self.log_space.full_error())),
             }
         });
         if let Some(response) = response {
@@ -276,7 +267,7 @@ impl Engine {
         }
         let runs_job = spec.rules().job.is_some();
         let mut task = Task::new(id, spec, body, now.wall_ms);
-        match self.pending_dependencies(&task.spec.rules().after) {
+        match pending_dependencies(&self.db, &task.spec.rules().after) {
             _ if task.gate().is_some() => task.transition(Transition::Block),
             Ok(pending) => {
                 task.not_before_ms = task.start_ms().filter(|ms| *ms > now.wall_ms);
@@ -314,9 +305,14 @@ impl Engine {
 
     /// Returns the room that is left in the log after a new task with `payload_bytes` in its record. Returns `None` if it does not fit.
     pub(super) fn room_after(&self, room: u64, spec: &TaskSpec, payload_bytes: usize) -> Option<u64> {
-        let job = spec.rules().job.as_ref().and_then(|name| self.jobs.get(name));
-        let definition_bytes = job.map_or(0, |(_, bytes)| bytes + payload_bytes as u64);
-        self.admit_bytes(room, spec, record_bytes(spec) + payload_bytes as u64 + definition_bytes)
+        let job = spec.rules().job.as_ref().and_then(|name| self.jobs.definition_bytes(name));
+        let definition_bytes = job.map_or(0, |bytes| bytes + payload_bytes as u64);
+        self.log_space.admit_bytes(
+            &self.db,
+            room,
+            spec,
+            record_bytes(spec) + payload_bytes as u64 + definition_bytes,
+        )
     }
 
     /// Takes the space for a new task with an inline payload from `room`.
@@ -329,14 +325,15 @@ impl Engine {
 
     /// Like [`admit`](Self::admit), for a task that a client requests, which yields to accepted work.
     pub fn admit_request(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
-        self.check_unreserved(&spec.kind)?;
-        if self.is_disk_full() { Err(self.log_is_full()) } else { self.admit(room, spec) }
+        self.start_conditions.check_unreserved(&spec.kind)?;
+        if self.log_space.is_disk_full() { Err(self.log_space.full_error()) } else { self.admit(room, spec) }
     }
 
     /// Like [`admit`](Self::admit), but ignores the quota.
     pub fn admit_beyond_quota(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_queue(spec, 1)?;
-        *room = self.room_after(*room, spec, spec.payload.len()).ok_or_else(|| self.log_is_full())?;
+        *room =
+            self.room_after(*room, spec, spec.payload.len()).ok_or_else(|| self.log_space.full_error())?;
         Ok(())
     }
 }

@@ -19,6 +19,7 @@ use task_store::{Database, Owner, Returned, Task, TaskEvent};
 
 use super::Engine;
 use super::operations::stamp;
+use crate::dependencies::root_cause;
 use crate::describe::error_message;
 use crate::incomplete::{InView, Incomplete};
 
@@ -93,7 +94,7 @@ impl Engine {
     /// Returns the error of an unsuccessful task. If a failed dependency has cancelled the task, that is the dependency's error.
     fn root_error(&self, task: &Task, access: &ResultAccess) -> TaskError {
         let is_visible = |cause: &&Task| cause.spec.owner == task.spec.owner && may_read(access, cause);
-        let cause = self.root_cause(task).filter(is_visible).filter(|cause| cause.state().is_failure());
+        let cause = root_cause(&self.db, task).filter(is_visible).filter(|cause| cause.state().is_failure());
         let Some(cause) = cause else { return error_of(task) };
         let mut error = error_of(cause);
         error.message = format!("dependency {} failed: {}", cause.id(), error.message);
@@ -148,7 +149,8 @@ impl Engine {
     /// Stores a result in the task's record or in an entry. It is committed with the task's success. `None` is a result that is not available.
     pub(super) fn store_result(&mut self, id: TaskId, result: Option<String>) {
         let result = result.filter(|text| text.len() <= RESULT_BYTES_MAX);
-        let returned = match result.filter(|text| self.admit_result_bytes(id, text.len())) {
+        let returned = match result.filter(|text| self.log_space.admit_result_bytes(&self.db, id, text.len()))
+        {
             None => Returned::Discarded,
             Some(text) if text.len() <= self.settings.payload_inline_max => Returned::Result(text.into()),
             Some(text) => {
@@ -188,7 +190,7 @@ impl Engine {
             Some(state)
                 if (state.is_failure() || is_step)
                     && stores_tails
-                    && self.admit_result_bytes(id, tail.len()) =>
+                    && self.log_space.admit_result_bytes(&self.db, id, tail.len()) =>
             {
                 self.db.put_entry(Owner::Task(id), TAIL, tail);
             }
