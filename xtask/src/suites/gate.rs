@@ -1,0 +1,23 @@
+//! The steps of `.ci/run` that follow the static checks and the short tier of tests.
+
+use super::list::Binary::Own;
+use super::list::{ALONE, BACKGROUND, Suite, suite};
+
+/// The steps that mostly wait run beside a compiler of the lowest priority, which uses the rest of the CPU time.
+#[rustfmt::skip]
+pub(super) const GATE: &[Suite] = &[
+    suite("gate-builds", 8, BACKGROUND, Own, "check product peers",
+        "The builds that use other features than the tests"),
+    suite("gate-ordinary", 3, 100, Own, "faults --dev --parts ordinary --sample",
+        "Six routine operations"),
+    suite("gate-years", 2, 100, Own, "faults --dev --parts years --sample",
+        "Three simulated years with small limits"),
+    suite("gate-resets", 1, 100, Own, "faults --dev --parts resets --sample",
+        "Blocked clients of a virtual IP"),
+    suite("gate-network", 1, 150, Own, "faults --dev --faults 6",
+        "Six random network and node faults"),
+    suite("gate-page", 1, 100, Own, "acceptance page --smoke",
+        "Smoke test of the web UI in Chromium"),
+    suite("gate-tests", 15, ALONE, Own, "test --all --skip-short",
+        "The tests that are neither short nor long"),
+];
