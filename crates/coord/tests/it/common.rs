@@ -29,7 +29,11 @@ pub(crate) fn layout() -> Layout {
 
 /// Opens a session whose calls outlast the delays of a busy machine, and creates the layout's base nodes.
 pub(crate) async fn session(hosts: impl Into<String>) -> Session {
-    let options = Options { call_deadline: SOON, ..options(hosts) };
+    session_with(Options { call_deadline: SOON, ..options(hosts) }).await
+}
+
+/// Opens a session and creates the base nodes of the layout.
+pub(crate) async fn session_with(options: Options) -> Session {
     let runtime = ClientRuntime::start().expect("threads can be started");
     let session =
         Session::connect(&options, runtime, BootClock::shared()).await.expect("a session can be opened");

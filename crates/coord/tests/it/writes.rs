@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{SOON, absent, create, ephemeral, layout, present, reached, session};
+use crate::common::{SOON, absent, create, ephemeral, layout, present, reached, session, session_with};
 use clock::BootClock;
 use coord::{
     ClientRuntime, Fence, LinkState, Mode, Op, OpResult, Options, ReadBack, Rejection, Session, Undo, Write,
@@ -84,7 +84,8 @@ async fn calls_keep_their_order_and_overlap() {
 async fn a_lost_answer_is_found_out() {
     let coordinator = harness::coordinator().await;
     let proxy = Proxy::start(coordinator.hosts()).await;
-    let session = session(proxy.hosts()).await;
+    // A call has to time out before the session expires.
+    let session = session_with(crate::common::options(proxy.hosts())).await;
     let link = session.link();
     let witness = crate::common::session(coordinator.hosts()).await;
     let members = layout().members();
