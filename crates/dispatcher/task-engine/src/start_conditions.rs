@@ -14,8 +14,8 @@
 //! | [`rates`] | Starts per period |
 //! | [`quotas`] | Waiting and running tasks per kind |
 //!
-//! **Invariant:** nothing here is stored. A new leader acquires the locks of the open attempts and active
-//! runs again, and recounts the retained starts.
+//! **Invariant:** no field of [`StartConditions`] is stored. A new leader acquires the locks of the open
+//! attempts and active runs again, and recounts the retained starts.
 
 mod explanations;
 mod lock_order;

@@ -69,6 +69,12 @@ impl Workers {
         Self { sessions: Sessions::default(), lease, fresh }
     }
 
+    /// Applies the lease that a test has changed during a term.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn reconfigure(&mut self, lease: Duration) {
+        self.lease = lease;
+    }
+
     /// Returns a session.
     #[inline]
     pub fn get(&self, name: &NodeId) -> Option<&Worker> {

@@ -30,7 +30,7 @@ use task_store::{Database, Retention};
 use tokio::sync::watch;
 
 use super::Engine;
-use crate::{Fences, Now, Settings, StartConditions};
+use crate::{Fences, Now, Settings, StartConditions, Workers};
 
 pub use coord::log::Change;
 
@@ -47,23 +47,26 @@ pub struct Internals<'a> {
     pub fleet: &'a mut Fleet,
     pub attempts: &'a mut Attempts,
     pub fences: &'a mut Fences,
+    pub workers: &'a mut Workers,
     pub start_conditions: &'a mut StartConditions,
     pub dispatch_due: &'a mut bool,
 }
 
 impl Internals<'_> {
-    /// Changes the settings, including those that [`Fences`] has copied: the ledger and `fence_after`.
+    /// Changes the settings, including those that the parts have copied: the ledger and `fence_after`.
     pub fn reconfigure(self, change: impl FnOnce(&mut Settings)) {
         change(self.settings);
         self.fences.reconfigure(self.settings);
+        self.workers.reconfigure(self.settings.fence_after);
     }
 }
 
 impl Engine {
     /// Returns the private state.
     pub fn internals(&mut self) -> Internals<'_> {
-        let Self { settings, db, fleet, attempts, fences, start_conditions, dispatch_due, .. } = self;
-        Internals { settings, db, fleet, attempts, fences, start_conditions, dispatch_due }
+        let Self { settings, db, fleet, attempts, fences, workers, start_conditions, dispatch_due, .. } =
+            self;
+        Internals { settings, db, fleet, attempts, fences, workers, start_conditions, dispatch_due }
     }
 }
 

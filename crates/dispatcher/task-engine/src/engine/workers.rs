@@ -173,8 +173,7 @@ impl Engine {
         self.fleet.set_knows_workers(knows_workers);
         for (name, silence) in self.workers.silent(now) {
             self.fleet.set_seat(&name, Seat::Absent, now.at);
-            // A node may have obtained a promise for the worker.
-            if knows_workers && self.fences.promised_until(now, &name).is_none() {
+            if knows_workers && self.fences.may_requeue_from_worker(now, &name) {
                 let attempts = self.attempts.on_node(&name).collect();
                 self.requeue_now(now, attempts, "the worker stopped responding");
             }

@@ -1,5 +1,5 @@
-//! Abandonment of attempts whose node or worker is unresponsive. Only this module releases an attempt because
-//! time has passed.
+//! Abandonment of attempts whose node or worker is unresponsive. Only this module decides to release an
+//! attempt because time has passed.
 //!
 //! An attempt is abandoned after its fence and then its disconnect tolerance have expired
 //! ([`attempts::Fence`]), and only if this node's ledger permits it. `requeue-now` tasks may overlap, so they
@@ -102,6 +102,12 @@ impl Fences {
         let ledger = self.ledger.as_ref()?.lock();
         let is_alone = ledger.is_alone() && ledger.settings().node == *holder;
         ledger.attempts_promise(holder, now.at).or(is_alone.then(|| now.at + ledger.settings().fence))
+    }
+
+    /// Returns true if the `requeue-now` tasks of a silent worker may start elsewhere. They wait while a node
+    /// has obtained a promise for the worker.
+    pub(crate) fn may_requeue_from_worker(&self, now: Now, worker: &NodeId) -> bool {
+        self.promised_until(now, worker).is_none()
     }
 
     /// Returns the attempts on nodes that have left the cluster and no longer count as running. Examines the
