@@ -41,14 +41,16 @@ enum Step {
     Graph,
     /// No product code decides by searching a message for people, except in the listed parsers
     Prose,
-    /// Cargo.lock matches the manifests
+    /// Each Cargo.lock matches its manifests
     Lock,
     /// A plain `cargo build` has no fault injection
     Failpoints,
     /// `cargo xtask run` and both tiers of tests select the same features, and so share their build
     Features,
-    /// Python, JavaScript, TypeScript, shell scripts and workflows pass their linters and type checkers
+    /// Python passes ruff and mypy, and JavaScript and TypeScript pass ESLint, Prettier and tsc
     Scripts,
+    /// Shell scripts pass ShellCheck, and the GitHub workflows pass actionlint
+    Shell,
     /// Licenses, banned crates and sources pass cargo-deny
     Deny,
     /// No dependency has a security advisory; not run if their database is unreachable
@@ -60,9 +62,9 @@ enum Step {
     /// The public API is compatible with every release, has only accepted additions, and has no rustdoc warnings
     #[value(alias = "face")]
     PublicApi,
-    /// taskd and taskd-worker each compile without the features that tests enable; only when named, or with --all
+    /// taskd and taskd-worker each compile without the tests' features; only when named, or with --all
     Product,
-    /// The Rust programs of `bench peers` have no compiler or clippy warnings; only when named, or with --all
+    /// The Rust programs of `bench peers` pass clippy; only when named, or with --all
     Peers,
     /// The docs of every crate build without a warning; only when named, or with --all
     Docs,
@@ -167,6 +169,7 @@ fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Verdict {
         }
         Step::PublicApi => public_api(workspace, bless).map(passed),
         Step::Scripts => scripts::run(workspace).map(passed),
+        Step::Shell => shell_scripts::run(workspace),
         Step::Deny => deny::policies(workspace),
         Step::Advisories => deny::advisories(workspace),
         Step::Zones => zones(workspace),
@@ -201,12 +204,14 @@ fn peers(workspace: &Workspace) -> Result<()> {
     shell::run("cargo clippy for tests/bench/rust", &mut command)
 }
 
-/// Fails when Cargo.lock lags behind the manifests, which a fresh clone would only notice much later.
+/// Fails when a lock file lags behind its manifests, which a fresh clone would only notice much later.
 fn lock_file(workspace: &Workspace) -> Result<()> {
-    let mut command = workspace.cargo(&["metadata", "--locked", "--format-version", "1"]);
-    let output = command.output()?;
-    if !output.status.success() {
-        bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
+    for manifest in ["--manifest-path=Cargo.toml", PEERS, FUZZ] {
+        let output = workspace.cargo(&["update", "--workspace", "--locked", manifest]).output()?;
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            bail!("{}\nto update the lock file, run: cargo update --workspace {manifest}", stderr.trim());
+        }
     }
     Ok(())
 }

@@ -128,6 +128,14 @@ mod tests {
         assert!(Cli::try_parse_from("xtask run --zookeeper debian --demo --small".split(' ')).is_ok());
     }
 
+    /// Without clap's debug assertions, the test above and its counterparts in other crates could not fail.
+    #[test]
+    #[should_panic = "--flag"]
+    fn clap_detects_duplicate_flags() {
+        let args = ["one", "two"].map(|id| clap::Arg::new(id).long("flag"));
+        clap::Command::new("test").args(args).debug_assert();
+    }
+
     #[test]
     fn arguments_reach_the_suite_unchanged_and_select_its_profile() {
         for (line, profile) in [

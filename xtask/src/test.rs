@@ -73,7 +73,7 @@ fn run_selection(workspace: &Workspace, options: &Options) -> Result<Summary> {
     let selection = options.selection();
     let (binaries, (rust, sdks)) = thread::scope(|scope| -> Result<_> {
         let installation = scope.spawn(|| {
-            let rust = rust::Runner::install(workspace, selection)?;
+            let rust = rust::Runner::install(workspace, selection, !options.args.is_empty())?;
             let Selection::Tier(tier) = selection else { return Ok((rust, None)) };
             Ok((rust, Some(sdks::Runner::install(workspace, tier)?)))
         });

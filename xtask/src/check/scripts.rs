@@ -1,5 +1,5 @@
-//! `cargo xtask check scripts`: checks Python with ruff and mypy, JavaScript and TypeScript with ESLint,
-//! Prettier and tsc, and the shell scripts and GitHub workflows.
+//! `cargo xtask check scripts`: checks Python with ruff and mypy, and JavaScript and TypeScript with ESLint,
+//! Prettier and tsc.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use std::thread;
 use anyhow::{Context, Result};
 use tooling::sdk;
 
-use super::{files, shell_scripts};
+use super::files;
 use crate::workspace::Workspace;
 use crate::{install, shell};
 
@@ -53,7 +53,7 @@ const LINTERS: &str = "xtask/lint";
 
 /// Runs the checks concurrently, because installing them takes most of the time.
 pub(super) fn run(workspace: &Workspace) -> Result<()> {
-    let checks: [fn(&Workspace) -> Result<()>; 5] = [ruff, mypy, javascript, tsc, shell_scripts::run];
+    let checks: [fn(&Workspace) -> Result<()>; 4] = [ruff, mypy, javascript, tsc];
     thread::scope(|scope| {
         let threads = checks.map(|check| scope.spawn(move || check(workspace)));
         threads.map(shell::join).into_iter().collect()

@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use harness::process;
 
+use super::Outcome;
 use crate::shell;
 use crate::workspace::Workspace;
 
@@ -34,17 +35,16 @@ const UNCHECKED: &[&str] = &[
 /// The number of bytes at the start of a file that are searched for its interpreter.
 const SHEBANG_BYTES_MAX: u64 = 64;
 
-/// Installs and runs both linters. Without micromamba, prints a note instead, or fails in CI.
-pub(super) fn run(workspace: &Workspace) -> Result<()> {
+/// Installs and runs both linters. Without micromamba, skips them, or fails in CI.
+pub(super) fn run(workspace: &Workspace) -> Result<Outcome> {
     let prefix = workspace.target.join("tools").join(PACKAGES.join("-").replace('=', "-"));
     let actionlint = prefix.join("bin/actionlint");
     let shellcheck = prefix.join("bin/shellcheck");
     if !(actionlint.exists() && shellcheck.exists()) {
         if !process::succeeds(Command::new("micromamba").arg("--version")) {
-            let message = "shell scripts and workflows were not checked; to check them, install micromamba";
+            let message = "the linters are installed with micromamba, which is missing";
             ensure!(!shell::require_all(), message);
-            println!("note: {message}");
-            return Ok(());
+            return Ok(Outcome::Skipped(message.to_owned()));
         }
         let mut create = Command::new("micromamba");
         create.args(["create", "--quiet", "--yes", "--override-channels", "--channel", "conda-forge"]);
@@ -57,7 +57,8 @@ pub(super) fn run(workspace: &Workspace) -> Result<()> {
     shell::run("actionlint", &mut command)?;
 
     let scripts = files.iter().filter(|file| is_checked(&workspace.root, file));
-    shell::run("shellcheck", Command::new(shellcheck).current_dir(&workspace.root).args(scripts))
+    shell::run("shellcheck", Command::new(shellcheck).current_dir(&workspace.root).args(scripts))?;
+    Ok(Outcome::Passed)
 }
 
 fn is_checked(root: &Path, file: &str) -> bool {

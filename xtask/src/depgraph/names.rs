@@ -1,7 +1,7 @@
 //! Checks the names of the packages in `crates/`.
 //!
 //! An application that depends on taskd selects these packages and its own with the same `--package` flag, so
-//! their names have a prefix. Libraries have the short name of their directory, because log filters refer to it.
+//! their names have a prefix. Libraries have the name of their directory, because log filters refer to it.
 
 use std::fs;
 

@@ -3,7 +3,7 @@
 use super::list::Binary::Own;
 use super::list::{ALONE, BACKGROUND, Suite, suite};
 
-/// The steps that mostly wait run beside a compiler of the lowest priority, which uses the rest of the CPU time.
+/// The steps mostly wait, and a compiler of the lowest priority uses the CPU time that they leave.
 #[rustfmt::skip]
 pub(super) const GATE: &[Suite] = &[
     suite("gate-builds", 8, BACKGROUND, Own, "check product peers",

@@ -17,8 +17,8 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use harness::{Interrupt, process, stats};
 use nix::sys::signal::Signal;
-use tooling::checkout;
 use tooling::portable::{self, Glibc};
+use tooling::{checkout, install, released};
 
 use self::gate::GATE;
 use self::list::{ALONE, BACKGROUND, Binary, SUITES, Suite};
@@ -163,8 +163,16 @@ fn build(workspace: &Workspace, options: &Options, suites: &[&Suite], dir: &Path
         return Ok(());
     }
     let debug = workspace.build_for_tests(&["--workspace", "--all-targets"])?;
-    let _ = tooling::install::if_available(tooling::sdk::build_typescript(workspace))?;
-    tooling::released::prepare(workspace)?;
+    let _ = install::if_available(tooling::sdk::build_typescript(workspace))?;
+    // A named suite prepares the released binaries itself if it needs them.
+    if options.only.is_empty() {
+        released::prepare(workspace)?;
+    }
+    if options.gate {
+        // An installation would delay the steps that already run.
+        install::network_lab()?;
+        install::browser()?;
+    }
     let needs = |binary: Binary| suites.iter().any(|suite| suite.binary == binary);
     // A copy cannot be replaced by a build while the suites run.
     let keep = |binary: Binary, file: &Path| -> Result<()> {
@@ -262,6 +270,7 @@ fn command(workspace: &Workspace, suite: &Suite, dir: &Path) -> Command {
     shell::without_package_variables(process::without_settings(&mut command));
     command.args(args).envs(variable).current_dir(&workspace.root);
     command.env(workspace::BUILT, "1").env(harness::REQUIRE_ALL, "1");
+    command.envs(std::env::var_os(released::DIRECTORY).map(|dir| (released::DIRECTORY, dir)));
     // The files of a failed suite then survive the start of the next one.
     command.env(workspace::RUNS, dir.join(suite.name));
     command.envs(copy_of(suite.binary, dir).map(|file| (workspace::BINARY, file)));

@@ -21,7 +21,8 @@ const SIMULATIONS: &str =
     "--filterset=package(dispatcher) | package(/^taskd-task-(engine|store)$/) | package(vip)";
 
 /// Selects the tests outside the short tier that only compute, in virtual time.
-const COMPUTING: &str = "(package(=dispatcher) | package(=taskd-runs)) & kind(lib) | package(=model)";
+const COMPUTING: &str = "(package(=dispatcher) & kind(lib) - test(/^tests::sweep::/)) \
+    | (package(=taskd-runs) & kind(lib)) | package(=model)";
 
 /// Selects the test of the OpenAPI document. It has a build of its own, because its derives would slow down
 /// every other build.
@@ -90,7 +91,7 @@ pub(super) struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     /// Installs the tools. If one is unavailable, the tests that need it report themselves as skipped.
-    pub(super) fn install(workspace: &'a Workspace, selection: Selection) -> Result<Self> {
+    pub(super) fn install(workspace: &'a Workspace, selection: Selection, has_args: bool) -> Result<Self> {
         let nextest = install::NEXTEST.ensure(workspace)?;
         let _ = if_available(install::test_tools())?;
         let mut promtool = None;
@@ -99,7 +100,7 @@ impl<'a> Runner<'a> {
             let _ = if_available(install::moto_and_duckdb(workspace))?;
         }
         // Most named tests need no released binary, so they do not wait for the build of one.
-        let is_optional = selection == Selection::Named && !harness::require_all();
+        let is_optional = has_args && !harness::require_all();
         if selection != Selection::Tier(Tier::Short) && !is_optional {
             tooling::released::prepare(workspace)?;
         }

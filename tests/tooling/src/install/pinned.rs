@@ -55,14 +55,16 @@ pub fn virtual_env(workspace: &Workspace, requirements: &str, name: &str) -> Res
     Ok(python)
 }
 
-/// Selects the interpreter for virtual environments. The distribution's is preferred, because it is built with
-/// profile-guided optimization, and needs a quarter less CPU time than a default build from source.
+/// Selects the interpreter for virtual environments. The distribution's is preferred if it has the same minor
+/// version as the one on `PATH`. It is built with profile-guided optimization, and needs a quarter less CPU
+/// time than a default build from source.
 fn base_interpreter() -> Result<&'static str> {
-    if has_module(SYSTEM_PYTHON, "ensurepip") && require_version(SYSTEM_PYTHON, PYTHON_MIN).is_ok() {
-        return Ok(SYSTEM_PYTHON);
-    }
-    if has_module("python3", "ensurepip") {
-        return Ok("python3");
+    let version = |python: &str| {
+        let script = "import ensurepip, sys; print(sys.version_info[:2])";
+        process::run(Command::new(python).args(["-c", script]), "").ok()
+    };
+    if let Some(selected) = version("python3") {
+        return Ok(if version(SYSTEM_PYTHON) == Some(selected) { SYSTEM_PYTHON } else { "python3" });
     }
     debian::python()?;
     Ok(SYSTEM_PYTHON)
@@ -73,7 +75,7 @@ fn base_interpreter() -> Result<&'static str> {
 pub fn wheels(workspace: &Workspace, source: &str, name: &str) -> Result<PathBuf> {
     let requirements = workspace.root.join(source).join("requirements.txt");
     let dir = workspace.target.join("tools").join(name);
-    debian::install_unless(has_module("python3", "pip"), &["python3-pip"])?;
+    debian::install_unless(has_module("pip"), &["python3-pip"])?;
     require_version("python3", PYTHON_MIN)?;
     let mut pip = Command::new("python3");
     pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input", "--no-deps"]);
@@ -114,8 +116,8 @@ fn is_at_least(version: &str, minimum: [u32; 2]) -> bool {
     version.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse::<u32>().ok()).ge(minimum)
 }
 
-fn has_module(python: &str, name: &str) -> bool {
-    process::succeeds(Command::new(python).args(["-c", &format!("import {name}")]))
+fn has_module(name: &str) -> bool {
+    process::succeeds(Command::new("python3").args(["-c", &format!("import {name}")]))
 }
 
 fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {

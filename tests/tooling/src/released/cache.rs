@@ -101,6 +101,8 @@ impl Cache {
         cargo.arg("--target-dir").arg(&target).current_dir(&source);
         // The lints of a later toolchain must not reject a released commit.
         cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env("CARGO_PROFILE_RELEASE_STRIP", "true");
+        // CI's flags are meant for debug builds.
+        cargo.env_remove("RUSTFLAGS");
         shell::run("cargo build", &mut cargo)?;
         publish(release, &target.join("release/taskd"), &binary)?;
         removal::remove(&source)?;
