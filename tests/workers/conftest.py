@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NoReturn
 
 import pytest
+from harness import sampling
 from harness.cluster import ZOOKEEPER_JAR, Node, single_node
 from harness.processes import find_program
 from harness.sdks import NPM_PACKAGE, SDKS
@@ -20,6 +21,7 @@ pytest.register_assert_rewrite("conformance")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--sample", action="store_true", help="run most scenarios with only one SDK")
     parser.addoption("--tasks", type=int, default=10_000, help="number of tasks in the long fault test")
     parser.addoption("--workflows", type=int, default=1_000, help="size of the long workflow test")
     parser.addoption("--items", type=int, default=5_000, help="size of a batch in the long workflow test")
@@ -39,6 +41,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure() -> None:
     # Fixtures then stop their processes.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+# The sample must not depend on the tests that `-k` selects.
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.getoption("--sample"):
+        omitted = sampling.omitted(items)
+        config.hook.pytest_deselected(items=list(omitted))
+        items[:] = [item for item in items if item not in omitted]
 
 
 def missing(reason: str) -> NoReturn:

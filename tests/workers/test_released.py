@@ -1,6 +1,7 @@
 """Applications, SDKs and stored tasks of earlier releases keep working. See tests/released/README.md."""
 
 import contextlib
+import functools
 import json
 import os
 import re
@@ -20,6 +21,8 @@ APPLICATIONS = {"python": "shop.py", "typescript": "shop.mjs"}
 CARTS = {"python": "carts.py", "typescript": "carts.mjs"}
 CHATS = {"python": "chats.py", "typescript": "chats.mjs"}
 LOADER = "taskd_worker.celery:Loader"
+
+Clients = Callable[[str, Path], Path]
 
 # Celery's results and records are finished tasks, which would have expired since the release.
 LONG_RETENTION = {
@@ -60,6 +63,7 @@ def is_distinct_data(file: str, release: Path, version: str) -> bool:
     return version == "current" or is_changed(file, release, -1)
 
 
+@functools.cache
 def public_names(sdk: str, clients: Path) -> set[str]:
     """Returns the names of an SDK's API and the flags of its worker."""
     scripts, dist = Path(__file__).with_name("names"), clients / "typescript/dist"
@@ -90,8 +94,17 @@ def install(stack: contextlib.ExitStack, release: Path, directory: Path, clients
     return project
 
 
-def clients_of(version: str, release: Path, directory: Path) -> Path:
-    return CLIENTS if version == "current" else unpack(release / "sdks.tar.gz", directory / "sdks")
+@pytest.fixture(scope="module")
+def clients_of(tmp_path_factory: pytest.TempPathFactory) -> Clients:
+    """Returns the SDKs of a version. Each release is unpacked once, so that Python compiles it once."""
+
+    @functools.cache
+    def find(version: str, release: Path) -> Path:
+        if version == "current":
+            return CLIENTS
+        return unpack(release / "sdks.tar.gz", tmp_path_factory.mktemp("sdks"))
+
+    return find
 
 
 def result(node: Node, task: str) -> object:
@@ -109,8 +122,8 @@ def check_queued_tasks(node: Node) -> None:
 
 @pytest.mark.parametrize("release", releases_with("sdks.tar.gz"), ids=os.path.basename)
 @pytest.mark.parametrize("sdk", SDKS)
-def test_public_names_remain(tmp_path: Path, release: Path, sdk: str) -> None:
-    released = public_names(sdk, unpack(release / "sdks.tar.gz", tmp_path))
+def test_public_names_remain(clients_of: Clients, release: Path, sdk: str) -> None:
+    released = public_names(sdk, clients_of("released", release))
     assert {"App.task", "Handle.id", "Context.attempt", "--concurrency"} <= released
     assert released - public_names(sdk, CLIENTS) == set()
 
@@ -118,11 +131,17 @@ def test_public_names_remain(tmp_path: Path, release: Path, sdk: str) -> None:
 @pytest.mark.parametrize(("release", "worker"), cases("shop.py", is_distinct_application))
 @pytest.mark.parametrize("sdk", SDKS)
 def test_application_works_with_either_sdk(
-    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, release: Path, sdk: str, worker: str
+    stack: contextlib.ExitStack,
+    tmp_path: Path,
+    taskd: Path,
+    clients_of: Clients,
+    release: Path,
+    sdk: str,
+    worker: str,
 ) -> None:
     """The current daemon starts on the release's data, in which a task and a run wait for a worker."""
     node = start_on_data(stack, taskd, release, tmp_path)
-    versions = {"released": unpack(release / "sdks.tar.gz", tmp_path / "sdks"), "current": CLIENTS}
+    versions = {version: clients_of(version, release) for version in ("released", "current")}
     projects = {name: install(stack, release, tmp_path / name, clients) for name, clients in versions.items()}
     projects[worker].worker(sdk, "shop", node.url, "--processes", "1", module="shop")
 
@@ -156,11 +175,17 @@ def test_waiting_work_finishes_with_the_current_sdk(
 @pytest.mark.parametrize(("release", "version"), cases("carts.py", is_distinct_data))
 @pytest.mark.parametrize("sdk", SDKS)
 def test_restarted_workflow_receives_its_stored_messages(
-    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, release: Path, sdk: str, version: str
+    stack: contextlib.ExitStack,
+    tmp_path: Path,
+    taskd: Path,
+    clients_of: Clients,
+    release: Path,
+    sdk: str,
+    version: str,
 ) -> None:
     cart = json.loads((release / "waiting.json").read_text())["carts"][sdk]
     node = start_on_data(stack, taskd, release, tmp_path)
-    project = install(stack, release, tmp_path, clients_of(version, release, tmp_path))
+    project = install(stack, release, tmp_path, clients_of(version, release))
     project.worker(sdk, "carts", node.url, "--processes", "1", module="carts")
 
     assert project.script(CARTS[sdk], node.url, CART=cart) == "all as it was\n"
@@ -174,11 +199,11 @@ def test_restarted_workflow_receives_its_stored_messages(
 
 @pytest.mark.parametrize(("release", "version"), cases("proj.py", is_distinct_data))
 def test_celery_reads_its_records_and_finishes_its_canvases(
-    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, release: Path, version: str
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, clients_of: Clients, release: Path, version: str
 ) -> None:
     waiting = json.loads((release / "waiting.json").read_text())
     node = start_on_data(stack, taskd, release, tmp_path, **LONG_RETENTION)
-    clients = clients_of(version, release, tmp_path)
+    clients = clients_of(version, release)
     project = install(stack, release, tmp_path, clients)
     # This tick uses the stored schedule, which a worker could replace.
     node.cli("schedule", "trigger", waiting["beat"])
@@ -200,12 +225,18 @@ def test_celery_reads_its_records_and_finishes_its_canvases(
 @pytest.mark.parametrize(("release", "version"), cases("chats.py", is_distinct_data))
 @pytest.mark.parametrize("sdk", SDKS)
 def test_chat_keeps_its_business_key_and_starts_its_successor(
-    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, release: Path, sdk: str, version: str
+    stack: contextlib.ExitStack,
+    tmp_path: Path,
+    taskd: Path,
+    clients_of: Clients,
+    release: Path,
+    sdk: str,
+    version: str,
 ) -> None:
     """The program also verifies that the replay repeats no step whose argument was discarded."""
     chat = json.loads((release / "waiting.json").read_text())["chats"][sdk]
     node = start_on_data(stack, taskd, release, tmp_path)
-    project = install(stack, release, tmp_path, clients_of(version, release, tmp_path))
+    project = install(stack, release, tmp_path, clients_of(version, release))
     project.worker(sdk, "chats", node.url, "--processes", "1", module="chats")
 
     assert project.script(CHATS[sdk], node.url, args=[chat]) == "all as it was\n"
@@ -213,11 +244,11 @@ def test_chat_keeps_its_business_key_and_starts_its_successor(
 
 @pytest.mark.parametrize(("release", "version"), cases("feed.py", is_distinct_data))
 def test_celery_queue_keeps_its_order(
-    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, release: Path, version: str
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, clients_of: Clients, release: Path, version: str
 ) -> None:
     last = json.loads((release / "waiting.json").read_text())["feed"]
     node = start_on_data(stack, taskd, release, tmp_path)
-    clients = clients_of(version, release, tmp_path)
+    clients = clients_of(version, release)
     project = install(stack, release, tmp_path, clients)
     flags = ["--celery", "feed", "--queue", "later", "--concurrency", "1"]
     worker = Process(

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use harness::{process, stats};
+use tooling::released;
 
 use crate::shell;
 use crate::workspace::Workspace;
@@ -28,6 +29,9 @@ pub(crate) struct Options {
     /// Run every step and then `cargo xtask suites`, as required before a release; takes hours
     #[arg(long, conflicts_with = "steps")]
     all: bool,
+    /// Omit these steps
+    #[arg(long, value_name = "STEP,…", value_delimiter = ',', hide_possible_values = true)]
+    skip: Vec<Step>,
     /// Run only these steps
     steps: Vec<Step>,
 }
@@ -64,7 +68,7 @@ enum Step {
     PublicApi,
     /// taskd and taskd-worker each compile without the tests' features; only when named, or with --all
     Product,
-    /// The Rust programs of `bench peers` pass clippy; only when named, or with --all
+    /// The Rust programs of `bench peers` pass clippy, if changed since the release; only when named, or with --all
     Peers,
     /// The docs of every crate build without a warning; only when named, or with --all
     Docs,
@@ -108,17 +112,18 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let steps = if options.steps.is_empty() { Step::value_variants() } else { &options.steps };
     let is_selected = |step: &&Step| **step <= Step::PublicApi || options.all || options.steps.contains(step);
     let mut steps: Vec<Step> = steps.iter().filter(is_selected).copied().collect();
+    steps.retain(|step| !options.skip.contains(step));
     // The script checks mostly wait for downloads on a fresh machine, so they run during the build.
     let overlaps = steps.contains(&Step::Scripts) && steps.contains(&Step::Clippy);
     steps.retain(|step| !overlaps || *step != Step::Scripts);
     let verdicts = thread::scope(|scope| {
-        let scripts = overlaps.then(|| scope.spawn(|| run_step(workspace, Step::Scripts, options.bless)));
+        let scripts = overlaps.then(|| scope.spawn(|| run_step(workspace, Step::Scripts, options)));
         let mut verdicts = Vec::new();
         for step in steps {
             if step >= Step::Clippy && verdicts.iter().any(|(_, verdict)| *verdict == Verdict::Failed) {
                 break;
             }
-            verdicts.push((step, run_step(workspace, step, options.bless)));
+            verdicts.push((step, run_step(workspace, step, options)));
         }
         verdicts.extend(scripts.map(|thread| (Step::Scripts, thread.join().unwrap_or(Verdict::Failed))));
         verdicts
@@ -145,14 +150,14 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
 }
 
 /// Runs a step and prints its outcome.
-fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Verdict {
+fn run_step(workspace: &Workspace, step: Step, options: &Options) -> Verdict {
     let name = step.name();
     println!("== {name}");
     let start = Instant::now();
     let passed = |()| Outcome::Passed;
     let done = match step {
         Step::Format => format(workspace).map(passed),
-        Step::Graph => depgraph::check(workspace, bless).map(passed),
+        Step::Graph => depgraph::check(workspace, options.bless).map(passed),
         Step::Prose => prose::run(workspace).map(passed),
         Step::Lock => lock_file(workspace).map(passed),
         Step::Clippy => clippy(workspace).map(passed),
@@ -161,13 +166,13 @@ fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Verdict {
         Step::Product => {
             ["taskd", "taskd-worker"].iter().try_for_each(|package| alone(workspace, package)).map(passed)
         }
-        Step::Peers => peers(workspace).map(passed),
+        Step::Peers => peers(workspace, options.all).map(passed),
         Step::Docs => docs(workspace).map(passed),
         Step::Book => book(workspace).map(passed),
         Step::Alone => {
             workspace.packages.iter().try_for_each(|package| alone(workspace, &package.name)).map(passed)
         }
-        Step::PublicApi => public_api(workspace, bless).map(passed),
+        Step::PublicApi => public_api(workspace, options.bless).map(passed),
         Step::Scripts => scripts::run(workspace).map(passed),
         Step::Shell => shell_scripts::run(workspace),
         Step::Deny => deny::policies(workspace),
@@ -198,7 +203,13 @@ fn format(workspace: &Workspace) -> Result<()> {
     [PEERS, FUZZ].iter().try_for_each(|manifest| cargo(workspace, &["fmt", "--check", manifest]))
 }
 
-fn peers(workspace: &Workspace) -> Result<()> {
+/// Lints the Rust programs of `bench peers`. Their dependencies take minutes to compile, so only `--all` repeats
+/// the check for the sources of the previous release, which have passed it.
+fn peers(workspace: &Workspace, always: bool) -> Result<()> {
+    if !always && released::PREVIOUS.has_same(workspace, "tests/bench/rust/src") {
+        println!("tests/bench/rust/src is unchanged since release {}", released::PREVIOUS.version);
+        return Ok(());
+    }
     let mut command = workspace.cargo(&["clippy", "--quiet", "--locked", PEERS, "--target-dir"]);
     command.arg(workspace.target.join("peers")).args(["--", "-D", "warnings"]);
     shell::run("cargo clippy for tests/bench/rust", &mut command)

@@ -32,6 +32,9 @@ pub(crate) struct Options {
     /// With --all, omit the short tier
     #[arg(long, requires = "all")]
     skip_short: bool,
+    /// With --all, run each scenario of the outbox and of workflows with only one of the SDKs
+    #[arg(long, requires = "all")]
+    sample: bool,
     /// Run the long tests instead: those that need a JVM or the whole machine, and full-size simulations
     #[arg(long, conflicts_with = "zookeeper")]
     long: bool,
@@ -75,7 +78,7 @@ fn run_selection(workspace: &Workspace, options: &Options) -> Result<Summary> {
         let installation = scope.spawn(|| {
             let rust = rust::Runner::install(workspace, selection, !options.args.is_empty())?;
             let Selection::Tier(tier) = selection else { return Ok((rust, None)) };
-            Ok((rust, Some(sdks::Runner::install(workspace, tier)?)))
+            Ok((rust, Some(sdks::Runner::install(workspace, tier, options.sample)?)))
         });
         Ok((selection.build(workspace)?, shell::join(installation)?))
     })?;
@@ -94,7 +97,7 @@ fn run_selection(workspace: &Workspace, options: &Options) -> Result<Summary> {
 }
 
 fn run_workers(workspace: &Workspace, options: &Options) -> Result<Summary> {
-    let sdks = sdks::Runner::install(workspace, Tier::All)?;
+    let sdks = sdks::Runner::install(workspace, Tier::All, options.sample)?;
     let taskd = workspace.build_taskd(if options.long { Profile::Release } else { Profile::Dev })?;
     if !options.long {
         workspace.build(sdks::RUST_WORKER, Profile::Dev)?;

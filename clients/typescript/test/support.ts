@@ -74,6 +74,8 @@ export class Program {
       TASKD_BEARER: "",
       TASKD_CA_FILE: "",
       NODE_TEST_CONTEXT: undefined,
+      // Node.js parses these certificates at each start, and only npm needs them.
+      NODE_EXTRA_CA_CERTS: file === process.execPath ? undefined : process.env["NODE_EXTRA_CA_CERTS"],
     };
     this.child = spawn(file, args, {
       cwd,

@@ -14,8 +14,10 @@ mod tests;
 use std::env::{self, consts::ARCH};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use harness::process;
 
 use self::cache::Cache;
 pub use self::list::RELEASES;
@@ -75,6 +77,12 @@ impl Release {
     pub fn find_or_skip(self) -> Result<Option<PathBuf>> {
         let found = if_available(self.find(&Workspace::load()?))?;
         Ok(found.inspect_err(|missing| harness::skip(&missing.to_string())).ok())
+    }
+
+    /// Returns true if the tracked files below `path` are known to equal those of the release.
+    pub fn has_same(self, workspace: &Workspace, path: &str) -> bool {
+        let mut git = Command::new("git");
+        process::succeeds(git.current_dir(&workspace.root).args(["diff", "--quiet", self.commit, "--", path]))
     }
 
     fn file_name(self) -> String {

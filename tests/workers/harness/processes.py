@@ -81,6 +81,8 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("TASKD_", "PG"))}
     # Otherwise, each of the many Python processes would compile the SDK again.
     inherited.pop("PYTHONDONTWRITEBYTECODE", None)
+    # Node.js would parse these certificates at each start, although it connects only to test servers.
+    inherited.pop("NODE_EXTRA_CA_CERTS", None)
     return {**inherited, **(extra or {})}
 
 

@@ -6,18 +6,18 @@ use super::list::{ALONE, BACKGROUND, Suite, suite};
 /// The steps mostly wait, and a compiler of the lowest priority uses the CPU time that they leave.
 #[rustfmt::skip]
 pub(super) const GATE: &[Suite] = &[
-    suite("gate-builds", 8, BACKGROUND, Own, "check product peers",
-        "The builds that use other features than the tests"),
+    suite("gate-builds", 8, BACKGROUND, Own, "check public-api product peers",
+        "The public API, and the builds with other features than the tests"),
     suite("gate-ordinary", 3, 100, Own, "faults --dev --parts ordinary --sample",
         "Six routine operations"),
     suite("gate-years", 2, 100, Own, "faults --dev --parts years --sample",
         "Three simulated years with small limits"),
     suite("gate-resets", 1, 100, Own, "faults --dev --parts resets --sample",
         "Blocked clients of a virtual IP"),
-    suite("gate-network", 1, 150, Own, "faults --dev --faults 6",
+    suite("gate-network", 1, 100, Own, "faults --dev --faults 6",
         "Six random network and node faults"),
     suite("gate-page", 1, 100, Own, "acceptance page --smoke",
         "Smoke test of the web UI in Chromium"),
-    suite("gate-tests", 15, ALONE, Own, "test --all --skip-short",
+    suite("gate-tests", 15, ALONE, Own, "test --all --skip-short --sample",
         "The tests that are neither short nor long"),
 ];

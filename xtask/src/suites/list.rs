@@ -187,6 +187,8 @@ pub(super) const SUITES: &[Suite] = &[
         "Snapshots, replicas and restarts of an outbox's database"),
     suite("outbox-libraries", 7, 100, Production, "test --workers --long test_outbox_python.py test_outbox_libraries.py",
         "Commits, rollbacks and migrations with each supported database library"),
+    suite("sdks", 10, ALONE, Own, "test --workers",
+        "The tests of the SDKs, with each scenario in both languages"),
     suite("released-sdks", 1, 100, Production, "test --workers --long test_released.py",
         "The applications of each release, with the SDKs that CI omits"),
     suite("overload", 13, ALONE, Production, "test --workers --long test_overload.py",

@@ -24,11 +24,6 @@ const SIMULATIONS: &str =
 const COMPUTING: &str = "(package(=dispatcher) & kind(lib) - test(/^tests::sweep::/)) \
     | (package(=taskd-runs) & kind(lib)) | package(=model)";
 
-/// Selects the test of the OpenAPI document. It has a build of its own, because its derives would slow down
-/// every other build.
-const OPENAPI: [&str; 3] =
-    ["--package=taskd-web", "--features=taskd-web/schema", "--filterset=test(/^api::document::/)"];
-
 /// The tests that the command line selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Selection {
@@ -133,19 +128,14 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs the tests without deadlines at the lowest priority, in the CPU time that waiting clusters leave.
-    fn run_in_background(&self, binaries: &Path) -> Result<[(&'static str, Vec<Outcome>); 3]> {
+    fn run_in_background(&self, binaries: &Path) -> Result<[(&'static str, Vec<Outcome>); 2]> {
         // On Linux, this affects only the calling thread and the processes that it starts.
         rustix::process::nice(shell::LOWEST_PRIORITY).context("failed to lower the priority")?;
-        let nextest = |args: &[&str]| {
-            // Two progress bars would overwrite each other.
-            let args = args.iter().chain(&["--profile=background", "--show-progress=none"]);
-            self.nextest(binaries, &args.map(|&arg| arg.to_owned()).collect::<Vec<_>>())
-        };
-        Ok([
-            ("Rust", nextest(&["--workspace", &format!("--filterset={}", computing(self.workspace))])?),
-            ("Rust", nextest(&OPENAPI)?),
-            ("Rust doctests", doctests::run(self.workspace)?),
-        ])
+        let filterset = format!("--filterset={}", computing(self.workspace));
+        // Two progress bars would overwrite each other.
+        let args = ["--workspace", &filterset, "--profile=background", "--show-progress=none"];
+        let simulations = self.nextest(binaries, &args.map(str::to_owned))?;
+        Ok([("Rust", simulations), ("Rust doctests", doctests::run(self.workspace)?)])
     }
 
     fn nextest(&self, binaries: &Path, args: &[String]) -> Result<Vec<Outcome>> {

@@ -39,6 +39,7 @@ const PYTEST_OPTIONS: &str = "--maxfail 3 -o faulthandler_timeout=400";
 pub(super) struct Runner<'a> {
     workspace: &'a Workspace,
     tier: Tier,
+    is_sample: bool,
     python: Result<PathBuf, Unavailable>,
     typescript: Result<PathBuf, Unavailable>,
     servers: Variables,
@@ -47,12 +48,12 @@ pub(super) struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     /// Installs the available tools, and builds the TypeScript SDK.
-    pub(super) fn install(workspace: &'a Workspace, tier: Tier) -> Result<Self> {
+    pub(super) fn install(workspace: &'a Workspace, tier: Tier, is_sample: bool) -> Result<Self> {
         let python = if_available(sdk::python(workspace))?;
         let typescript = if_available(sdk::build_typescript(workspace))?;
         let servers = if tier == Tier::Short { Variables::new() } else { tools::servers(workspace)? };
         let released = if tier == Tier::Short { Vec::new() } else { tools::released(workspace)? };
-        Ok(Self { workspace, tier, python, typescript, servers, released })
+        Ok(Self { workspace, tier, is_sample, python, typescript, servers, released })
     }
 
     /// Runs the suites from one queue, and prints the output of those that fail.
@@ -128,6 +129,7 @@ impl<'a> Runner<'a> {
         } else {
             command = Command::new(self.python.as_ref()?);
             command.args(["-m", "pytest", "--quiet", "-c", "pyproject.toml"]);
+            command.args((self.is_sample && project == Project::Workers).then_some("--sample"));
             command.arg(format!("--junitxml={}", report.path().display()));
         }
         process::without_settings(&mut command).current_dir(self.workspace.root.join(project.dir()));

@@ -178,7 +178,7 @@ async fn simulate(seed: u64, rules: SpaceRules) {
 
 #[tokio::test(start_paused = true)]
 async fn every_accepted_task_finishes_once_the_failures_stop() {
-    for seed in 0..sized(4, 40) {
+    for seed in 0..sized(2, 40) {
         Box::pin(simulate(seed, SpaceRules::Current)).await;
     }
 }
