@@ -200,7 +200,7 @@ fn cargo(workspace: &Workspace, args: &[&str]) -> Result<()> {
 
 fn format(workspace: &Workspace) -> Result<()> {
     cargo(workspace, &["fmt", "--all", "--check"])?;
-    [PEERS, FUZZ].iter().try_for_each(|manifest| cargo(workspace, &["fmt", "--check", manifest]))
+    cargo(workspace, &["fmt", "--check", FUZZ])
 }
 
 /// Lints the Rust programs of `bench peers`. Their dependencies take minutes to compile, so only `--all` repeats
@@ -211,7 +211,7 @@ fn peers(workspace: &Workspace, always: bool) -> Result<()> {
         return Ok(());
     }
     let mut command = workspace.cargo(&["clippy", "--quiet", "--locked", PEERS, "--target-dir"]);
-    command.arg(workspace.target.join("peers")).args(["--", "-D", "warnings"]);
+    command.arg(workspace.target.join("peers/rust")).args(["--", "-D", "warnings"]);
     shell::run("cargo clippy for tests/bench/rust", &mut command)
 }
 
