@@ -15,7 +15,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    # A run without caches takes about 45 minutes on two cores.
+    # This includes the build of the previous release if the cache lacks it.
     timeout-minutes: 90
     container:
       # The tests use Debian's ZooKeeper and Chromium. Keep the version equal to rust-toolchain.toml.

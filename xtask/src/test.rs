@@ -84,10 +84,10 @@ fn run_selection(workspace: &Workspace, options: &Options) -> Result<Summary> {
     })?;
     workspace.sync()?;
     let mut summary = Summary::default();
-    rust.run(&binaries, &options.args, &mut summary)?;
-    // Not concurrently, because some of the Rust tests have tight deadlines.
-    if let Some(sdks) = sdks {
-        sdks.run_suites(&binaries.join("taskd"), &mut summary)?;
+    let run_rust = |summary: &mut Summary| rust.run(&binaries, &options.args, summary);
+    match sdks {
+        Some(sdks) => sdks.run_suites(&binaries.join("taskd"), &mut summary, run_rust)?,
+        None => run_rust(&mut summary)?,
     }
     if selection == Selection::Tier(Tier::Short) {
         println!("\nThis was the short tier. `cargo xtask test --all` also runs the slower tests.");
@@ -106,7 +106,7 @@ fn run_workers(workspace: &Workspace, options: &Options) -> Result<Summary> {
     if options.long || !options.args.is_empty() {
         sdks.run_pytest(&taskd, options.long, &options.args, &mut summary)?;
     } else {
-        sdks.run_suites(&taskd, &mut summary)?;
+        sdks.run_suites(&taskd, &mut summary, |_| Ok(()))?;
     }
     Ok(summary)
 }

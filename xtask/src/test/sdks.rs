@@ -6,10 +6,11 @@ mod tools;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use harness::{lock, process, stats};
 use tooling::sdk;
 
@@ -27,6 +28,9 @@ pub(super) const RUST_WORKER: &str = "suite-worker";
 
 /// The suites mostly wait, but more of them at a time would overload two cores and miss their deadlines.
 const CONCURRENT_SUITES_MAX: usize = 4;
+
+/// Gives a suite that runs beside the Rust tests half of their weight in the scheduler.
+const EARLY_NICENESS: i32 = 3;
 
 /// The time limit for a suite. The longest takes about seven minutes on two slow cores.
 const SUITE_WITHIN: Duration = Duration::from_secs(900);
@@ -56,23 +60,46 @@ impl<'a> Runner<'a> {
         Ok(Self { workspace, tier, is_sample, python, typescript, servers, released })
     }
 
-    /// Runs the suites from one queue, and prints the output of those that fail.
-    pub(super) fn run_suites(&self, taskd: &Path, summary: &mut Summary) -> Result<()> {
-        println!("running the SDK suites");
-        let queue =
-            Mutex::new(SUITES.iter().filter(|suite| self.tier == Tier::All || suite.tier == self.tier));
-        let summary = Mutex::new(summary);
-        let next = || lock(&queue).next();
-        let work = || {
-            while let Some(suite) = next() {
+    /// Runs `first` and then the suites, and prints the output of those that fail. One light suite at a time
+    /// already runs during `first`, whose tests have tight deadlines but leave much of the CPU time unused.
+    pub(super) fn run_suites(
+        &self,
+        taskd: &Path,
+        summary: &mut Summary,
+        first: impl FnOnce(&mut Summary) -> Result<()>,
+    ) -> Result<()> {
+        let selected = SUITES.iter().filter(|suite| self.tier == Tier::All || suite.tier == self.tier);
+        let queue = Mutex::new(selected.collect::<Vec<_>>());
+        let finished = Mutex::new(Vec::new());
+        let take = |may_start: &dyn Fn(&Suite) -> bool| {
+            let mut queue = lock(&queue);
+            let index = queue.iter().position(|suite| may_start(suite))?;
+            Some(queue.remove(index))
+        };
+        let work = |may_start: &dyn Fn(&Suite) -> bool| {
+            while let Some(suite) = take(may_start) {
                 let outcomes = self.run_suite(suite, taskd)?;
-                lock(&summary).add(suite.project.name(), outcomes);
+                lock(&finished).push((suite.project.name(), outcomes));
             }
             Ok(())
         };
+        let is_early = AtomicBool::new(true);
         thread::scope(|scope| {
-            [work; CONCURRENT_SUITES_MAX].map(|work| scope.spawn(work)).into_iter().try_for_each(shell::join)
-        })
+            let early = scope.spawn(|| {
+                rustix::process::nice(EARLY_NICENESS).context("failed to lower the priority")?;
+                work(&|suite| suite.is_light && is_early.load(Ordering::Relaxed))
+            });
+            let result = first(summary);
+            is_early.store(false, Ordering::Relaxed);
+            result?;
+            println!("running the remaining SDK suites");
+            let others = [(); CONCURRENT_SUITES_MAX - 1].map(|()| scope.spawn(|| work(&|_| true)));
+            shell::join(early)?;
+            work(&|_| true)?;
+            others.into_iter().try_for_each(shell::join)
+        })?;
+        lock(&finished).drain(..).for_each(|(group, outcomes)| summary.add(group, outcomes));
+        Ok(())
     }
 
     /// Runs pytest in `tests/workers` with the user's arguments and visible output.

@@ -15,19 +15,20 @@ const OTHERS: &str = "OTHERS";
 /// The suites in the order in which they start. The slowest are first, so that none runs alone at the end.
 #[rustfmt::skip]
 pub(super) const SUITES: &[Suite] = &[
-    suite(Rest, Python, "Python SDK and examples", ". ../../examples OTHERS"),
+    light(Rest, Python, "Python SDK and examples", ". ../../examples OTHERS"),
     suite(Rest, Workers, "SDK conformance", "test_conformance.py"),
     suite(Rest, TypeScript, "TypeScript SDK", OTHERS),
-    suite(Rest, Workers, "outbox in Python", "test_outbox.py -k not(typescript)"),
-    suite(Rest, Workers, "workers under faults, and released SDKs", OTHERS),
-    suite(Rest, Workers, "outbox in TypeScript", "test_outbox.py -k typescript"),
-    suite(Rest, Workers, "Celery applications", "test_celery.py"),
-    suite(Rest, Workers, "relays and database libraries of the outbox",
+    light(Rest, Workers, "outbox in Python", "test_outbox.py -k not(typescript)"),
+    suite(Rest, Workers, "workers under faults, and other tests", OTHERS),
+    light(Rest, Workers, "released SDKs", "test_released.py"),
+    light(Rest, Workers, "outbox in TypeScript", "test_outbox.py -k typescript"),
+    light(Rest, Workers, "Celery applications", "test_celery.py"),
+    light(Rest, Workers, "relays and database libraries of the outbox",
         "test_outbox_relay.py test_outbox_python.py test_outbox_libraries.py"),
-    suite(Rest, Python, "Python wheels and quick start", "-m slow tests/test_quick_start.py"),
+    light(Rest, Python, "Python wheels and quick start", "-m slow tests/test_quick_start.py"),
     suite(Rest, Workers, "outbox under faults, and compared with direct submission",
         "test_outbox_faults.py test_outbox_differential.py"),
-    suite(Rest, Workers, "workflows", "test_workflows.py"),
+    light(Rest, Workers, "workflows", "test_workflows.py"),
     suite(Rest, Workers, "workflows under faults, and with snapshots, the archive and hooks",
         "test_workflow_faults.py test_workflow_carts.py test_workflow_operations.py"),
     suite(Rest, Workers, "messages, children, repairs and examples of workflows",
@@ -35,10 +36,10 @@ pub(super) const SUITES: &[Suite] = &[
          test_workflow_examples.py test_workflow_properties.py test_workflow_traffic.py \
          test_workflow_deployments.py"),
     suite(Rest, TypeScript, "npm package and quick start", "build/quick-start.js"),
-    suite(Short, Python, "core of the Python SDK",
+    light(Short, Python, "core of the Python SDK",
         "tests/test_definitions.py tests/test_json.py tests/test_replay.py tests/test_tasks.py \
          tests/test_values.py"),
-    suite(Short, TypeScript, "core of the TypeScript SDK",
+    light(Short, TypeScript, "core of the TypeScript SDK",
         "build/cluster.test.js build/decisions.test.js build/encoding.test.js build/workflows.test.js"),
 ];
 
@@ -95,10 +96,16 @@ pub(super) struct Suite {
     pub(super) project: Project,
     pub(super) name: &'static str,
     args: &'static str,
+    /// True if the suite runs one small scenario at a time, and so can share the machine with tight deadlines.
+    pub(super) is_light: bool,
 }
 
 const fn suite(tier: Tier, project: Project, name: &'static str, args: &'static str) -> Suite {
-    Suite { tier, project, name, args }
+    Suite { tier, project, name, args, is_light: false }
+}
+
+const fn light(tier: Tier, project: Project, name: &'static str, args: &'static str) -> Suite {
+    Suite { is_light: true, ..suite(tier, project, name, args) }
 }
 
 impl Suite {
