@@ -36,7 +36,9 @@ impl<S> TimeoutStream<S> {
     fn bounded<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if done.is_ready() {
             self.waits = None;
-            if std::mem::take(&mut self.closed) {
+            // hyper also flushes without having written anything. Waking it then would start an endless loop.
+            if self.closed && !self.owes {
+                self.closed = false;
                 context.waker().wake_by_ref();
             }
             return done;
@@ -107,6 +109,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Wake, Waker};
+
     use futures::FutureExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -140,5 +145,33 @@ mod tests {
         assert!(server.read(&mut request).now_or_never().is_none(), "the answer is due");
         server.write_all(b"yes").await.unwrap();
         assert_eq!(server.read(&mut request).await.unwrap(), 0);
+    }
+
+    #[derive(Default)]
+    struct Wakes(AtomicUsize);
+
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[tokio::test]
+    async fn withheld_eof_wakes_the_connection_only_after_the_response_starts() {
+        let (mut client, stream) = tokio::io::duplex(10);
+        let mut server = TimeoutStream::new(stream, Duration::from_secs(30), Arc::default());
+        client.write_all(b"request").await.unwrap();
+        client.shutdown().await.unwrap();
+        assert_eq!(server.read(&mut [0; 8]).await.unwrap(), 7);
+
+        let wakes = Arc::new(Wakes::default());
+        let waker = Waker::from(Arc::clone(&wakes));
+        let context = &mut Context::from_waker(&waker);
+        let mut server = Pin::new(&mut server);
+        assert!(server.as_mut().poll_read(context, &mut ReadBuf::new(&mut [0; 8])).is_pending());
+        assert!(server.as_mut().poll_flush(context).is_ready());
+        assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
+        assert!(server.as_mut().poll_write(context, b"response").is_ready());
+        assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     }
 }
