@@ -13,7 +13,7 @@ pub(crate) fn tokens(mut text: &str) -> Vec<&str> {
         let (token, rest) = text.split_at(length);
         let is_comment = token.starts_with("//") || token.starts_with("/*");
         tokens.extend((!first.is_whitespace() && !is_comment).then_some(token));
-        text = rest;
+        text = rest.trim_ascii_start();
     }
     tokens
 }

@@ -29,6 +29,9 @@ pub(super) const RUST_WORKER: &str = "suite-worker";
 /// The suites mostly wait, but more of them at a time would overload two cores and miss their deadlines.
 const CONCURRENT_SUITES_MAX: usize = 4;
 
+/// The number of light suites that run beside the Rust tests.
+const EARLY_SUITES_MAX: usize = 2;
+
 /// Gives a suite that runs beside the Rust tests half of their weight in the scheduler.
 const EARLY_NICENESS: i32 = 3;
 
@@ -60,8 +63,8 @@ impl<'a> Runner<'a> {
         Ok(Self { workspace, tier, is_sample, python, typescript, servers, released })
     }
 
-    /// Runs `first` and then the suites, and prints the output of those that fail. One light suite at a time
-    /// already runs during `first`, whose tests have tight deadlines but leave much of the CPU time unused.
+    /// Runs `first` and then the suites, and prints the output of those that fail. Light suites already
+    /// run during `first`, whose tests have tight deadlines but leave much of the CPU time unused.
     pub(super) fn run_suites(
         &self,
         taskd: &Path,
@@ -84,19 +87,22 @@ impl<'a> Runner<'a> {
             Ok(())
         };
         let is_early = AtomicBool::new(true);
+        let work_early = || {
+            rustix::process::nice(EARLY_NICENESS).context("failed to lower the priority")?;
+            work(&|suite| suite.is_light && is_early.load(Ordering::Relaxed))
+        };
         thread::scope(|scope| {
-            let early = scope.spawn(|| {
-                rustix::process::nice(EARLY_NICENESS).context("failed to lower the priority")?;
-                work(&|suite| suite.is_light && is_early.load(Ordering::Relaxed))
-            });
+            let early = [(); EARLY_SUITES_MAX].map(|()| scope.spawn(work_early));
             let result = first(summary);
             is_early.store(false, Ordering::Relaxed);
             result?;
             println!("running the remaining SDK suites");
-            let others = [(); CONCURRENT_SUITES_MAX - 1].map(|()| scope.spawn(|| work(&|_| true)));
-            shell::join(early)?;
-            work(&|_| true)?;
-            others.into_iter().try_for_each(shell::join)
+            // Only root can raise a thread's priority again, so a new thread replaces each early one.
+            let successors =
+                early.map(|thread| scope.spawn(|| shell::join(thread).and_then(|()| work(&|_| true))));
+            let others =
+                [(); CONCURRENT_SUITES_MAX - EARLY_SUITES_MAX].map(|()| scope.spawn(|| work(&|_| true)));
+            successors.into_iter().chain(others).try_for_each(shell::join)
         })?;
         lock(&finished).drain(..).for_each(|(group, outcomes)| summary.add(group, outcomes));
         Ok(())

@@ -10,6 +10,7 @@ use proto::worker::WorkerOutcome;
 use proto::workflow::{Continuation, Decision, Replay};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use task_engine::testing::sized;
 use task_engine::testing::workers::KIND;
 use task_store::Database;
 
@@ -48,7 +49,7 @@ fn execute(shop: &mut Shop, attempt: proto::AttemptId, outcome: WorkerOutcome, r
 
 #[test]
 fn every_log_prefix_leads_to_one_task_per_step_and_to_replays_that_only_grow() {
-    for seed in 0..150 {
+    for seed in 0..sized(50, 300) {
         let mut rng = StdRng::seed_from_u64(seed);
         // Small records move decisions and results into entries of their own.
         let mut shop = Shop::with(|it| it.payload_inline_max = if seed % 2 == 0 { 4_096 } else { 8 });

@@ -7,7 +7,7 @@ use proto::worker::WorkerOutcome;
 use proto::workflow::{Decision, MESSAGES_MAX, PUBLISHED_BYTES_MAX, Replay};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use task_engine::testing::{LeaderCore, levels};
+use task_engine::testing::{LeaderCore, levels, sized};
 
 use super::fixture::{
     Shop, any, child, cleanup, decision, message, outcomes, receive, restart, results, run, signal, sleep,
@@ -160,7 +160,8 @@ fn collect(payload: &str, replay: &Replay) -> Decision {
 #[test]
 fn every_acknowledged_message_is_received_once_and_in_order_whichever_prefix_of_the_log_survives() {
     let mut total = 0;
-    for seed in 0..200 {
+    let seeds = sized(50, 400);
+    for seed in 0..seeds {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut shop = Shop::new();
         let id = shop.submit(workflow());
@@ -196,7 +197,7 @@ fn every_acknowledged_message_is_received_once_and_in_order_whichever_prefix_of_
         assert_eq!(shop.leader.result(id).result, Some(expected), "seed {seed}");
         total += number;
     }
-    assert!(total > 600, "{total}");
+    assert!(total > 3 * seeds, "{total}");
 }
 
 fn publishing(values: &[(&str, &str)], decision: Decision) -> Decision {
