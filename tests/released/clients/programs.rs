@@ -1,8 +1,10 @@
 //! Runs the Rust program of each release with the current library. `build.rs` generates a module
 //! `release_N` for each of them, so that one executable contains them all.
 
-// The workspace's rules, such as its ban on `tokio::spawn`, do not apply to the programs of users.
-#![allow(clippy::all)]
+#![expect(
+    clippy::all,
+    reason = "rules such as the ban on `tokio::spawn` do not apply to the programs of users"
+)]
 
 use std::fmt::Debug;
 

@@ -15,7 +15,7 @@ impl Fences {
     /// `worker_silence_max` after its latest request.
     ///
     /// # Errors
-    /// It is a member or was heard recently, or this leader has not served for long enough to know that.
+    /// The node is a member, has sent a request recently, or may have done so before this leader took over.
     pub(crate) fn check_absent(
         &self,
         now: Now,
