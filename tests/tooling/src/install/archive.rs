@@ -1,11 +1,10 @@
 //! Installs the S3 servers and the SQL engine that the archive is tested with.
 
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::Result;
 
-use super::pinned::{install_if_changed, wheels};
+use super::pinned::{install_if_changed, uv_install, wheels};
 use super::{conda_package, run_installer};
 use crate::workspace::Workspace;
 
@@ -16,14 +15,11 @@ const SEAWEEDFS_VERSION: &str = "4.18";
 pub fn moto_and_duckdb(workspace: &Workspace) -> Result<PathBuf> {
     let requirements = workspace.root.join(PACKAGES).join("requirements.txt");
     let dir = workspace.target.join("tools/archive");
-    // Installing uv first takes a third of the time that pip needs for these packages.
     let with_uv = install_if_changed(&requirements, &dir, || {
-        let mut uv = Command::new(wheels(workspace, "tests/tooling/pins/uv", "uv")?.join("bin/uv"));
-        uv.args(["pip", "install", "--quiet", "--no-cache", "--no-deps", "--only-binary", ":all:"]);
-        uv.args(["--no-python-downloads", "--python", "python3", "--target"]).arg(&dir);
+        let mut uv = uv_install(workspace)?;
+        uv.args(["--no-deps", "--only-binary", ":all:", "--python", "python3", "--target"]).arg(&dir);
         run_installer(uv.arg("--requirements").arg(&requirements))
     });
-    // uv does not read pip's configuration, which may name the only reachable index.
     with_uv.map(|()| dir).or_else(|_| wheels(workspace, PACKAGES, "archive"))
 }
 

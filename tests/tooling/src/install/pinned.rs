@@ -47,12 +47,26 @@ pub fn virtual_env(workspace: &Workspace, requirements: &str, name: &str) -> Res
     require_version(base, PYTHON_MIN)?;
     install_if_changed(&requirements, &dir, || {
         run_installer(Command::new(base).args(["-m", "venv", "--clear"]).arg(&dir))?;
+        let with_uv = uv_install(workspace).and_then(|mut uv| {
+            run_installer(uv.arg("--python").arg(&python).arg("--requirements").arg(&requirements))
+        });
+        if with_uv.is_ok() {
+            return Ok(());
+        }
         let mut pip = Command::new(&python);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input"]);
         // Few of the modules are ever imported.
         run_installer(pip.args(["--no-compile", "--requirement"]).arg(&requirements))
     })?;
     Ok(python)
+}
+
+/// Returns the command `uv pip install`. Installing uv and using it takes a third of the time that pip needs.
+/// Callers fall back to pip, because uv does not read pip's configuration, which may name the only index.
+pub(super) fn uv_install(workspace: &Workspace) -> Result<Command> {
+    let mut uv = Command::new(wheels(workspace, "tests/tooling/pins/uv", "uv")?.join("bin/uv"));
+    uv.args(["pip", "install", "--quiet", "--no-cache", "--no-python-downloads"]);
+    Ok(uv)
 }
 
 /// Selects the interpreter for virtual environments. The distribution's is preferred if it has the same minor
