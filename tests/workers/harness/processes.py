@@ -26,12 +26,16 @@ _reservations: list[socket.socket] = []
 def poll(what: str, probe: Callable[[], T | None], timeout_s: float = DEADLINE_S) -> T:
     """Returns the first true value that `probe` returns."""
     deadline, pause_s = time.monotonic() + timeout_s, 0.01
-    while not (value := probe()):
-        if time.monotonic() > deadline:
+    while True:
+        start = time.monotonic()
+        if value := probe():
+            return value
+        now = time.monotonic()
+        if now > deadline:
             raise TimeoutError(f"timed out after {timeout_s} s waiting for {what}")
-        time.sleep(pause_s)
+        # Many probes start a process or open a database connection, and must leave CPU time for the others.
+        time.sleep(max(pause_s, min(4 * (now - start), 0.25)))
         pause_s = min(pause_s * 1.5, 0.1)
-    return value
 
 
 def free_port(offsets: Sequence[int] = (0,)) -> int:

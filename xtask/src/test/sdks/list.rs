@@ -17,10 +17,10 @@ const OTHERS: &str = "OTHERS";
 pub(super) const SUITES: &[Suite] = &[
     light(Rest, Python, "Python SDK and examples", ". ../../examples OTHERS"),
     suite(Rest, Workers, "SDK conformance", "test_conformance.py"),
-    suite(Rest, TypeScript, "TypeScript SDK", OTHERS),
+    light(Rest, TypeScript, "TypeScript SDK", OTHERS),
     light(Rest, Workers, "outbox in Python", "test_outbox.py -k not(typescript)"),
     suite(Rest, Workers, "workers under faults, and other tests", OTHERS),
-    suite(Rest, Workers, "examples of the README and of cleanups", "test_readme.py test_cleanup_examples.py"),
+    light(Rest, Workers, "examples of the README and of cleanups", "test_readme.py test_cleanup_examples.py"),
     light(Rest, Workers, "released SDKs", "test_released.py"),
     light(Rest, Workers, "outbox in TypeScript", "test_outbox.py -k typescript"),
     light(Rest, Workers, "Celery applications", "test_celery.py"),
@@ -33,11 +33,11 @@ pub(super) const SUITES: &[Suite] = &[
     light(Rest, Workers, "workflows", "test_workflows.py"),
     suite(Rest, Workers, "workflows under faults, and with snapshots, the archive and hooks",
         "test_workflow_faults.py test_workflow_carts.py test_workflow_operations.py"),
-    suite(Rest, Workers, "messages, children, repairs and examples of workflows",
+    light(Rest, Workers, "messages, children, repairs and examples of workflows",
         "test_workflow_messages.py test_workflow_children.py test_workflow_repairs.py \
          test_workflow_examples.py test_workflow_properties.py test_workflow_traffic.py \
          test_workflow_deployments.py"),
-    suite(Rest, TypeScript, "npm package and quick start", "build/quick-start.js"),
+    light(Rest, TypeScript, "npm package and quick start", "build/quick-start.js"),
     light(Short, Python, "core of the Python SDK",
         "tests/test_definitions.py tests/test_json.py tests/test_replay.py tests/test_tasks.py \
          tests/test_values.py"),
