@@ -144,6 +144,7 @@ def test_a_row_of_a_released_sdk_is_relayed(
     ledger.wait_for(sent=1)
 
 
+@pytest.mark.each_sdk
 def test_handles_before_and_after_the_relay(ledger: Ledger, node: Node) -> None:
     text = "it's \\ 100% :id %(id)s é \0"
     kept, rolled_back = ledger.add(text, fair=text.strip("\0")), ledger.add("no", end="rollback")

@@ -224,6 +224,7 @@ def test_the_rows_that_a_round_sorts_are_bounded_across_kinds(kinds: int, depth:
     assert set(table.oldest.call_args.args[0].values()) == {depth}
 
 
+@pytest.mark.each_sdk
 @pytest.mark.parametrize("fault", ["error", "exit"])
 def test_a_relay_that_cannot_load_its_app_degrades_the_cluster(
     ledger: Ledger, taskd: Path, tmp_path: Path, fault: str

@@ -68,7 +68,7 @@ enum Step {
     PublicApi,
     /// taskd and taskd-worker each compile without the tests' features; only when named, or with --all
     Product,
-    /// The Rust programs of `bench peers` pass clippy, if changed since the release; only when named, or with --all
+    /// Changed Rust programs of `bench peers` pass clippy; only when named, or with --all
     Peers,
     /// The docs of every crate build without a warning; only when named, or with --all
     Docs,
@@ -166,7 +166,7 @@ fn run_step(workspace: &Workspace, step: Step, options: &Options) -> Verdict {
         Step::Product => {
             ["taskd", "taskd-worker"].iter().try_for_each(|package| alone(workspace, package)).map(passed)
         }
-        Step::Peers => peers(workspace, options.all).map(passed),
+        Step::Peers => peers(workspace, options.all),
         Step::Docs => docs(workspace).map(passed),
         Step::Book => book(workspace).map(passed),
         Step::Alone => {
@@ -203,16 +203,18 @@ fn format(workspace: &Workspace) -> Result<()> {
     cargo(workspace, &["fmt", "--check", FUZZ])
 }
 
-/// Lints the Rust programs of `bench peers`. Their dependencies take minutes to compile, so only `--all` repeats
-/// the check for the sources of the previous release, which have passed it.
-fn peers(workspace: &Workspace, always: bool) -> Result<()> {
+/// Lints the Rust programs of `bench peers`. Their dependencies take minutes to compile, so only `--all`
+/// repeats the check for the sources of the previous release. [`public_api`] covers what they use of taskd.
+fn peers(workspace: &Workspace, always: bool) -> Result<Outcome> {
     if !always && released::PREVIOUS.has_same(workspace, "tests/bench/rust/src") {
-        println!("tests/bench/rust/src is unchanged since release {}", released::PREVIOUS.version);
-        return Ok(());
+        let version = released::PREVIOUS.version;
+        return Ok(Outcome::Skipped(format!(
+            "tests/bench/rust/src is unchanged since {version}; --all checks it"
+        )));
     }
     let mut command = workspace.cargo(&["clippy", "--quiet", "--locked", PEERS, "--target-dir"]);
     command.arg(workspace.target.join("peers/rust")).args(["--", "-D", "warnings"]);
-    shell::run("cargo clippy for tests/bench/rust", &mut command)
+    shell::run("cargo clippy for tests/bench/rust", &mut command).map(|()| Outcome::Passed)
 }
 
 /// Fails when a lock file lags behind its manifests, which a fresh clone would only notice much later.

@@ -9,6 +9,8 @@ from harness.sdks import CLIENTS, SDKS
 
 # The fixtures that repeat a scenario of the outbox or of workflows for each SDK.
 FIXTURES = ("ledger", "site")
+# The markers of tests that are never omitted.
+EXEMPT = ("long", "each_sdk")
 GUARANTEES = CLIENTS.parent / "docs/internals/verification.md"
 
 
@@ -19,7 +21,7 @@ def omitted(items: list[pytest.Item]) -> set[pytest.Item]:
     for item in items:
         parameters = item.callspec.params if hasattr(item, "callspec") else {}
         for fixture in FIXTURES:
-            if parameters.get(fixture) in SDKS and not item.get_closest_marker("long"):
+            if parameters.get(fixture) in SDKS and not any(map(item.get_closest_marker, EXEMPT)):
                 name = item.name.partition("[")[0]
                 scenarios[f"{item.path.name}::{name}"][parameters[fixture]].append(item)
     return {

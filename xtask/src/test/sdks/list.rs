@@ -12,7 +12,7 @@ use crate::test::tier::Tier::{self, Rest, Short};
 /// Stands for the test files of a project that no suite names, so that a new file is never omitted.
 const OTHERS: &str = "OTHERS";
 
-/// The suites in the order in which they start. The slowest are first, so that none runs alone at the end.
+/// The suites. The light ones start first, and each group in this order, so that no slow suite runs last.
 #[rustfmt::skip]
 pub(super) const SUITES: &[Suite] = &[
     light(Rest, Python, "Python SDK and examples", ". ../../examples OTHERS"),
@@ -98,7 +98,7 @@ pub(super) struct Suite {
     pub(super) project: Project,
     pub(super) name: &'static str,
     args: &'static str,
-    /// True if the suite runs one small scenario at a time, and so can share the machine with tight deadlines.
+    /// True if the suite runs one small scenario at a time, and so can run beside tight deadlines.
     pub(super) is_light: bool,
 }
 
