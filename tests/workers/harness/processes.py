@@ -85,8 +85,10 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("TASKD_", "PG"))}
     # Otherwise, each of the many Python processes would compile the SDK again.
     inherited.pop("PYTHONDONTWRITEBYTECODE", None)
-    # Node.js would parse these certificates at each start, although it connects only to test servers.
-    inherited.pop("NODE_EXTRA_CA_CERTS", None)
+    # Node.js would parse the system's certificates at each start, although it connects only to test servers.
+    # The soak passes the certificate of its cluster in the same variable.
+    if inherited.get("NODE_EXTRA_CA_CERTS", "").startswith("/etc/"):
+        del inherited["NODE_EXTRA_CA_CERTS"]
     return {**inherited, **(extra or {})}
 
 
