@@ -85,8 +85,8 @@ fn the_kernel_removes_what_is_not_renewed_never_early_and_within_its_second() {
                         // The address expired after the previous query started, and before this one returned.
                         let (least, most) = (there, before.elapsed());
                         let valid = Duration::from_secs(valid);
-                        // A jiffy is at most 10 ms.
-                        assert!(most + Duration::from_millis(10) >= valid, "{address} went early: {most:?}");
+                        // The kernel adds 20 ms to an address's age, and a jiffy is at most 10 ms.
+                        assert!(most + Duration::from_millis(30) >= valid, "{address} went early: {most:?}");
                         let late = least.saturating_sub(valid);
                         let bound = Duration::from_millis(1_100) + stopwatch.lost_since(after + valid);
                         assert!(late <= bound, "{address} stayed {late:?} too long");
