@@ -63,15 +63,7 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
 
     use super::*;
-
-    #[derive(Default)]
-    struct Wakes(AtomicUsize);
-
-    impl Wake for Wakes {
-        fn wake(self: Arc<Self>) {
-            self.0.fetch_add(1, Ordering::Relaxed);
-        }
-    }
+    use crate::tests::Wakes;
 
     #[test]
     fn the_task_is_woken_only_between_polls_or_to_yield() {
@@ -87,9 +79,9 @@ mod tests {
             }));
             let (mut outer, waker) = (pin!(repoll(inner)), Waker::from(Arc::clone(&wakes)));
             assert!(outer.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-            assert_eq!((polls.load(Ordering::Relaxed), wakes.0.load(Ordering::Relaxed)), expected);
+            assert_eq!((polls.load(Ordering::Relaxed), wakes.count()), expected);
             latest.wake();
-            assert_eq!(wakes.0.load(Ordering::Relaxed), expected.1 + 1);
+            assert_eq!(wakes.count(), expected.1 + 1);
         }
     }
 }

@@ -5,7 +5,9 @@ mod connections;
 mod graphs;
 mod streams;
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::Wake;
 use std::time::Duration;
 
 use access::{BadToken, Grants, Role};
@@ -24,6 +26,22 @@ const TASK: &str = "0123456789abcdef0123456789abcdef";
 
 type Asked = Arc<Mutex<Vec<ApiRequest>>>;
 type OutputOverride = Arc<dyn Fn() -> Option<Result<OutputChunk, ApiError>> + Send + Sync>;
+
+/// A waker that counts its calls.
+#[derive(Default)]
+pub(crate) struct Wakes(AtomicUsize);
+
+impl Wakes {
+    pub(crate) fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Wake for Wakes {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
 
 /// A mock node with one finished task, whose output is the lines `a`, `b` and `c`.
 #[derive(Clone, Default)]

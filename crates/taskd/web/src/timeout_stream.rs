@@ -109,13 +109,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::task::{Wake, Waker};
+    use std::task::Waker;
 
     use futures::FutureExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
+    use crate::tests::Wakes;
 
     #[tokio::test(start_paused = true)]
     async fn only_a_client_that_takes_nothing_is_given_up() {
@@ -147,15 +147,6 @@ mod tests {
         assert_eq!(server.read(&mut request).await.unwrap(), 0);
     }
 
-    #[derive(Default)]
-    struct Wakes(AtomicUsize);
-
-    impl Wake for Wakes {
-        fn wake(self: Arc<Self>) {
-            self.0.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
     #[tokio::test]
     async fn withheld_eof_wakes_the_connection_only_after_the_response_starts() {
         let (mut client, stream) = tokio::io::duplex(10);
@@ -170,8 +161,8 @@ mod tests {
         let mut server = Pin::new(&mut server);
         assert!(server.as_mut().poll_read(context, &mut ReadBuf::new(&mut [0; 8])).is_pending());
         assert!(server.as_mut().poll_flush(context).is_ready());
-        assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
+        assert_eq!(wakes.count(), 0);
         assert!(server.as_mut().poll_write(context, b"response").is_ready());
-        assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
+        assert_eq!(wakes.count(), 1);
     }
 }

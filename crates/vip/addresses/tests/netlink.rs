@@ -59,7 +59,7 @@ fn gone(event: &NetEvent, address: IpNet) -> Option<Address> {
 }
 
 #[test]
-fn the_kernel_removes_what_is_not_renewed_never_early_and_within_its_second() {
+fn the_kernel_removes_an_address_within_a_second_of_its_expiry() {
     let Some(space) = Space::create(CABLE) else { return };
     space.enter(async || {
         let kernel = Netlink::open().unwrap();
