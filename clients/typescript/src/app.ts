@@ -32,7 +32,7 @@ import { versionProblem } from "./versions.js";
 /** The settings of an app. */
 export interface AppOptions {
   /** Selects the recommended defaults of a release, which the other options override. */
-  edition?: "0.5" | "0.6" | undefined;
+  edition?: "0.5" | "0.6" | "0.7" | undefined;
   /** `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`; several nodes are separated by commas. The default is `TASKD_URL`. */
   url?: string | undefined;
   /** The bearer token. The default is `TASKD_BEARER`. */
@@ -110,7 +110,7 @@ export class App {
   }
 
   /**
-   * Defines the workflow `APP.NAME`. Its function takes a `Flow` before its arguments. The function is replayed after each wait, so it
+   * Defines the workflow `APP.NAME`. Its function takes a `Flow` before its arguments. The function can be replayed at any wait, so it
    * must be deterministic, await only its flow, and leave all effects to its steps.
    */
   workflow<A extends unknown[], R>(
@@ -243,6 +243,8 @@ export class App {
         captureLogs: this.#options.captureLogs ?? this.#defaults.captureLogs,
         hasSpans: this.#defaults.spans && hasTracer(),
         hasOutbox: this.#outbox !== undefined,
+        parks: this.#defaults.parks,
+        hasDecisionSlots: this.#defaults.decisionSlots,
         schedules: Array.from(this.#schedules, ([name, body]) => [name, body()]),
         settings: resolveSettings(this.#options),
       }),
@@ -265,14 +267,14 @@ export class App {
         if (errors.length > 0) throw new AggregateError(errors, "a shutdown hook failed");
       },
       current: () => currentAttempt.getStore()?.start,
-      execute: (start, controls, stub) => {
+      execute: (start, controls, stub, parking) => {
         if (stub) return execute(stub.definition, { ...environment, client: stub.client }, start, controls);
         const definition = this.#definitions.get(start.kind);
         if (!definition)
           return decline(`the app ${this.name} does not define ${start.kind}`, UNKNOWN_KIND_DELAY_MS);
         const problem = versionProblem(start, this.#definitions);
         if (problem) return decline(problem, OLD_VERSION_DELAY_MS);
-        return execute(definition, environment, start, controls);
+        return execute(definition, environment, start, controls, parking);
       },
       check: async (start) => {
         const message = versionProblem(start, this.#definitions);

@@ -16,7 +16,7 @@ export interface Codec {
 /** The only key of an object that contains the output of a codec. */
 const TAG = "$codec";
 /** The only key of a result that has no JSON form. Its value is the reason. The Python SDK uses the same key. */
-const UNSERIALIZABLE = "$unserializable";
+export const UNSERIALIZABLE = "$unserializable";
 
 /** @internal */
 export function encodeArguments(args: unknown[], name: string, codec: Codec | undefined): string {
@@ -64,9 +64,20 @@ export function encodeResult(result: unknown, codec: Codec | undefined): string 
 /** @internal */
 export function decodeResult(id: string, text: string | undefined, codec: Codec | undefined): unknown {
   const json: unknown = JSON.parse(text ?? "null");
-  if (typeof json === "object" && json !== null && UNSERIALIZABLE in json && Object.keys(json).length === 1)
-    throw new TaskdError(`task ${id} succeeded, but its result could not be stored: ${json[UNSERIALIZABLE]}`);
+  const reason = unserializableReason(json);
+  if (reason !== undefined)
+    throw new TaskdError(`task ${id} succeeded, but its result could not be stored: ${reason}`);
   return decode(json, codec);
+}
+
+/**
+ * Returns the reason why a result had no JSON form, if `json` stands for such a result.
+ *
+ * @internal
+ */
+export function unserializableReason(json: unknown): string | undefined {
+  if (typeof json !== "object" || json === null || !(UNSERIALIZABLE in json)) return undefined;
+  return Object.keys(json).length === 1 ? String(json[UNSERIALIZABLE]) : undefined;
 }
 
 /**

@@ -3,6 +3,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import type { TaskFailed } from "./errors.js";
 import type { Json } from "./json.js";
 import type { Start } from "./protocol.js";
+import type { EncodedArguments } from "./replay/deferral.js";
 
 /** The schedule that created a task or its run. */
 export interface Origin {
@@ -74,8 +75,10 @@ export interface RunningReplay {
   abort(error: unknown): void;
   /** Reports that the function calls a task directly. */
   checkDirectCall(kind: string): void;
-  /** Returns `LimitExceeded` for an exceeded limit if the app has an edition, and otherwise `error`. */
-  convertLimit(error: unknown): unknown;
+  /** Calls `encode` for `task.step()`, unless the replay can defer that. */
+  encodeArguments(encode: () => string): EncodedArguments;
+  /** Returns the error that `task.step()` throws. With an edition, an exceeded limit is `LimitExceeded`. */
+  rejectStep(error: unknown): unknown;
   /** Replaces a combinator of `Promise`, such as `race`. */
   combine(name: string, members: unknown): Promise<unknown>;
   /** Returns true if a line of output repeats that of an earlier replay, and must not be written now. */
@@ -87,16 +90,16 @@ export interface RunningReplay {
  *
  * @internal
  */
-export const currentAttempt = new AsyncLocalStorage<
-  | {
-      start: Start;
-      traceparent: string | undefined;
-      context(): Context;
-      /** Set while a workflow function runs. */
-      replay?: RunningReplay;
-    }
-  | undefined
->();
+export interface RunningAttempt {
+  start: Start;
+  traceparent: string | undefined;
+  context(): Context;
+  /** Set while a workflow function runs. */
+  replay?: RunningReplay;
+}
+
+/** @internal */
+export const currentAttempt = new AsyncLocalStorage<RunningAttempt | undefined>();
 
 /**
  * Rejects an action that every replay of a workflow function would repeat.

@@ -13,6 +13,12 @@ export interface Defaults {
   readonly unwindOnRestart: boolean;
   /** True if the cluster deletes the large arguments of a workflow's successful steps. */
   readonly discardArguments: boolean;
+  /** True if a wait parks a workflow function, which the next decision resumes. */
+  readonly parks: boolean;
+  /** True if decisions do not occupy the slots of tasks. */
+  readonly decisionSlots: boolean;
+  /** True if the results of workflows and their steps must be decodable. */
+  readonly validatesResults: boolean;
 }
 
 const NO_EDITION: Defaults = {
@@ -21,13 +27,18 @@ const NO_EDITION: Defaults = {
   spans: false,
   unwindOnRestart: false,
   discardArguments: false,
+  parks: false,
+  decisionSlots: false,
+  validatesResults: false,
 };
 const EDITION_0_5: Defaults = { ...NO_EDITION, captureLogs: true, strictReplay: true, spans: true };
 const EDITION_0_6: Defaults = { ...EDITION_0_5, unwindOnRestart: true, discardArguments: true };
+const EDITION_0_7: Defaults = { ...EDITION_0_6, parks: true, decisionSlots: true, validatesResults: true };
 
 const EDITIONS = new Map<unknown, Defaults>([
   ["0.5", EDITION_0_5],
   ["0.6", EDITION_0_6],
+  ["0.7", EDITION_0_7],
 ]);
 
 /** @internal */

@@ -3,10 +3,10 @@
 import { type Client, isFinal } from "./backend.js";
 import { type Codec, encodeResult } from "./codec.js";
 import { type Context, currentAttempt, detached } from "./context.js";
+import { decide } from "./decide.js";
 import { type Definition, isRetryable } from "./definition.js";
 import type { Defaults } from "./edition.js";
 import { describeError, Fail, messageOf, Retry, Snooze } from "./errors.js";
-import { Flow } from "./flow.js";
 import { encode, type Json, shorten } from "./json.js";
 import { argumentsOf, failureOf, inputOf, parsePayload, traceparentOf } from "./payload.js";
 import {
@@ -19,7 +19,9 @@ import {
   type Start,
   type StopReason,
 } from "./protocol.js";
-import { CheckComplete, Replay } from "./replay/replay.js";
+import { CheckComplete } from "./replay/replay.js";
+import { decodingProblem } from "./replay/results.js";
+import type { Parking } from "./runtime.js";
 import { captureError, hasSentry, withScope } from "./sentry.js";
 import { AttemptSpan, hasTracer, recordLostSpan } from "./span.js";
 import { withTraceparent } from "./trace.js";
@@ -57,14 +59,13 @@ export function execute(
   { client, hooks, defaults }: Environment,
   start: Start,
   controls: Controls,
+  parking?: Parking,
 ): Promise<Outcome> {
   const { kind, handler, retryOn, version } = definition;
   const { codec } = client;
-  const replay =
-    version && start.workflow ? new Replay(kind, start.workflow, version, defaults, false) : undefined;
   let payload: Payload, args: unknown[], checkpoint: Json | undefined;
   try {
-    if (version && !replay)
+    if (version && !start.workflow)
       throw new Error(`${kind} is a workflow, but was submitted without the option workflow`);
     payload = parsePayload(start.payload, codec);
     args = definition.isCallback ? [failureOf(payload, start)] : argumentsOf(payload, start, codec);
@@ -86,7 +87,9 @@ export function execute(
   const { traceparent } = payload;
   let created: Context | undefined;
   const context = (): Context => (created ??= createContext(start, payload, codec, checkpoint, controls));
-  const invoke = replay ? () => decide(replay, definition, client, args) : () => handler(...args);
+  const invoke = version
+    ? () => decide({ definition, client, defaults, start, args, parking })
+    : () => handler(...args);
   const call = hooks.length === 0 ? invoke : () => callHooks(hooks, context(), invoke);
   const callInSpan = (): Promise<unknown> => {
     const span = new AttemptSpan(start);
@@ -98,9 +101,11 @@ export function execute(
     let hasReturned = false;
     try {
       const result = await (defaults.spans && hasTracer() ? callInSpan() : call());
-      if (replay) return { outcome: "succeeded", decision: result as Decision };
+      if (version) return { outcome: "succeeded", decision: result as Decision };
       hasReturned = true;
-      return { outcome: "succeeded", result: encodeResult(result, codec) };
+      const text = encodeResult(result, codec);
+      if (defaults.validatesResults) checkStepResult(start, text, codec);
+      return { outcome: "succeeded", result: text };
     } catch (error) {
       const failed = { outcome: "failed", error: describeError(error) } as const;
       if (error instanceof Snooze) return { ...failed, snoozed: true, retry_after_ms: error.afterMs };
@@ -132,9 +137,7 @@ export async function checkReplay(
   { client, defaults }: Environment,
   start: Start,
 ): Promise<RemoteError | undefined> {
-  const { kind, version = 1 } = definition;
-  if (!start.workflow) throw new Error(`the response for ${kind} has no history`);
-  const replay = new Replay(kind, start.workflow, version, defaults, true);
+  if (!start.workflow) throw new Error(`the response for ${definition.kind} has no history`);
   try {
     const payload = parsePayload(start.payload, client.codec);
     // The function can depend on results that do not exist yet.
@@ -143,19 +146,19 @@ export async function checkReplay(
     const controls = { signal: new AbortController().signal, report: () => undefined };
     const context = createContext(start, payload, client.codec, undefined, controls);
     const attempt = { start, traceparent: payload.traceparent, context: () => context };
-    await currentAttempt.run(attempt, () => decide(replay, definition, client, args));
+    await currentAttempt.run(attempt, decide, { definition, client, defaults, start, args, isCheck: true });
     return undefined;
   } catch (error) {
     return error instanceof CheckComplete ? undefined : describeError(error);
   }
 }
 
-function decide(replay: Replay, definition: Definition, client: Client, args: unknown[]): Promise<Decision> {
-  const { handler } = definition;
-  return replay.decide(
-    () => handler(new Flow(replay, client, definition), ...args),
-    (result) => encodeResult(result, client.codec),
-  );
+/** Fails the step of a workflow that could not decode its result. A retry would repeat the step's effect. */
+function checkStepResult({ kind, step }: Start, text: string | undefined, codec: Codec | undefined): void {
+  if (step?.workflow === undefined || step.cleanup || step.undoes !== undefined) return;
+  const problem = decodingProblem(text, codec);
+  if (problem)
+    throw new Fail(`the task ${kind} returned a result that its workflow cannot decode: ${problem}`);
 }
 
 /** Calls `handler` inside the hooks, of which the first is the outermost. */

@@ -1,12 +1,15 @@
 // The interface between a workflow function and its history.
 
 import { createHash } from "node:crypto";
+import { types } from "node:util";
 
 import type { Client } from "./backend.js";
 import { type Codec, decode, encodeValue } from "./codec.js";
 import { checkStepName, type Definition } from "./definition.js";
 import { OverLimit } from "./json.js";
 import {
+  INSTANTS_LEVEL,
+  type NewStep,
   OLD_STEP_PAYLOAD_BYTES_MAX,
   PUBLISHED_BYTES_MAX,
   type TaskDocument,
@@ -15,6 +18,7 @@ import {
 import { digestOf } from "./replay/digest.js";
 import type { Replay } from "./replay/replay.js";
 import { UPGRADE_HINT } from "./replay/timeline.js";
+import type { Selection } from "./replay/waits.js";
 import { type Call, documentOf, serializeArguments, singleTask, type Step } from "./steps.js";
 import { type Duration, milliseconds } from "./time.js";
 import { currentTraceparent } from "./trace.js";
@@ -37,6 +41,9 @@ export interface Pending<R = unknown> {
   /** Waits for the step and resolves to its result. Rejects with `TaskFailed` or `SignalTimeout`. */
   result(): Promise<R>;
 }
+
+/** A timeout is a duration, which starts with the wait, or a point in time. */
+type TimeoutOptions = { timeout?: Duration | Date | undefined };
 
 type ResultOf<P> = P extends Pending<infer R> ? R : never;
 
@@ -73,48 +80,49 @@ export class Flow {
       if (replay.claim(name, call.definition.kind))
         replay.addStep({ name, task: this.#stepDocument(name, call), digest: digestOf(call.values) });
       else replay.compareArguments(name, call.values);
+      replay.deferral.noteRecorded(call.args);
       replay.requireTask(name);
     });
     return this.#pending(name, singleTask(step)?.client.codec);
   }
 
-  /** Waits for a time, without occupying a worker. */
-  sleep(name: string, duration: Duration): Promise<void> {
-    return resultOf(() => this.startSleep(name, duration));
+  /** Waits for a duration or until a point in time, without occupying a worker. */
+  sleep(name: string, when: Duration | Date): Promise<void> {
+    return resultOf(() => this.startSleep(name, when));
   }
 
   /** Starts a sleep without waiting for it. */
-  startSleep(name: string, duration: Duration): Pending<void> {
+  startSleep(name: string, when: Duration | Date): Pending<void> {
     this.#replay.attemptWithinLimits(name, () => {
       if (this.#replay.claim(name, "sleep"))
-        this.#replay.addStep({ name, sleep_ms: delayMs(duration, "duration") });
+        this.#replay.addStep(
+          types.isDate(when)
+            ? { name, until_ms: this.#instantMs(when, `the end of the sleep ${name}`) }
+            : { name, sleep_ms: delayMs(when, "duration") },
+        );
     });
     return this.#pending(name, undefined);
   }
 
   /** Waits for a signal, which may already have arrived. Rejects with `SignalTimeout`, or with `TaskFailed` if the sender rejects it. */
-  signal<T = unknown>(name: string, options: { timeout?: Duration | undefined } = {}): Promise<T> {
+  signal<T = unknown>(name: string, options: TimeoutOptions = {}): Promise<T> {
     return resultOf(() => this.startSignal<T>(name, options));
   }
 
   /** Starts the wait for a signal without blocking the workflow. */
-  startSignal<T = unknown>(name: string, options: { timeout?: Duration | undefined } = {}): Pending<T> {
+  startSignal<T = unknown>(name: string, options: TimeoutOptions = {}): Pending<T> {
     const replay = this.#replay;
     replay.attemptWithinLimits(name, () => {
       checkWaitOptions(`signal ${name}`, options);
       if (replay.claim(name, "signal"))
-        replay.addStep({ name, signal: true, timeout_ms: timeoutMs(options) });
+        replay.addStep({ name, signal: true, ...this.#timeoutOf(name, options) });
       replay.timeline.declareSignal(name);
     });
     return this.#pending(name, this.#client.codec);
   }
 
   /** Waits for the oldest unread message on a topic, and resolves to its value. Rejects with `MessageTimeout`. */
-  receive<T = unknown>(
-    name: string,
-    topic: string,
-    options: { timeout?: Duration | undefined } = {},
-  ): Promise<T> {
+  receive<T = unknown>(name: string, topic: string, options: TimeoutOptions = {}): Promise<T> {
     return resultOf(() => this.#startReceive<T>(name, topic, options));
   }
 
@@ -146,19 +154,17 @@ export class Flow {
       const record = `first:${createHash("sha256").update(names.join("\n")).digest("hex").slice(0, 32)}`;
       const { timeline } = replay;
       const { values } = replay.additions;
-      const recorded = values.get(record);
-      const winner = recorded ? (JSON.parse(recorded) as string) : timeline.earliest(names);
-      // Without a winner, no member has finished, so the wait does not end in this replay.
-      await replay.wait(
-        winner === undefined
-          ? { mode: "any", names, branch }
-          : {
-              mode: "all",
-              names: [winner],
-              branch,
-              after: timeline.rivalsOf(names, timeline.arrivalOf(winner)),
-            },
-      );
+      const { receiveCount } = timeline;
+      let winner: string | undefined;
+      const select = (): Selection => {
+        const recorded = values.get(record);
+        winner = recorded ? (JSON.parse(recorded) as string) : timeline.earliest(names);
+        // Without a winner, no member has finished, so the wait does not end in this decision.
+        if (winner === undefined) return { mode: "any", names };
+        const after = timeline.rivalsOf(names, timeline.arrivalOf(winner), receiveCount);
+        return { mode: "all", names: [winner], after };
+      };
+      await replay.wait({ ...select(), branch, select });
       return replay.read(() => {
         if (!values.has(record)) replay.additions.addInternalValue(record, JSON.stringify(winner));
         return members.get(winner as string) as P;
@@ -226,6 +232,7 @@ export class Flow {
         throw new TypeError(`cleanup ${name}: expected { on: "always" } or { on: "failure" }`);
       if (this.#replay.claim(name, "cleanup"))
         this.#replay.addCleanup({ name, task: this.#stepDocument(name, call), on });
+      this.#replay.deferral.noteRecorded(call.args);
     });
   }
 
@@ -237,14 +244,14 @@ export class Flow {
     });
   }
 
-  #startReceive<T>(name: string, topic: string, options: { timeout?: Duration | undefined }): Pending<T> {
+  #startReceive<T>(name: string, topic: string, options: TimeoutOptions): Pending<T> {
     const replay = this.#replay;
     let hasTimeout = false;
     replay.attemptWithinLimits(name, () => {
       checkStepName(topic, "topic");
       checkWaitOptions(`receive ${name}`, options);
       replay.timeline.requireUpgrade("flow.receive()");
-      if (replay.claim(name, "message")) replay.addStep({ name, topic, timeout_ms: timeoutMs(options) });
+      if (replay.claim(name, "message")) replay.addStep({ name, topic, ...this.#timeoutOf(name, options) });
       replay.timeline.declareReceive(name, topic);
       hasTimeout = options.timeout !== undefined;
     });
@@ -259,11 +266,31 @@ export class Flow {
         branch.source = name;
         await replay.wait({ mode: "all", names: [name], branch, hasTimeout });
         const json = replay.result(name);
-        return replay.read(() => decode(json, codec) as R);
+        return replay.read(() => replay.decodeResult(name, json, codec) as R);
       });
     const pending = { name, result };
     this.#started.add(pending);
     return pending;
+  }
+
+  #timeoutOf(name: string, { timeout }: TimeoutOptions): Pick<NewStep, "timeout_ms" | "until_ms"> {
+    if (types.isDate(timeout))
+      return { until_ms: this.#instantMs(timeout, `the timeout of the step ${name}`) };
+    return { timeout_ms: timeout === undefined ? undefined : delayMs(timeout, "timeout") };
+  }
+
+  /** Converts a point in time to positive Unix milliseconds. */
+  #instantMs(instant: Date, subject: string): number {
+    const { level, nowMs } = this.#replay.timeline;
+    const ms = instant.getTime();
+    if (Number.isNaN(ms)) throw new TypeError(`${subject} is an invalid Date`);
+    if (level < INSTANTS_LEVEL)
+      throw new Error(
+        `${subject} is a Date, which requires feature level ${INSTANTS_LEVEL}: ` +
+          "upgrade all nodes to taskd 0.7, and run `taskd cluster finish-upgrade`",
+      );
+    if (ms - nowMs > DELAY_MS_MAX) throw new RangeError(`${subject} is more than 10 years after flow.now()`);
+    return Math.max(ms, 1);
   }
 
   #stepDocument(name: string, call: Call): TaskDocument {
@@ -313,10 +340,6 @@ function resultOf<R>(start: () => Pending<R>): Promise<R> {
 function checkWaitOptions(subject: string, options: object): void {
   if (Object.keys(options).some((option) => option !== "timeout") || typeof options !== "object")
     throw new TypeError(`${subject}: expected options such as { timeout: "7d" }`);
-}
-
-function timeoutMs({ timeout }: { timeout?: Duration | undefined }): number | undefined {
-  return timeout === undefined ? undefined : delayMs(timeout, "timeout");
 }
 
 /** Converts a duration to positive milliseconds. `due - now` is negative if the time has passed. */

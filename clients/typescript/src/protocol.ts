@@ -9,6 +9,8 @@ export const MESSAGES_LEVEL = 5;
 export const OLD_STEP_PAYLOAD_BYTES_MAX = 16 * 1024;
 /** The feature level that routes tasks by version, discards arguments and has `sendOrStart`. */
 export const DEPLOYMENTS_LEVEL = 6;
+/** The feature level at which a sleep or a timeout can end at a point in time. */
+export const INSTANTS_LEVEL = 7;
 export const MESSAGE_BYTES_MAX = 16 * 1024;
 export const STEPS_MAX = 1000;
 export const HISTORY_BYTES_MAX = 2 * 1024 * 1024;
@@ -67,6 +69,9 @@ export interface Start {
     workflow?: string;
     step: string;
     index?: number;
+    /** True for the cleanup of a workflow. Nodes before release 0.7 set only `undoes`. */
+    cleanup?: boolean;
+    undoes?: string;
     /** The lowest version of each workflow kind with which a worker may run the task. */
     versions?: Versions;
   };
@@ -119,6 +124,8 @@ export interface NewStep {
   signal?: true;
   topic?: string;
   timeout_ms?: number;
+  /** Unix milliseconds. It replaces `sleep_ms` or `timeout_ms`. */
+  until_ms?: number;
 }
 
 export interface Cleanup {

@@ -3,7 +3,7 @@
 import type { Settings } from "./client/settings.js";
 import type { Controls } from "./execute.js";
 import type { Outbox } from "./outbox/outbox.js";
-import type { Outcome, RemoteError, Start, Versions } from "./protocol.js";
+import type { History, Outcome, RemoteError, Start, Versions } from "./protocol.js";
 import type { Implementation } from "./task.js";
 
 /** A registered symbol, because the application and the command can load separate copies of this package. */
@@ -22,8 +22,23 @@ export interface Description {
   /** True if each attempt has a span. */
   hasSpans?: boolean;
   hasOutbox?: boolean;
+  /** True if the app parks its workflow functions. */
+  parks?: boolean;
+  /** True if decisions do not occupy the slots of tasks. */
+  hasDecisionSlots?: boolean;
   schedules: [name: string, body: object][];
   settings: Settings;
+}
+
+/** The means by which a worker retains a workflow function between decisions. An older app ignores it. */
+export interface Parking {
+  /**
+   * The function that the previous decision has parked. If it is set, the start has only the changes to the
+   * history since then. A decision that succeeds replaces it with the function to retain, if any.
+   */
+  parked: object | undefined;
+  /** Returns the whole history, in case the function cannot be resumed. */
+  whole(): History;
 }
 
 /** The optional members, here and in `Description`, are missing if the app has loaded an older version. */
@@ -39,7 +54,7 @@ export interface Runtime {
   /** Returns the attempt that the calling code originates from, which may have finished. */
   current?(): Start | undefined;
   /** Runs an attempt. Never rejects. Only the test mode passes `stub`. */
-  execute(start: Start, controls: Controls, stub?: Implementation): Promise<Outcome>;
+  execute(start: Start, controls: Controls, stub?: Implementation, parking?: Parking): Promise<Outcome>;
   /** Replays one of the app's workflows without effects. Resolves to the reason why it could not continue. */
   check?(start: Start): Promise<RemoteError | undefined>;
 }

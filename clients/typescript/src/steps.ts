@@ -2,6 +2,7 @@
 
 import type { Backend, Client } from "./backend.js";
 import { type Codec, encodeArguments } from "./codec.js";
+import type { RunningReplay } from "./context.js";
 import type { Definition } from "./definition.js";
 import { RequestError } from "./errors.js";
 import { Handle } from "./handle.js";
@@ -16,6 +17,7 @@ import {
   type Submission,
   type TaskDocument,
 } from "./protocol.js";
+import type { EncodedArguments } from "./replay/deferral.js";
 import { currentTraceparent } from "./trace.js";
 
 /** The node's limit on the dependencies of one task. */
@@ -32,7 +34,7 @@ export interface Call {
   /** The options, as fields of the task schema. */
   fields: Record<string, unknown>;
   /** The arguments, as a JSON array. */
-  args: string;
+  args: EncodedArguments;
   /** The arguments before serialization. */
   values: readonly unknown[];
   traceparent: string | undefined;
@@ -146,7 +148,7 @@ export function group<R>(steps: Iterable<Step<R>>): Group<R> {
 }
 
 /**
- * Serializes the arguments of a call.
+ * Serializes the arguments of a call. With `replay`, that can be deferred.
  *
  * @internal
  */
@@ -154,10 +156,12 @@ export function serializeArguments(
   kind: string,
   given: readonly unknown[],
   codec: Codec | undefined,
+  replay?: RunningReplay,
 ): Pick<Call, "args" | "values"> {
   // An optional parameter can be passed as undefined.
   const values = given.slice(0, given.findLastIndex((value) => value !== undefined) + 1);
-  return { args: encodeArguments(values, `${kind}: args`, codec), values };
+  const serialize = (): string => encodeArguments(values, `${kind}: args`, codec);
+  return { args: replay ? replay.encodeArguments(serialize) : serialize(), values };
 }
 
 /**
@@ -235,7 +239,7 @@ export function documentOf(
   headers?: Payload["headers"],
 ): TaskDocument {
   const { kind, failureKind, version = 1 } = call.definition;
-  let { args } = call;
+  let args = typeof call.args === "string" ? call.args : call.args();
   let rest = traceparent ? `,"traceparent":${JSON.stringify(traceparent)}` : "";
   if (headers) rest += `,"headers":${encode(headers, `${kind}: headers`, PAYLOAD_BYTES_MAX)}`;
   if (call.piped) {

@@ -64,13 +64,14 @@ export function createTask<A extends unknown[], R>(
   function step(given: readonly unknown[], piped = false): Step<R> {
     if (!Array.isArray(given))
       throw new TypeError(`${kind}: submitMany expects one array of arguments for each task`);
+    const replay = currentAttempt.getStore()?.replay;
     try {
-      const { args, values } = serializeArguments(kind, given, client.codec);
+      const { args, values } = serializeArguments(kind, given, client.codec, replay);
       const fields = fieldsOf((piped ? [unknownArgument(kind), ...values] : values) as A);
       if (version) fields.workflow = true;
       return new Step([{ client, definition, fields, args, values, traceparent, piped }]);
     } catch (error) {
-      throw currentAttempt.getStore()?.replay?.convertLimit(error) ?? error;
+      throw replay?.rejectStep(error) ?? error;
     }
   }
 

@@ -70,10 +70,11 @@ describe("a history of release 0.4", () => {
 });
 
 describe("the arguments of steps", () => {
-  it("are discarded only with edition 0.6 at feature level 6", async () => {
+  it("are discarded only from edition 0.6, at feature level 6", async () => {
     const body: Body = (flow, act) => flow.run("a", act.step());
     for (const [edition, history, expected] of [
       ["0.6", { level: 6 }, true],
+      ["0.7", { level: 7 }, true],
       ["0.6", { level: 5 }, undefined],
       ["0.5", { level: 6 }, undefined],
       ["0.6", { level: 6, steps: Array.of(step("a")) }, undefined],

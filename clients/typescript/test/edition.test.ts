@@ -21,11 +21,15 @@ describe("editions", () => {
     assert.deepEqual(describeApp({}), { kinds, captureLogs: false });
     assert.deepEqual(describeApp({ edition: "0.5" }), { kinds, captureLogs: true });
     assert.deepEqual(describeApp({ edition: "0.6" }), { kinds, captureLogs: true });
+    assert.deepEqual(describeApp({ edition: "0.7" }), { kinds, captureLogs: true });
     assert.deepEqual(describeApp({ edition: "0.5", captureLogs: false }), { kinds, captureLogs: false });
   });
 
   it("rejects an unknown edition", () => {
-    for (const edition of ["0.4", "0.7", "", 0.5] as never[])
-      assert.throws(() => new App("shop", { edition }), /unknown edition .* supports '0\.5' or '0\.6'/);
+    for (const edition of ["0.4", "0.8", "", 0.5] as never[])
+      assert.throws(
+        () => new App("shop", { edition }),
+        /unknown edition .* supports '0\.5' or '0\.6' or '0\.7'/,
+      );
   });
 });

@@ -4,14 +4,14 @@ import assert from "node:assert/strict";
 import { it, type TestContext } from "node:test";
 
 import type { Decision, End, History, StepRecord } from "../dist/protocol.js";
-import { applyChanges } from "../dist/worker/histories.js";
+import { MergedHistory } from "../dist/worker/merged-history.js";
 import { Pool } from "../dist/worker/pool.js";
 import { pathOf, until } from "./support.js";
 
 /** Returns a function that runs a decision. Each process has one slot. */
-async function startPool(t: TestContext, processes: number, cacheBytesMax: number) {
+async function startPool(t: TestContext, processes: number, cacheBytesMax: number, app = "collector") {
   const pool = new Pool({
-    target: pathOf("collector.js"),
+    target: pathOf(`${app}.js`),
     execArgv: [],
     processes,
     concurrency: 1,
@@ -29,7 +29,7 @@ async function startPool(t: TestContext, processes: number, cacheBytesMax: numbe
   let count = 0;
   return async (workflow: History): Promise<Decision> => {
     const task = `${count++}`;
-    const start = { attempt: { task, number: 1 }, kind: "collector.collect", payload: "", token: "" };
+    const start = { attempt: { task, number: 1 }, kind: `${app}.collect`, payload: "", token: "" };
     assert.ok(pool.run(`${task}.1`, { ...start, retries_left: 0, isolate: false, workflow }));
     return (await until("a decision", () => ends.get(`${task}.1`))).decision as Decision;
   };
@@ -57,6 +57,25 @@ it("completes a history in the same process, and in another one if that is busy"
   );
 });
 
+it("prefers the process that has parked a function, also if its history has no cursor", async (t) => {
+  const decide = await startPool(t, 2, 1_000_000, "agent");
+  const whole = (run: string, count: number): History => ({
+    run,
+    level: 7,
+    version: 1,
+    steps: Array.from({ length: count }, (_, n) => changes(run, n).steps ?? []).flat(),
+  });
+  const [a, b] = await Promise.all([decide(whole("a", 4)), decide(whole("b", 4))]);
+  assert.notDeepEqual(a.published, b.published);
+  const short = await decide(whole("b", 5));
+  const long = await decide({ ...whole("b", 6), cursor: "5" });
+  const changed = await decide({ ...changes("b", 6), level: 7, version: 1 });
+  assert.deepEqual(
+    [short, long, changed].map(({ published, cached, wait }) => [published, cached, wait]),
+    [undefined, "5", "6"].map((cached, n) => [b.published, cached, { all: [`${5 + n}`] }]),
+  );
+});
+
 it("requests a history that it has evicted, or that it has at another cursor", async (t) => {
   const decide = await startPool(t, 1, 1200);
   for (const run of ["a", "b", "c"]) assert.equal((await decide(changes(run, 0))).cached, "0");
@@ -80,14 +99,13 @@ it("appends the finished steps to those that it has, and replaces the other fiel
     steps: [step("a", "failed"), step("b"), step("c")],
   };
   const steps = [step("d", "succeeded"), step("c", "succeeded"), step("e")];
-  assert.deepEqual(
-    applyChanges(base, { run: "a", base: "0", values: { y: "2" }, cleanups: ["close"], steps }),
-    {
-      run: "a",
-      base: undefined,
-      values: { x: "1", y: "2" },
-      cleanups: ["undo", "close"],
-      steps: [step("a", "failed"), step("d", "succeeded"), step("c", "succeeded"), step("b"), step("e")],
-    },
-  );
+  const history = new MergedHistory(base);
+  history.apply({ run: "a", base: "0", values: { y: "2" }, cleanups: ["close"], steps });
+  assert.deepEqual(history.whole(), {
+    run: "a",
+    base: undefined,
+    values: { x: "1", y: "2" },
+    cleanups: ["undo", "close"],
+    steps: [step("a", "failed"), step("d", "succeeded"), step("c", "succeeded"), step("b"), step("e")],
+  });
 });

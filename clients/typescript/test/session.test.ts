@@ -45,7 +45,7 @@ async function startSession(t: TestContext, ...tasks: string[]) {
         fail: () => reject(new RequestError("the connection was closed")),
       });
     });
-  const pool = { slots: 8, run: () => true, setDeadline() {}, expire: () => Infinity };
+  const pool = { offer: { slots: 8 }, run: () => true, setDeadline() {}, expire: () => Infinity };
   const identity = { name: "test", kinds: ["a.b"], labels: {} };
   const session = new Session({ send } as unknown as Connection, pool as unknown as Pool, identity);
   t.after(() => session.close());

@@ -70,22 +70,25 @@ describe("telemetry", { timeout: 300_000 }, () => {
     }
   });
 
-  it("repeats no span of a step in a replay", async () => {
-    start("0.5");
-    await (await order.submit()).result(WAIT);
-    await worker.interrupt();
-    const found = spans();
-    assert.deepEqual(
-      found.map(({ name, parent }) => [name, parent]),
-      [
-        ["traced.order", SUBMITTER],
-        ["traced.plain", found[0]?.id],
-        ["traced.order", SUBMITTER],
-        ["traced.plain", found[2]?.id],
-        ["traced.order", SUBMITTER],
-      ],
-    );
-  });
+  // With edition 0.7, the second decision resumes the function.
+  for (const edition of ["0.5", "0.7"]) {
+    it(`makes each decision the parent of its steps with edition ${edition}`, async () => {
+      start(edition);
+      await (await order.submit()).result(WAIT);
+      await worker.interrupt();
+      const found = spans();
+      assert.deepEqual(
+        found.map(({ name, parent }) => [name, parent]),
+        [
+          ["traced.order", SUBMITTER],
+          ["traced.plain", found[0]?.id],
+          ["traced.order", SUBMITTER],
+          ["traced.plain", found[2]?.id],
+          ["traced.order", SUBMITTER],
+        ],
+      );
+    });
+  }
 
   it("has one span for a timeout and for a crash", async () => {
     start("0.5");

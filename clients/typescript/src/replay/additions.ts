@@ -5,6 +5,7 @@ import { OverLimit } from "../json.js";
 import {
   type Cleanup,
   type Decision,
+  type History,
   type NewStep,
   PUBLISHED_BYTES_MAX,
   PUBLISHED_NAMES_MAX,
@@ -20,27 +21,45 @@ export class TooManySteps extends Fail {}
 /** The new parts of a decision. A method that throws has added nothing. */
 export class Additions {
   /** The recorded and the new values. */
-  readonly values: Map<string, string>;
-  readonly #newValues: [string, string][] = [];
-  readonly #cleanups: Cleanup[] = [];
-  readonly #steps: NewStep[] = [];
+  readonly values = new Map<string, string>();
+  #newValues: [string, string][] = [];
+  #cleanups: Cleanup[] = [];
+  #steps: NewStep[] = [];
+  /** The names and values that the previous decision has added. */
+  #requested: { names: string[]; values: [string, string][] } = { names: [], values: [] };
+  /** Each decision has all published values, because the cluster may have rejected the previous one. */
   readonly #published = new Map<string, { text: string; bytes: number }>();
   #bytes = 0;
-  #stepCount: number;
+  #stepCount = 0;
 
-  constructor(values: Record<string, string>, stepCount: number) {
-    this.values = new Map(Object.entries(values));
+  /** Adds recorded values. `stepCount` is the number of all recorded steps and cleanups. */
+  extend({ values = {} }: History, stepCount: number): void {
+    for (const [name, text] of Object.entries(values)) this.values.set(name, text);
     this.#stepCount = stepCount;
   }
 
-  get fields(): Pick<Decision, "values" | "cleanups" | "steps" | "published"> {
+  /** Returns the fields of the decision, and begins the next one. */
+  take(): Pick<Decision, "values" | "cleanups" | "steps" | "published"> {
     const published = Array.from(this.#published, ([name, { text }]) => [name, text] as const);
-    return {
+    const fields = {
       values: Object.fromEntries(this.#newValues),
       cleanups: this.#cleanups,
       steps: this.#steps,
       published: published.length > 0 ? Object.fromEntries(published) : undefined,
     };
+    const names = [...this.#steps, ...this.#cleanups].map(({ name }) => name);
+    this.#requested = { names, values: this.#newValues };
+    this.#newValues = [];
+    this.#cleanups = [];
+    this.#steps = [];
+    this.#bytes = 0;
+    return fields;
+  }
+
+  /** Returns true if the cluster has stored all additions of the previous decision. */
+  areStored({ values = {} }: History, isStored: (name: string) => boolean): boolean {
+    const requested = this.#requested;
+    return requested.names.every(isStored) && requested.values.every(([name, text]) => values[name] === text);
   }
 
   addStep(step: NewStep): void {

@@ -20,16 +20,21 @@ const warned = new Set<string>();
 export class Audit {
   readonly #kind: string;
   readonly #id: string;
-  readonly #unreached: Set<string>;
+  readonly #unreached = new Set<string>();
   readonly #dropped = new Set<string>();
   readonly #isStrict: boolean;
   #firstEffect: { action: string; place: unknown } | undefined;
 
-  constructor(kind: string, id: string, recorded: Iterable<string>, isStrict: boolean) {
+  constructor(kind: string, id: string, isStrict: boolean) {
     this.#kind = kind;
     this.#id = id;
-    this.#unreached = new Set(recorded);
     this.#isStrict = isStrict;
+  }
+
+  /** Begins a decision, whose history has these further steps and cleanups. */
+  expect(names: readonly string[]): void {
+    for (const name of names) if (!this.#dropped.has(name)) this.#unreached.add(name);
+    this.#firstEffect = undefined;
   }
 
   reach(name: string): void {

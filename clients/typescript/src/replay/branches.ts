@@ -16,9 +16,10 @@ export class Branches {
   /** The number of steps, values and cleanups that the workflow has requested. */
   requests = 0;
   readonly #root = new Branch(undefined);
-  readonly #branches = new Map<unknown, Branch>();
+  /** A parked function must not retain the values of all its promises. */
+  readonly #branches = new WeakMap<object, Branch>();
   /** The subscriptions, by the promise under which V8 reports their microtask. */
-  readonly #reactions = new Map<unknown, Subscription>();
+  readonly #reactions = new WeakMap<object, Subscription>();
   readonly #unwatched: Promise<unknown>[] = [];
   /** The last promise that each error has rejected. An error that is passed on rejects several. */
   readonly #rejections = new Map<unknown, Branch>();
@@ -86,7 +87,7 @@ export class Branches {
   }
 
   /** Returns the branch of a promise, or a placeholder if the workflow has not created it. */
-  of(promise: unknown): Branch {
+  of(promise: object): Branch {
     return this.#branches.get(promise) ?? new Branch(undefined);
   }
 
@@ -152,14 +153,14 @@ export class Branches {
   }
 
   /** Declares that the microtask of `promise` resumes `branch` with the outcome of `parent`. */
-  #resume(branch: Branch, promise: Promise<unknown>, parent: unknown): Subscription {
+  #resume(branch: Branch, promise: Promise<unknown>, parent: object): Subscription {
     const subscription = this.of(parent).subscribe(branch);
     this.#reactions.set(promise, subscription);
     if (!this.#branches.has(parent)) this.#unwatched.push(promise);
     return subscription;
   }
 
-  #beforeMicrotask(promise: unknown): void {
+  #beforeMicrotask(promise: object): void {
     const reaction = (this.#reaction = this.#reactions.get(promise));
     this.#follower = reaction ? undefined : this.#branches.get(promise);
     const branch = reaction?.subscriber ?? this.#follower;
@@ -178,7 +179,7 @@ export class Branches {
     this.#started.length = 0;
   }
 
-  #onSettled(promise: unknown): void {
+  #onSettled(promise: object): void {
     const branch = this.#branches.get(promise);
     if (!branch) return;
     branch.settledAt = this.#settlements++;

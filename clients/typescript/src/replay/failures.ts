@@ -8,6 +8,8 @@ import { unwrapLimit } from "./limits.js";
 /** The errors of steps that one replay has passed to its function. */
 export class Failures {
   readonly #steps = new Map<unknown, string>();
+  /** For the error of a result that has no JSON form, the one that suspends the workflow if it is not caught. */
+  readonly #explanations = new Map<unknown, Error>();
 
   /** Creates the error of a step that did not succeed. `topic` is that of a wait for a message. */
   create({ name, id, kind, state = "", error }: StepRecord, topic: string | undefined): Error {
@@ -17,6 +19,10 @@ export class Failures {
     else failure = new TaskFailed(id, state, error);
     this.#steps.set(failure, name);
     return failure;
+  }
+
+  explain(error: unknown, explanation: Error): void {
+    this.#explanations.set(error, explanation);
   }
 
   /** Returns true if `thrown` is the error of a step. */
@@ -38,7 +44,7 @@ export class Failures {
     const cause = unwrapLimit(this.#unwrap(thrown));
     // `Fail` can wrap the error of a step, which a retry of the workflow then repeats.
     const step = this.#steps.get(cause instanceof Fail ? cause.cause : cause);
-    if (step === undefined && !(cause instanceof Fail)) throw thrown;
+    if (step === undefined && !(cause instanceof Fail)) throw this.#explanations.get(thrown) ?? thrown;
     const error = describeError(cause);
     if (!(cause instanceof TaskFailed)) return { error, step };
     const message = shorten(`step ${step} failed: ${cause.message}`, 512);

@@ -22,7 +22,11 @@ export class Limits {
   constructor(additions: Additions, isCatchable: boolean) {
     this.#additions = additions;
     this.#isCatchable = isCatchable;
-    for (let text; (text = additions.values.get(PREFIX + this.#count)); this.#count++) {
+  }
+
+  /** Reads the errors that the history has gained. */
+  extend(): void {
+    for (let text; (text = this.#additions.values.get(PREFIX + this.#count)); this.#count++) {
       const [name, message] = JSON.parse(text) as Entry;
       this.#recorded.set(name, [...(this.#recorded.get(name) ?? []), message]);
     }

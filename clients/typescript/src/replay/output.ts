@@ -9,6 +9,7 @@ const METHODS = ["debug", "dir", "dirxml", "error", "info", "log", "warn"];
 const WITHHELD_MAX = 100;
 
 const wrappers = new WeakSet<object>();
+const warnings = new Set<string>();
 
 /** Passes the lines of a workflow function to its replay. Applications and test runners can replace a method at any time. */
 export function interceptConsole(): void {
@@ -33,15 +34,32 @@ export function warn(message: string): void {
   detached(() => process.emitWarning(message));
 }
 
-/** The last lines that a replay has withheld. A workflow that is suspended in old code would otherwise have no log. */
-export class WithheldLines {
-  readonly #writes: (() => void)[] = [];
+/** Logs a warning once in each process. */
+export function warnOnce(message: string): void {
+  if (!warnings.has(message)) warn(message);
+  warnings.add(message);
+}
 
-  add(write: () => void): void {
-    if (this.#writes.push(write) > WITHHELD_MAX) this.#writes.shift();
+/** The lines of one decision. */
+export class Lines {
+  /** The last repeated lines. A workflow that is suspended in old code would otherwise have no log. */
+  readonly #withheld: (() => void)[] = [];
+  #newCount = 0;
+  /** The number of new lines that an abandoned replay of the decision has already written. */
+  readonly #writtenCount: number;
+
+  constructor(abandoned?: Lines) {
+    this.#writtenCount = abandoned ? abandoned.#newCount : 0;
+  }
+
+  /** Returns true if the line must not be written now. */
+  withhold(write: () => void, isRepeated: boolean): boolean {
+    if (!isRepeated) return ++this.#newCount <= this.#writtenCount;
+    if (this.#withheld.push(write) > WITHHELD_MAX) this.#withheld.shift();
+    return true;
   }
 
   release(): void {
-    for (const write of this.#writes.splice(0)) write();
+    for (const write of this.#withheld.splice(0)) write();
   }
 }

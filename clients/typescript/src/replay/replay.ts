@@ -3,12 +3,16 @@
 // Outcomes are delivered one at a time, in the order in which the steps finished, and only when the function has nothing left to do.
 // Concurrent branches therefore behave alike in every replay. The event loop does not turn in the meantime, so a timer or a request
 // never completes. Once the decision is final, the promises of the flow stay pending, and no `finally` block runs.
+//
+// A function that waits can be parked. The next decision extends its history, and continues the same loop.
+// A replay knows the whole history in advance, however, and a parked function does not. If that knowledge
+// could have changed the course of the function, it is not resumed.
 
-import { decodeResult } from "../codec.js";
-import { currentAttempt, type RunningReplay } from "../context.js";
-import { checkStepName } from "../definition.js";
+import { type Codec, decode, decodeResult } from "../codec.js";
+import type { RunningReplay } from "../context.js";
 import type { Defaults } from "../edition.js";
-import { describeError, Fail, LimitExceeded } from "../errors.js";
+import { describeError, Fail, type LimitExceeded } from "../errors.js";
+import { TooLarge } from "../json.js";
 import {
   type Cleanup,
   type Decision,
@@ -24,12 +28,18 @@ import { Audit } from "./audit.js";
 import type { Branch } from "./branch.js";
 import { Branches } from "./branches.js";
 import { Combinators, interceptCombinators } from "./combinators.js";
+import { Deferral, type EncodedArguments } from "./deferral.js";
 import { differs } from "./digest.js";
+import { auditSuccess, failedOutcome, findBranchError, readSignals } from "./ending.js";
 import { Failures } from "./failures.js";
 import { Limits } from "./limits.js";
-import { interceptConsole, warn, WithheldLines } from "./output.js";
+import { Names } from "./names.js";
+import { interceptConsole, Lines, warnOnce } from "./output.js";
 import { AWAITED_RESTART, isRestart, Unwinding } from "./restart.js";
+import { undecodableResult } from "./results.js";
+import { Scope } from "./scope.js";
 import { Timeline } from "./timeline.js";
+import { FOREIGN, type Value, Values } from "./values.js";
 import { type Wait, Waits } from "./waits.js";
 
 /** The value that marks a workflow whose native races go by arrival. Release 0.4 has decided them by the order of settlement. */
@@ -38,132 +48,159 @@ const RACES_BY_ARRIVAL = "taskd:races";
 /** The depth of the SDK's calls below a method of `Flow`. */
 const OWN_FRAMES_MAX = 12;
 
-const FOREIGN =
-  "awaits something other than its flow, such as a timer or a request: move that into a step or flow.value()";
-
 /** The fake timers of test runners replace the method later. */
 const nextTick = process.nextTick.bind(process);
-
-const warnings = new Set<string>();
-
-function warnOnce(message: string): void {
-  if (!warnings.has(message)) warn(message);
-  warnings.add(message);
-}
-
-interface Value {
-  name: string;
-  /** The position in the function, if the value is new. */
-  place?: Error | undefined;
-  /** The error with which an earlier replay has rejected the value. */
-  exceeded?: LimitExceeded | undefined;
-  compute(): Promise<string>;
-  resolve(text: string): void;
-  reject(error: LimitExceeded): void;
-}
 
 /** The result of the function, or the payload of the workflow's successor. */
 type Success = { result: unknown } | { payload: string };
 
+interface Options {
+  /** True for `taskd-worker check`. The replay is then strict, and calls no hook or function of a value. */
+  readonly isCheck: boolean;
+  readonly mayPark: boolean;
+  /** A replay of the same decision that has deferred arguments which it then needed. */
+  readonly abandoned: Replay | undefined;
+}
+
 /** Ends a check that has reached all recorded steps and needs a new value. */
 export class CheckComplete extends Error {}
 
-/** One call of a workflow function. */
+/** One call of a workflow function. It makes one decision, and another each time that it is resumed. */
 export class Replay implements RunningReplay {
   readonly id: string;
   readonly version: number;
-  /** True for `taskd-worker check`. The replay is then strict, and calls no hook or function of a value. */
   readonly isCheck: boolean;
   readonly timeline: Timeline;
-  readonly additions: Additions;
+  readonly additions = new Additions();
   readonly audit: Audit;
   readonly branches = new Branches();
+  readonly waits: Waits;
+  readonly failures = new Failures();
+  readonly deferral: Deferral;
   /** The started tasks that are not part of a race. A success waits for them. */
   readonly required = new Set<string>();
   readonly #kind: string;
-  readonly #hasEdition: boolean;
-  readonly #unwinds: boolean;
-  readonly #discardsArguments: boolean;
+  readonly #defaults: Defaults;
   readonly #isRevisited: boolean;
-  /** The kind of each recorded step, or its role. */
-  readonly #kinds: Map<string, string>;
-  readonly #claimed = new Set<string>();
+  readonly #scope = new Scope(this);
+  readonly #names = new Names();
   /** The requested tasks and children, including the members of races. */
   readonly #tasks = new Set<string>();
-  readonly #waits: Waits;
   readonly #combinators: Combinators;
   readonly #limits: Limits;
-  readonly #failures = new Failures();
-  readonly #requestedValues: Value[] = [];
-  readonly #withheldLines = new WithheldLines();
+  readonly #values: Values;
+  #lines: Lines;
   /** The steps that were requested too late to start. Their promises stay pending. */
   readonly #withheld = new Set<string>();
+  /** The number of finished steps from which the function is replayed again, which reveals non-determinism. */
+  readonly #replayAt: number;
+  #historyBytes = 0;
+  /** False once the function may differ from a replay of a longer history. */
+  #isResumable: boolean;
+  #hasStarted = false;
+  /** True between decisions, when only foreign work can run code of the function. */
+  #isIdle = false;
   /** Set when the function has returned or restarted. Branches that it has not awaited can still be running. */
   #success: Success | undefined;
   /** Set when the function has restarted. */
   #unwinding: Unwinding | undefined;
   /** True when the promise of the function has settled. */
   #hasExited = false;
-  /** Set as soon as the workflow has an outcome, or the function has made a mistake. */
+  /** Set as soon as the workflow has an outcome or the function has made a mistake, and between decisions. */
   #end: Success | { error: unknown } | undefined;
   /** True if the function has thrown the error in `#end`. An exceeded limit or a lost result can end the replay anywhere. */
   #hasThrown = false;
-  /** Set while the function of a value runs. */
-  #interrupt: (() => void) | undefined;
 
-  constructor(kind: string, history: History, latest: number, defaults: Defaults, isCheck: boolean) {
-    const hasEdition = defaults.strictReplay;
-    const { run, version, values = {}, cleanups = [], steps = [], forced, isRevisited = false } = history;
-    this.id = run;
-    this.version = version ?? latest;
+  constructor(kind: string, history: History, latest: number, defaults: Defaults, options: Options) {
+    const { isCheck, mayPark, abandoned } = options;
+    const { additions } = this;
+    this.id = history.run;
+    this.version = history.version ?? latest;
     this.isCheck = isCheck;
     this.#kind = kind;
-    this.#hasEdition = hasEdition;
-    this.#unwinds = defaults.unwindOnRestart;
-    this.#discardsArguments = defaults.discardArguments && (history.level ?? 0) >= DEPLOYMENTS_LEVEL;
-    this.#isRevisited = isRevisited;
-    this.#kinds = new Map(steps.map(({ name, kind }) => [name, kind]));
-    for (const name of cleanups) this.#kinds.set(name, "cleanup");
-    const stepCount = this.#kinds.size;
-    this.audit = new Audit(kind, run, forced ? [] : this.#kinds.keys(), hasEdition || isCheck);
-    for (const name of Object.keys(values)) this.#kinds.set(name, "value");
+    this.#defaults = defaults;
+    this.#isRevisited = history.isRevisited ?? false;
+    this.#isResumable = mayPark;
+    this.audit = new Audit(kind, history.run, defaults.strictReplay || isCheck);
     this.timeline = new Timeline(history);
-    this.additions = new Additions(values, stepCount);
-    if (this.#kinds.size === 0 && this.timeline.isUpgraded)
-      this.additions.addInternalValue(RACES_BY_ARRIVAL, "true");
-    this.#waits = new Waits(this.timeline);
-    this.#combinators = new Combinators(this.branches, this.additions.values.has(RACES_BY_ARRIVAL));
-    this.#limits = new Limits(this.additions, hasEdition);
-    const texts = [...Object.values(values), ...steps.map(({ result = "" }) => result)];
-    const bytes = texts.reduce((sum, text) => sum + text.length, 0);
-    if (2 * stepCount > STEPS_MAX || 2 * bytes > HISTORY_BYTES_MAX)
-      warnOnce(`a workflow ${kind} has used half of its 1,000 steps or its 2 MiB of history`);
+    this.waits = new Waits(this.timeline);
+    this.deferral = new Deferral(additions, !isCheck && !abandoned, (error) => this.abort(error));
+    this.#limits = new Limits(additions, defaults.strictReplay);
+    this.#lines = new Lines(abandoned && abandoned.#lines);
+    this.#values = new Values(
+      {
+        additions,
+        permit: (value) => this.#permit(value),
+        reject: (error, name) => this.#reject(error, name),
+        abort: (error) => this.abort(error),
+        hasEnded: () => this.#end !== undefined,
+      },
+      abandoned && abandoned.#values,
+    );
+    this.#replayAt = 2 * Math.max(this.timeline.finished.length, 1);
+    this.#learn(history);
+    if (this.#names.isEmpty && this.timeline.isUpgraded) additions.addInternalValue(RACES_BY_ARRIVAL, "true");
+    this.#combinators = new Combinators(this.branches, additions.values.has(RACES_BY_ARRIVAL));
   }
 
-  /** Calls the function and returns the decision. Rejects with the error of a bug in the function. */
-  async decide(call: () => unknown, encode: (result: unknown) => string | undefined): Promise<Decision> {
+  /** True if the function waits, and may be parked. */
+  get isResumable(): boolean {
+    return this.#isResumable && !this.waits.hasProvisionalDelay;
+  }
+
+  /** Adds the changes to the history of a parked function. Returns false if the function must be discarded. */
+  extend(changes: History): boolean {
+    const { timeline } = this;
+    if (!this.isResumable || changes.version !== this.version || !timeline.isContinuedBy(changes))
+      return false;
+    timeline.extend(changes);
+    this.#learn(changes);
+    const isStored = this.additions.areStored(changes, (name) => this.#names.isStored(name));
+    if (!isStored || timeline.finished.length >= this.#replayAt || !this.waits.revise()) return false;
+    this.#lines = new Lines();
+    this.#values.beginDecision();
+    this.#end = undefined;
+    this.#isIdle = false;
+    return true;
+  }
+
+  /**
+   * Calls or resumes the function, and returns the decision. Rejects with the error of a bug in the function,
+   * and if the replay is abandoned.
+   */
+  async decide(call: () => unknown, encode: (result: unknown) => string): Promise<Decision> {
     interceptCombinators();
-    if (this.#hasEdition) interceptConsole();
+    if (this.#defaults.strictReplay) interceptConsole();
     await this.#drive(call);
+    if (this.deferral.isAbandoned) throw new Error("the replay was abandoned");
     this.#checkBranches();
     const end = this.#end;
+    if (end ?? this.#success) this.#isResumable = false;
     // A timer can still resume the function.
     this.#end = { result: undefined };
     try {
-      const seen = this.timeline.finished.length;
+      const { finished, level } = this.timeline;
       const conclusion = this.#conclude(end, encode);
-      const decision = { version: this.version, seen, ...this.additions.fields, ...conclusion };
-      if (this.#discardsArguments && decision.steps.length > 0) decision.discard_arguments = true;
+      this.deferral.record();
+      const decision = {
+        version: this.version,
+        seen: finished.length,
+        ...this.additions.take(),
+        ...conclusion,
+      };
+      if (this.#defaults.discardArguments && level >= DEPLOYMENTS_LEVEL && decision.steps.length > 0)
+        decision.discard_arguments = true;
       return decision;
     } catch (error) {
-      if (this.timeline.isRepeating) this.#withheldLines.release();
+      if (this.timeline.isRepeating) this.#lines.release();
       throw error;
     }
   }
 
   /** Runs a part of a flow method, unless the decision is final. The function cannot mistake its errors for those of a step. */
   attempt<T>(operation: () => T): T | undefined {
-    this.#interrupt?.();
+    this.#values.interrupt();
+    if (this.#isIdle) this.#isResumable = false;
     if (this.#unwinding?.isRejected) this.abort(new Error(AWAITED_RESTART));
     try {
       if (!this.#end) return operation();
@@ -198,6 +235,7 @@ export class Replay implements RunningReplay {
 
   abort(error: unknown): void {
     this.#end ??= { error };
+    this.#isResumable = false;
   }
 
   checkDirectCall(kind: string): void {
@@ -209,7 +247,12 @@ export class Replay implements RunningReplay {
     }
   }
 
-  convertLimit(error: unknown): unknown {
+  encodeArguments(encode: () => string): EncodedArguments {
+    return this.deferral.encode(encode, this.timeline.isRepeating);
+  }
+
+  rejectStep(error: unknown): unknown {
+    this.deferral.noteFailure();
     return this.#limits.convert(error) ?? error;
   }
 
@@ -227,27 +270,14 @@ export class Replay implements RunningReplay {
   }
 
   withholdLine(write: () => void): boolean {
-    const withholds = this.#hasEdition && this.timeline.isRepeating;
-    if (withholds) this.#withheldLines.add(write);
-    return withholds;
+    return this.#defaults.strictReplay && this.#lines.withhold(write, this.timeline.isRepeating);
   }
 
   /** Reserves a name, and returns true if the history does not have it. */
   claim(name: string, kind: string): boolean {
-    checkStepName(name);
-    if (this.#claimed.has(name))
-      throw new Error(
-        `the name ${JSON.stringify(name)} is used twice: in a loop, include the index in the name`,
-      );
-    this.#claimed.add(name);
     this.audit.reach(name);
     this.branches.requests++;
-    const recorded = this.#kinds.get(name);
-    if (recorded === undefined || recorded === kind) return recorded === undefined;
-    throw new Error(
-      `the step ${JSON.stringify(name)} was recorded as ${recorded}, but is now ${kind}: ` +
-        "restore it, and use flow.version to change it for new workflows",
-    );
+    return this.#names.claim(name, kind);
   }
 
   /** Warns if a recorded step had other arguments. A process that has already replayed the step does not check it again. */
@@ -303,53 +333,87 @@ export class Replay implements RunningReplay {
         const exceeded = this.#limits.repeat(name);
         const place = !exceeded && this.claim(name, "value") ? new Error() : undefined;
         if (place && this.#withhold(name)) return;
-        this.#requestedValues.push({ name, place, exceeded, compute, resolve, reject });
+        this.#values.request({ name, place, exceeded, compute, resolve, reject });
       }),
     );
   }
 
   /** Resolves when the outcomes of the steps have been delivered. */
   wait(wait: Wait): Promise<void> {
-    return new Promise((resolve) => this.attempt(() => this.#waits.add(wait, resolve)));
+    return new Promise((resolve) => this.attempt(() => this.waits.add(wait, resolve)));
   }
 
   /** Returns the JSON result of a delivered step, or throws its error. */
   result(name: string): unknown {
     const step = this.timeline.step(name) as StepRecord;
     const { id, state, result, unavailable } = step;
-    if (state !== "succeeded") throw this.#failures.create(step, this.timeline.topicOf(name));
+    if (state !== "succeeded") throw this.failures.create(step, this.timeline.topicOf(name));
     if (unavailable)
       this.abort(
         new Fail(`the result of the step ${JSON.stringify(name)} is not available (${unavailable})`),
       );
-    return decodeResult(id, result, undefined);
+    try {
+      return decodeResult(id, result, undefined);
+    } catch (error) {
+      // Released programs can catch this error.
+      this.failures.explain(error, undecodableResult(step, this.id, error));
+      throw error;
+    }
+  }
+
+  /** Applies the codec to the JSON result of a step. */
+  decodeResult(name: string, json: unknown, codec: Codec | undefined): unknown {
+    try {
+      return decode(json, codec);
+    } catch (error) {
+      if (error instanceof Fail) throw error;
+      throw undecodableResult(this.timeline.step(name) as StepRecord, this.id, error);
+    }
+  }
+
+  /** Adds the names and the values of a history, or of the changes to it. */
+  #learn(history: History): void {
+    const { values = {}, steps = [], forced } = history;
+    const unreached = this.#names.record(history);
+    const { stepCount } = this.#names;
+    this.audit.expect(forced ? [] : unreached);
+    this.additions.extend(history, stepCount);
+    this.#limits.extend();
+    for (const text of Object.values(values)) this.#historyBytes += text.length;
+    for (const { result = "" } of steps) this.#historyBytes += result.length;
+    if (2 * stepCount > STEPS_MAX || 2 * this.#historyBytes > HISTORY_BYTES_MAX)
+      warnOnce(`a workflow ${this.#kind} has used half of its 1,000 steps or its 2 MiB of history`);
   }
 
   async #drive(call: () => unknown): Promise<void> {
-    const attempt = currentAttempt.getStore();
-    if (!attempt) throw new Error("a decision needs an attempt");
-    // The worker must not wait for the promises that a replay leaves pending.
-    const scope = { ...attempt, start: { ...attempt.start, hasEnded: true }, replay: this };
-    const stopObserving = this.branches.observe(() => currentAttempt.getStore() === scope);
-    // Only foreign work can settle a promise of the function during a value's function, or after the replay.
-    let isOver = false;
-    const onSettled = (): void =>
-      isOver ? warnOnce(`the workflow ${this.#kind} ${FOREIGN}`) : this.#interrupt?.();
+    this.#scope.join();
+    const stopObserving = this.branches.observe(() => this.#scope.isCurrent);
+    this.deferral.isDeciding = true;
     try {
       // A tick runs after the microtasks only if a microtask has requested it.
       await Promise.resolve();
-      currentAttempt.run(scope, () => this.branches.enter(() => void this.#run(call)));
+      if (!this.#hasStarted)
+        this.#scope.run(() => this.branches.enter(() => void this.#run(call)), this.#isResumable);
+      this.#hasStarted = true;
       do {
         await new Promise((resolve) => nextTick(resolve));
-        this.branches.watch(onSettled);
+        this.branches.watch(this.#onSettled);
         // The promises that have already settled report that now.
         await Promise.resolve();
-      } while (!this.#end && ((await this.#deliverValue()) || this.#resume()));
+      } while (!this.#end && ((await this.#values.deliverNext()) || this.#advance()));
     } finally {
       stopObserving();
-      nextTick(() => (isOver = true));
+      this.deferral.isDeciding = false;
+      nextTick(() => (this.#isIdle = this.#end !== undefined));
     }
   }
+
+  /** Only foreign work can settle a promise of the function during a value's function, or between decisions. */
+  readonly #onSettled = (): void => {
+    if (!this.#isIdle) return this.#values.interrupt();
+    this.#isResumable = false;
+    warnOnce(`the workflow ${this.#kind} ${FOREIGN}`);
+  };
 
   async #run(call: () => unknown): Promise<void> {
     try {
@@ -367,76 +431,46 @@ export class Replay implements RunningReplay {
   }
 
   /** Decides a race, or else delivers outcomes. Returns false if the function cannot continue, or has succeeded. */
-  #resume(): boolean {
-    if (this.#combinators.decideNext((race, arrival) => this.#waits.awaitsEventBefore(race, arrival)))
+  #advance(): boolean {
+    if (this.#combinators.decideNext((race, arrival) => this.waits.awaitsEventBefore(race, arrival))) {
+      // With a longer history, a replay delivers further outcomes before it decides this race.
+      if (this.waits.isExhausted) this.#isResumable = false;
       return true;
+    }
     if (this.#unwinding?.hasReaction) this.abort(new Error(AWAITED_RESTART));
     if (this.#success) {
       const missing = [...this.required].filter(
         (name) => !this.timeline.isDelivered(name) && !this.#withheld.has(name),
       );
       const unwinding = this.#unwindingCode();
-      this.#waits.setFinal(missing, this.#unwinding && unwinding);
+      this.waits.setFinal(missing, this.#unwinding && unwinding);
       if (missing.length === 0 && unwinding.length === 0) {
-        if (this.#unwinds && this.#unwinding?.isRejected === false) {
+        if (this.#defaults.unwindOnRestart && this.#unwinding?.isRejected === false) {
           this.#unwinding.reject();
           return true;
         }
         this.#end ??= this.#success;
       }
     }
-    return !this.#end && this.#waits.deliver();
+    return !this.#end && this.waits.deliver();
   }
 
-  async #deliverValue(): Promise<boolean> {
-    const value = this.#requestedValues.shift();
-    if (!value) return false;
-    const { values } = this.additions;
-    if (!value.exceeded && !values.has(value.name)) {
-      try {
-        value.exceeded = await this.#record(value);
-      } catch (error) {
-        this.abort(error);
-      }
-      this.#interrupt = undefined;
-    }
-    if (this.#end) return true;
-    if (value.exceeded) value.reject(value.exceeded);
-    else value.resolve(values.get(value.name) as string);
-    return true;
-  }
-
-  /** Computes and records a new value. Returns the error of an exceeded limit that the function can catch. */
-  async #record(value: Value): Promise<LimitExceeded | undefined> {
+  /** Throws if the function of a new value must not be called. */
+  #permit({ name, place }: Value): void {
     // The effects of a value's function do not wait for the decision.
-    this.audit.noteEffect(`computes the value ${JSON.stringify(value.name)}`, () => value.place);
+    this.audit.noteEffect(`computes the value ${JSON.stringify(name)}`, () => place);
     this.audit.checkPath();
     if (this.isCheck) throw new CheckComplete();
-    try {
-      this.additions.addValue(value.name, await this.#compute(value));
-      return undefined;
-    } catch (error) {
-      return this.#reject(error, value.name);
-    }
-  }
-
-  /** Calls a value's function. Rejects if the flow is used meanwhile, because the function may then wait forever. */
-  #compute(value: Value): Promise<string> {
-    return new Promise((resolve, reject) => {
-      this.#interrupt = () => {
-        const error = new Error(`the function of flow.value() uses the flow, or the workflow ${FOREIGN}`);
-        this.abort(error);
-        reject(error);
-      };
-      value.compute().then(resolve, reject);
-    });
+    this.deferral.checkUnused();
   }
 
   /** Returns the catchable error for a request that has exceeded a limit, and frees its name. Throws any other error. */
   #reject(error: unknown, name: string | undefined): LimitExceeded {
     const exceeded = this.#limits.convert(error, name);
     if (!exceeded) throw error;
-    if (name !== undefined) this.#claimed.delete(name);
+    if (name !== undefined) this.#names.release(name);
+    // A replay repeats the error without making the request.
+    this.#isResumable = false;
     return exceeded;
   }
 
@@ -448,7 +482,7 @@ export class Replay implements RunningReplay {
 
   /** Returns the code that must end before the restart is decided. */
   #unwindingCode(): Branch[] {
-    return this.#unwinds && this.#unwinding ? this.#unwinding.activeCode() : [];
+    return this.#defaults.unwindOnRestart && this.#unwinding ? this.#unwinding.activeCode() : [];
   }
 
   /** Withholds a new step or value that the loser of a race requests after the function has returned. Returns true in that case. */
@@ -463,82 +497,34 @@ export class Replay implements RunningReplay {
   #checkBranches(): void {
     const hasFailed = this.#end !== undefined && "error" in this.#end;
     if (hasFailed && !this.#hasThrown) return;
-    const succeeds = this.#end !== undefined && !hasFailed;
-    for (const error of this.branches.unhandledErrors()) {
-      // The function can still await a branch that has failed without a bug.
-      const isExpected = error instanceof Fail || error instanceof LimitExceeded;
-      if (this.#failures.has(error) || (isExpected && !succeeds)) continue;
-      try {
-        this.audit.reportUnhandled(error);
-      } catch {
-        this.#end = { error };
-        this.#hasThrown = true;
-        return;
-      }
-    }
+    const end = findBranchError(this, this.#end !== undefined && !hasFailed);
+    if (!end) return;
+    this.#end = end;
+    this.#hasThrown = true;
   }
 
   /** Returns the wait, the outcome or the restart of the decision. Throws the error that suspends the workflow. */
   #conclude(
     end: Success | { error: unknown } | undefined,
-    encode: (result: unknown) => string | undefined,
+    encode: (result: unknown) => string,
   ): Partial<Decision> {
     if (!end) {
-      const wait = this.#waits.condition(this.#withheld, this.#combinators.isRaceDelayed);
+      const wait = this.waits.condition(this.#withheld, this.#combinators.isRaceDelayed);
       if (!wait) throw new Error(`the workflow ${this.#kind} ${FOREIGN}`);
       if (this.isCheck) this.audit.noteEffect("waits", () => undefined);
       this.audit.checkPath();
       return { wait };
     }
-    if ("error" in end) {
-      const outcome = this.#failures.outcomeOf(end.error);
-      this.audit.noteEffect("fails", () => end.error);
-      if (this.#hasThrown) this.audit.checkPath();
-      return { steps: [], outcome: { ...outcome, unhandled: this.#unhandledSteps() } };
-    }
-    this.audit.noteEffect("payload" in end ? "restarts" : "returns", () => undefined);
-    this.audit.checkPath();
-    const handlers = this.#waits.ofHandlers();
-    this.audit.checkMessages(this.#readersOfMessages(), handlers, "payload" in end);
-    this.audit.checkHandlers(handlers, "payload" in end);
-    this.#reportIgnoredFailures();
+    if ("error" in end) return { steps: [], outcome: failedOutcome(this, end.error, this.#hasThrown) };
+    auditSuccess(this, "payload" in end);
     if (this.#unwinding) this.#reportAbandonedWork(this.#unwinding);
-    if ("payload" in end) return { steps: [], restart: { ...end, read_signals: this.#readSignals() } };
+    if ("payload" in end) return { steps: [], restart: { ...end, read_signals: readSignals(this) } };
     try {
-      return { steps: [], outcome: { result: encode(end.result) ?? "null" } };
+      return { steps: [], outcome: { result: encode(end.result) } };
     } catch (error) {
+      if (!(error instanceof TooLarge)) throw error;
       return { steps: [], outcome: { error: describeError(error) } };
     }
-  }
-
-  /** Returns the failed steps after whose errors the function has requested nothing, except for the losers of races. */
-  #unhandledSteps(): string[] {
-    const isUnhandled = (name: string): boolean => {
-      const readers = this.#waits.readersOf(name);
-      if (readers.length === 0) return this.required.has(name);
-      const isHandled = readers.some((reader) => reader.requestsBeforeHandling() < this.branches.requests);
-      return !isHandled && readers.some((reader) => !reader.isLoser);
-    };
-    return this.timeline.finished.flatMap(({ name, state }) =>
-      state !== "succeeded" && isUnhandled(name) ? name : [],
-    );
-  }
-
-  /** Returns the signals that code has received, other than as the loser of a race that has started no task since. */
-  #readSignals(): string[] {
-    const isRead = (name: string): boolean =>
-      this.#waits
-        .readersOf(name)
-        .some((reader) => reader.subscriptions.length > 0 && (!reader.isLoser || reader.hasCausedTask()));
-    return this.timeline.finished.flatMap(({ name, kind, state }) =>
-      kind === "signal" && state !== "timed_out" && isRead(name) ? name : [],
-    );
-  }
-
-  /** Returns the promises that have received each message, by the name of its step. */
-  #readersOfMessages(): Map<string, readonly Branch[]> {
-    const received = this.timeline.finished.filter(({ name }) => this.timeline.hasMessage(name));
-    return new Map(received.map(({ name }) => [name, this.#waits.readersOf(name)]));
   }
 
   /** Warns about the tasks that a restart cancels, and about the `finally` blocks that it may skip. */
@@ -547,14 +533,9 @@ export class Replay implements RunningReplay {
       [...this.#tasks].filter((name) => !this.timeline.step(name)?.state && !this.#withheld.has(name)),
     );
     if (this.#hasExited) return;
-    if (this.#unwinds) this.audit.reportNotUnwound("return the restart from the workflow function");
+    if (this.#defaults.unwindOnRestart)
+      this.audit.reportNotUnwound("return the restart from the workflow function");
     else if (unwinding.isAwaited || unwinding.activeCode().length > 0)
       this.audit.reportNotUnwound('write `return flow.restart(...)`, and use the edition "0.6"');
-  }
-
-  #reportIgnoredFailures(): void {
-    const ignored = this.#failures.ignoredSteps(this.required, this.branches.unhandledErrors());
-    for (const { name, state } of this.timeline.finished)
-      if (state !== "succeeded" && ignored.has(name)) this.audit.reportIgnored(name);
   }
 }

@@ -4,31 +4,68 @@ import { type History, MESSAGES_LEVEL, type StepRecord } from "../protocol.js";
 
 export const UPGRADE_HINT = "upgrade all nodes to taskd 0.5, and run `taskd cluster finish-upgrade`";
 
+/** The outcomes that release 0.4 has recorded have no sequence, and precede all others. */
+const FIRST_UNSEQUENCED = -(2 ** 30);
+
 /** The outcomes of the steps, which are delivered in the order in which they finished, and the events that no step has received. */
 export class Timeline {
-  readonly finished: readonly StepRecord[];
+  readonly level: number;
   /** True if the cluster has messages, published values, children, restarts, times and large payloads. */
   readonly isUpgraded: boolean;
-  readonly #history: History;
-  /** The position of each step in the history. */
-  readonly #indexes: Map<string, number>;
+  /** The fields of the latest history, other than its lists. */
+  #history: History;
+  readonly #finished: StepRecord[] = [];
+  readonly #steps = new Map<string, StepRecord>();
+  /** The position of each step in `#finished`. */
+  readonly #indexes = new Map<string, number>();
   readonly #signals = new Set<string>();
-  /** The topic of each wait for a message. */
-  readonly #topics = new Map<string, string>();
+  /** The topic of each wait for a message, and the number of such waits that were declared before it. */
+  readonly #receives = new Map<string, { topic: string; position: number }>();
   /** The waits for messages whose outcomes have not been delivered. */
   readonly #openReceives = new Set<string>();
+  /** For the sequence of each unread message that the function has considered, `receiveCount` at that time. */
+  readonly #considered = new Map<number, number>();
   #deliveredCount = 0;
-  #isRepeating: boolean;
+  #isRepeating = false;
   #nowMs: number;
 
   constructor(history: History) {
-    const { steps = [], level = 0, seen, started_ms: startedMs = 0 } = history;
-    this.finished = steps.filter(({ state }) => state);
-    this.isUpgraded = level >= MESSAGES_LEVEL;
+    this.level = history.level ?? 0;
+    this.isUpgraded = this.level >= MESSAGES_LEVEL;
     this.#history = history;
-    this.#indexes = new Map(steps.map(({ name }, index) => [name, index]));
-    this.#isRepeating = seen !== undefined;
-    this.#nowMs = startedMs;
+    this.#nowMs = history.started_ms ?? 0;
+    this.extend(history);
+  }
+
+  get finished(): readonly StepRecord[] {
+    return this.#finished;
+  }
+
+  /** The number of waits for messages that the function has declared. */
+  get receiveCount(): number {
+    return this.#receives.size;
+  }
+
+  /** Returns true if a replay with these changes would have observed what the function has observed so far. */
+  isContinuedBy({ level, started_ms: startedMs, forced, steps = [] }: History): boolean {
+    const previous = this.#history;
+    if (level !== previous.level || startedMs !== previous.started_ms || forced !== previous.forced)
+      return false;
+    // An unread message can delay a race. A replay misses that if a later wait has taken the message.
+    return steps.every(({ name, sequence }) => {
+      const receiveCount = sequence === undefined ? undefined : this.#considered.get(sequence);
+      return receiveCount === undefined || this.#positionOf(name) < receiveCount;
+    });
+  }
+
+  /** Adds the steps that are new or have finished. */
+  extend({ steps = [], ...history }: History): void {
+    this.#history = history;
+    this.#isRepeating = history.seen !== undefined && history.seen >= this.#deliveredCount;
+    for (const step of steps) {
+      this.#steps.set(step.name, step);
+      if (step.state) this.#indexes.set(step.name, this.#finished.push(step) - 1);
+    }
   }
 
   /** True while the function runs code that an earlier decision has run. */
@@ -49,22 +86,22 @@ export class Timeline {
   }
 
   declareReceive(name: string, topic: string): void {
-    this.#topics.set(name, topic);
+    this.#receives.set(name, { topic, position: this.#receives.size });
     if (!this.isDelivered(name)) this.#openReceives.add(name);
   }
 
   /** Returns the topic, if the step waits for a message. */
   topicOf(name: string): string | undefined {
-    return this.#topics.get(name);
+    return this.#receives.get(name)?.topic;
   }
 
   /** Returns true if the step has taken a message. */
   hasMessage(name: string): boolean {
-    return this.#topics.has(name) && this.step(name)?.state === "succeeded";
+    return this.#receives.has(name) && this.step(name)?.state === "succeeded";
   }
 
   step(name: string): StepRecord | undefined {
-    return this.#history.steps?.[this.#indexOf(name)];
+    return this.#steps.get(name);
   }
 
   /** Makes the next outcome available to the function, and returns the name of its step. */
@@ -95,19 +132,19 @@ export class Timeline {
   arrivalOf(name: string): number {
     const index = this.#indexOf(name);
     const step = this.finished[index];
-    // The outcomes that release 0.4 has recorded have no sequence, and precede all others.
-    return step ? (step.sequence ?? index - this.finished.length) : this.#unreadArrivalOf(name);
+    return step ? (step.sequence ?? FIRST_UNSEQUENCED + index) : this.#unreadArrivalOf(name);
   }
 
   /**
    * Returns the undelivered steps that have taken a message before `arrival`, on the topic of one of `names`. Those messages were
-   * unread in an earlier replay, and have delayed the race of `names` there.
+   * unread in an earlier replay, and have delayed the race of `names` there. Only the first `receiveCount` waits count.
    */
-  rivalsOf(names: Iterable<string>, arrival: number): string[] {
-    const topics = new Set(Array.from(names, (name) => this.#topics.get(name)));
+  rivalsOf(names: Iterable<string>, arrival: number, receiveCount = Infinity): string[] {
+    const topics = new Set(Array.from(names, (name) => this.topicOf(name)));
     return [...this.#openReceives].filter(
       (name) =>
-        topics.has(this.#topics.get(name)) &&
+        topics.has(this.topicOf(name)) &&
+        this.#positionOf(name) < receiveCount &&
         this.step(name)?.state === "succeeded" &&
         this.arrivalOf(name) < arrival,
     );
@@ -129,9 +166,15 @@ export class Timeline {
   /** Returns the position of the unread signal or message that an unfinished step would receive, or `Infinity`. */
   #unreadArrivalOf(name: string): number {
     const { unread_signals: signals = {}, unread_messages: messages = {} } = this.#history;
-    const topic = this.#topics.get(name);
-    if (topic !== undefined) return lookUp(messages, topic);
-    return this.#signals.has(name) ? lookUp(signals, name) : Infinity;
+    const topic = this.topicOf(name);
+    if (topic === undefined) return this.#signals.has(name) ? lookUp(signals, name) : Infinity;
+    const sequence = lookUp(messages, topic);
+    if (!this.#considered.has(sequence)) this.#considered.set(sequence, this.receiveCount);
+    return sequence;
+  }
+
+  #positionOf(receive: string): number {
+    return this.#receives.get(receive)?.position ?? Infinity;
   }
 
   #indexOf(name: string): number {

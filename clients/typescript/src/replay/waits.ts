@@ -4,19 +4,25 @@ import type { Decision } from "../protocol.js";
 import type { Branch } from "./branch.js";
 import type { Timeline } from "./timeline.js";
 
-/** A wait for steps. */
-export interface Wait {
+/** The steps that end a wait. */
+export interface Selection {
   readonly mode: "all" | "any";
   readonly names: readonly string[];
-  /** The promise through which the function receives the outcomes. */
-  readonly branch: Branch;
-  /** True if a timeout runs whether or not the function awaits the promise. */
-  readonly hasTimeout?: boolean;
   /** Finished steps that a wait for `all` also waits for, without receiving their outcomes. */
   readonly after?: readonly string[];
 }
 
-interface Waiter extends Required<Omit<Wait, "after">> {
+/** A wait for steps. */
+export interface Wait extends Selection {
+  /** The promise through which the function receives the outcomes. */
+  readonly branch: Branch;
+  /** True if a timeout runs whether or not the function awaits the promise. */
+  readonly hasTimeout?: boolean;
+  /** Set if the selection depends on the history. Returns the current one. */
+  readonly select?: () => Selection;
+}
+
+interface Waiter extends Wait {
   missing: Set<string>;
   /** True if the function had received a message when the wait began. */
   followsMessage: boolean;
@@ -24,6 +30,10 @@ interface Waiter extends Required<Omit<Wait, "after">> {
 }
 
 export class Waits {
+  /** True if the latest delivery has stopped only because the history ends. */
+  isExhausted = false;
+  /** True if a race was delayed by a wait whose selection a longer history can change. */
+  hasProvisionalDelay = false;
   readonly #timeline: Timeline;
   readonly #waiters = new Set<Waiter>();
   /** The promises that have received the outcome of each step. */
@@ -40,11 +50,24 @@ export class Waits {
 
   /** Calls `resolve` when the outcomes have been delivered. */
   add(wait: Wait, resolve: () => void): void {
-    const { mode, names, branch, hasTimeout = false, after = [] } = wait;
-    const missing = new Set([...names, ...after].filter((name) => !this.#timeline.isDelivered(name)));
-    const waiter = { mode, names, branch, hasTimeout, missing, followsMessage: this.#hasReceived, resolve };
-    if (mode === "all" ? missing.size === 0 : missing.size < names.length) this.#finish(waiter);
+    const { mode, names, branch, hasTimeout, select } = wait;
+    const missing = this.#missingOf(wait);
+    const followsMessage = this.#hasReceived;
+    const waiter = { mode, names, branch, hasTimeout, select, missing, followsMessage, resolve };
+    if (isOver(waiter)) this.#finish(waiter);
     else this.#waiters.add(waiter);
+  }
+
+  /** Updates the selections after the history has grown. Returns false if a replay would already have ended a wait. */
+  revise(): boolean {
+    for (const waiter of this.#waiters) {
+      const selection = waiter.select?.();
+      if (!selection) continue;
+      const { mode, names } = selection;
+      Object.assign(waiter, { mode, names, missing: this.#missingOf(selection) });
+      if (isOver(waiter)) return false;
+    }
+    return true;
   }
 
   /** Replaces the steps that the workflow waits for after its function has returned or restarted. */
@@ -65,6 +88,7 @@ export class Waits {
         this.#finish(waiter);
         hasEndedWait = true;
       }
+      this.isExhausted = !hasEndedWait;
       if (hasEndedWait) break;
     }
     return hasDelivered;
@@ -90,11 +114,13 @@ export class Waits {
     for (const waiter of this.#waiters) {
       if (!waiter.branch.leadsTo(branch)) continue;
       const names = [...waiter.missing].filter((name) => !this.#isReceive(name) || wantsMessages(waiter));
-      if (
+      const isEarlier =
         names.some((name) => timeline.arrivalOf(name) < arrival) ||
-        timeline.rivalsOf(names, arrival).length > 0
-      )
-        return true;
+        timeline.rivalsOf(names, arrival).length > 0;
+      if (!isEarlier) continue;
+      if (waiter.select && waiter.names.some((name) => !timeline.step(name)?.state))
+        this.hasProvisionalDelay = true;
+      return true;
     }
     return false;
   }
@@ -134,6 +160,10 @@ export class Waits {
     return receives.length > 0 && takesMessages(waiter) ? [...receives, ...listed] : listed;
   }
 
+  #missingOf({ names, after = [] }: Selection): Set<string> {
+    return new Set([...names, ...after].filter((name) => !this.#timeline.isDelivered(name)));
+  }
+
   #isReceive(name: string): boolean {
     return this.#timeline.topicOf(name) !== undefined;
   }
@@ -148,6 +178,10 @@ export class Waits {
     }
     resolve();
   }
+}
+
+function isOver({ mode, names, missing }: Waiter): boolean {
+  return mode === "all" ? missing.size === 0 : missing.size < names.length;
 }
 
 /** A promise that nothing awaits yet can still lose a race, so it must not take a message either. */

@@ -22,7 +22,7 @@ import type {
 } from "../protocol.js";
 import type { Runtime } from "../runtime.js";
 import { createStub, type Implementation, type Task } from "../task.js";
-import { type Final, Run } from "./workflow.js";
+import { type Final, type Role, Run } from "./workflow.js";
 import { type Duration, milliseconds } from "../time.js";
 
 /** Bounds the wait for the result of a task that keeps snoozing. */
@@ -351,20 +351,20 @@ export class TestBackend implements Backend, Testing {
   }
 
   #createRun(workflow: Entry, ancestors: readonly Submission[]): Run {
-    const attach = (entry: Entry, name: string, onFinished: (final: Final) => void): (() => void) => {
+    const attach = (entry: Entry, role: Role, onFinished: (final: Final) => void): (() => void) => {
       const { delay } = entry.task;
-      entry.step = { run: workflow.task.id, workflow: workflow.task.kind, step: name };
+      entry.step = { run: workflow.task.id, workflow: workflow.task.kind, ...role };
       if (delay) this.#defer(entry, milliseconds(delay, "delay"));
       entry.listeners.add(onFinished);
       return () => this.#cancel(entry);
     };
     return new Run(workflow.task, ancestors, {
-      submitStep: (task, name, onFinished) =>
-        attach(this.#store(task, [], [...ancestors, workflow.task]), name, onFinished),
+      submitStep: (task, role, onFinished) =>
+        attach(this.#store(task, [], [...ancestors, workflow.task]), role, onFinished),
       submitDecision: (task, history, hasInputs, onFinished) => {
         const entry = this.#store(task, hasInputs ? workflow.after : []);
         entry.history = history;
-        return attach(entry, "", onFinished);
+        return attach(entry, { step: "" }, onFinished);
       },
       nowMs: () => this.#nowMs,
       setTimer: (delayMs, callback) => this.#setTimer(delayMs, callback),

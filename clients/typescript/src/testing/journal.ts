@@ -4,8 +4,8 @@ import { randomId } from "../id.js";
 import {
   type Cleanup,
   type Decision,
-  DEPLOYMENTS_LEVEL,
   type History,
+  INSTANTS_LEVEL,
   type NewStep,
   type StepRecord,
   type TaskResult,
@@ -46,7 +46,7 @@ export class Journal {
     const unread = [...this.#inbox.signals].filter(([name]) => this.finished.get(name)?.kind !== "signal");
     return {
       run,
-      level: DEPLOYMENTS_LEVEL,
+      level: INSTANTS_LEVEL,
       version: this.#version,
       seen: this.#seen,
       started_ms: this.#startedMs,

@@ -37,13 +37,23 @@ export interface Final {
 }
 
 /**
+ * The name of a task in its workflow, and whether it is a cleanup.
+ *
+ * @internal
+ */
+export interface Role {
+  step: string;
+  cleanup?: boolean;
+}
+
+/**
  * The services of test mode.
  *
  * @internal
  */
 export interface Host {
   /** Submits a step, a child or a cleanup. Returns a function that cancels it. */
-  submitStep(task: Submission, name: string, onFinished: (final: Final) => void): () => void;
+  submitStep(task: Submission, role: Role, onFinished: (final: Final) => void): () => void;
   /** Submits a decision, which has the workflow's inputs unless it has restarted. Returns a function that cancels it. */
   submitDecision(
     task: Submission,
@@ -241,18 +251,20 @@ export class Run {
   }
 
   #startStep(step: NewStep): void {
-    const { name, task, sleep_ms, timeout_ms } = step;
+    const { name, task, sleep_ms, timeout_ms, until_ms } = step;
     const record = this.#journal.add(step);
+    const isSleep = record.kind === "sleep";
+    const delayMs = until_ms ? Math.max(until_ms - this.#host.nowMs(), 0) : (sleep_ms ?? timeout_ms);
     const finish = (final: Final): void => {
       // A timer outlasts a restart and a withdrawn timeout, after which another step can have the name.
       if (this.#outcome || this.#journal.unfinished.get(name) !== record) return;
-      if (timeout_ms) this.#journal.timeOut(name);
-      else this.#journal.finish(name, final);
+      if (task || isSleep) this.#journal.finish(name, final);
+      else this.#journal.timeOut(name);
       this.#resume();
     };
-    if (task) this.#track((onFinished) => this.#submitStep(name, task, onFinished), finish);
-    else if (sleep_ms) this.#host.setTimer(sleep_ms, () => finish({ state: "succeeded" }));
-    else if (timeout_ms) this.#host.setTimer(timeout_ms, () => finish({ state: "timed_out" }));
+    if (task) this.#track((onFinished) => this.#submitStep({ step: name }, task, onFinished), finish);
+    else if (delayMs !== undefined)
+      this.#host.setTimer(delayMs, () => finish({ state: isSleep ? "succeeded" : "timed_out" }));
   }
 
   #cleanUp(outcome: Final): void {
@@ -261,7 +273,7 @@ export class Run {
     const [cleanup] = index < 0 ? [] : cleanups.splice(index, 1);
     if (cleanup) {
       const { name, task } = cleanup;
-      this.#submitStep(name, task, ({ state, error }) => {
+      this.#submitStep({ step: name, cleanup: true }, task, ({ state, error }) => {
         const message = `cleanup ${name} failed: ${error?.message ?? state}`;
         if (state !== "succeeded") this.#cleanupErrors.push({ ...error, message });
         this.#cleanUp(this.#outcome as Final);
@@ -299,10 +311,10 @@ export class Run {
     this.#host.conclude({ ...final, cleanupErrors: this.#cleanupErrors });
   }
 
-  #submitStep(name: string, task: TaskDocument, onFinished: (final: Final) => void): () => void {
-    return this.#host.submitStep({ ...task, id: randomId() }, name, (final) => {
+  #submitStep(role: Role, task: TaskDocument, onFinished: (final: Final) => void): () => void {
+    return this.#host.submitStep({ ...task, id: randomId() }, role, (final) => {
       for (const error of final.cleanupErrors ?? [])
-        this.#cleanupErrors.push({ ...error, message: `child ${name}: ${error.message}` });
+        this.#cleanupErrors.push({ ...error, message: `child ${role.step}: ${error.message}` });
       onFinished(final);
     });
   }

@@ -9,7 +9,7 @@ import { Worker } from "node:worker_threads";
 
 import { describeError } from "../errors.js";
 import type { Controls } from "../execute.js";
-import { attemptKey, type History, type Outcome, type Report, type StopReason } from "../protocol.js";
+import { attemptKey, type Outcome, type Report, type StopReason } from "../protocol.js";
 import type { Runtime } from "../runtime.js";
 import { captureError, captureIncident } from "../sentry.js";
 import { recordLostSpan } from "../span.js";
@@ -17,7 +17,8 @@ import { Activity } from "./activity.js";
 import { Addons } from "./addons.js";
 import { mayOverlap } from "./attempt.js";
 import { captureOutput } from "./capture.js";
-import { applyChanges, cacheBytesMax, Histories, historyMissing } from "./histories.js";
+import { Decisions } from "./decisions.js";
+import { cacheBytesMax } from "./histories.js";
 import { LoadError, loadApp } from "./load.js";
 import { renewed } from "./maps.js";
 import { type Command, type Event, FD, formatEvent, HEARTBEAT_MS, PROBE, readMessages } from "./messages.js";
@@ -52,7 +53,7 @@ const memoryBytesMax = Number(memoryLimit);
 let checksMemory = false;
 let lingers = false;
 
-const histories = new Histories(cacheBytesMax());
+const decisions = new Decisions(cacheBytesMax());
 
 let attempts = new Map<string, Attempt>();
 /** Keeps the controller of a settled handler alive for as long as its signal. */
@@ -249,21 +250,10 @@ function run(runtime: Runtime, attempt: Attempt, isLast: boolean): void {
   if (ticket === undefined) return attempt.end({ outcome: "declined" });
   emit({ type: "started", key: attempt.key });
   activity.running = attempt.start.ticket = ticket;
-  const { workflow } = attempt.start;
-  const finished = workflow ? decide(runtime, attempt, workflow) : runtime.execute(attempt.start, attempt);
+  const { start } = attempt;
+  const finished = start.workflow ? decisions.run(runtime, start, attempt) : runtime.execute(start, attempt);
   void finished.then((outcome) => attempt.settle(outcome));
   activity.running = 0;
-}
-
-/** Runs a decision. The supervisor sends only the changes to a history that this process retains. */
-async function decide(runtime: Runtime, attempt: Attempt, received: History): Promise<Outcome> {
-  const base = histories.take(received);
-  if (received.base !== undefined && !base) return historyMissing(received);
-  const history = base ? { ...applyChanges(base, received), isRevisited: true } : received;
-  attempt.start.workflow = history;
-  const outcome = await runtime.execute(attempt.start, attempt);
-  histories.retain(history, outcome);
-  return outcome;
 }
 
 /** Waits until only the worker's own handles keep the process alive, for at most `LINGER_MS`. */
@@ -352,6 +342,7 @@ try {
     if (checksMemory) checkMemory();
     activity.running = 0;
     disableUnusedHook();
+    decisions.expire(performance.now());
     attempts = renewed(attempts);
   }, HEARTBEAT_MS).unref();
   watchdog.unref();

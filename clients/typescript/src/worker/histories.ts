@@ -1,13 +1,12 @@
 // Retains the histories of workflows between their decisions, so that only what has changed needs to be transferred.
 
 import type { History, Outcome } from "../protocol.js";
+import { MergedHistory } from "./merged-history.js";
 
 const VARIABLE = "TASKD_WORKFLOW_CACHE_BYTES";
 const DEFAULT_BYTES_MAX = 64 * 1024 * 1024;
 /** Bounds the number of short histories, whose overhead the estimate of their size may miss. */
 const ENTRIES_MAX = 10_000;
-/** The estimated size of a step, a value or a cleanup, without its name and its content. */
-const ITEM_BYTES = 250;
 
 /** Returns the bound of a cache. Throws if the environment has an invalid one. */
 export function cacheBytesMax(): number {
@@ -21,64 +20,53 @@ export function historyMissing({ seen }: History): Outcome {
   return { outcome: "succeeded", decision: { history_missing: true, seen } };
 }
 
-/** The histories of the workflows that have most recently waited. They contain only JSON text, which each replay parses anew. */
+/** Returns true if the outcome is a decision that another one follows. */
+export function isWaiting({ decision }: Outcome): boolean {
+  return decision !== undefined && "wait" in decision;
+}
+
+/** Returns the history of a decision, or `undefined` if `received` has the changes to another one than `retained`. */
+export function merge(retained: MergedHistory | undefined, received: History): MergedHistory | undefined {
+  if (received.base === undefined) return new MergedHistory(received);
+  if (retained?.cursor !== received.base) return undefined;
+  retained.apply(received);
+  return retained;
+}
+
+/** The histories of the workflows that have most recently waited. */
 export class Histories {
   readonly #bytesMax: number;
+  readonly #onRemoved: ((run: string) => void) | undefined;
   /** By the ID of the workflow, oldest first. */
-  readonly #entries = new Map<string, { history: History; bytes: number }>();
+  readonly #entries = new Map<string, { history: MergedHistory; bytes: number }>();
   #bytes = 0;
 
-  constructor(bytesMax: number) {
+  constructor(bytesMax: number, onRemoved?: (run: string) => void) {
     this.#bytesMax = bytesMax;
+    this.#onRemoved = onRemoved;
   }
 
-  /** Removes the retained history of a workflow. Returns it if `received` contains only the changes to it. */
-  take(received: History): History | undefined {
-    const history = this.#remove(received.run);
-    return history?.cursor === received.base ? history : undefined;
+  /** Removes and returns the history of a workflow. */
+  take(run: string): MergedHistory | undefined {
+    const entry = this.#entries.get(run);
+    if (!entry) return undefined;
+    this.#entries.delete(run);
+    this.#bytes -= entry.bytes;
+    this.#onRemoved?.(run);
+    return entry.history;
   }
 
-  /** Retains a whole history if its workflow waits for another decision. Returns true in that case. */
-  retain(history: History, { decision }: Outcome): boolean {
-    if (history.cursor === undefined || !decision || !("wait" in decision)) return false;
-    const bytes = sizeOf(history);
+  /** Retains a history, and charges it `extraBytes` in addition to its size. Returns false if it is too large. */
+  retain(history: MergedHistory, extraBytes = 0): boolean {
+    const bytes = history.bytes + extraBytes;
     if (bytes > this.#bytesMax) return false;
-    this.#remove(history.run);
+    this.take(history.run);
     this.#entries.set(history.run, { history, bytes });
     this.#bytes += bytes;
     for (const run of this.#entries.keys()) {
       if (this.#bytes <= this.#bytesMax && this.#entries.size <= ENTRIES_MAX) break;
-      this.#remove(run);
+      this.take(run);
     }
     return true;
   }
-
-  #remove(run: string): History | undefined {
-    const entry = this.#entries.get(run);
-    this.#entries.delete(run);
-    this.#bytes -= entry?.bytes ?? 0;
-    return entry?.history;
-  }
-}
-
-/** Returns the whole history that results from the changes to `base`. */
-export function applyChanges(base: History, changes: History): History {
-  const { values, cleanups = [], steps = [] } = changes;
-  const changed = new Set(steps.map(({ name }) => name));
-  const all = [...(base.steps ?? []).filter(({ name }) => !changed.has(name)), ...steps];
-  return {
-    ...changes,
-    base: undefined,
-    values: { ...base.values, ...values },
-    cleanups: [...(base.cleanups ?? []), ...cleanups],
-    steps: [...all.filter(({ state }) => state), ...all.filter(({ state }) => !state)],
-  };
-}
-
-function sizeOf({ values = {}, cleanups = [], steps = [] }: History): number {
-  let bytes = ITEM_BYTES * (1 + cleanups.length);
-  for (const [name, text] of Object.entries(values)) bytes += ITEM_BYTES + name.length + text.length;
-  for (const { name, result = "", error } of steps)
-    bytes += ITEM_BYTES + name.length + result.length + (error?.message.length ?? 0);
-  return bytes;
 }

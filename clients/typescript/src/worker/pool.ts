@@ -1,7 +1,8 @@
 // Distributes attempts among the handler processes.
 //
 // Shared processes run attempts concurrently. Isolated processes are started on demand, and run a single attempt. A retired
-// process of either role finishes its attempts and exits. All of them together have `processes * concurrency` slots.
+// process of either role finishes its attempts and exits. All of them together have `processes * concurrency` slots,
+// and decisions can have further ones.
 
 import { isDeepStrictEqual } from "node:util";
 
@@ -9,11 +10,13 @@ import type { Decision, End, History, Report, Start, StopReason, Versions } from
 import type { Description } from "../runtime.js";
 import { lowestVersions } from "../versions.js";
 import { Failures } from "./failures.js";
-import { applyChanges, Histories, historyMissing } from "./histories.js";
+import { Histories, historyMissing, isWaiting, merge } from "./histories.js";
 import { Isolation } from "./isolation.js";
 import { log } from "./log.js";
+import type { MergedHistory } from "./merged-history.js";
 import type { HandlerProcess } from "./process.js";
 import { type PoolOptions, Processes } from "./processes.js";
+import { type Offer, Slots } from "./slots.js";
 import { leaseClockMs } from "./system.js";
 
 /** Startup hooks have no time limit, because they may load large models, but a slow start is logged. */
@@ -35,7 +38,12 @@ export class Pool {
   readonly #failures = new Failures();
   /** Any process can make a workflow's next decision. The one that has made the last also retains the history, and is preferred. */
   readonly #histories: Histories;
-  readonly #holders = new WeakMap<History, WeakRef<HandlerProcess>>();
+  readonly #holders = new WeakMap<MergedHistory, WeakRef<HandlerProcess>>();
+  /** The histories of the running decisions. */
+  readonly #deciding = new WeakMap<Start, MergedHistory>();
+  readonly #slots: Slots;
+  /** True if a process can hold a parked function, so that it is also preferred for a short history. */
+  #parks = false;
   #atMostOnce = new Set<string>();
   #versions: Versions | undefined;
   #timer: NodeJS.Timeout | undefined;
@@ -44,12 +52,12 @@ export class Pool {
   constructor(options: PoolOptions) {
     this.#options = options;
     this.#histories = new Histories(options.cacheBytesMax);
+    this.#slots = new Slots(options.processes, options.concurrency);
     this.#processes = new Processes(options, {
       report: (key, report) => this.listener?.report(key, report),
       end: (key, end, start) => {
         this.#failures.record(key, end, start);
-        if (start.workflow && this.#histories.retain(start.workflow, end))
-          (end.decision as Decision).cached = start.workflow.cursor;
+        if (start.workflow && isWaiting(end)) this.#retain(start, end.decision as Decision);
         this.listener?.end(key, end);
       },
       change: () => this.#reconcile(),
@@ -69,7 +77,7 @@ export class Pool {
     const [description] = await Promise.all(Array.from({ length: processes }, launch)).finally(() =>
       clearTimeout(slow),
     );
-    this.#atMostOnce = new Set(description?.atMostOnce);
+    this.#adopt(description as Description);
     if (this.#state === "starting") this.#state = "running";
     this.#reconcile();
     return description as Description;
@@ -78,19 +86,17 @@ export class Pool {
   /** Replaces all processes without interrupting attempts. Calls `onLoaded` unless the app cannot be loaded. */
   reload(onLoaded: (description: Description) => void): void {
     this.#processes.reload((description) => {
-      this.#atMostOnce = new Set(description.atMostOnce);
+      this.#adopt(description);
       onLoaded(description);
     });
     this.#reconcile();
   }
 
-  /** The number of slots, including occupied ones. */
-  get slots(): number {
-    const { processes, concurrency } = this.#options;
-    let slots = this.#isolation.size;
+  get offer(): Offer {
+    let isolatedLoad = this.#isolation.size;
     for (const { process, role } of this.#processes.members)
-      slots += role === "shared" ? Math.min(process.load + process.capacity, concurrency) : process.load;
-    return Math.min(slots, processes * concurrency);
+      if (role === "isolated") isolatedLoad += process.load;
+    return this.#slots.offer(this.#sharedProcesses(), isolatedLoad);
   }
 
   /** The lowest versions among the processes that accept attempts. Only a change replaces the object. */
@@ -99,33 +105,13 @@ export class Pool {
   }
 
   /** Starts the attempt in the least busy process, or queues it for an isolated one. Returns false if no process has room. */
-  run(key: string, received: Start): boolean {
-    const { concurrency } = this.#options;
-    const { attempt, workflow } = received;
-    const base = workflow && this.#histories.take(workflow);
-    if (workflow?.base !== undefined && !base) {
-      this.listener?.end(key, { attempt, ...historyMissing(workflow) });
-      return true;
-    }
-    const start = base ? { ...received, workflow: applyChanges(base, workflow) } : received;
+  run(key: string, start: Start): boolean {
     // A 0.3 node reports neither field.
     if (start.isolate === undefined && (this.#atMostOnce.has(start.kind) || this.#failures.isSuspect(start)))
       start.isolate = start.locked = true;
-    if (start.isolate || start.disconnect_tolerance_ms) {
-      this.#isolation.add(key, start);
-      this.#reconcile();
-      return true;
-    }
-    let best: HandlerProcess | undefined;
-    for (const { process, role } of this.#processes.members)
-      if (role === "shared" && process.capacity > 0 && process.load < (best?.load ?? concurrency))
-        best = process;
-    const holder = base && this.#holders.get(base)?.deref();
-    if (holder && holder.capacity > 0 && holder.load < concurrency) best = holder;
-    best?.start(key, start, best === holder ? received : start);
-    if (best && start.workflow) this.#holders.set(start.workflow, new WeakRef(best));
-    if (best?.isRetired) this.#reconcile();
-    return best !== undefined;
+    if (start.workflow) return this.#runDecision(key, start, start.workflow);
+    if (mustRunAlone(start)) return this.#isolate(key, start);
+    return this.#assign(key, start, this.#slots.forTask(this.#sharedProcesses()));
   }
 
   stop(key: string, reason: StopReason): void {
@@ -188,6 +174,54 @@ export class Pool {
     await Promise.all(this.#processes.members.map(({ process }) => process.exit(timeoutMs)));
   }
 
+  #adopt({ atMostOnce, parks = false, hasDecisionSlots = false }: Description): void {
+    this.#atMostOnce = new Set(atMostOnce);
+    this.#parks = parks;
+    this.#slots.areSeparate = hasDecisionSlots;
+  }
+
+  #sharedProcesses(): HandlerProcess[] {
+    const shared: HandlerProcess[] = [];
+    for (const { process, role } of this.#processes.members) if (role === "shared") shared.push(process);
+    return shared;
+  }
+
+  #runDecision(key: string, received: Start, workflow: History): boolean {
+    const retained = this.#histories.take(workflow.run);
+    const holder = retained && this.#holders.get(retained)?.deref();
+    const history = merge(retained, workflow);
+    if (!history) {
+      this.listener?.end(key, { attempt: received.attempt, ...historyMissing(workflow) });
+      return true;
+    }
+    const isIsolated = mustRunAlone(received);
+    const process = isIsolated ? undefined : this.#slots.forDecision(this.#sharedProcesses(), holder);
+    const isComplete = workflow.base === undefined || (process !== undefined && process === holder);
+    const start = isComplete ? received : { ...received, workflow: history.whole() };
+    this.#deciding.set(start, history);
+    if (process) this.#holders.set(history, new WeakRef(process));
+    else this.#holders.delete(history);
+    return isIsolated ? this.#isolate(key, start) : this.#assign(key, start, process);
+  }
+
+  #retain(start: Start, decision: Decision): void {
+    const history = this.#deciding.get(start) as MergedHistory;
+    const isUseful = history.cursor !== undefined || (this.#parks && this.#options.processes > 1);
+    if (isUseful && this.#histories.retain(history)) decision.cached = history.cursor;
+  }
+
+  #isolate(key: string, start: Start): true {
+    this.#isolation.add(key, start);
+    this.#reconcile();
+    return true;
+  }
+
+  #assign(key: string, start: Start, process: HandlerProcess | undefined): boolean {
+    process?.start(key, start);
+    if (process?.isRetired) this.#reconcile();
+    return process !== undefined;
+  }
+
   /** Assigns waiting attempts, and starts and stops processes to match the demand. */
   #reconcile(): void {
     const reporter = this.#processes.members.find(({ process }) => process.capacity > 0)?.process;
@@ -212,4 +246,8 @@ export class Pool {
     const versions = lowestVersions(loaded);
     if (loaded.length > 0 && !isDeepStrictEqual(versions, this.#versions)) this.#versions = versions;
   }
+}
+
+function mustRunAlone({ isolate, disconnect_tolerance_ms: toleranceMs }: Start): boolean {
+  return Boolean(isolate || toleranceMs);
 }

@@ -43,6 +43,8 @@ import { killGroup, leaseClockMs } from "./system.js";
 
 /** An event loop that has not processed an abort after this time counts as blocked. */
 const BLOCKED_MS = 250;
+/** The number of missed heartbeats after which decisions avoid a process. */
+const MISSED_TO_AVOID = 2;
 /** The numbers of missed heartbeats after which a process loses its waiting attempts, and its running ones. */
 const MISSED_TO_CLOSE = 5;
 const MISSED_TO_KILL = 30;
@@ -84,7 +86,7 @@ export interface ProcessListener {
   report(key: string, report: Report): void;
   /** No code of the attempt is running any more. */
   end(key: string, end: End, start: Start): void;
-  /** The process has stopped or resumed accepting attempts. */
+  /** The process has stopped or resumed accepting attempts, or responding. */
   change(): void;
   exit(exit: Exit): void;
 }
@@ -94,6 +96,8 @@ export class HandlerProcess {
   readonly closed: Promise<void>;
   /** The versions of the workflows that the process has loaded. Unset while it starts. */
   versions: Description["versions"];
+  /** The number of decisions among the attempts. */
+  decisions = 0;
   readonly #child: ChildProcess;
   readonly #listener: ProcessListener;
   readonly #killGraceMs: number;
@@ -171,6 +175,10 @@ export class HandlerProcess {
     return this.#attempts.size;
   }
 
+  get isResponsive(): boolean {
+    return this.#missedHeartbeats < MISSED_TO_AVOID;
+  }
+
   get isStarting(): boolean {
     return this.#state === "starting";
   }
@@ -215,16 +223,16 @@ export class HandlerProcess {
     this.#send({ type: "spans", spans });
   }
 
-  /** `abridged` is sent instead of `start`, if the process retains the rest of its workflow's history. */
-  start(key: string, start: Start, abridged = start): void {
+  start(key: string, start: Start): void {
     this.#attempts.set(key, { start, timers: {} });
+    if (start.workflow) this.decisions++;
     if (++this.#assigned >= this.#tasksMax) this.retire();
     if (start.disconnect_tolerance_ms && this.#tasksMax === 1) {
       this.#toleranceMs = start.disconnect_tolerance_ms;
       this.#updateWatchdog();
     }
     // The next request is written first, so that the leader processes it while these attempts run.
-    if (this.#unsent.push(abridged) === 1) setImmediate(() => this.#sendStarts());
+    if (this.#unsent.push(start) === 1) setImmediate(() => this.#sendStarts());
   }
 
   /** Aborts the attempt's signal, and kills the process if the attempt has not ended after the grace period. */
@@ -328,7 +336,9 @@ export class HandlerProcess {
   }
 
   #checkStall(): void {
-    if (this.#state !== "ready" || ++this.#missedHeartbeats <= MISSED_TO_CLOSE) return;
+    if (this.#state !== "ready") return;
+    if (++this.#missedHeartbeats === MISSED_TO_AVOID) this.#listener.change();
+    if (this.#missedHeartbeats <= MISSED_TO_CLOSE) return;
     if (this.load > this.#running()) {
       this.#replace("its event loop is blocked");
       this.#sendToWatchdog("close");
@@ -424,8 +434,11 @@ export class HandlerProcess {
     }
     if (event.type === "retire") return this.#replace(event.reason);
     // A series of synchronous handlers delays the heartbeat, but makes progress.
-    if (event.type === "heartbeat" || event.type === "started" || event.type === "end")
+    if (event.type === "heartbeat" || event.type === "started" || event.type === "end") {
+      const { isResponsive } = this;
       this.#missedHeartbeats = 0;
+      if (!isResponsive) this.#listener.change();
+    }
     if (event.type === "heartbeat") {
       this.#attempts = renewed(this.#attempts);
       return;
@@ -547,6 +560,7 @@ export class HandlerProcess {
   #end(key: string, attempt: Attempt, outcome: Outcome): void {
     const { start, stop, timers } = attempt;
     this.#attempts.delete(key);
+    if (start.workflow) this.decisions--;
     timers.run?.();
     timers.progress?.();
     timers.probe?.();

@@ -11,6 +11,7 @@ import { Lease } from "./lease.js";
 import { Ledger, type Statement } from "./ledger.js";
 import { log } from "./log.js";
 import type { Pool, PoolListener } from "./pool.js";
+import type { Offer } from "./slots.js";
 import { leaseClockMs } from "./system.js";
 
 const WAIT_MS_MAX = 2000;
@@ -43,6 +44,7 @@ export class Session implements PoolListener {
   readonly #connection: Connection;
   readonly #pool: Pool;
   #identity = "";
+  #kinds = new Set<string>();
   readonly #path = `/v1/workers/${randomBytes(16).toString("hex")}/sync`;
   readonly #ledger = new Ledger();
   readonly #lease: Lease;
@@ -52,7 +54,7 @@ export class Session implements PoolListener {
   #timer: NodeJS.Timeout | undefined;
   #endTimer: NodeJS.Timeout | undefined;
   #immediate: NodeJS.Immediate | undefined;
-  #offeredSlots = 0;
+  #offered: Offer = { slots: 0, decisionSlots: undefined };
   #offeredVersions: Versions | undefined;
   /** Unset until the first response. */
   #leaseMs: number | undefined;
@@ -96,13 +98,15 @@ export class Session implements PoolListener {
   }
 
   resize(): void {
-    if (this.#slots() !== this.#offeredSlots || this.#pool.versions !== this.#offeredVersions)
-      this.#interrupt();
+    const { slots, decisionSlots } = this.#offer();
+    const isResized = slots !== this.#offered.slots || decisionSlots !== this.#offered.decisionSlots;
+    if (isResized || this.#pool.versions !== this.#offeredVersions) this.#interrupt();
   }
 
   /** Replaces the kinds and the labels, and removes the problems that were added. */
   identify(identity: Identity): void {
     this.#identity = JSON.stringify(identity).slice(1, -1);
+    this.#kinds = new Set(identity.kinds);
     this.#problems = [];
     this.#interrupt();
   }
@@ -137,8 +141,13 @@ export class Session implements PoolListener {
     return this.#phase === "waiting" || this.#phase === "lingering";
   }
 
-  #slots(): number {
-    return this.#isLeaving ? 0 : this.#pool.slots;
+  #offer(): Offer {
+    const { slots, decisionSlots } = this.#pool.offer;
+    const hasDecisionSlots =
+      decisionSlots !== undefined &&
+      Object.keys(this.#pool.versions ?? {}).some((kind) => this.#kinds.has(kind));
+    if (this.#isLeaving) return { slots: 0, decisionSlots: hasDecisionSlots ? 0 : undefined };
+    return { slots, decisionSlots: hasDecisionSlots ? decisionSlots : undefined };
   }
 
   /** Sends a request as soon as rule 2 allows. Otherwise, the request that follows the current one carries the change. */
@@ -172,12 +181,13 @@ export class Session implements PoolListener {
     const waits = isConnected && (ends.length > 0 ? isIdle : mayWait && !(leaving && this.unfinished === 0));
     const waitMs = waits ? Math.min(WAIT_MS_MAX, Math.floor(leaseMs / 5)) : 0;
     this.#phase = waits ? "waiting" : "requesting";
-    this.#offeredSlots = this.#slots();
+    this.#offered = this.#offer();
     this.#offeredVersions = this.#pool.versions;
     const problems = [this.#relayProblem ?? [], this.#problems].flat().slice(0, PROBLEMS_MAX);
     const fields = JSON.stringify({
       seq,
-      slots: this.#offeredSlots,
+      slots: this.#offered.slots,
+      decision_slots: this.#offered.decisionSlots,
       holding,
       reports: reports.map(([, { attempt, report }]) => ({ attempt, ...report })),
       wait_ms: waitMs,
@@ -210,7 +220,7 @@ export class Session implements PoolListener {
 
     const isComplete = this.#apply(response, statement, sentAt);
     const endsDue = response.starts.length > 0 ? BATCH_ENDS : 1;
-    const lingerMs = this.#ledger.running < this.#slots() ? LINGER_MS : BUSY_LINGER_MS;
+    const lingerMs = this.#ledger.running < this.#offer().slots ? LINGER_MS : BUSY_LINGER_MS;
     const isEarly = waits && ends.length === 0 && leaseClockMs() - sentAt < waitMs / 10;
     if (leaving && this.unfinished === 0) this.close();
     else if (!isComplete) this.#syncAfter("pausing", PAUSE_MS);
