@@ -52,7 +52,7 @@ def test_options_override_the_edition(options: dict[str, Any], is_typed: bool, c
     assert (today.kind, app._capture_logs) == ("shop.today", captures_logs)
 
 
-@pytest.mark.parametrize("edition", ["0.4", "0.7", "", 0.5, ["0.5"]])
+@pytest.mark.parametrize("edition", ["0.4", "0.8", "", 0.5, ["0.5"]])
 def test_an_unknown_edition_is_rejected(edition: Any) -> None:
     with pytest.raises(ValueError, match=r"unknown edition .* supports '0\.5'"):
         App("shop", edition=edition)

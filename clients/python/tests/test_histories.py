@@ -9,8 +9,9 @@ from typing import Any, ClassVar
 
 import pytest
 from processes import WORKER, Worker, environment, until
+from taskd_worker._replay.history import missing
 from taskd_worker._worker import histories
-from taskd_worker._worker.histories import Histories
+from taskd_worker._worker.histories import CachedHistory, Histories
 
 WAITS = {"outcome": "succeeded", "decision": {"wait": {"all": ["a"]}}}
 
@@ -21,11 +22,11 @@ def finished(name: str, size: int = 1) -> dict[str, Any]:
 
 def store(cache: Histories, run: str, size: int = 1) -> str | None:
     state = {"run": run, "cursor": "1", "steps": [finished("a", size)]}
-    return cache.retain(state, WAITS)["decision"].get("cached")
+    return cache.retain(CachedHistory(state), WAITS)["decision"].get("cached")
 
 
 def has(cache: Histories, run: str, base: str = "1") -> bool:
-    return cache.complete({"run": run, "base": base}) is not None
+    return cache.take({"run": run, "base": base}) is not None
 
 
 def test_changes_are_merged_in_the_order_of_the_outcomes() -> None:
@@ -39,7 +40,7 @@ def test_changes_are_merged_in_the_order_of_the_outcomes() -> None:
         "steps": steps,
         "forced": True,
     }
-    assert cache.retain(base, WAITS)["decision"] == {**WAITS["decision"], "cached": "1"}
+    assert cache.retain(CachedHistory(base), WAITS)["decision"] == {**WAITS["decision"], "cached": "1"}
     changed = [finished("d"), finished("e"), finished("b"), {"name": "f"}]
     changes = {
         "run": "r",
@@ -49,7 +50,7 @@ def test_changes_are_merged_in_the_order_of_the_outcomes() -> None:
         "cleanups": ["v"],
         "steps": changed,
     }
-    assert cache.complete(changes) == {
+    assert cache.take(changes).whole() == {
         "run": "r",
         "cursor": "2",
         "revisited": True,
@@ -63,8 +64,8 @@ def test_another_base_requests_the_whole_history() -> None:
     cache = Histories(histories.DEFAULT_BYTES)
     store(cache, "r")
     assert not has(cache, "r", base="2")
-    assert histories.missing({"seen": 0})["decision"] == {"history_missing": True, "seen": 0}
-    assert histories.missing({})["decision"] == {"history_missing": True}
+    assert missing({"seen": 0}) == {"history_missing": True, "seen": 0}
+    assert missing({}) == {"history_missing": True}
 
 
 @pytest.mark.parametrize(
@@ -73,7 +74,7 @@ def test_another_base_requests_the_whole_history() -> None:
 def test_only_a_waiting_workflow_is_retained(end: dict[str, Any]) -> None:
     cache = Histories(histories.DEFAULT_BYTES)
     store(cache, "r")
-    state = cache.complete({"run": "r", "base": "1", "cursor": "2"})
+    state = cache.take({"run": "r", "base": "1", "cursor": "2"})
     assert state is not None
     assert (cache.retain(state, end), has(cache, "r", base="2")) == (end, False)
 

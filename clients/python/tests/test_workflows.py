@@ -316,10 +316,6 @@ def test_workflow_in_a_chain_and_with_a_failure_callback(tasks: Testing) -> None
 
 
 def test_invalid_definitions() -> None:
-    async def coroutine(flow: Flow) -> None: ...
-
-    with pytest.raises(TypeError, match="not `async def`"):
-        app.workflow(coroutine)
     with pytest.raises(TypeError, match="first parameter"):
         app.workflow(name="bare")(lambda: None)
     with pytest.raises(ValueError, match="invalid version"):

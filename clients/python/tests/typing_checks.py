@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator
 from datetime import datetime
+from functools import partial
 
 from sqlalchemy import make_url
-from taskd_worker import App, Context, Flow, Handle, Outbox, chain, group
+from taskd_worker import App, AsyncFlow, Context, Flow, Handle, Outbox, chain, group
 from typing_extensions import assert_type
 
 app = App("shop")
@@ -43,6 +44,15 @@ def endless(flow: Flow) -> int:
     flow.restart()
 
 
+@app.workflow(timeout="1d")
+async def concurrent(flow: AsyncFlow, count: int) -> str:
+    assert_type(await flow.start("child", total.step(count)), int)
+    assert_type(await flow.all([flow.start("add", add.step(1, 2))]), list[int])
+    assert_type(await flow.value("unit", partial(describe, [1], "kg")), str)
+    await flow.sleep("pause", flow.now())
+    return await flow.run("describe", describe.step([1], "kg"))
+
+
 async def main() -> None:
     assert_type(add(1, 2), int)
     assert_type(await describe([1], "kg"), str)
@@ -57,6 +67,8 @@ async def main() -> None:
     assert_type(await outbox.aadd(None, add.step(1, 2)), Handle[int])
 
     assert_type(total.using(key="7").submit(count=3), Handle[int])
+
+    assert_type(concurrent.submit(3), Handle[str])
 
     total.submit("3")  # type: ignore[arg-type]
     add.submit("1", 2)  # type: ignore[arg-type]

@@ -20,7 +20,7 @@ def names(path: str, item: object) -> Iterator[str]:
                 yield f"{path}({parameter.name} is optional)"
     elif inspect.isclass(item):
         members = {*dir(item), *inspect.get_annotations(item)}
-        if inspect.isfunction(constructor := vars(item).get("__init__")):
+        if inspect.isfunction(constructor := item.__init__):
             members.update(op.argval for op in dis.Bytecode(constructor) if op.opname == "STORE_ATTR")
         # Applications construct only these classes.
         is_constructed = item is taskd_worker.App or issubclass(item, Exception)

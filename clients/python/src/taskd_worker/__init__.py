@@ -1,6 +1,7 @@
 """Runs Python functions as durable tasks on a taskd cluster."""
 
 from ._app import App
+from ._async_flow import AsyncFlow, AsyncPending
 from ._context import Context, Input, Origin, RunStep, context
 from ._errors import (
     Fail,
@@ -28,6 +29,8 @@ __version__ = "0.7.0"
 
 __all__ = [
     "App",
+    "AsyncFlow",
+    "AsyncPending",
     "Context",
     "Fail",
     "Failure",

@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, Protocol, TypeVar, overload
 
 from . import _kinds
+from ._async_flow import AsyncFlow
 from ._client import Client
 from ._client.transport import Transport
 from ._context import Context
@@ -25,6 +26,7 @@ from ._handler import Handler, RetryOn, RetryPolicy
 from ._job import Job
 from ._kinds import KIND
 from ._options import Options
+from ._replay.parking import Parking
 from ._task import Task
 from ._testing import TestMode
 from ._workflow import Workflow
@@ -41,6 +43,8 @@ Hook = TypeVar("Hook", bound=Callable[[], object])
 Submit = TypeVar("Submit", bound=Callable[[str, dict[str, Any]], object])
 Around = TypeVar("Around", bound=Callable[[Context], Iterator[object]])
 
+_AsyncWorkflowFunction = Callable[Concatenate[AsyncFlow, P], Coroutine[Any, Any, R]]
+
 TASK_ID = re.compile(r"[0-9a-f]{32}")
 _SCHEDULE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _SCHEDULE_PAYLOAD_BYTES_MAX = 4096
@@ -54,6 +58,9 @@ class _Decorator(Protocol):
 
 
 class _WorkflowDecorator(Protocol):
+    @overload
+    def __call__(self, function: _AsyncWorkflowFunction[P, R], /) -> Task[P, R]: ...
+    @overload
     def __call__(self, function: Callable[Concatenate[Flow, P], R], /) -> Task[P, R]: ...
 
 
@@ -70,7 +77,7 @@ class App:
         self,
         name: str,
         *,
-        edition: Literal["0.5", "0.6"] | None = None,
+        edition: Literal["0.5", "0.6", "0.7"] | None = None,
         url: str | None = None,
         token: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
@@ -100,6 +107,8 @@ class App:
         self._startup_hooks: list[Callable[[], object]] = []
         self._shutdown_hooks: list[Callable[[], object]] = []
         self._task_hooks: list[Callable[[Context], AbstractContextManager[object]]] = []
+        # Set in a handler process. Without it, every decision replays its function.
+        self._parking: Parking | None = None
         # The labels that the app's workers have in addition to those of `--label`.
         self._labels: dict[str, str] = {}
         # True if a task that must run alone can follow other tasks in a process of the process pool.
@@ -166,6 +175,8 @@ class App:
         return define if function is None else define(function)
 
     @overload
+    def workflow(self, function: _AsyncWorkflowFunction[P, R], /) -> Task[P, R]: ...
+    @overload
     def workflow(self, function: Callable[Concatenate[Flow, P], R], /) -> Task[P, R]: ...
     @overload
     def workflow(
@@ -187,9 +198,9 @@ class App:
         version: int = 1,
         **options: Any,
     ) -> Any:
-        """Defines a workflow of kind `APP.NAME`. Its function takes a `Flow` before its arguments.
+        """Defines a workflow of kind `APP.NAME`. Its function takes a `Flow` or an `AsyncFlow` first.
 
-        The function is replayed after each wait, so it must be deterministic and leave all effects to its
+        The function can be replayed after any wait, so it must be deterministic and leave all effects to its
         steps. `timeout` limits the whole workflow. Increase `version` when you change the steps.
         """
         _check_queue(queue)

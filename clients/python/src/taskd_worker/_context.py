@@ -80,6 +80,8 @@ class Context:
         self._report = report
         self._checkpoint: str | None = start.get("checkpoint")
         self._cancelled = False
+        # True if this process retains the workflow function of the decision.
+        self._has_parked = False
         # The outcome that a cancelled attempt will have, such as `timed_out`.
         self._stop_reason: str | None = None
         # Receives the attempt's `AttemptSpan` before the handler starts, if the span is recorded.

@@ -10,7 +10,7 @@ _UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _PART = re.compile(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d) ?", re.ASCII)
 
 # Ten years, the longest delay that the cluster accepts.
-_SECONDS_MAX = 10 * 366 * 86400
+SECONDS_MAX = 10 * 366 * 86400
 
 
 def seconds(value: Duration, name: str) -> float:
@@ -23,7 +23,7 @@ def seconds(value: Duration, name: str) -> float:
             result = sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(value))
     elif isinstance(value, int | float) and not isinstance(value, bool):
         result = value
-    if not 0 <= result <= _SECONDS_MAX:
+    if not 0 <= result <= SECONDS_MAX:
         raise ValueError(
             f"invalid {name} {value!r:.80}: expected a duration of 0 to 10 years, as a number of seconds, "
             'a timedelta, or a string such as "90s"'

@@ -23,6 +23,12 @@ class Defaults(NamedTuple):
     """True if the cluster deletes the large arguments of a workflow's steps after their success."""
     strict_restart: bool = False
     """True if a reaction to the exception of a restart suspends the workflow, instead of being ignored."""
+    strict_threads: bool = False
+    """True if a flow call from another thread suspends the workflow."""
+    validate_results: bool = False
+    """True if a step fails, and a workflow is suspended, when its result does not decode."""
+    decision_slots: bool = False
+    """True if the decisions of workflows do not share the slots of tasks."""
 
 
 _EDITIONS = {
@@ -39,6 +45,7 @@ _EDITIONS = {
     )
 }
 _EDITIONS["0.6"] = _EDITIONS["0.5"]._replace(discard_arguments=True, strict_restart=True)
+_EDITIONS["0.7"] = _EDITIONS["0.6"]._replace(strict_threads=True, validate_results=True, decision_slots=True)
 
 
 def defaults_of(edition: object) -> Defaults:

@@ -15,6 +15,7 @@ from ._encoding import json as _json
 from ._encoding import payload as _payload
 from ._encoding import pickling as _pickling
 from ._encoding.signature import Signature
+from ._errors import Fail
 from ._graph import Group, Step
 from ._handle import Handle
 from ._handler import Failure, FailureCallback, Handler, Invocation, RetryPolicy
@@ -105,6 +106,11 @@ class Task(Handler, Generic[P, R]):
 
     def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[R]:
         """Returns a step for a chain, a group, a schedule or a workflow."""
+        if replay := replaying.get():
+            original, decode = _original(args, kwargs), self._signature.decode_result
+            outline = _submit.Call(self._app, self._spec, "", "", False, decode, original)
+            step: Step[R] = replay.make_step(outline, functools.partial(self._call, args, kwargs))
+            return step
         return Step([self._call(args, kwargs)])
 
     def pipe(self: Task[Concatenate[Any, Q], R], /, *args: Q.args, **kwargs: Q.kwargs) -> Step[R]:
@@ -139,7 +145,7 @@ class Task(Handler, Generic[P, R]):
         arguments = f'"args":{_json.dumps(plain_args)}'
         if plain_kwargs:
             arguments += f',"kwargs":{_json.dumps(plain_kwargs)}'
-        original = (*args, kwargs) if kwargs else args
+        original = _original(args, kwargs)
         return _submit.Call(self._app, spec, fields, arguments, piped, signature.decode_result, original)
 
     def _prepare(self, context: Context) -> Invocation:
@@ -153,7 +159,26 @@ class Task(Handler, Generic[P, R]):
             args, kwargs = self._signature.decode(plain, payload.kwargs)
             return function(*args, **kwargs)
 
-        return Invocation(self.kind, call, self._signature.encode_result, self._retry)
+        is_validated = self._app._defaults.validate_results and _is_workflow_step(context)
+        encode = self._encode_step_result if is_validated else self._signature.encode_result
+        return Invocation(self.kind, call, encode, self._retry)
+
+    def _encode_step_result(self, value: object) -> str | None:
+        try:
+            return self._signature.encode_valid_result(value)
+        except TypeError as error:
+            # A retry would repeat the effect of the step.
+            raise Fail(str(error)) from None
+
+
+def _original(args: Sequence[Any], kwargs: Mapping[str, Any]) -> object:
+    return (*args, kwargs) if kwargs else args
+
+
+def _is_workflow_step(context: Context) -> bool:
+    """Returns true if a workflow function receives the result of the attempt."""
+    step = context._start.get("step") or {}
+    return bool(step.get("workflow")) and not step.get("undoes")
 
 
 def _unpickle(module: str, name: str, spec: Spec | None) -> Task[..., Any]:

@@ -123,6 +123,17 @@ class Signature:
                 warn_once(str(error))
         return _results.encode(value, f"the result of {self._name}")
 
+    def encode_valid_result(self, value: object) -> str | None:
+        """Like `encode_result`, but rejects a result that `decode_result` would reject."""
+        text = self.encode_result(value)
+        try:
+            self.decode_result(_results.decode(text))
+        except TypeError:
+            raise
+        except Exception as error:  # noqa: BLE001 - the application defines validators
+            raise TypeError(f"a validator of {self._subject('return')} raised {error!r}") from None
+        return text
+
     def decode_result(self, value: object) -> Any:
         codec = self._typed and self._codec("return")
         return codec.decode(value) if codec else value

@@ -2,6 +2,7 @@
 
 A replay that adds a step or a cleanup, or that ends the workflow, must reach every recorded step and cleanup.
 Values are exempt, because a retry of a workflow retains those that follow the steps that it removes.
+Timers are exempt, because the function does not choose their names.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 
 from .._log import logger
+from .decision import TIMER_PREFIX
 
 # Bounds the steps that a warning names.
 _NAMES_MAX = 10
@@ -24,8 +26,13 @@ class Audit:
     def __init__(self, kind: str, id: str, recorded: Iterable[str], is_strict: bool) -> None:
         self._kind = kind
         self._id = id
-        self._unreached = dict.fromkeys(recorded)
+        self._unreached: dict[str, None] = {}
         self._is_strict = is_strict
+        self.begin(recorded)
+
+    def begin(self, recorded: Iterable[str]) -> None:
+        """Starts a decision, which must also reach these steps and cleanups."""
+        self._unreached.update((name, None) for name in recorded if not name.startswith(TIMER_PREFIX))
         self._first_effect: tuple[str, TracebackType | None] | None = None
 
     def reach(self, name: str) -> None:
@@ -58,11 +65,29 @@ class Audit:
         self._warn("ignored", f"the function returns without handling the failure of the step {name!r}")
 
     def report_cancelled(self, names: Sequence[str]) -> None:
-        listed = ", ".join(map(repr, names[:_NAMES_MAX]))
-        if len(names) > _NAMES_MAX:
-            listed += f" and {len(names) - _NAMES_MAX} more"
+        listed = _listed(names)
         message = f"the restart cancels the unfinished steps {listed}: wait for them before flow.restart()"
         self._warn("cancelled", message)
+
+    def report_abandoned(self, names: Sequence[str]) -> None:
+        self._warn(
+            "abandoned",
+            f"the function has ended, so its tasks that wait for the steps {_listed(names)} do not continue: "
+            "await or cancel them",
+        )
+
+    def report_unread(self, name: str) -> None:
+        message = (
+            f"a task has taken the message of the step {name!r}, but nothing has read its result: await the "
+            f"task, cancel it when it loses a race, or discard the message with flow.drop({name!r})"
+        )
+        self._violate("unread", RuntimeError(message))
+
+    def report_unretrieved(self, error: Exception) -> None:
+        self._warn("unretrieved", "a task has raised an exception, but nothing has awaited it", error)
+
+    def report_thread(self, problem: str) -> None:
+        self._warn("thread", f"{problem} (with edition 0.7, this suspends the workflow)")
 
     def report_exposed_restart(self, problem: str) -> None:
         self._warn("exposed", f"{problem}; until then, its further flow calls and errors are ignored")
@@ -83,3 +108,8 @@ class Audit:
         if (self._kind, topic) not in _warned:
             _warned.add((self._kind, topic))
             logger().warning("workflow %s %s: %s", self._kind, self._id, message, exc_info=error)
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else ""
+    return ", ".join(map(repr, names[:_NAMES_MAX])) + more

@@ -11,6 +11,7 @@ from types import CodeType, FrameType
 from typing import NamedTuple
 
 _VARIABLES = ("LOAD_GLOBAL", "LOAD_FAST", "LOAD_DEREF")
+_SETUPS = ("SETUP_FINALLY", "SETUP_WITH", "SETUP_ASYNC_WITH")
 _IGNORED = ("NOP", "NOT_TAKEN", "EXTENDED_ARG", "DUP_TOP", "BUILD_TUPLE")
 
 
@@ -112,5 +113,5 @@ def _handlers(code: CodeType, offset: int) -> Iterator[int]:
                 yield offset
     else:
         for op in dis.get_instructions(code):
-            if op.opname in ("SETUP_FINALLY", "SETUP_WITH") and op.offset < offset < op.argval:
+            if op.opname in _SETUPS and op.offset < offset < op.argval:
                 yield op.argval

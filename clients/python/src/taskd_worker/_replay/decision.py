@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections import deque
+from collections import ChainMap, deque
+from collections.abc import Mapping
 from typing import Any, Literal
 
 from .._encoding import json as _json
@@ -20,13 +21,16 @@ _PAYLOAD_BYTES_MAX_BEFORE_UPGRADE = 16 * 1024
 # The cluster's limit of 1 MiB, less the room for the awaited names or the outcome.
 _ADDITIONS_BYTES_MAX = 700 * 1024
 
-# The additional room for the SDK's own values: the winners of races and the exceeded limits.
+# The additional room for the SDK's own entries, such as timers, the winners of races and the exceeded limits.
 _RESERVE_BYTES = 128 * 1024
 
 # The numbered values that record exceeded limits. The TypeScript SDK uses the same form.
 _REJECTION_PREFIX = "taskd:limit:"
 
-UPGRADE_HINT = "upgrade all nodes to taskd 0.5, and run `taskd cluster finish-upgrade`"
+# The sleeps that implement the timers of asyncio.
+TIMER_PREFIX = "taskd:timer:"
+
+UPGRADE_HINT = "upgrade all nodes to taskd {}, and run `taskd cluster finish-upgrade`"
 
 
 class Exceeded(Exception):
@@ -41,22 +45,45 @@ class Exceeded(Exception):
 
 
 class Decision:
+    """The current decision of one call of a workflow function."""
+
     def __init__(self, history: History, version: int) -> None:
-        self.fields: dict[str, Any] = {"version": version, "seen": len(history.finished)}
-        """The decision in the form of the worker protocol."""
-        self.values = dict(history.values)
-        """The recorded and the new values."""
         self._history = history
-        self._count = len(history.kinds)
-        self._added_bytes = 0
+        self._version = version
+        self._published: dict[str, str] = {}
         self._published_bytes: dict[str, int] = {}
         self._rejection_count = 0
         # The messages of the recorded rejections that the replay has yet to repeat, by name.
         self._rejections: dict[str, deque[str]] = {}
+        self.begin()
+
+    def begin(self) -> None:
+        """Starts a decision for the current state of the history."""
+        history = self._history
+        self.fields: dict[str, Any] = {"version": self._version, "seen": len(history.finished)}
+        """The decision in the form of the worker protocol."""
+        # The history does not show whether the previous decision's values were published.
+        if self._published:
+            self.fields["published"] = dict(self._published)
+        self.values = ChainMap({}, history.values)
+        """The recorded and the new values."""
+        self._count = len(history.kinds)
+        self.added_bytes = 0
         while text := self.values.get(f"{_REJECTION_PREFIX}{self._rejection_count}"):
             name, message = json.loads(text)
             self._rejections.setdefault(name, deque()).append(message)
             self._rejection_count += 1
+
+    def is_recorded(self, kinds: Mapping[str, str]) -> bool:
+        """Returns true if the history has everything that the decision adds. `kinds` covers its names."""
+        history, fields = self._history, self.fields
+        steps = fields.get("steps", ())
+        names = [entry["name"] for entry in (*steps, *fields.get("cleanups", ()))]
+        return (
+            all(history.kinds.get(name) == kinds[name] for name in names)
+            and all(history.steps[step["name"]].get("digest") == step.get("digest") for step in steps)
+            and fields.get("values", {}).items() <= history.values.items()
+        )
 
     def add(self, section: Literal["steps", "cleanups"], entry: dict[str, Any]) -> None:
         name = entry["name"]
@@ -65,7 +92,7 @@ class Decision:
             raise Exceeded(message, name, is_fatal=True)
         if "task" in entry:
             self._check_payload(name, entry["task"]["payload"])
-        self._charge(entry, name, _ADDITIONS_BYTES_MAX)
+        self._charge(entry, name, _ADDITIONS_BYTES_MAX + _RESERVE_BYTES * name.startswith(TIMER_PREFIX))
         self._count += 1
         self.fields.setdefault(section, []).append(entry)
 
@@ -98,11 +125,11 @@ class Decision:
         if problem := published_problem(len(sizes), sum(sizes.values())):
             raise Exceeded(f"cannot publish {name!r}: {problem}")
         self._published_bytes = sizes
-        self.fields.setdefault("published", {})[name] = text
+        self._published[name] = self.fields.setdefault("published", {})[name] = text
 
     def has_used_half(self) -> bool:
         """Returns true if the workflow has used more than half of its steps or of its history."""
-        length = self._history.results_length + sum(map(len, self.values.values()))
+        length = self._history.length + sum(map(len, self.fields.get("values", {}).values()))
         return 2 * self._count > STEPS_MAX or 2 * length > HISTORY_BYTES_MAX
 
     def _check_payload(self, name: str, payload: str) -> None:
@@ -112,17 +139,17 @@ class Decision:
             try:
                 check_size(payload, subject, _PAYLOAD_BYTES_MAX_BEFORE_UPGRADE)
             except Exceeded as error:
-                raise Exceeded(f"{error}, or {UPGRADE_HINT}", name) from None
+                raise Exceeded(f"{error}, or {UPGRADE_HINT.format('0.5')}", name) from None
 
     def _charge(self, entry: object, name: str, bytes_max: int) -> None:
-        added_bytes = self._added_bytes + len(_json.dumps(entry).encode())
+        added_bytes = self.added_bytes + len(_json.dumps(entry).encode())
         if added_bytes > bytes_max:
             raise Exceeded(
                 f"the workflow adds more than {_ADDITIONS_BYTES_MAX // 1024} KiB of steps and values without "
                 "waiting: start the steps in batches, or pass references to large data",
                 name,
             )
-        self._added_bytes = added_bytes
+        self.added_bytes = added_bytes
 
 
 def check_size(text: str, subject: str, bytes_max: int, name: str | None = None) -> None:

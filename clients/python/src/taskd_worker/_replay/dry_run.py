@@ -16,9 +16,10 @@ from .._handler import Declined
 from .._submit import Call
 from .._workflow import Workflow
 from . import log as _replay_log
-from .exits import is_application
+from .async_replay import AsyncReplay
+from .frames import is_workflow_code, place
 from .history import History
-from .replay import Replay, place
+from .replay import Replay
 
 
 def problem_of(workflow: Workflow, start: Mapping[str, Any]) -> str | None:
@@ -29,11 +30,17 @@ def problem_of(workflow: Workflow, start: Mapping[str, Any]) -> str | None:
     with redirect_stdout(io.TextIOWrapper(io.BytesIO(), "utf-8")), _replay_log.once(lambda: True):
         try:
             _execution.require_versions(workflow._app, context)
-            replay = _DryRun(workflow.kind, History(start["workflow"]), workflow._version, defaults)
-            workflow._require_version(replay.history.version or _payload.version(context))
+            history = History(start["workflow"])
+            workflow._require_version(history.version or _payload.version(context))
             payload = _payload.read(context)
             if all(task["state"] in FINAL_STATES for task in start.get("inputs", ())):
-                workflow._decide(replay, payload.with_inputs(context), payload.kwargs)
+                kind = _AsyncDryRun if workflow._is_coroutine else _DryRun
+                replay = kind(workflow.kind, history, workflow._version, defaults, may_defer=False)
+                workflow._attach(replay, (payload.with_inputs(context), payload.kwargs))
+                try:
+                    replay.decide()
+                finally:
+                    replay.discard()
             else:
                 workflow._signature.check(payload.args, payload.kwargs, bool(payload.passing))
         except Declined as error:
@@ -61,9 +68,13 @@ class _DryRun(Replay):
         super()._set_wait(mode, names)
 
 
+class _AsyncDryRun(_DryRun, AsyncReplay):
+    pass
+
+
 def _describe(error: BaseException) -> str:
     text = "{type}: {message}".format_map(_execution.describe_error(error))
     for frame, line in reversed(list(walk_tb(error.__traceback__))):
-        if is_application(frame):
+        if is_workflow_code(frame):
             return f"{text} ({frame.f_code.co_filename}:{line})"
     return text

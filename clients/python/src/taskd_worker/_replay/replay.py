@@ -11,10 +11,10 @@ import hashlib
 import inspect
 import json
 import sys
-from collections.abc import Callable, Iterator, Sequence
+import threading
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
-from types import FrameType, TracebackType
 from typing import Any, Literal, NoReturn, TypeVar
 
 from .. import _trace
@@ -24,14 +24,16 @@ from .._encoding import json as _json
 from .._encoding import results as _results
 from .._errors import Fail, LimitExceeded, MessageTimeout, SignalTimeout, TaskdError, TaskFailed, failure_of
 from .._execution import application_frames, describe_error
+from .._graph import Step
 from .._handle import check_step_name
 from .._log import warn_once
 from .._submit import Call
 from . import log as _replay_log
 from .audit import Audit
 from .decision import UPGRADE_HINT, Decision, Exceeded
-from .exits import is_application
-from .history import LEVEL, History
+from .deferral import Deferral, DeferredStep, EncodingRequired
+from .frames import entry_point, leave_except_clause, place, with_callers
+from .history import DISCARDING_LEVEL, UPGRADED_LEVEL, History
 from .restart import Restart
 
 T = TypeVar("T")
@@ -39,7 +41,7 @@ T = TypeVar("T")
 # A function that catches this many suspensions is in a loop.
 _SUSPENSIONS_MAX = 16
 
-_NON_TASK_KINDS = ("sleep", "signal", "message", "value", "cleanup")
+NON_TASK_KINDS = ("sleep", "signal", "message", "value", "cleanup")
 
 
 class _Suspended(BaseException):
@@ -49,7 +51,9 @@ class _Suspended(BaseException):
 class Replay:
     """A single call of a workflow function."""
 
-    def __init__(self, kind: str, history: History, version: int, defaults: Defaults) -> None:
+    def __init__(
+        self, kind: str, history: History, version: int, defaults: Defaults, *, may_defer: bool = True
+    ) -> None:
         self.history = history
         self.version = history.version or version
         self.decision = Decision(history, self.version)
@@ -60,6 +64,12 @@ class Replay:
         """The started tasks that are not part of a race. A success and a restart wait for them."""
         self.topics: dict[str, str] = {}
         """The topic of each step that receives a message."""
+        self.interrupted: set[str] = set()
+        """The steps whose waits the failure of another step has cancelled."""
+        self.computed: Mapping[str, str] = {}
+        """The new values of an abandoned replay for the same decision."""
+        self._logged_claims = 0
+        self._deferral = Deferral(self.decision, may_defer)
         self._kind = kind
         self._defaults = defaults
         self._claimed: dict[str, str] = {}
@@ -69,18 +79,31 @@ class Replay:
         self._recent_failures: set[str] = set()
         self._handled: set[str] = set()
         self._restart: Restart | None = None
-        self._fault: Exception | None = None
+        self._fault: BaseException | None = None
+        self._thread: int | None = None
         self._is_final = self._is_in_value = False
         self._suspensions = 0
 
-    def decide(self, function: Callable[[], object], encode: Callable[[Any], str | None]) -> dict[str, Any]:
-        """Calls the function and returns the decision. Raises the exception of a bug in the function."""
-        fields = self.decision.fields
+    def attach(self, function: Callable[[], Any], encode: Callable[[Any], str | None]) -> None:
+        """Sets the function, whose flow refers to this replay, and the encoder of its result."""
+        self._function, self._encode = function, encode
+
+    def replace(self, abandoned: Replay) -> None:
+        """Avoids repeating the effects of a replay that has raised `EncodingRequired`."""
+        self.computed = abandoned.decision.fields.get("values", {})
+        self._logged_claims = len(abandoned._claimed)
+
+    def decide(self) -> dict[str, Any]:
+        """Calls the function and returns the decision. Raises the exception of a bug in the function.
+
+        Raises `EncodingRequired` if the decision needs a replay without `may_defer`.
+        """
+        fields, self._thread = self.decision.fields, threading.get_ident()
         with _replay_log.once(self._is_repeating) if self._defaults.log_once else nullcontext():
             try:
-                result = self._call(function)
+                result = self._call()
                 if "wait" not in fields:
-                    self._conclude(partial(encode, result))
+                    self._conclude(partial(self._encode, result))
             except (Fail, TaskdError) as error:
                 self.audit.note_effect("fails", partial(application_frames, error))
                 fields["outcome"] = self._failure(error)
@@ -89,11 +112,16 @@ class Replay:
                 self.audit.check_path()
         if "wait" not in fields:
             fields.pop("steps", None)
-        elif self._defaults.discard_arguments and self.history.level >= LEVEL and "steps" in fields:
+        else:
+            self._deferral.record()
+        if self._defaults.discard_arguments and self.history.level >= DISCARDING_LEVEL and "steps" in fields:
             fields["discard_arguments"] = True
         if self.decision.has_used_half():
             warn_once(f"a workflow {self._kind} has used half of its 1,000 steps or its 2 MiB of history")
         return fields
+
+    def discard(self) -> None:
+        """Ends the function after its last decision. A synchronous function has already unwound."""
 
     def __enter__(self) -> None:
         """Begins a part of a flow method, whose errors the function must not mistake for those of a step."""
@@ -110,12 +138,24 @@ class Replay:
     def abort(self, error: Exception) -> NoReturn:
         """Ends the replay with an error, even if the function catches every exception."""
         if not self._is_final:
-            self._fault = error.with_traceback(_with_callers(application_frames(error)))
+            self._fault = error.with_traceback(with_callers(application_frames(error)))
         self._suspend()
 
-    def require_upgrade(self, feature: str) -> None:
-        if not self.history.is_upgraded:
-            raise RuntimeError(f"the cluster does not support {feature} yet: {UPGRADE_HINT}")
+    def invalidate(self, error: Exception) -> None:
+        """Fails the decision from another thread, even if the function has already reached a wait."""
+        self._fault = self._fault or error
+        self._is_final = True
+
+    def make_step(self, outline: Call, encode: Callable[[], Call]) -> Step[Any]:
+        """Implements `task.step`. `outline` lacks the encoded fields and arguments."""
+        if self.history.is_repeating and self._deferral.is_permitted:
+            return DeferredStep(outline, encode, self._require_encoding)
+        return self._deferral.encode(encode)
+
+    def require_upgrade(self, feature: str, level: int = UPGRADED_LEVEL) -> None:
+        if self.history.level < level:
+            hint = UPGRADE_HINT.format(f"0.{level}")
+            raise RuntimeError(f"the cluster does not support {feature} yet: {hint}")
 
     def claim(self, name: str, kind: str) -> bool:
         """Reserves a name, and returns true if the history does not have it."""
@@ -135,6 +175,9 @@ class Replay:
                 "restore it, and use flow.version to change it for new workflows"
             )
         return recorded is None
+
+    def drop(self, name: str) -> None:
+        self.audit.reach(name)
 
     def check_path(self, action: str) -> None:
         """Precedes an effect that does not wait for the decision."""
@@ -173,19 +216,24 @@ class Replay:
 
     def wait_for_first(self, names: Sequence[str]) -> str:
         """Returns the winner of a race, or ends the replay."""
-        # The TypeScript SDK derives the same name.
-        record = "first:" + hashlib.sha256("\n".join(names).encode()).hexdigest()[:32]
+        if (winner := self.winner_of(names)) is None:
+            self._wait("any", [name for name in names if name not in self.history.finished])
+        # A retry of the workflow can repeat the winner.
+        if winner in self.history.finished:
+            self._consume(winner)
+        return winner
+
+    def winner_of(self, names: Sequence[str]) -> str | None:
+        """Returns the winner of a race and records it, or returns None if the race is open."""
+        record = race_record(names)
         if record not in self.decision.values:
             unfinished = [name for name in names if name not in self.history.finished]
             signals = [name for name in unfinished if self._claimed[name] == "signal"]
             topics = [self.topics[name] for name in unfinished if name in self.topics]
             if (earliest := self.history.winner(names, signals, topics)) is None:
-                self._wait("any", unfinished)
+                return None
             self.decision.record_internal(record, _json.dumps(earliest))
         winner: str = json.loads(self.decision.values[record])
-        # A retry of the workflow can repeat the winner.
-        if winner in self.history.finished:
-            self._consume(winner)
         return winner
 
     def result(self, name: str) -> Any:
@@ -212,10 +260,11 @@ class Replay:
         self._restart.note_call()
         self._unwind(self._restart)
 
-    def _call(self, function: Callable[[], object]) -> object:
+    @entry_point
+    def _call(self) -> object:
         token, tracer, result = replaying.set(self), sys.gettrace(), None
         try:
-            result = function()
+            result = self._run()
         except BaseException as error:
             if isinstance(error, KeyboardInterrupt):
                 raise
@@ -226,15 +275,30 @@ class Replay:
             replaying.reset(token)
             if self._restart:
                 self._restart.close()
-            if self._suspensions > _SUSPENSIONS_MAX:
-                sys.settrace(tracer)
+            self._restore_tracer(tracer)
         if self._fault:
             raise self._fault
         # A decorator can hide that a function is async.
         if inspect.iscoroutine(result):
             result.close()
-            raise TypeError(not_async(self._kind))
+            raise TypeError(
+                f"the workflow {self._kind} returned a coroutine: await it, and define the function and the "
+                "wrappers of its decorators with `async def`"
+            )
         return result
+
+    def _run(self) -> object:
+        return self._function()
+
+    def _restore_tracer(self, tracer: Any) -> None:
+        if self._suspensions > _SUSPENSIONS_MAX:
+            sys.settrace(tracer)
+
+    def _require_encoding(self) -> None:
+        # A step can outlive the replay, for example in a cache of the application.
+        if not self._is_final:
+            self._fault = EncodingRequired()
+            self._suspend()
 
     def _conclude(self, encode_result: Callable[[], str | None]) -> None:
         """Completes the decision of a function that has returned or restarted."""
@@ -251,9 +315,7 @@ class Replay:
             return
         self.audit.note_effect("restarts", lambda: restart.place)
         fields["restart"] = {"payload": restart.payload, "read_signals": history.read_signals()}
-        tasks = {
-            name for name, kind in (history.kinds | self._claimed).items() if kind not in _NON_TASK_KINDS
-        }
+        tasks = {name for name, kind in (history.kinds | self._claimed).items() if kind not in NON_TASK_KINDS}
         if cancelled := tasks - history.finished.keys():
             self.audit.report_cancelled(sorted(cancelled))
 
@@ -272,7 +334,7 @@ class Replay:
             outcome["error"].update(type=error.type, message=_json.shortened(message, 512))
         failed = filter(self.history.has_failed, self.history.finished)
         # The losers of races are neither required nor consumed.
-        awaited = (self.required | self.history.consumed) - self._handled
+        awaited = (self.required | self.interrupted | self.history.consumed) - self._handled
         if unhandled := [name for name in failed if name in awaited]:
             outcome["unhandled"] = unhandled
         return outcome
@@ -301,7 +363,8 @@ class Replay:
     def _is_repeating(self) -> bool:
         """Returns true if another replay runs the current code too, or has already run it."""
         # The `finally` blocks that a wait unwinds run again when the function really leaves them.
-        return (self.history.is_repeating and not self._is_in_value) or "wait" in self.decision.fields
+        is_repeating = self.history.is_repeating or len(self._claimed) < self._logged_claims
+        return (is_repeating and not self._is_in_value) or "wait" in self.decision.fields
 
     def _audited(self, check: Callable[[], None]) -> None:
         """Like `with self`, for an error that already has the frames of the workflow function."""
@@ -313,6 +376,8 @@ class Replay:
             self._suspend()
 
     def _check_open(self) -> None:
+        if threading.get_ident() != self._thread:
+            self._reject_thread()
         if self._is_final:
             self._suspend()
         if self._is_in_value:
@@ -322,6 +387,16 @@ class Replay:
                 self._unwind(self._restart)
         except RuntimeError as error:
             self.abort(error)
+
+    def _reject_thread(self) -> None:
+        problem = (
+            "the function uses its flow from another thread, and the order of threads cannot be replayed: "
+            "run steps concurrently with flow.start(), or use an async workflow and async tools"
+        )
+        if self._defaults.strict_threads:
+            self.invalidate(RuntimeError(problem).with_traceback(place()))
+            raise RuntimeError(problem)
+        self.audit.report_thread(problem)
 
     def _is_restart_exposed(self) -> bool:
         """Returns true if a flow call or an error must be ignored. A strict restart raises instead."""
@@ -350,43 +425,10 @@ class Replay:
     def _unwind(self, exception: Restart | type[_Suspended]) -> NoReturn:
         self._suspensions += 1
         if self._suspensions > _SUSPENSIONS_MAX:
-            _leave_except_clause(exception)
+            leave_except_clause(exception)
         raise exception
 
 
-def not_async(kind: str) -> str:
-    return f"the workflow {kind} must be defined with `def`, not `async def`; its steps can be async tasks"
-
-
-def _callers() -> Iterator[FrameType]:
-    """Yields the running frames of the workflow function, starting with the innermost."""
-    frame = inspect.currentframe()
-    while frame and frame.f_code is not Replay._call.__code__:
-        if is_application(frame):
-            yield frame
-        frame = frame.f_back
-
-
-def _with_callers(traceback: TracebackType | None) -> TracebackType | None:
-    """Prepends the frames of the workflow function to a traceback."""
-    for frame in _callers():
-        traceback = TracebackType(traceback, frame, frame.f_lasti, frame.f_lineno)
-    return traceback
-
-
-def place() -> TracebackType | None:
-    """Returns the current position in the workflow function."""
-    return _with_callers(None)
-
-
-def _leave_except_clause(exception: Restart | type[_Suspended]) -> None:
-    """Ends a loop around a bare `except:` by raising again on its next line, which is outside the `try`."""
-
-    def trace(frame: FrameType, event: str, _argument: object) -> Any:
-        if event == "line":
-            raise exception
-        return trace
-
-    for frame in _callers():
-        frame.f_trace = trace
-    sys.settrace(lambda *_: None)
+def race_record(names: Sequence[str]) -> str:
+    """Returns the name of the value that records a race's winner. The TypeScript SDK derives the same one."""
+    return "first:" + hashlib.sha256("\n".join(names).encode()).hexdigest()[:32]

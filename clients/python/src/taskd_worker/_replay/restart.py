@@ -18,25 +18,28 @@ from .exits import Exits, is_application
 class Restart(BaseException):
     """Unwinds the workflow function, which can use the flow meanwhile."""
 
-    def __init__(self, payload: str, place: TracebackType | None) -> None:
+    def __init__(self, payload: str, place: TracebackType | None, *, is_hidden: bool = True) -> None:
         super().__init__()
         self.payload = payload
         self.place = place
         """The position of the call in the workflow function."""
         self._calls: dict[FrameType, int] = {}
         self._exposure: str | None = None
-        self._exits = Exits(self)
+        self._exits = Exits(self) if is_hidden else None
 
     def note_call(self) -> None:
         """Records the position of a call of `flow.restart` in each frame, starting with the innermost."""
         self._calls = {frame: frame.f_lasti for frame in _stack() if is_application(frame)}
 
     def close(self) -> None:
-        self._exits.close()
+        if self._exits:
+            self._exits.close()
 
     def exposure(self) -> str | None:
         """Returns the reason why the function may have mistaken the restart for a failure."""
-        self._exposure = self._exposure or self._exits.exposure() or next(self._exposures(), None)
+        if self._exits:
+            self._exposure = self._exposure or self._exits.exposure()
+        self._exposure = self._exposure or next(self._exposures(), None)
         return self._exposure
 
     def _exposures(self) -> Iterator[str]:
@@ -49,7 +52,9 @@ class Restart(BaseException):
             for block in blocks_around(frame.f_code, call, only_flags=depth == 0):
                 if block.start > positions.get(frame, -1):
                     continue
-                if block.is_with and (frame, block.start) not in self._exits.statements:
+                if block.is_with and not self._exits:
+                    yield f"a context manager in {name}() has received it"
+                elif block.is_with and self._exits and (frame, block.start) not in self._exits.statements:
                     yield f"a native context manager in {name}() has received it"
                 if block.classes and block.may_catch(frame, self):
                     yield f"an except clause in {name}() can catch it"
@@ -65,7 +70,7 @@ class Restart(BaseException):
         }
         error = sys.exc_info()[1]
         # A generator and `ExitStack` can omit this exception from the context of another one.
-        while error is not self and self._exits.frames.isdisjoint(frames):
+        while error is not self and (not self._exits or self._exits.frames.isdisjoint(frames)):
             if error is None:
                 return None
             # The blocks after a later exception receive that one instead.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
 from .._errors import RequestError
-from .._replay.history import LEVEL
+from .._replay.history import INSTANTS_LEVEL
 
 # The state of a task or a gate, with its result or error.
 Outcome = dict[str, Any]
@@ -126,7 +126,7 @@ class Journal:
         """The bytes that count toward the limit of the history."""
         self._inbox = inbox
         self._clock = clock
-        self._fields: dict[str, Any] = {"level": LEVEL, "started_ms": clock()}
+        self._fields: dict[str, Any] = {"level": INSTANTS_LEVEL, "started_ms": clock()}
         self._values: dict[str, str] = {}
         self._topics: dict[str, str] = {}
         self._last_creation = 0

@@ -194,7 +194,7 @@ class Run:
         def finish(outcome: Outcome) -> None:
             # A timer outlasts a restart and a withdrawn timeout, after which another step can have the name.
             if self._outcome is None and self._journal.unfinished.get(name, {}).get("id") == id:
-                if "timeout_ms" in step:
+                if "signal" in step or "topic" in step:
                     journal.time_out(name)
                 else:
                     journal.finish(name, outcome)
@@ -202,10 +202,11 @@ class Run:
 
         if task := step.get("task"):
             self._submit(name, {**task, "ancestors": self._lineage}, finish)
-        elif "sleep_ms" in step:
-            self._queue.set_timer(step["sleep_ms"], lambda: finish({"state": "succeeded"}))
-        elif "timeout_ms" in step:
-            self._queue.set_timer(step["timeout_ms"], lambda: finish({"state": "timed_out"}))
+        elif "until_ms" in step:
+            delay_ms = max(step["until_ms"] - self._queue.now_ms, 1)
+            self._queue.set_timer(delay_ms, lambda: finish({"state": "succeeded"}))
+        elif delay_ms := step.get("sleep_ms") or step.get("timeout_ms"):
+            self._queue.set_timer(delay_ms, lambda: finish({"state": "succeeded"}))
 
     def _clean_up(self, outcome: Outcome) -> None:
         def finished(end: Outcome) -> None:
@@ -217,7 +218,7 @@ class Run:
         for cleanup in reversed(cleanups):
             if cleanup["on"] == "always" or outcome["state"] != "succeeded":
                 cleanups.remove(cleanup)
-                self._submit(cleanup["name"], cleanup["task"], finished)
+                self._submit(cleanup["name"], cleanup["task"], finished, is_cleanup=True)
                 return
         if self._restart and not self._cleanup_errors:
             self.inbox.remove_signals(self._restart["read_signals"])
@@ -235,7 +236,9 @@ class Run:
                     "workflow %s %s succeeded with %d unread messages", kind, self.record.id, count
                 )
 
-    def _submit(self, name: str, spec: dict[str, Any], then: Callable[[Outcome], None]) -> None:
+    def _submit(
+        self, name: str, spec: dict[str, Any], then: Callable[[Outcome], None], *, is_cleanup: bool = False
+    ) -> None:
         id = os.urandom(16).hex()
 
         def finished() -> None:
@@ -246,6 +249,8 @@ class Run:
             self._continue()
 
         step = {"run": self.record.id, "workflow": self.record.spec["kind"], "step": name}
+        if is_cleanup:
+            step["undoes"] = step["workflow"]
         self._queue.submit(id, {**spec, "step": step})
         self._tasks[id] = self._queue.records[id]
         self._tasks[id].on_finished = finished

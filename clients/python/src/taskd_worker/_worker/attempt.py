@@ -12,6 +12,7 @@ from .._encoding import json as _json
 from .._execution import End
 from .._span import Outline
 from .channel import TEXT_BYTES_MAX, Key
+from .histories import CachedHistory
 from .process import Process
 
 STOP_REASONS = {
@@ -24,12 +25,16 @@ TIMEOUTS = ("timed_out", "no_progress")
 
 
 class Attempt:
-    def __init__(self, key: Key, start: Mapping[str, Any], process: Process, now: float) -> None:
+    def __init__(
+        self, key: Key, start: Mapping[str, Any], history: CachedHistory | None, process: Process, now: float
+    ) -> None:
         self.key = key
         self.kind: str = start["kind"]
         self.process = process
-        self.workflow: dict[str, Any] | None = start.get("workflow")
-        """The history that a decision replays."""
+        self.history = history
+        """The history of a decision."""
+        self.has_parked = False
+        """True if the process retains the function of the decision."""
         self.started_ms = int(time.time() * 1000)
         self.progress_timeout: float = (start.get("progress_timeout_ms") or math.inf) / 1000
         self.progress_deadline = now + self.progress_timeout

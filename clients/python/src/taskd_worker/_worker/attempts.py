@@ -8,11 +8,12 @@ from collections.abc import Iterable
 from typing import Any
 
 from .._execution import End
+from .._replay.history import missing
 from . import channel, children
 from .attempt import STOP_REASONS, TIMEOUTS, Attempt, ended
 from .channel import Key, Message
 from .guard import clock
-from .histories import Histories, missing
+from .histories import Histories
 from .logs import log
 from .placement import Placement
 from .pool import Pool
@@ -53,8 +54,8 @@ class Attempts:
         for start in starts:
             self._accept(start, now)
         batches: dict[Process, list[dict[str, Any]]] = {}
-        for key, start, process in self._placement.place(now):
-            attempt = self._running[key] = Attempt(key, start, process, now)
+        for key, start, history, process in self._placement.place(now):
+            attempt = self._running[key] = Attempt(key, start, history, process, now)
             self._next_check = min(self._next_check, attempt.deadline())
             batches.setdefault(process, []).append(start)
             if tolerance_ms := start.get("disconnect_tolerance_ms"):
@@ -106,6 +107,8 @@ class Attempts:
                 self._session.report(key, value)
             case "log":
                 attempt.log = (attempt.log + value)[-channel.TEXT_BYTES_MAX :]
+            case "parked":
+                attempt.has_parked = True
             case "span":
                 attempt.span = value
             case "stopping":
@@ -206,11 +209,11 @@ class Attempts:
     def _accept(self, start: dict[str, Any], now: float) -> None:
         if not (state := start.get("workflow")):
             self._placement.add(start, now)
-        elif whole := self._histories.complete(state):
-            self._placement.add({**start, "workflow": whole}, now)
+        elif history := self._histories.take(state):
+            self._placement.add(start, now, history)
         else:
             key = (start["attempt"]["task"], start["attempt"]["number"])
-            self._session.end(key, channel.encode_end(missing(state)))
+            self._session.end(key, channel.encode_end({"outcome": "succeeded", "decision": missing(state)}))
 
     def _set_tolerance(self, attempt: Attempt, seconds: float) -> None:
         # An earlier attempt may have left code running, which must not benefit from the tolerance.
@@ -273,10 +276,11 @@ class Attempts:
         if attempt.outcome:
             attempt.process.stopping -= 1
         self._pool.vacate(attempt.process, attempt.key)
-        if attempt.workflow and "cursor" in attempt.workflow:
-            members = channel.encode_end(
-                self._histories.retain(attempt.workflow, channel.decode_end(members))
-            )
+        if history := attempt.history:
+            if attempt.has_parked:
+                self._placement.note_holder(history.state["run"], attempt.process)
+            if "cursor" in history.state:
+                members = channel.encode_end(self._histories.retain(history, channel.decode_end(members)))
         self._session.end(attempt.key, members, attempt.started_ms)
         self._exit_if_drained(attempt.process)
 

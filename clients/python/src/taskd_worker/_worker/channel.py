@@ -19,6 +19,7 @@
 |                 | `complete, key, seconds`            | The result is final, and the wait has this limit  |
 |                 | `lingering, key, name`              | The attempt needs its process to exit             |
 |                 | `tainted, key, pids`                | The attempt may leave code running when it ends   |
+|                 | `parked, key, None`                 | The process retains the function of the decision  |
 |                 | `end, key, end`                     | The attempt has ended                             |
 |                 | `retire, reason`                    | Replace this process                              |
 |                 | `spent`                             | An extra process has no background work left      |
@@ -52,6 +53,10 @@ TEXT_BYTES_MAX = 4096
 # In the process pool, these signals make a busy process read its messages, and write its stack.
 STOP_SIGNAL = signal.SIGUSR1
 DUMP_SIGNAL = signal.SIGUSR2
+
+# The decisions that a worker accepts in addition to its tasks. They are short, so it takes a batch for each
+# commit of the leader. A process of the thread pool has a thread for each.
+DECISION_SLOTS = 32
 
 SUCCEEDED = b'"outcome":"succeeded"'
 

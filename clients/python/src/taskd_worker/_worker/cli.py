@@ -127,6 +127,7 @@ def _run(args: argparse.Namespace) -> int:
             "queues": args.queue,
             "celery_options": args.celery_options,
             "concurrency": args.concurrency,
+            "cache_bytes": args.cache_bytes,
             "dev_url": node.url if node else None,
         }
         config = Config(

@@ -27,8 +27,9 @@ from .._context import Context
 from .._errors import RequestError
 from .._execution import End
 from .._log import logger
+from .._replay.parking import Parking
 from .._span import AttemptSpan
-from . import capture, channel, scopes, subprocesses, telemetry
+from . import capture, channel, histories, scopes, subprocesses, telemetry
 from .channel import Key, Message
 from .children import Children
 from .work import Hold, Work, owner
@@ -41,6 +42,9 @@ _GRACE_SECONDS = 5.0
 _BOUNDED_SECONDS = 300.0
 
 _LOOKUP_SECONDS = 2.0
+
+# The part of the time for an exit that the parked workflow functions may take.
+_DISCARD_SECONDS = 1.0
 
 _POLL_SECONDS_MIN = 0.001
 _POLL_SECONDS_MAX = 0.05
@@ -59,6 +63,8 @@ class Executor(ABC):
         self._pid = os.getpid()
         self._initial_members: set[int] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
+        # A supervisor of release 0.6 that has reloaded this code passes no size.
+        app._parking = Parking(config.get("cache_bytes", histories.DEFAULT_BYTES), time.monotonic)
 
     def prepare(self) -> None:
         """Runs the startup hooks."""
@@ -76,6 +82,8 @@ class Executor(ABC):
         """Runs attempts until the supervisor closes the channel."""
 
     def shut_down(self) -> None:
+        if self._app._parking:
+            self._app._parking.clear(_DISCARD_SECONDS)
         for hook in reversed(self._app._shutdown_hooks):
             try:
                 self._call_hook(hook)
@@ -204,6 +212,8 @@ class Executor(ABC):
             messages.append(("retire", f"it uses {used >> 20} MiB of memory"))
         if self._app._is_process_spent:
             messages.append(("spent",))
+        if work.context._has_parked:
+            messages.append(("parked", work.key, None))
         return [*messages, ("end", work.key, channel.encode_end(end))]
 
 

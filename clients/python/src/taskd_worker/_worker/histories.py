@@ -1,14 +1,15 @@
 """Retains the histories of workflows, so that the leader sends only what has changed.
 
-The supervisor owns the cache, so it serves all handler processes and outlasts them. Each replay receives its
-own copy of the whole history. See "Cached histories" in docs/reference/worker-protocol.md.
+The supervisor owns the cache, so it serves all handler processes and outlasts them. A process that holds the
+parked function of a workflow receives the changes, and any other receives a copy of the whole history. See
+"Cached histories" in docs/reference/worker-protocol.md.
 """
 
 from __future__ import annotations
 
 import sys
 from collections import OrderedDict
-from typing import Any, NamedTuple
+from typing import Any
 
 from .._execution import End
 
@@ -17,15 +18,54 @@ State = dict[str, Any]
 
 DEFAULT_BYTES = 64 * 1024 * 1024
 
-_ENTRIES_MAX = 10_000
+ENTRIES_MAX = 10_000
 
 # The memory of a step, a value or a cleanup, without its result or error.
 _ITEM_BYTES = 800
 
 
-class _Entry(NamedTuple):
-    state: State
-    size: int
+class CachedHistory:
+    """A history to which changes are added in place."""
+
+    def __init__(self, state: State) -> None:
+        self._finished: list[dict[str, Any]] = []
+        self._unfinished: dict[str, dict[str, Any]] = {}
+        self._values: dict[str, str] = {}
+        self._cleanups: list[str] = []
+        self._bytes = 0
+        self.add(state)
+
+    def add(self, state: State) -> None:
+        self.state = state
+        """The latest changes, or the whole history if they have no `base`."""
+        values, cleanups = state.get("values", {}), state.get("cleanups", ())
+        self._values.update(values)
+        self._cleanups += cleanups
+        texts = [*values.values(), *cleanups]
+        for step in state.get("steps", ()):
+            if "state" in step:
+                self._unfinished.pop(step["name"], None)
+                self._finished.append(step)
+                texts.append(step.get("result") or (step.get("error") or {}).get("message"))
+            else:
+                self._unfinished[step["name"]] = step
+        self._bytes += _ITEM_BYTES * len(texts) + sum(map(sys.getsizeof, texts))
+
+    def whole(self) -> State:
+        if "base" not in self.state:
+            return self.state
+        return {
+            **{name: value for name, value in self.state.items() if name != "base"},
+            "revisited": True,
+            "values": self._values,
+            "cleanups": self._cleanups,
+            "steps": [*self._finished, *self._unfinished.values()],
+        }
+
+    def size(self) -> int:
+        """Estimates the memory that the history occupies."""
+        unread = len(self.state.get("unread_signals", ())) + len(self.state.get("unread_messages", ()))
+        return self._bytes + _ITEM_BYTES * (1 + len(self._unfinished) + unread)
 
 
 class Histories:
@@ -33,62 +73,32 @@ class Histories:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        self._entries: OrderedDict[str, _Entry] = OrderedDict()
+        self._entries: OrderedDict[str, CachedHistory] = OrderedDict()
         self._size = 0
 
-    def complete(self, state: State) -> State | None:
-        """Returns the whole history for a decision that starts, or None if its base is not retained."""
+    def take(self, state: State) -> CachedHistory | None:
+        """Returns the history for a decision that starts, or None if its base is not retained."""
         retained = self._remove(state["run"])
         if "base" not in state:
-            return state
-        if retained is None or retained["cursor"] != state["base"]:
+            return CachedHistory(state)
+        if retained is None or retained.state["cursor"] != state["base"]:
             return None
-        return _merged(retained, state)
+        retained.add(state)
+        return retained
 
-    def retain(self, state: State, end: End) -> End:
+    def retain(self, history: CachedHistory, end: End) -> End:
         """Stores the history of a decision that has ended, if its workflow continues. Returns the new end."""
-        decision = end.get("decision", {})
-        if "wait" not in decision or (size := _size_of(state)) > self._bytes_max:
+        decision, state = end.get("decision", {}), history.state
+        if "wait" not in decision or history.size() > self._bytes_max:
             return end
         self._remove(state["run"])
-        self._entries[state["run"]] = _Entry(state, size)
-        self._size += size
-        while self._size > self._bytes_max or len(self._entries) > _ENTRIES_MAX:
+        self._entries[state["run"]] = history
+        self._size += history.size()
+        while self._size > self._bytes_max or len(self._entries) > ENTRIES_MAX:
             self._remove(next(iter(self._entries)))
         return {**end, "decision": {**decision, "cached": state["cursor"]}}
 
-    def _remove(self, run: str) -> State | None:
-        if (entry := self._entries.pop(run, None)) is None:
-            return None
-        self._size -= entry.size
-        return entry.state
-
-
-def missing(state: State) -> End:
-    """Returns the end that requests the whole history."""
-    seen = {"seen": state["seen"]} if "seen" in state else {}
-    return {"outcome": "succeeded", "decision": {"history_missing": True, **seen}}
-
-
-def _merged(base: State, changes: State) -> State:
-    changed = {step["name"] for step in changes.get("steps", ())}
-    steps = [step for step in base.get("steps", ()) if step["name"] not in changed]
-    steps += changes.get("steps", ())
-    return {
-        **{name: value for name, value in changes.items() if name != "base"},
-        "revisited": True,
-        "values": {**base.get("values", {}), **changes.get("values", {})},
-        "cleanups": [*base.get("cleanups", ()), *changes.get("cleanups", ())],
-        # The sort is stable, so the finished steps stay in the order in which they finished.
-        "steps": sorted(steps, key=lambda step: "state" not in step),
-    }
-
-
-def _size_of(state: State) -> int:
-    """Estimates the memory that a history occupies."""
-    texts = [*state.get("values", {}).values(), *state.get("cleanups", ())]
-    texts += [*state.get("unread_signals", ()), *state.get("unread_messages", ())]
-    texts += [
-        step.get("result") or (step.get("error") or {}).get("message") for step in state.get("steps", ())
-    ]
-    return _ITEM_BYTES * (1 + len(texts)) + sum(map(sys.getsizeof, texts))
+    def _remove(self, run: str) -> CachedHistory | None:
+        if history := self._entries.pop(run, None):
+            self._size -= history.size()
+        return history

@@ -101,7 +101,7 @@ def _configure_logging(config: dict[str, Any]) -> None:
 def with_default_pool(app: App, config: dict[str, Any]) -> dict[str, Any]:
     """Returns the configuration with the pool that the app's edition selects."""
     handlers = [app._tasks[kind] for kind in _kinds(app, config)]
-    # A workflow function is synchronous, but does not block.
+    # A decision is synchronous, but does not block.
     blocks = any(not (handler._is_async or isinstance(handler, Workflow)) for handler in handlers)
     if not (app._defaults.process_pool and blocks):
         return {**config, "pool": "thread"}
@@ -119,6 +119,7 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
         "kinds": kinds,
         "at_most_once": {kind for kind in kinds if app._tasks[kind]._spec.values.get("on_lost") == "fail"},
         "versions": {kind: task._version for kind, task in app._tasks.items() if isinstance(task, Workflow)},
+        "has_decision_slots": has_decision_slots(app, config),
         "labels": app._labels,
         "reuses_processes": app._reuses_processes,
         "dedicated_kinds": app._dedicated_kinds,
@@ -128,6 +129,12 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
         "has_outbox": app._outbox is not None,
         "has_shutdown_hooks": bool(app._shutdown_hooks),
     }
+
+
+def has_decision_slots(app: App, config: dict[str, Any]) -> bool:
+    """Returns true if the worker runs both workflows and tasks, and keeps their slots apart."""
+    sorts = {isinstance(app._tasks[kind], Workflow) for kind in _kinds(app, config)}
+    return app._defaults.decision_slots and len(sorts) > 1
 
 
 def reject_green_threads(config: dict[str, Any]) -> None:

@@ -28,7 +28,11 @@ from .origin import is_application, is_service, requester
 from .work import Hold, Work, current, owner, service_threads, thread_owners, weak_probe
 
 # These modules wrap `Thread.start`, so their caller is the one that starts the thread.
-_WRAPPERS = ("sentry_sdk.integrations.threading", "opentelemetry.instrumentation.threading")
+_WRAPPERS = (
+    "sentry_sdk.integrations.threading",
+    "opentelemetry.instrumentation.threading",
+    "taskd_worker._replay.loop",
+)
 
 _SPAWN_FUNCTIONS = ("fork", "forkpty", "posix_spawn", "posix_spawnp")
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
 from . import channel
 from .attempt import ended
 from .channel import Key
-from .pool import Pool
+from .histories import ENTRIES_MAX, CachedHistory
+from .pool import DECISIONS, Pool
 from .process import Process
 from .session import Session
 
@@ -34,6 +36,9 @@ class _Assignment(NamedTuple):
     start: dict[str, Any]
     isolate: bool
     received_at: float
+    history: CachedHistory | None
+    holder: int | None
+    """The serial number of the process that has parked the function of a decision."""
 
 
 class Placement:
@@ -49,17 +54,26 @@ class Placement:
         self._session = session
         self._pool = pool
         self._suspects: dict[str, None] = {}
+        self._holders: OrderedDict[str, int] = OrderedDict()
         # The attempts that were running when an isolated assignment first waited in vain for an idle process.
         self._long_attempts: set[Key] = set()
 
-    def add(self, start: dict[str, Any], now: float) -> None:
+    def add(self, start: dict[str, Any], now: float, history: CachedHistory | None = None) -> None:
         key = (start["attempt"]["task"], start["attempt"]["number"])
         if self.reuses_processes:
             start["isolate"] = False
         isolate = start.get("isolate")
         if isolate is None:
             isolate = key[0] in self._suspects or start["kind"] in self.at_most_once
-        self.waiting[key] = _Assignment(start, isolate or bool(start.get("disconnect_tolerance_ms")), now)
+        isolate = isolate or bool(start.get("disconnect_tolerance_ms"))
+        holder = self._holders.pop(history.state["run"], None) if history else None
+        self.waiting[key] = _Assignment(start, isolate, now, history, holder)
+
+    def note_holder(self, run: str, process: Process) -> None:
+        """Prefers this process for the next decision of a workflow."""
+        self._holders[run] = process.serial
+        if len(self._holders) > ENTRIES_MAX:
+            self._holders.popitem(last=False)
 
     def suspect(self, task: str) -> None:
         self._suspects[task] = None
@@ -76,24 +90,34 @@ class Placement:
         )
         self._session.end(key, channel.encode_end(end))
 
-    def place(self, now: float) -> Iterator[tuple[Key, dict[str, Any], Process]]:
+    def place(self, now: float) -> Iterator[tuple[Key, dict[str, Any], CachedHistory | None, Process]]:
         """Yields the assignments that can start, each with the process whose slot it now occupies."""
         isolated: list[Key] = []
-        is_draining = False
-        for key, (start, isolate, received_at) in list(self.waiting.items()):
-            kind = start["kind"]
-            if is_dedicated := kind in self.dedicated_kinds:
+        is_draining = are_decisions_waiting = False
+        for key, (start, isolate, received_at, history, holder) in list(self.waiting.items()):
+            kind, process = start["kind"], None
+            is_decision = history is not None and self._pool.has_decision_slots
+            if is_decision and self._pool.is_process_pool:
+                # The leader sends decisions in batches, and the oldest one determines what happens.
+                if are_decisions_waiting and not self._session.leaving:
+                    continue
+                kind, is_dedicated, isolate = DECISIONS, True, False
+                process = self._pool.choose_for_decision(holder)
+                are_decisions_waiting = process is None
+            elif is_dedicated := kind in self.dedicated_kinds:
                 process = self._pool.choose_dedicated(kind)
-            else:
-                process = None if is_draining else self._pool.choose(isolate)
+            elif not is_draining:
+                process = self._pool.choose(isolate, is_decision, holder)
             if self._session.leaving or now >= self._session.kill_at:
                 self.decline(key)
             elif process and (not process.stopping or now >= received_at + _STOPPING_SECONDS):
                 del self.waiting[key]
-                self._pool.occupy(process, key, isolate)
+                self._pool.occupy(process, key, isolate, is_decision)
                 if isolate:
                     self._long_attempts.clear()
-                yield key, start, process
+                if history and process.serial != holder:
+                    start = {**start, "workflow": history.whole()}
+                yield key, start, history, process
             elif now >= received_at + _STARTING_SECONDS:
                 self.decline(key, "no handler process became available in time")
                 if isolate and not self._long_attempts:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._client.backoff import Backoff
-from .channel import Incident, Key, Message
+from .channel import DECISION_SLOTS, Incident, Key, Message
 from .guard import CLOCK_CHECK_SECONDS, clock
 from .logs import log
 from .process import Process, Role, describe_exit
@@ -42,11 +42,21 @@ _STARTING_MAX = 4
 # Bounds the incidents that are waiting for a process to report them.
 _INCIDENTS_MAX = 32
 
+# The dedicated kind of the processes that run decisions in the process pool. No task can have it.
+DECISIONS = "taskd:decisions"
+
+# Further processes start only while decisions wait, such as behind the slow function of a value.
+_DECISION_PROCESSES_MAX = 8
+
+# The time for which decisions share the slots of tasks after their process has failed to start.
+_SHARING_SECONDS = 300.0
+
 
 class Pool:
     """Keeps `size` handler processes running, and at most one more process for each of their slots.
 
-    A dedicated kind of the process pool has further processes, which never run another kind.
+    A dedicated kind of the process pool has further processes, which never run another kind. So do
+    decisions, if they have slots of their own.
     """
 
     def __init__(
@@ -68,6 +78,8 @@ class Pool:
         self.is_shared: bool = config["concurrency"] > 1
         """True if regular processes run several attempts concurrently."""
         self._forks = False
+        self._wants_decision_slots = False
+        self._sharing_until = 0.0
         self._selector = selector
         self._size = size
         self._slots: int = size * config["concurrency"]
@@ -87,6 +99,10 @@ class Pool:
         if config["pool"]:
             self._select(config["pool"])
 
+    @property
+    def has_decision_slots(self) -> bool:
+        return self._wants_decision_slots and clock() >= self._sharing_until
+
     def lacks_fresh(self) -> bool:
         """Returns true if new processes fail or hang at startup.
 
@@ -101,16 +117,32 @@ class Pool:
         )
 
     def slots(self) -> int:
+        concurrency = self._config["concurrency"]
         counts = [
-            p.capacity if p.ready and p.role is Role.REGULAR else len(p.attempts) for p in self.processes
+            min(p.capacity, concurrency) if p.ready and p.role is Role.REGULAR else p.task_count
+            for p in self.processes
         ]
         return min(sum(counts), self._slots)
 
-    def choose(self, isolate: bool) -> Process | None:
-        """Returns the least loaded process with a free slot, avoiding those that may soon be killed."""
+    def decision_slots(self) -> int | None:
+        """Returns None if decisions share the slots of tasks."""
+        if not self.has_decision_slots:
+            return None
+        is_ready = any(p.ready and (p.role is Role.REGULAR or p.kind == DECISIONS) for p in self.processes)
+        return DECISION_SLOTS if is_ready else 0
+
+    def choose(
+        self, isolate: bool, is_decision: bool = False, preferred: int | None = None
+    ) -> Process | None:
+        """Returns the preferred or least loaded process with a free slot, avoiding any that may be killed."""
         best, accepts_used = None, isolate and self.lacks_fresh()
-        for process in self.processes:
+        processes = self.processes
+        if preferred is not None:
+            processes = sorted(processes, key=lambda process: process.serial != preferred)
+        for process in processes:
             if not process.ready or process.kind or len(process.attempts) >= process.capacity:
+                continue
+            if self._is_full(process, is_decision):
                 continue
             is_regular = process.role is Role.REGULAR
             if isolate:
@@ -120,7 +152,7 @@ class Pool:
                     continue
             elif not is_regular:
                 continue
-            if not process.attempts:
+            if not process.attempts or (process.serial == preferred and not process.stopping):
                 return process
             if best is None or (process.stopping, len(process.attempts)) < (
                 best.stopping,
@@ -132,14 +164,26 @@ class Pool:
     def choose_dedicated(self, kind: str) -> Process | None:
         return next((p for p in self._dedicated(kind) if p.ready and not p.attempts), None)
 
+    def choose_for_decision(self, preferred: int | None) -> Process | None:
+        """Returns an idle process of the process pool. Regular ones serve until a dedicated one starts."""
+        ready = [process for process in self._dedicated(DECISIONS) if process.ready]
+        if not ready:
+            return self.choose(isolate=False, preferred=preferred)
+        idle = (process for process in ready if not process.attempts)
+        return min(idle, key=lambda process: process.serial != preferred, default=None)
+
     def provide_dedicated(self, kind: str, is_urgent: bool, now: float) -> None:
         """Starts the first process of a kind, or another if all are busy. The slots bound their number."""
         processes = self._dedicated(kind)
         is_needed = not processes or (is_urgent and all(process.attempts for process in processes))
-        if is_needed and (parent := self._ready_parent()):
+        if kind == DECISIONS and len(processes) >= _DECISION_PROCESSES_MAX:
+            return
+        if is_needed and ((parent := self._ready_parent()) or (kind == DECISIONS and not self._forks)):
             self._start(Role.EXTRA, now, parent, kind)
 
-    def occupy(self, process: Process, key: Key, isolate: bool) -> None:
+    def occupy(self, process: Process, key: Key, isolate: bool, is_decision: bool) -> None:
+        if is_decision:
+            process.decisions.add(key)
         if isolate:
             process.capacity = 1
         process.attempts.add(key)
@@ -151,13 +195,14 @@ class Pool:
 
     def vacate(self, process: Process, key: Key) -> None:
         process.attempts.remove(key)
+        process.decisions.discard(key)
         process.tolerance = 0
         if process.retired:
             self.retire(process)
         elif process.role is Role.EXTRA:
             process.deadline = clock() + _EXTRA_BACKGROUND_SECONDS
         else:
-            process.capacity = self._config["concurrency"]
+            process.capacity = self._capacity()
 
     def retire(self, process: Process) -> None:
         """Lets a process finish its attempts and exit."""
@@ -193,6 +238,7 @@ class Pool:
             if not process.ready and not process.retired:
                 process.kill()
         self._start_at = dict.fromkeys(Role, 0.0)
+        self._sharing_until = 0.0
         self._check_at = 0
 
     def stop_replacing(self) -> None:
@@ -236,6 +282,16 @@ class Pool:
             for parent in self.parents:
                 parent.role = Role.PARENT
 
+    def _is_full(self, process: Process, is_decision: bool) -> bool:
+        if is_decision:
+            return len(process.decisions) >= DECISION_SLOTS
+        return bool(process.task_count >= self._config["concurrency"])
+
+    def _capacity(self) -> int:
+        """Returns the number of attempts that a regular process accepts."""
+        has_decision_threads = self.has_decision_slots and not self.is_process_pool
+        return int(self._config["concurrency"]) + DECISION_SLOTS * has_decision_threads
+
     def _dedicated(self, kind: str) -> list[Process]:
         return [p for p in self.processes if p.kind == kind and not p.outdated and not p.retired]
 
@@ -255,6 +311,8 @@ class Pool:
         parent = self._ready_parent()
         if self._forks and (not parent or sum(not p.pid for p in self.processes) >= _STARTING_MAX):
             return
+        if self.has_decision_slots and self.is_process_pool:
+            self.provide_dedicated(DECISIONS, False, now)
         # A shared process is replaced while it drains, because one long task would otherwise idle its slots.
         current = [p for p in self.processes if p.role is Role.REGULAR and not p.outdated]
         if sum(not (self.is_shared and p.retired and p.served) for p in current) < self._size:
@@ -283,9 +341,13 @@ class Pool:
             log.warning("cannot start a new process, so isolated tasks run alone in an existing one")
         self._failing_until = now + _FAILING_SECONDS
 
-    def _skip_hooks(self, kind: str) -> None:
+    def _on_failed_dedicated(self, kind: str) -> None:
         """A startup hook may fail only in a dedicated process, as when it has one device for each slot."""
-        if kind not in self._kinds_without_hooks:
+        if kind == DECISIONS:
+            if not any(process.ready for process in self._dedicated(DECISIONS)):
+                log.warning("the process for decisions failed to start, so they share the slots of tasks")
+                self._sharing_until = clock() + _SHARING_SECONDS
+        elif kind not in self._kinds_without_hooks:
             log.warning("a process for %s failed to start, so the next ones skip worker_process_init", kind)
             self._kinds_without_hooks.add(kind)
 
@@ -293,7 +355,7 @@ class Pool:
         return sum(not process.kind for process in self.processes) < self._size + self._slots
 
     def _retire_idle_extra(self) -> None:
-        idle = [process for process in self.processes if process.role is Role.EXTRA and not process.attempts]
+        idle = [p for p in self.processes if p.role is Role.EXTRA and not p.kind and not p.attempts]
         if not any(process.retired for process in idle) and (ready := [p for p in idle if p.ready]):
             self.retire(ready[0])
 
@@ -332,13 +394,15 @@ class Pool:
         if process.is_dead:
             if process.has_vanished():
                 self._remove(process, None)
+        elif process in self._dedicated(DECISIONS)[:1] and process.ready:
+            process.deadline = math.inf
         elif process.ready:
             self.retire(process)
         else:
             if process.exiting:
                 log.warning("process %d did not exit in time: killed it", process.pid)
             elif process.kind and process.pid:
-                self._skip_hooks(process.kind)
+                self._on_failed_dedicated(process.kind)
             elif process.parent and not process.parent.is_dead:
                 log.error("the fork parent %d is not responding: replacing it", process.parent.pid)
                 process.parent.kill()
@@ -371,10 +435,17 @@ class Pool:
             case ("ready", description):
                 process.versions = description["versions"] if description else {}
                 if not process.retired:
+                    if process.role is Role.REGULAR and not process.outdated:
+                        self._set_decision_slots(process, description.get("has_decision_slots", False))
                     self._forward(process, message)
                     self._on_ready(process)
             case _:
                 self._forward(process, message)
+
+    def _set_decision_slots(self, process: Process, is_wanted: bool) -> None:
+        self._wants_decision_slots = is_wanted
+        process.capacity = self._capacity()
+        self.is_shared = process.capacity > 1
 
     def _on_ready(self, process: Process) -> None:
         process.ready, process.has_started, self._check_at = True, True, 0
@@ -404,7 +475,7 @@ class Pool:
         now, self._check_at = clock(), 0
         if not process.has_started and not process.exiting:
             if process.kind and process.pid:
-                self._skip_hooks(process.kind)
+                self._on_failed_dedicated(process.kind)
             elif self._is_needed_for_fresh(process):
                 self._note_failed_start(now)
         if process.served or now >= process.started_at + _STABLE_SECONDS:

@@ -58,6 +58,8 @@ class Process:
         """Zero until a forked process has sent its ID."""
         self.capacity: int = config["concurrency"]
         self.attempts: set[Key] = set()
+        self.decisions: set[Key] = set()
+        """The attempts that occupy decision slots."""
         self.versions: dict[str, int] = {}
         """The version of each workflow that the process has imported."""
         self.served = 0
@@ -112,6 +114,10 @@ class Process:
                 self.pid = self._popen.pid
             self._descriptors = ours.pop_all()
         self.peer: Peer = Peer(selector, sock, lambda message: on_message(self, message), self._kill_group)
+
+    @property
+    def task_count(self) -> int:
+        return len(self.attempts) - len(self.decisions)
 
     def set_lease(self, deadline: float, lag: float = 0) -> None:
         """Tells the guard when to kill the process, unless its deadline is at most `lag` earlier."""

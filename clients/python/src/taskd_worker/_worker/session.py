@@ -47,8 +47,8 @@ _REJECTED_RESULT = (
     b'"a proxy rejected the result with status 413: raise its limit for request bodies to 8 MiB"}'
 )
 
-# The slots, `leaving`, the kinds and the versions. A change interrupts a waiting request.
-_State = tuple[int, bool, Sequence[str], Mapping[str, int]]
+# The slots, `leaving`, the kinds, the versions and the decision slots. A change interrupts a waiting request.
+_State = tuple[int, bool, Sequence[str], Mapping[str, int], int | None]
 
 
 class _Sent(NamedTuple):
@@ -72,6 +72,7 @@ class Session:
         self.path = f"/v1/workers/{os.urandom(16).hex()}/sync"
         self.kinds: Sequence[str] = ()
         self.slots = 0
+        self.decision_slots: int | None = None
         self.leaving = False
         self.lease = 0.0
         """The duration of the lease in seconds. It is zero before the first response."""
@@ -198,12 +199,15 @@ class Session:
         self._seq += 1
         self._sent = _Sent(now, wait, ends, reports, self._state())
         self._fresh.clear()
+        slots, *_, decision_slots = self._sent.state
+        more_slots = b"" if decision_slots is None else b',"decision_slots":%d' % decision_slots
         body = (
-            b'{"seq":%d,%b,"slots":%d,"leaving":%b,"wait_ms":%d,"holding":[%b],"reports":%b,"ends":[%b]}'
+            b'{"seq":%d,%b,"slots":%d%b,"leaving":%b,"wait_ms":%d,"holding":[%b],"reports":%b,"ends":[%b]}'
             % (
                 self._seq,
                 self._identity_members(),
-                self._sent.state[0],
+                slots,
+                more_slots,
                 b"true" if self.leaving else b"false",
                 wait * 1000,
                 b",".join(map(_attempt, [*self.held, *islice(self.ends, len(ends), None)])),
@@ -277,7 +281,8 @@ class Session:
     def _state(self) -> _State:
         # The leader does not count the slots that lost attempts occupy.
         slots = 0 if self.leaving else max(self.slots - len(self._lost), 0)
-        return slots, self.leaving, self.kinds, self._versions
+        decision_slots = 0 if self.leaving and self.decision_slots else self.decision_slots
+        return slots, self.leaving, self.kinds, self._versions, decision_slots
 
     def _identity_members(self) -> bytes:
         if self._encoded_identity is None or self._encoded_identity[0] is not self.kinds:

@@ -134,6 +134,7 @@ class Supervisor:
         if link := self._link:
             link.advance(now)
             session.slots = self._pool.slots()
+            session.decision_slots = self._pool.decision_slots()
             session.set_versions(self._pool.versions)
             link.timeout = session.timeout(now)
             if (due := session.due()) > now:

@@ -17,7 +17,7 @@ from .._app import App
 from .._execution import End
 from .._log import logger
 from .._span import AttemptSpan
-from . import channel, event_loop, incidents, subprocesses, telemetry
+from . import channel, event_loop, incidents, loading, subprocesses, telemetry
 from .channel import Key
 from .children import Children
 from .executor import Executor, format_stack, weakest_awaited
@@ -34,6 +34,9 @@ class ThreadExecutor(Executor):
         super().__init__(app, config, sock, children)
         self._is_extra: bool = config.get("is_extra", False)
         self._queue: WorkQueue[Work] = WorkQueue()
+        self._decisions: WorkQueue[Work] | None = None
+        if loading.has_decision_slots(app, config) and not self._is_extra:
+            self._decisions = WorkQueue()
         self._threads: dict[Work, int] = {}
         self._loop_thread = 0
         self._tasks: dict[Work, asyncio.Task[None]] = {}
@@ -43,7 +46,10 @@ class ThreadExecutor(Executor):
     def serve(self) -> None:
         if not all(task._is_async for task in self._app._tasks.values()):
             for _ in range(self._concurrency):
-                _start_thread(partial(self._run_queue, Variables()))
+                _start_thread(partial(self._run_queue, self._queue, Variables()))
+        if self._decisions:
+            for _ in range(channel.DECISION_SLOTS):
+                _start_thread(partial(self._run_queue, self._decisions, Variables()))
         with suppress(ConnectionError):
             while data := self._socket.recv(channel.READ_BYTES):
                 for message in self._decoder.feed(data):
@@ -67,6 +73,8 @@ class ThreadExecutor(Executor):
                 self._finish([(work, _execution.run(self._app, work.context))])
             elif task._is_async:
                 asynchronous.append(work)
+            elif self._decisions and work.context._start.get("workflow"):
+                self._decisions.put([work])
             else:
                 blocking.append(work)
         self._queue.put(blocking)
@@ -123,9 +131,9 @@ class ThreadExecutor(Executor):
         members = subprocesses.members(os.getpgrp())
         return members is None or not members.keys() <= self._initial_members
 
-    def _run_queue(self, variables: Variables) -> None:
+    def _run_queue(self, queue: WorkQueue[Work], variables: Variables) -> None:
         while True:
-            work = self._queue.get()
+            work = queue.get()
             self._threads[work] = threading.get_ident()
             end = variables.for_attempt().run(self._run, work)
             del self._threads[work]
