@@ -120,7 +120,7 @@ enum What {
     Peers(peers::Options),
     /// Python workers compared with Celery, Dramatiq and taskiq, which it installs
     Workers(Forwarded),
-    /// Python workflows of three steps compared with DBOS on PostgreSQL, which it installs
+    /// Long and waiting workflows of both SDKs, and Python workflows compared with DBOS, which it installs
     Workflows(Forwarded),
     /// Commands beside `xargs -P`, GNU parallel and Debian's task-spooler: rate, processor time, memory of supervisors
     Commands(commands::Options),

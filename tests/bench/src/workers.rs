@@ -35,6 +35,7 @@ pub(crate) fn run_workflows(workspace: &Workspace, args: &[OsString]) -> Result<
     if !wants_help(args) {
         command = Command::new(virtual_env(workspace, WORKFLOW_REQUIREMENTS, "workflow-peers")?);
         command.env("TASKD_POSTGRES", Unpacked::postgres(workspace)?.path(""));
+        tooling::sdk::build_typescript(workspace)?;
     }
     launch(workspace, command.args(["-m", "bench.workflows"]), args)
 }

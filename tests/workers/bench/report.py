@@ -15,7 +15,18 @@ COLUMNS = {
     "p99": "p99 (ms)",
     "memory": "Memory, PSS (MiB)",
     "processes": "Processes",
+    "short": "Workers, short (ms)",
+    "long": "Workers, long (ms)",
+    "ratio": "Ratio",
+    "node_ratio": "Ratio of the node",
+    "before": "Before (MiB)",
+    "half": "Half of them (MiB)",
+    "all": "All (MiB)",
+    "application": "Application (ms)",
+    "server": "Server (ms)",
+    "total": "Total (ms)",
 }
+STYLES = {"p50": ".2f", "p99": ".2f", "ratio": ".1f", "node_ratio": ".1f"}
 RATES = ("one_by_one", "drain", "workflows")
 
 # The bound on the ratio of taskd to each peer, by figure. None only prints the ratio.
@@ -33,7 +44,7 @@ def spread(values: Sequence[float], style: str) -> str:
 
 
 def cell(figure: str, values: Sequence[float]) -> str:
-    return spread(values, ".2f" if figure in ("p50", "p99") else ".0f")
+    return spread(values, STYLES.get(figure, ".0f"))
 
 
 def summary(figures: Mapping[str, float]) -> str:

@@ -2,6 +2,7 @@ import os
 
 from dbos import DBOS
 
+from ..workflows.transcript import Message, checksum, next_message
 from . import PORT, VARIANT
 
 DBOS(
@@ -27,6 +28,16 @@ async def aincrement(number: int) -> int:
     return number + 1
 
 
+@DBOS.step()
+def reply(messages: list[Message]) -> Message:
+    return next_message(messages)
+
+
+@DBOS.step()
+async def areply(messages: list[Message]) -> Message:
+    return next_message(messages)
+
+
 @DBOS.workflow()
 def three_steps(number: int) -> int:
     return increment(increment(increment(number)))
@@ -37,6 +48,23 @@ async def athree_steps(number: int) -> int:
     return await aincrement(await aincrement(await aincrement(number)))
 
 
+@DBOS.workflow()
+def conversation(steps: int) -> int:
+    messages: list[Message] = []
+    for _ in range(steps):
+        messages.append(reply(messages))
+    return checksum(messages)
+
+
+@DBOS.workflow()
+async def aconversation(steps: int) -> int:
+    messages: list[Message] = []
+    for _ in range(steps):
+        messages.append(await areply(messages))
+    return checksum(messages)
+
+
 DBOS.launch()
 
 run = athree_steps if VARIANT == "async" else three_steps
+converse = aconversation if VARIANT == "async" else conversation

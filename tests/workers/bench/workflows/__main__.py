@@ -1,40 +1,32 @@
-"""Compares workflows of three sequential steps on taskd and on DBOS with PostgreSQL, both with fsync.
+"""Measures workflows on one node with default settings, and verifies their results. The parts are:
 
-Two client processes each keep CONCURRENCY workflows in flight: they start one, wait for its result, verify it
-and start the next. Throughput is counted after a warm-up. Latency is then measured with a single workflow in
-flight. All processes share the same CPUs, and both servers have their default settings and the same disk.
+  scaling      the workers' CPU time for STEPS sequential steps, and for ten times as many
+  memory       the memory of a worker that has decided WAITING workflows, which wait for a signal
+  transcript   the CPU time of a loop that passes its growing transcript to each step, compared with DBOS
+  three-steps  the throughput and the latency of three sequential steps, compared with DBOS
 
-DBOS runs workflows inside the clients, which is its fastest mode: it needs no queue and no polling. taskd
-needs two worker processes in addition, with CONCURRENCY slots each, and it archives every task.
+docs/internals/benchmarks.md describes the method.
 """
 
 import argparse
-import contextlib
 import importlib.metadata
-import json
 import os
 import platform
 import signal
-import statistics
-import sys
 import tempfile
 from pathlib import Path
-from typing import Any
 
-from harness.cluster import single_node
-from harness.postgres import Postgres
-from harness.processes import ROOT, Process, find_program, run
-from harness.sdks import CLIENTS
+from harness.processes import find_program, run
 
-from .. import report
-from ..setups import TASKD
+from . import comparison, growth
 
-SYSTEMS = ("taskd", "DBOS")
-# The style of the steps, and for DBOS also of the workflow. The better one of each system counts.
-VARIANTS = ("threads", "async")
-PROCESSES = 2
-WARM_UP_S = 3.0
-GOALS: report.Goals = {"workflows": ("At least", 3), "p50": None, "p99": None}
+PARTS = {
+    "scaling": growth.scaling,
+    "memory": growth.memory,
+    "transcript": comparison.transcript,
+    "three-steps": comparison.three_steps,
+}
+COMPARISONS = ("transcript", "three-steps")
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -49,92 +41,67 @@ def parse_arguments() -> argparse.Namespace:
             raise ValueError(text)
         return int(text)
 
+    for option, choices, text in [
+        ("--parts", list(PARTS), "parts to run"),
+        ("--only", list(comparison.SYSTEMS), "systems to run"),
+        ("--runtimes", list(growth.RUNTIMES), "scaling, memory: workers to measure"),
+        ("--variants", list(comparison.VARIANTS), "transcript, three-steps: `def` or `async def` functions"),
+    ]:
+        parser.add_argument(option, nargs="+", choices=choices, default=choices, help=text)
     for option, default, text in [
-        ("--rounds", 5, "rounds, each on fresh servers"),
-        ("--concurrency", 32, "workflows in flight in each of the two clients"),
-        ("--seconds", 10, "duration of each measurement of the throughput"),
-        ("--samples", 300, "measurements of the latency"),
+        ("--scaling-rounds", 3, "scaling: rounds, each on fresh nodes"),
+        ("--steps", 90, "scaling: steps of a short workflow, at most 100"),
+        ("--waiting", 10_000, "memory: waiting workflows"),
+        ("--rounds", 5, "transcript, three-steps: rounds, each on fresh servers"),
+        ("--transcript-steps", 400, "transcript: steps, at most 500"),
+        ("--concurrency", 32, "three-steps: workflows in flight in each of the two clients"),
+        ("--seconds", 10, "three-steps: duration of each measurement of the throughput"),
+        ("--samples", 300, "three-steps: measurements of the latency"),
     ]:
         parser.add_argument(option, type=count, default=default, help=f"{text} (default: {default})")
-    parser.add_argument("--only", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="systems to run")
     parser.add_argument("--taskd", type=Path, help="binary to measure instead of TASKD_BIN or a new build")
     # /tmp may be in memory, where fsync is free, and PostgreSQL's user may be unable to enter the checkout.
     parser.add_argument(
         "--data-dir", default="/var/tmp", help="parent of the servers' data (default: /var/tmp)"
     )
     options = parser.parse_args()
+    if options.steps > 100:
+        parser.error("--steps must be at most 100, because a workflow has at most 1,000 steps")
+    if options.transcript_steps > 500:
+        parser.error("--transcript-steps must be at most 500, because a payload has at most 256 KiB")
+    if "taskd" not in options.only:
+        options.parts = [part for part in options.parts if part in COMPARISONS]
+        if not options.parts:
+            parser.error(f"DBOS runs only in the parts {' and '.join(COMPARISONS)}")
     options.taskd = options.taskd.absolute() if options.taskd else find_program("TASKD_BIN", "taskd")
-    options.postgres = os.environ.get("TASKD_POSTGRES")
-    if not options.taskd or not options.postgres:
-        parser.error("set TASKD_BIN to the path of taskd, and TASKD_POSTGRES to Debian's unpacked server")
+    if not options.taskd:
+        parser.error("pass --taskd, or set TASKD_BIN to the path of taskd")
+    options.postgres = None
+    if "DBOS" in options.only and any(part in COMPARISONS for part in options.parts):
+        if not os.environ.get("TASKD_POSTGRES"):
+            parser.error("set TASKD_POSTGRES to Debian's unpacked server")
+        options.postgres = Path(os.environ["TASKD_POSTGRES"]).absolute()
     return options
 
 
-def request(clients: list[Process], **fields: object) -> list[Any]:
-    """Sends a request to all clients, and then collects their responses."""
-    for client in clients:
-        assert client.child.stdin
-        client.child.stdin.write(json.dumps(fields).encode() + b"\n")
-        client.child.stdin.flush()
-    lines = [client.child.stdout.readline() for client in clients if client.child.stdout]
-    if not all(lines):
-        sys.exit(f"a client failed:\n{clients[0].output()[-4000:]}")
-    return [json.loads(line) for line in lines]
-
-
-def measure(system: str, variant: str, options: argparse.Namespace) -> dict[str, float]:
-    with contextlib.ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        log, module = directory / "python.log", f"bench.systems.workflows_{system.lower()}"
-        env = {
-            "BENCH_VARIANT": variant,
-            "BENCH_CONCURRENCY": str(options.concurrency),
-            "PYTHONPATH": f"{ROOT / 'tests/workers'}{os.pathsep}{CLIENTS / 'python/src'}",
-        }
-        if system == "taskd":
-            node = single_node(options.taskd, directory, {})
-            stack.callback(node.close)
-            env["BENCH_PORT"] = str(node.port)
-            line = f"{TASKD} --processes {PROCESSES} --concurrency {options.concurrency}".format(
-                module=module
-            )
-            stack.callback(Process([sys.executable, "-m", *line.split()], log, env=env, group=True).close)
-        else:
-            server = Postgres(stack, Path(options.postgres).absolute(), directory / "postgres.log")
-            env["BENCH_PORT"] = server.env["PGPORT"]
-        clients = []
-        for number in range(PROCESSES):
-            command = [sys.executable, "-m", "bench.workflows.client", module]
-            clients.append(Process(command, log, env={**env, "BENCH_CLIENT": str(number)}, piped=True))
-            stack.callback(clients[-1].close)
-            # The first client of DBOS creates the schema.
-            request(clients[-1:], samples=1)
-        rates = request(clients, concurrency=options.concurrency, warm_up=WARM_UP_S, seconds=options.seconds)
-        (latencies_ms,) = request(clients[:1], samples=max(options.samples, 2))
-        percentiles = statistics.quantiles(latencies_ms, n=100, method="inclusive")
-        return {"workflows": sum(rates), "p50": percentiles[49], "p99": percentiles[98]}
+def versions(options: argparse.Namespace) -> list[str]:
+    found = [run([options.taskd, "--version"]).strip(), f"Python {platform.python_version()}"]
+    if "typescript" in options.runtimes and any(part not in COMPARISONS for part in options.parts):
+        found.append(f"Node.js {run(['node', '--version']).strip()}")
+    if options.postgres:
+        (postgres,) = options.postgres.glob("usr/lib/postgresql/*")
+        found += [f"DBOS {importlib.metadata.version('dbos')}", f"PostgreSQL {postgres.name}"]
+    return found
 
 
 def main() -> None:
     options = parse_arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     tempfile.tempdir = os.path.abspath(options.data_dir)
-    load = os.getloadavg()[0]
-    rounds: dict[str, list[dict[str, float]]] = {}
-    # The rounds are interleaved, so that a change in the machine's speed affects both systems.
-    for number in range(1, options.rounds + 1):
-        for variant in VARIANTS:
-            for system in options.only:
-                figures = measure(system, variant, options)
-                rounds.setdefault(f"{system}, {variant}", []).append(figures)
-                print(f"round {number}: {system}, {variant}: {report.summary(figures)}", flush=True)
-
-    (postgres,) = Path(options.postgres).glob("usr/lib/postgresql/*")
-    taskd, dbos = run([options.taskd, "--version"]).strip(), importlib.metadata.version("dbos")
-    print(f"\n{taskd}, DBOS {dbos}, PostgreSQL {postgres.name}, Python {platform.python_version()}")
-    print(f"{os.cpu_count()} CPUs, initial load {load:.1f}")
-    title = f"{PROCESSES} clients with {options.concurrency} workflows each:"
-    print("", title, "", *report.table(rounds), "", *report.goals(rounds, GOALS), sep="\n")
+    print(", ".join(versions(options)))
+    print(f"{os.cpu_count()} CPUs, initial load {os.getloadavg()[0]:.1f}\n", flush=True)
+    for part in options.parts:
+        print("", *PARTS[part](options), "", sep="\n", flush=True)
 
 
 main()

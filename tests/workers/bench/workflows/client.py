@@ -1,7 +1,8 @@
 """Runs workflows for each JSON request on standard input: `python -m bench.workflows.client MODULE`.
 
 The module's function `run(number)`, which can be async, runs a workflow and returns its result, `number + 3`.
-A request with `samples` returns latencies in milliseconds. Any other returns workflows per second.
+A request with `samples` returns latencies in milliseconds, and one with `seconds` workflows per second.
+A request with `steps` calls `converse(steps)`, which can also be async, and verifies its checksum.
 """
 
 import asyncio
@@ -13,7 +14,10 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from types import ModuleType
 from typing import Any
+
+from .transcript import expected_checksum
 
 # The start and the end of each workflow.
 Periods = list[tuple[float, float]]
@@ -59,15 +63,29 @@ async def throughput(run: Callable[[int], Any], concurrency: int, warm_up: float
     return sum(opening < end <= closing for _, end in periods) / seconds
 
 
-async def main(run: Callable[[int], Any]) -> None:
+async def transcript(converse: Callable[[int], Any], steps: int) -> None:
+    is_async = inspect.iscoroutinefunction(converse)
+    result = await (converse(steps) if is_async else asyncio.to_thread(converse, steps))
+    if result != expected_checksum(steps):
+        raise ValueError(f"the transcript of {steps} steps has the wrong checksum {result}")
+
+
+async def respond(system: ModuleType, request: dict[str, Any]) -> object:
+    if "steps" in request:
+        await transcript(system.converse, **request)
+        return None
+    if "samples" in request:
+        return await latencies(system.run, **request)
+    return await throughput(system.run, **request)
+
+
+async def main(system: ModuleType) -> None:
     # Libraries may log to standard output.
     with os.fdopen(os.dup(1), "w") as responses:
         os.dup2(2, 1)
         while line := await asyncio.to_thread(sys.stdin.readline):
-            request = json.loads(line)
-            measure = latencies(run, **request) if "samples" in request else throughput(run, **request)
-            print(json.dumps(await measure), file=responses, flush=True)
+            print(json.dumps(await respond(system, json.loads(line))), file=responses, flush=True)
 
 
 if __name__ == "__main__":
-    importlib.import_module("uvloop").run(main(importlib.import_module(sys.argv[1]).run))
+    importlib.import_module("uvloop").run(main(importlib.import_module(sys.argv[1])))
