@@ -15,6 +15,8 @@ use crate::{install, shell};
 pub const PYTHON: &str = "clients/python";
 /// The directory of the TypeScript SDK.
 pub const TYPESCRIPT: &str = "clients/typescript";
+/// The directory of the Python examples for agent frameworks.
+pub const PYTHON_AGENTS: &str = "examples/agents/python";
 
 /// The files and directories that the TypeScript build reads.
 const INPUTS: [&str; 7] =
@@ -23,6 +25,12 @@ const INPUTS: [&str; 7] =
 /// Returns the interpreter of an environment with the Python SDK's development tools.
 pub fn python(workspace: &Workspace) -> Result<PathBuf> {
     install::virtual_env(workspace, &format!("{PYTHON}/requirements-dev.txt"), "python-sdk")
+}
+
+/// Returns the interpreter of an environment with the frameworks of the agent examples. It is separate,
+/// because Sentry would instrument them in the SDK's own tests.
+pub fn agents_python(workspace: &Workspace) -> Result<PathBuf> {
+    install::virtual_env(workspace, &format!("{PYTHON_AGENTS}/requirements.txt"), "agents")
 }
 
 /// Builds the Python SDK's wheel in `output`, and returns its path. Installs only the build backend.

@@ -1,9 +1,10 @@
 //! `cargo xtask check scripts`: checks Python with ruff and mypy, and JavaScript and TypeScript with ESLint,
 //! Prettier and tsc.
 
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
-use std::thread;
+use std::{fs, thread};
 
 use anyhow::{Context, Result};
 use tooling::sdk;
@@ -16,6 +17,7 @@ use crate::{install, shell};
 const PYTHON: &[&str] = &[
     "clients/python",
     "etc/container",
+    "examples/agents",
     "examples/fulfillment",
     "examples/orders",
     "examples/workflows/python",
@@ -34,11 +36,13 @@ const JAVASCRIPT: &[&str] = &[
     "clients/typescript/test",
     "crates/taskd/web/page",
     PAGE_TYPES,
+    AGENT_EXAMPLE,
     "examples/workflows/typescript",
     "tests/bench/scripts",
     "tests/conformance/interop/typescript",
     "tests/web-ui",
     "tests/workers/apps",
+    "tests/workers/bench/systems",
     "tests/workers/frameworks/nest",
     "tests/workers/libraries",
     "tests/workers/names",
@@ -46,6 +50,8 @@ const JAVASCRIPT: &[&str] = &[
 ];
 /// The type declarations of the web UI. Its `tsconfig.json` lists the files that tsc and ESLint skip.
 const PAGE_TYPES: &str = "crates/taskd/web/types";
+/// The example for Vercel's AI SDK, whose types are in JSDoc comments.
+const AGENT_EXAMPLE: &str = "examples/agents/typescript";
 /// The extensions of the files that Prettier checks.
 const FORMATTED: [&str; 6] = [".cjs", ".cts", ".js", ".mjs", ".mts", ".ts"];
 /// The pinned versions and the settings of the linters.
@@ -81,11 +87,30 @@ fn mypy(workspace: &Workspace) -> Result<()> {
             command.arg("--cache-dir").arg(workspace.target.join("mypy")),
         )?;
     }
-    Ok(())
+    let mut command = Command::new(&python);
+    command.current_dir(workspace.root.join(sdk::PYTHON_AGENTS)).args(["-m", "mypy", "--no-error-summary"]);
+    command.arg("--python-executable").arg(sdk::agents_python(workspace)?);
+    shell::run(
+        &format!("mypy in {}", sdk::PYTHON_AGENTS),
+        command.arg("--cache-dir").arg(workspace.target.join("mypy-agents")),
+    )
 }
 
 fn tsc(workspace: &Workspace) -> Result<()> {
-    sdk::build_typescript(workspace).map(drop)
+    let package = sdk::build_typescript(workspace)?;
+    agent_types(workspace, &package)
+}
+
+/// Checks a copy of the agent example, which has its locked packages and a link to the SDK's `package`.
+fn agent_types(workspace: &Workspace, package: &Path) -> Result<()> {
+    let project = install::npm_project(workspace, AGENT_EXAMPLE, "agents-typescript")?;
+    let link = project.join("node_modules/taskd-worker");
+    if link.is_symlink() {
+        fs::remove_file(&link).with_context(|| format!("failed to remove {}", link.display()))?;
+    }
+    symlink(package, &link).with_context(|| format!("failed to create {}", link.display()))?;
+    let mut command = Command::new(package.join("node_modules/.bin/tsc"));
+    shell::run("tsc for the agent example", command.arg("--project").arg(&project))
 }
 
 /// Runs ESLint, Prettier and the type check of the web UI, which share one installation.

@@ -161,6 +161,8 @@ pub(super) const SUITES: &[Suite] = &[
         "200 generated workflows in test mode and on a node, with and without the cache; trees with restarts, cancellations and two versions"),
     suite("workflow-burst", 3, 150, Production, "test --workers --long test_workflow_burst.py",
         "450 workflows with 100 parallel steps of 6 KB, while a schedule runs"),
+    suite("agents", 4, 80, Production, "test --workers --long test_agents.py",
+        "The agent examples with faults during a model call and an approval, in test mode, and for 90 turns"),
     suite("examples", 2, 100, Production, "test --workers --long test_cleanup_examples.py",
         "The manual's jobs with cleanups, failing before and after each command"),
     suite("frameworks", 5, 120, Production, "test --workers --long test_frameworks.py",

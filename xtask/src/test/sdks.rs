@@ -50,6 +50,7 @@ pub(super) struct Runner<'a> {
     python: Result<PathBuf, Unavailable>,
     typescript: Result<PathBuf, Unavailable>,
     servers: Variables,
+    agents: Variables,
     released: Vec<(String, PathBuf)>,
 }
 
@@ -59,8 +60,9 @@ impl<'a> Runner<'a> {
         let python = if_available(sdk::python(workspace))?;
         let typescript = if_available(sdk::build_typescript(workspace))?;
         let servers = if tier == Tier::Short { Variables::new() } else { tools::servers(workspace)? };
+        let agents = if tier == Tier::Short { Variables::new() } else { tools::agents(workspace)? };
         let released = if tier == Tier::Short { Vec::new() } else { tools::released(workspace)? };
-        Ok(Self { workspace, tier, is_sample, python, typescript, servers, released })
+        Ok(Self { workspace, tier, is_sample, python, typescript, servers, agents, released })
     }
 
     /// Runs `first` and then the suites, and prints the output of those that fail. Light suites already
@@ -170,6 +172,7 @@ impl<'a> Runner<'a> {
         command.env_remove("PYTHONDONTWRITEBYTECODE");
         command.envs(harness::require_all().then_some((harness::REQUIRE_ALL, "1")));
         command.env("TASKD_BIN", taskd).envs(&self.servers).envs(self.released.iter().cloned());
+        command.envs(&self.agents);
         command.env("TASKD_SUITE_WORKER", self.workspace.target.join("debug").join(RUST_WORKER));
         command.env("TASKD_XTASK", self.workspace.target.join("debug/xtask"));
         Ok(command)

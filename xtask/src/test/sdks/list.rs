@@ -33,6 +33,7 @@ pub(super) const SUITES: &[Suite] = &[
     light(Rest, Workers, "workflows", "test_workflows.py"),
     suite(Rest, Workers, "workflows under faults, and with snapshots, the archive and hooks",
         "test_workflow_faults.py test_workflow_carts.py test_workflow_operations.py"),
+    suite(Rest, Workers, "agent frameworks under faults", "test_agents.py"),
     light(Rest, Workers, "messages, children, repairs and examples of workflows",
         "test_workflow_messages.py test_workflow_children.py test_workflow_repairs.py \
          test_workflow_examples.py test_workflow_properties.py test_workflow_traffic.py \

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use harness::process;
 use tooling::released::RELEASES;
+use tooling::sdk;
 
 use crate::install::{self, Program, Unpacked, if_available};
 use crate::workspace::Workspace;
@@ -29,6 +30,19 @@ pub(super) fn servers(workspace: &Workspace) -> Result<Variables> {
     }
     if let Ok(dir) = if_available(postgres(workspace))? {
         variables.insert("TASKD_POSTGRES", dir.into());
+    }
+    Ok(variables)
+}
+
+/// Provides the frameworks of `examples/agents`, as far as their interpreters are available.
+pub(super) fn agents(workspace: &Workspace) -> Result<Variables> {
+    let mut variables = Variables::new();
+    if let Ok(python) = if_available(sdk::agents_python(workspace))? {
+        variables.insert("TASKD_AGENTS_PYTHON", python.into());
+    }
+    let project = install::npm_project(workspace, "examples/agents/typescript", "agents-typescript");
+    if let Ok(project) = if_available(project)? {
+        variables.insert("TASKD_AGENTS_TYPESCRIPT", project.into());
     }
     Ok(variables)
 }
