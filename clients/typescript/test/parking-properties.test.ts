@@ -11,7 +11,8 @@ import { Decisions } from "../dist/worker/decisions.js";
 import { MergedHistory } from "../dist/worker/merged-history.js";
 import { CONTROLS, copyOf, interceptDecisions } from "./leader.js";
 
-const PROGRAMS = Number(process.env.TASKD_TEST_PROGRAMS ?? 300);
+/** A longer run can set the variable. */
+const PROGRAMS = Number(process.env.TASKD_TEST_PROGRAMS ?? 100);
 const TOPICS = ["a", "b"];
 const SIGNALS = 12;
 

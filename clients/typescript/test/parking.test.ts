@@ -240,6 +240,59 @@ describe("a parked function", () => {
   });
 });
 
+describe("a function whose race an unread message has delayed", () => {
+  /** The signals 0 to 7 have arrived, after the messages. `taken` has the sequence of each finished receive. */
+  function history(taken: Record<string, number>, unread?: number): History {
+    const receives = ["early", "item", "late"].map((name) => {
+      const step = { name, kind: "message", id: name };
+      return name in taken ? { ...step, state: "succeeded", sequence: taken[name] } : step;
+    });
+    const signals = (received(8).steps ?? []).map((step, index) => ({ ...step, sequence: 10 + index }));
+    return received(8, {
+      values: { "taskd:races": "true" },
+      steps: [
+        ...signals,
+        ...receives.filter((step) => "state" in step),
+        ...receives.filter((step) => !("state" in step)),
+      ],
+      unread_messages: unread === undefined ? {} : { chat: unread },
+    });
+  }
+
+  /** Returns a process that has declared one receive before the race, and one after it. */
+  async function delayed(race: (flow: Flow) => Promise<unknown>): Promise<Process> {
+    const process = new Process(async (flow) => {
+      const early = flow.receive("early", "chat");
+      const winner = race(flow);
+      for (let index = 1; index < 8; index++) await flow.signal(`${index}`);
+      await Promise.all([early, winner, flow.receive("late", "chat")]);
+    });
+    assert.ok((await process.decide(history({}, 1))).wait);
+    return process;
+  }
+
+  it("is resumed unless a later receive takes the message", async () => {
+    const race = (flow: Flow) => Promise.race([flow.receive("item", "chat"), flow.signal("0")]);
+    for (const taker of ["early", "item", "late"])
+      assert.equal(await (await delayed(race)).resumes(history({ [taker]: 1 })), taker !== "late");
+  });
+
+  it("is discarded if a replay would have ended its flow.first earlier", async () => {
+    const process = await delayed((flow) =>
+      flow.first([flow.startReceive("item", "chat"), flow.startSignal("0")]),
+    );
+    assert.equal(await process.resumes(history({ early: 1 }, 2)), true);
+    assert.equal(await process.resumes(history({ early: 1, late: 2 })), false);
+  });
+
+  it("is not parked if the delay comes from an undecided flow.first", async () => {
+    const process = await delayed((flow) =>
+      Promise.race([flow.first([flow.startReceive("item", "chat")]), flow.signal("0")]),
+    );
+    assert.equal(await process.resumes(history({ item: 1 })), false);
+  });
+});
+
 describe("the parked functions of a process", () => {
   it("are at most 1,000, and an evicted one is replayed from its retained history", async () => {
     const process = new Process();

@@ -196,8 +196,8 @@ export class Pool {
     }
     const isIsolated = mustRunAlone(received);
     const process = isIsolated ? undefined : this.#slots.forDecision(this.#sharedProcesses(), holder);
-    const isComplete = workflow.base === undefined || (process !== undefined && process === holder);
-    const start = isComplete ? received : { ...received, workflow: history.whole() };
+    const isSufficient = workflow.base === undefined || (process !== undefined && process === holder);
+    const start = isSufficient ? received : { ...received, workflow: history.whole() };
     this.#deciding.set(start, history);
     if (process) this.#holders.set(history, new WeakRef(process));
     else this.#holders.delete(history);
