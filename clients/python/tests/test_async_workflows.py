@@ -407,3 +407,17 @@ def test_a_race_that_another_branch_unblocks_ends_after_the_recorded_steps() -> 
     assert leader.is_due()
     (step,) = leader.decide()["steps"]
     assert (step["name"], "race" in step["task"]["payload"]) == ("second", True)
+
+
+def test_a_finalizer_adds_no_task(tasks: Testing) -> None:
+    class Client:
+        def __del__(self) -> None:
+            with contextlib.suppress(Exception):
+                calls.append(asyncio.create_task(asyncio.open_connection("127.0.0.1", 9)))
+
+    async def function(flow: AsyncFlow) -> None:
+        Client()
+        await flow.sleep("pause", "1m")
+
+    submit(function).result()
+    assert calls == []

@@ -91,5 +91,6 @@ def test_the_hint_for_a_result_that_does_not_decode_repairs_the_workflow(dev: De
         until(lambda: "`taskd task retry" in running.log(), "the suspension")
         (tmp_path / "repaired").touch()
         _, *command = running.log().split("`")[1].split()
-        subprocess.run([binary(), *command], env=environment(TASKD_ADDR=dev.url), check=True, timeout=60)
+        env = environment(TASKD_ADDR="unix:.taskd/taskd.sock")
+        subprocess.run([binary(), *command], cwd=dev.directory, env=env, check=True, timeout=60)
         assert handle.result(60) == "an answer"

@@ -13,16 +13,14 @@ from taskd_worker._replay.history import missing
 from taskd_worker._worker import histories
 from taskd_worker._worker.histories import CachedHistory, Histories
 
-WAITS = {"outcome": "succeeded", "decision": {"wait": {"all": ["a"]}}}
-
 
 def finished(name: str, size: int = 1) -> dict[str, Any]:
     return {"name": name, "state": "succeeded", "result": "1" * size}
 
 
-def store(cache: Histories, run: str, size: int = 1) -> str | None:
+def store(cache: Histories, run: str, size: int = 1) -> bool:
     state = {"run": run, "cursor": "1", "steps": [finished("a", size)]}
-    return cache.retain(CachedHistory(state), WAITS)["decision"].get("cached")
+    return cache.retain(CachedHistory(state))
 
 
 def has(cache: Histories, run: str, base: str = "1") -> bool:
@@ -40,7 +38,7 @@ def test_changes_are_merged_in_the_order_of_the_outcomes() -> None:
         "steps": steps,
         "forced": True,
     }
-    assert cache.retain(CachedHistory(base), WAITS)["decision"] == {**WAITS["decision"], "cached": "1"}
+    assert cache.retain(CachedHistory(base))
     changed = [finished("d"), finished("e"), finished("b"), {"name": "f"}]
     changes = {
         "run": "r",
@@ -68,21 +66,10 @@ def test_another_base_requests_the_whole_history() -> None:
     assert missing({}) == {"history_missing": True}
 
 
-@pytest.mark.parametrize(
-    "end", [{"outcome": "failed"}, {"decision": {"outcome": {}}}, {"decision": {"restart": {}}}]
-)
-def test_only_a_waiting_workflow_is_retained(end: dict[str, Any]) -> None:
-    cache = Histories(histories.DEFAULT_BYTES)
-    store(cache, "r")
-    state = cache.take({"run": "r", "base": "1", "cursor": "2"})
-    assert state is not None
-    assert (cache.retain(state, end), has(cache, "r", base="2")) == (end, False)
-
-
 def test_the_oldest_history_is_evicted() -> None:
     cache = Histories(250_000)
-    assert [store(cache, run, 100_000) for run in "abac"] == ["1"] * 4
-    assert store(cache, "oversized", 250_000) is None
+    assert all(store(cache, run, 100_000) for run in "abac")
+    assert not store(cache, "oversized", 250_000)
     assert [has(cache, run) for run in ["a", "b", "c", "oversized"]] == [True, False, True, False]
 
 
@@ -94,7 +81,7 @@ def test_the_number_of_histories_is_bounded() -> None:
 
 
 def test_zero_disables_the_cache() -> None:
-    assert store(Histories(0), "r") is None
+    assert not store(Histories(0), "r")
 
 
 def test_an_invalid_size_is_rejected(tmp_path: Path) -> None:

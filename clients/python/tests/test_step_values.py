@@ -12,6 +12,7 @@ import pytest
 from decisions import Leader
 from pydantic import BaseModel, field_serializer
 from taskd_worker import App, Flow, MessageTimeout, SignalTimeout, TaskFailed, Testing
+from taskd_worker._replay import digest
 
 app = App("values", edition="0.7")
 earlier = App("values", edition="0.6")
@@ -172,3 +173,12 @@ def test_earlier_editions_warn_about_threads(caplog: Any) -> None:
     decision = Leader(define(in_thread, earlier)).decide()
     assert (json.loads(decision["outcome"]["result"]), decision["published"]) == ("ignored", {"state": "1"})
     assert "from another thread" in caplog.text
+
+
+def test_the_digest_of_a_model_is_that_of_its_fields() -> None:
+    class Extended(BaseModel, extra="allow"):
+        inner: list[Message]
+        _private: int = 1
+
+    model = Extended(inner=[Message(content="a")], more=2)
+    assert digest.of([model]) == digest.of([{"inner": [{"content": "a"}], "more": 2}])

@@ -33,6 +33,11 @@ def differs(recorded: int, arguments: object) -> bool:
 
 def _convert(value: Any) -> object:
     """Converts a typed value without its serializers, whose output can differ for equal values."""
+    # This equals `dict(value)` for an ordinary model, which is several times slower.
+    if getattr(getattr(type(value), "__iter__", None), "__qualname__", "") == "BaseModel.__iter__":
+        fields = {name: field for name, field in vars(value).items() if not name.startswith("_")}
+        if hasattr(value, "__pydantic_extra__"):
+            return fields | (value.__pydantic_extra__ or {})
     if isinstance(value, AbstractSet):
         return sorted(map(_canonical, value))
     if isinstance(value, Mapping) or hasattr(type(value), "model_fields"):

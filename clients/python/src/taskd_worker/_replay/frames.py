@@ -5,15 +5,12 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from types import CodeType, FrameType, TracebackType
 from typing import Any, TypeVar
 
 from .exits import is_application
 
 F = TypeVar("F", bound=Callable[..., Any])
-
-_CLOSES_MAX = 8
 
 _entry_points: set[CodeType] = set()
 
@@ -63,25 +60,6 @@ def leave_except_clause(exception: BaseException | type[BaseException]) -> None:
     for frame in _callers():
         frame.f_trace = trace
     sys.settrace(lambda *_: None)
-
-
-@entry_point
-def force_close(coroutine: Any) -> None:
-    """Closes a coroutine without running its handlers, which may catch every exception in a loop."""
-
-    def trace(frame: FrameType, event: str, _argument: object) -> Any:
-        if event == "line" and is_workflow_code(frame):
-            raise GeneratorExit
-        return trace
-
-    tracer = sys.gettrace()
-    # The interpreter removes a trace function that raises.
-    for _ in range(_CLOSES_MAX):
-        if getattr(coroutine, "cr_frame", None):
-            sys.settrace(trace)
-            with suppress(BaseException):
-                coroutine.close()
-            sys.settrace(tracer)
 
 
 def _callers() -> Iterator[FrameType]:

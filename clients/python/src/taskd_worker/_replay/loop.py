@@ -18,7 +18,7 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple, NoReturn, Protocol
 
-from .frames import entry_point, force_close, is_workflow_code
+from .frames import entry_point, is_workflow_code
 
 # A task that survives this many cancellations is closed.
 _CANCELLATIONS_MAX = 8
@@ -110,7 +110,7 @@ class Loop(asyncio.BaseEventLoop):
         self._now = 0.0
         self._callbacks: deque[tuple[asyncio.Handle, contextvars.Context]] = deque()
         self._variables: _Variables = {}
-        self.is_abandoned = False
+        self.is_abandoned = self._is_closing = False
         _guard_threads()
 
     def __del__(self, *_: object) -> None:
@@ -157,8 +157,9 @@ class Loop(asyncio.BaseEventLoop):
                     task.cancel()
                 with suppress(SystemExit):
                     self.run_callbacks(lambda: time.monotonic() >= deadline)
+            self._is_closing = True
             for task in list(self.tasks):
-                force_close(task.get_coro())
+                _close(task.get_coro())
         self.tasks.clear()
         self._callbacks.clear()
 
@@ -168,9 +169,24 @@ class Loop(asyncio.BaseEventLoop):
     def is_running(self) -> bool:
         return asyncio._get_running_loop() is self
 
+    def create_future(self) -> asyncio.Future[Any]:
+        if self._is_closing:
+            # Unlike a plain exception, this also ends a loop that catches every exception.
+            self._owner.abort(RuntimeError("the workflow function has been discarded"))
+        return super().create_future()
+
     def create_task(self, coro: Any, **options: Any) -> Task:  # type: ignore[override, unused-ignore]
+        *helpers, caller = _requesters()
+        # The garbage collector can finalize an object of any task here, such as an HTTP client.
+        if caller == "__del__":
+            coro.close()
+            raise RuntimeError("a finalizer cannot create a task in a workflow")
         # The order does not matter for the methods of the flow.
-        if _is_in_as_completed() and (frame := getattr(coro, "cr_frame", None)) and is_workflow_code(frame):
+        if (
+            "as_completed" in helpers
+            and (frame := getattr(coro, "cr_frame", None))
+            and is_workflow_code(frame)
+        ):
             self._owner.abort(RuntimeError(_UNORDERED))
         self._number += 1
         return self._add(Task(self._number, coro, loop=self, **options))
@@ -245,13 +261,19 @@ def switched_to(loop: Loop | None) -> Iterator[None]:
             asyncio._enter_task(outer, task)
 
 
-def _is_in_as_completed() -> bool:
+@entry_point
+def _close(coroutine: Any) -> None:
+    with suppress(BaseException):
+        coroutine.close()
+
+
+def _requesters() -> Iterator[str]:
+    """Yields the functions of asyncio that are calling `create_task`, and then their caller."""
     frame = sys._getframe(2)
     while frame.f_globals is vars(asyncio.tasks) and frame.f_back:
-        if frame.f_code.co_name == "as_completed":
-            return True
+        yield frame.f_code.co_name
         frame = frame.f_back
-    return False
+    yield frame.f_code.co_name
 
 
 def _rejecting(subject: str) -> Callable[..., NoReturn]:

@@ -7,13 +7,14 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
+from .._encoding import json as _json
 from .._execution import End
 from .._replay.history import missing
 from . import channel, children
 from .attempt import STOP_REASONS, TIMEOUTS, Attempt, ended
 from .channel import Key, Message
 from .guard import clock
-from .histories import Histories
+from .histories import CachedHistory, Histories
 from .logs import log
 from .placement import Placement
 from .pool import Pool
@@ -276,13 +277,23 @@ class Attempts:
         if attempt.outcome:
             attempt.process.stopping -= 1
         self._pool.vacate(attempt.process, attempt.key)
-        if history := attempt.history:
-            if attempt.has_parked:
-                self._placement.note_holder(history.state["run"], attempt.process)
-            if "cursor" in history.state:
-                members = channel.encode_end(self._histories.retain(history, channel.decode_end(members)))
+        if attempt.history:
+            members = self._retain(attempt, attempt.history, members)
         self._session.end(attempt.key, members, attempt.started_ms)
         self._exit_if_drained(attempt.process)
+
+    def _retain(self, attempt: Attempt, history: CachedHistory, members: bytes) -> bytes:
+        """Retains the history of a decision that waits, and returns the end that reports this."""
+        if attempt.has_parked:
+            self._placement.note_holder(history.state["run"], attempt.process)
+        if "cursor" not in history.state or not members.startswith(channel.DECIDED):
+            return members
+        # A decision can be large, so it is parsed only if necessary.
+        is_waiting = attempt.has_parked or "wait" in channel.decode_end(members)["decision"]
+        if not (is_waiting and self._histories.retain(history)):
+            return members
+        cached = b'"cached":%b,' % _json.dumps(history.state["cursor"]).encode()
+        return channel.DECIDED + cached + members.removeprefix(channel.DECIDED)
 
     def _end_on_exit(self, attempt: Attempt) -> None:
         attempt.ends_on_exit = True

@@ -59,6 +59,7 @@ DUMP_SIGNAL = signal.SIGUSR2
 DECISION_SLOTS = 32
 
 SUCCEEDED = b'"outcome":"succeeded"'
+DECIDED = SUCCEEDED + b',"decision":{'
 
 
 def encode_end(end: dict[str, Any]) -> bytes:

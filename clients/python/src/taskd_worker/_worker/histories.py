@@ -11,8 +11,6 @@ import sys
 from collections import OrderedDict
 from typing import Any
 
-from .._execution import End
-
 # The field `workflow` of a start.
 State = dict[str, Any]
 
@@ -86,17 +84,17 @@ class Histories:
         retained.add(state)
         return retained
 
-    def retain(self, history: CachedHistory, end: End) -> End:
-        """Stores the history of a decision that has ended, if its workflow continues. Returns the new end."""
-        decision, state = end.get("decision", {}), history.state
-        if "wait" not in decision or history.size() > self._bytes_max:
-            return end
+    def retain(self, history: CachedHistory) -> bool:
+        """Stores the history of a workflow that waits. Returns false if it is too large."""
+        state = history.state
+        if history.size() > self._bytes_max:
+            return False
         self._remove(state["run"])
         self._entries[state["run"]] = history
         self._size += history.size()
         while self._size > self._bytes_max or len(self._entries) > ENTRIES_MAX:
             self._remove(next(iter(self._entries)))
-        return {**end, "decision": {**decision, "cached": state["cursor"]}}
+        return True
 
     def _remove(self, run: str) -> CachedHistory | None:
         if history := self._entries.pop(run, None):
