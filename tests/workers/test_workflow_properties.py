@@ -1,7 +1,8 @@
 """Generated workflows have the results of a model, in test mode and on a node.
 
-*Programs* test the order of events, with and without the cache. *Lifecycles* test restarts, children,
-cleanups and cancellations, with one and with two versions of workers.
+*Programs* test the order of events, with and without the cache and parked functions. *Lifecycles* test
+restarts, children, cleanups and cancellations, with one and with two versions of workers. The second version
+parks its functions. `clients/python/tests/test_parking_properties.py` covers concurrent branches.
 """
 
 import contextlib
@@ -19,7 +20,15 @@ from harness.programs import generate
 from harness.proxy import Proxy
 from harness.sdks import SDKS, Client, ClientError, Project
 
-WORKER_ENVIRONMENTS = {"cached": {}, "uncached": {"TASKD_WORKFLOW_CACHE_BYTES": "0"}}
+# The environment of each worker, by variant. The small cache evicts functions.
+WORKER_ENVIRONMENTS: dict[str, list[dict[str, str]]] = {
+    "cached": [{}],
+    "uncached": [{"TASKD_WORKFLOW_CACHE_BYTES": "0"}],
+    "parked": [
+        {"SUITE_REJECTED": "0.03"},
+        {"SUITE_REJECTED": "0.03", "TASKD_WORKFLOW_CACHE_BYTES": "120000"},
+    ],
+}
 
 
 def check(project: Project, node: Node, sdk: str, seed: int, count: int) -> None:
@@ -36,13 +45,14 @@ def check(project: Project, node: Node, sdk: str, seed: int, count: int) -> None
 
         return observe
 
-    for variant, env in WORKER_ENVIRONMENTS.items():
+    for variant, environments in WORKER_ENVIRONMENTS.items():
         proxy = project.stack.enter_context(contextlib.closing(Proxy(node.port)))
         proxy.rewrite = counter(variant)
-        project.worker(
-            sdk, f"{sdk}.{variant}", proxy.url, "--concurrency", "3", module="interpreter", env=env
-        )
-    modes = {"eager": "eager", "lazy": "lazy", **dict.fromkeys(WORKER_ENVIRONMENTS, "node")}
+        for env in environments:
+            app = f"{sdk}.{variant}"
+            project.worker(sdk, app, proxy.url, "--concurrency", "3", module="interpreter", env=env)
+    modes = {"eager": "eager", "lazy": "lazy", "never-parked": "lazy"}
+    modes |= dict.fromkeys(WORKER_ENVIRONMENTS, "node")
     players = {
         variant: project.program(sdk, "player", node.url, f"{sdk}.{variant}", mode)
         for variant, mode in modes.items()
@@ -52,9 +62,9 @@ def check(project: Project, node: Node, sdk: str, seed: int, count: int) -> None
         results = json.loads((project.directory / f"{sdk}.{variant}.json").read_text())
         for program, result in zip(programs, results, strict=True):
             assert result == program["expected"], f"{variant}: {json.dumps(program)}"
-    assert partial["cached"] > 0 == partial["uncached"]
+    assert min(partial["cached"], partial["parked"]) > 0 == partial["uncached"]
     operations = sum(len(program["operations"]) for program in programs)
-    print(f"{sdk}: {count} programs with {operations:,} operations had the same results in 4 variants")
+    print(f"{sdk}: {count} programs with {operations:,} operations agreed in {len(modes)} variants")
 
 
 class Lifecycle:

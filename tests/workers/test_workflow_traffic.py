@@ -1,4 +1,4 @@
-"""The traffic of a workflow is proportional to its steps. `bench/history.py` also measures the CPU time."""
+"""The traffic of a workflow is proportional to its steps. `bench workflows` measures the CPU time."""
 
 import contextlib
 from pathlib import Path
@@ -18,7 +18,7 @@ def test_a_decision_transfers_only_new_events(
     sdk: str, workflow_node: Node, stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     meter = Meter(Project(stack, tmp_path), workflow_node, sdk)
-    few, many = (meter.measure(steps, RESULT_BYTES).bytes for steps in (6, 60))
+    few, many = (meter.traffic(steps, RESULT_BYTES) for steps in (6, 60))
     assert many <= 12 * few
     # Each result travels to the node and back.
     assert 2 * RESULT_BYTES < many / 60 < 2 * RESULT_BYTES + OVERHEAD_BYTES_MAX

@@ -1,4 +1,5 @@
 // A workflow that runs the programs of `harness/programs.py`. `interpreter.py` is its counterpart.
+// An app whose name contains `parked` has edition 0.7.
 
 import process from "node:process";
 
@@ -6,6 +7,9 @@ import { App, MessageTimeout, SignalTimeout, TaskFailed } from "taskd-worker";
 
 /** A result of this size makes a history long enough to be cached. */
 const BALLAST_BYTES = 20_000;
+
+/** The share of the decisions that fail after the function has made them. */
+const REJECTED = Number(process.env.SUITE_REJECTED ?? "0");
 
 /** Returns a result or the name of its error. Modifies an array, which must not affect other replays. */
 async function traced(promise) {
@@ -20,7 +24,13 @@ async function traced(promise) {
 }
 
 export function define(name) {
-  const app = new App(name, { edition: "0.5", requestTimeout: "60s" });
+  const app = new App(name, { edition: name.includes("parked") ? "0.7" : "0.5", requestTimeout: "60s" });
+
+  app.aroundTask(async (context, next) => {
+    const result = await next();
+    if (context.step?.name === "" && Math.random() < REJECTED) throw new Error("this decision is rejected");
+    return result;
+  });
 
   const echo = app.task("echo", (value) => {
     if (value === null) throw new RangeError("there is no value");

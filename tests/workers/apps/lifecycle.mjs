@@ -10,7 +10,7 @@ import { isReleased, mark } from "./marking.mjs";
 const VERSION = Number(process.env.SUITE_VERSION ?? 1);
 
 export function define(name) {
-  const app = new App(name, { edition: "0.6", requestTimeout: "60s" });
+  const app = new App(name, { edition: VERSION > 1 ? "0.7" : "0.6", requestTimeout: "60s" });
 
   const act = app.task("act", async (scope, name, fails) => {
     await mark(scope.tag, name, { required: scope.version, worker: VERSION });
