@@ -28,6 +28,10 @@ pub struct Gate {
     /// The duration of the sleep or the timeout of the wait, in milliseconds from the creation of the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
+    /// The end of the sleep or the timeout of the wait, in Unix milliseconds. A gate has at most one of this
+    /// and `wait_ms`. Requires feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<u64>,
     /// Whether the owner of the run cannot approve the step.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub excludes_owner: bool,
@@ -44,6 +48,18 @@ pub fn gate(signal: Option<String>, wait_ms: Option<u64>) -> Gate {
 /// Returns a gate that waits for a message.
 pub fn for_message(topic: String, wait_ms: Option<u64>) -> Gate {
     Gate { topic: Some(topic), wait_ms, ..Gate::default() }
+}
+
+/// Returns the time at which a gate that was created at `created_ms` expires, in Unix milliseconds.
+pub fn deadline_ms(gate: &Gate, created_ms: u64) -> Option<u64> {
+    gate.until_ms.or(gate.wait_ms.map(|ms| created_ms.saturating_add(ms)))
+}
+
+/// Returns the milliseconds until a gate that was created at `created_ms` expires. The result never exceeds
+/// the gate's `wait_ms`, even if the clock was set back.
+pub fn remaining_ms(gate: &Gate, created_ms: u64, now_ms: u64) -> Option<u64> {
+    let now_ms = if gate.until_ms.is_some() { now_ms } else { now_ms.max(created_ms) };
+    Some(deadline_ms(gate, created_ms)?.saturating_sub(now_ms))
 }
 
 /// Describes the signal or message that a gate waits for, such as `signal release`. Returns `None` for a sleep.

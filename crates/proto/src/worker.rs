@@ -4,6 +4,7 @@
 //! fields, so later releases can add optional ones. None of the types is stored, except [`TaskError`].
 
 mod relay;
+mod step;
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,7 @@ pub const SYNC_RESULTS_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The maximum time for which a [`SyncRequest`] waits for work, in milliseconds.
 pub const SYNC_WAIT_MS_MAX: u64 = 2_000;
 
-/// The maximum number of slots of one session.
+/// The maximum number of slots of one session, and of its decision slots.
 pub const SLOTS_MAX: u32 = 4_096;
 
 /// The maximum number of kinds of one session.
@@ -91,6 +92,10 @@ pub struct SyncRequest {
     pub labels: BTreeMap<String, String>,
     /// The total number of slots, including occupied ones. With zero, the worker receives no new attempts.
     pub slots: u32,
+    /// The number of additional slots for the decisions of workflows. If it is set, decisions use only these,
+    /// and other tasks only `slots`. Releases before 0.7.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decision_slots: Option<u32>,
     /// The attempts that the worker has accepted and that have not ended.
     #[serde(default)]
     pub holding: Vec<AttemptId>,
@@ -309,8 +314,8 @@ pub struct WorkerStart {
     /// The schedule and the tick that created the task or its run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<Origin>>,
-    /// The run and the step that the task belongs to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The run and the step that the task belongs to. In JSON, a workflow's cleanup also has `"cleanup": true`.
+    #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "step::serialize")]
     pub step: Option<Box<StepOf>>,
     /// True if the attempt must not share its process with another one. Not set by releases before 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -460,6 +465,14 @@ pub struct WorkerView {
     pub slots: u32,
     /// The number of occupied slots.
     pub used: u32,
+    /// The number of additional slots for the decisions of workflows. Not set if decisions share `slots`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
+    pub decision_slots: Option<u32>,
+    /// The number of occupied decision slots. Set only together with `decision_slots`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
+    pub decision_slots_used: Option<u32>,
     /// The time since the last contact, in milliseconds.
     pub last_seen_ms: u64,
 }
@@ -521,8 +534,10 @@ impl SyncRequest {
         let results = results.chain(decisions.filter(|bytes| *bytes <= DECISION_BYTES_MAX)).sum();
         let label_bytes = |part: fn((&String, &String)) -> usize| self.labels.iter().map(part).max();
         let scope = || self.relay.iter().flat_map(|relay| &relay.scope);
+        let decision_slots = self.decision_slots.unwrap_or(0);
         let limits = [
             ("slots", self.slots as usize, SLOTS_MAX as usize),
+            ("decision slots", decision_slots as usize, SLOTS_MAX as usize),
             ("kinds", self.kinds.len(), KINDS_MAX),
             ("versions", self.versions.len(), KINDS_MAX),
             ("schedules", self.schedules.len(), KINDS_MAX),
@@ -552,12 +567,27 @@ impl SyncRequest {
             return Err(format!("too many {what} ({count}, maximum {max})"));
         }
         let has_attempts = !(self.holding.is_empty() && self.reports.is_empty() && self.ends.is_empty());
-        if self.relay.is_some() && (has_attempts || self.slots > 0 || !self.kinds.is_empty()) {
+        let has_slots = self.slots > 0 || decision_slots > 0;
+        if self.relay.is_some() && (has_attempts || has_slots || !self.kinds.is_empty()) {
             return Err(
                 "a relay cannot have kinds, slots or attempts: use a separate session for the worker"
                     .to_owned(),
             );
         }
         self.kinds.iter().chain(self.versions.keys()).try_for_each(|kind| crate::operate::check_kind(kind))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decision_slots_are_limited_and_not_for_relays() {
+        let request = |slots| SyncRequest { decision_slots: Some(slots), ..SyncRequest::default() };
+        assert_eq!(request(SLOTS_MAX).check(), Ok(()));
+        assert!(request(SLOTS_MAX + 1).check().unwrap_err().contains("too many decision slots"));
+        let relay = SyncRequest { relay: Some(Box::default()), ..request(1) };
+        assert!(relay.check().unwrap_err().contains("a relay cannot have"));
     }
 }

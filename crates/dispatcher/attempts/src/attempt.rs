@@ -43,6 +43,8 @@ pub struct Open {
     pub sent: Sent,
     /// Number of slots that the attempt occupies on its node.
     pub slots: u32,
+    /// True if the task is the decision of a workflow.
+    pub is_decision: bool,
     /// Number of consecutive heartbeats in which the runner did not list the attempt.
     pub missing: u8,
     /// Time at which the leader terminates the attempt, a few seconds after its run timeout. `None` if the task has no run

@@ -115,6 +115,12 @@ impl Attempts {
         slots.fold(0, u32::saturating_add)
     }
 
+    /// Returns the number of a session's attempts that are decisions of workflows.
+    pub fn decisions_on(&self, worker: &NodeId, session: Incarnation) -> u32 {
+        let attempts = self.on.get(&(worker.clone(), session)).into_iter().flat_map(Held::iter);
+        attempts.filter_map(|attempt| self.get(attempt)).map(|open| u32::from(open.is_decision)).sum()
+    }
+
     /// Adds a new or recovered attempt.
     pub fn insert(&mut self, attempt: AttemptId, open: Open) {
         self.on.entry((open.node.clone(), open.incarnation)).or_default().0.insert((open.tolerance, attempt));

@@ -2,6 +2,7 @@
 
 mod availability;
 pub(crate) mod calls;
+mod decisions;
 pub(crate) mod quarantine;
 pub(crate) mod revocation;
 pub(crate) mod runner;
@@ -30,6 +31,18 @@ pub(crate) use self::workers::Seat;
 /// limits remove it.
 const PURGED_MAX: usize = 65_536;
 
+/// The slots that attempts occupy on one node or worker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Occupancy {
+    /// The number of slots.
+    pub slots: u32,
+    /// The part of `slots` that the decisions of workflows occupy.
+    pub decisions: u32,
+}
+
+/// Nodes by their number of free slots, most free slots first.
+type FreeIndex = BTreeSet<(Reverse<u32>, NodeId)>;
+
 /// The runners of all known nodes, with the indices used to select a node for a task. A [`Runner`] is changed only through the
 /// methods of this type, so that the indices stay consistent.
 #[derive(Debug, Default)]
@@ -37,8 +50,10 @@ pub struct Fleet {
     list: BTreeMap<NodeId, Runner>,
     /// The entries of `list` that are nodes. The others are workers.
     nodes: BTreeSet<NodeId>,
-    /// Nodes with free slots, most free slots first.
-    free: BTreeSet<(Reverse<u32>, NodeId)>,
+    /// Nodes with free regular slots.
+    free: FreeIndex,
+    /// Workers with free decision slots.
+    free_for_decisions: FreeIndex,
     /// Nodes that an operator has drained, including nodes that are not known otherwise.
     drained: BTreeSet<NodeId>,
     /// Nodes whose free slots are reserved for a multi-slot task, with the task's queue position and class.
@@ -139,7 +154,7 @@ impl Fleet {
     pub fn set_quotas(&mut self, quotas: BTreeMap<String, Quota>) {
         let kinds = quotas.into_iter();
         self.kinds = kinds.map(|(kind, quota)| (kind, Kind { quota, ..Kind::default() })).collect();
-        self.opened.extend(self.free.iter().map(|(_, node)| node.clone()));
+        self.opened.extend(self.free.iter().chain(&self.free_for_decisions).map(|(_, node)| node.clone()));
     }
 
     /// Returns the number of running attempts of a kind, and the quota of the kind. None if the kind has no quota.
@@ -298,10 +313,11 @@ impl Fleet {
     }
 
     /// Counts the slots of a new attempt as occupied, if it is on the node's current incarnation.
-    pub fn take_slots(&mut self, node: &NodeId, incarnation: Incarnation, slots: u32, now: Instant) {
+    pub fn take_slots(&mut self, node: &NodeId, incarnation: Incarnation, taken: Occupancy, now: Instant) {
         self.change(node, now, |runner| {
             if runner.incarnation == Some(incarnation) {
-                runner.used = runner.used.saturating_add(slots);
+                runner.used = runner.used.saturating_add(taken.slots);
+                runner.decisions = runner.decisions.saturating_add(taken.decisions);
             }
         });
     }
@@ -312,13 +328,14 @@ impl Fleet {
         attempt: AttemptId,
         node: &NodeId,
         incarnation: Incarnation,
-        slots: u32,
+        freed: Occupancy,
         now: Instant,
     ) {
         self.change(node, now, |runner| {
             runner.query.remove(&attempt);
             if runner.incarnation == Some(incarnation) {
-                runner.used = runner.used.saturating_sub(slots);
+                runner.used = runner.used.saturating_sub(freed.slots);
+                runner.decisions = runner.decisions.saturating_sub(freed.decisions);
             }
         });
     }
@@ -348,18 +365,13 @@ impl Fleet {
         }
         let ready = runner.ready(now, self.fresh);
         let accepts = ready && runner.hold_until.is_none() && runner.seat != Some(Seat::Connected);
-        let listed = Some(runner.free()).filter(|free| accepts && *free > 0);
-        if listed != runner.listed {
-            if let Some(free) = runner.listed {
-                self.free.remove(&(Reverse(free), node.clone()));
-            }
-            if let Some(free) = listed {
-                self.free.insert((Reverse(free), node.clone()));
-            }
-            if listed > runner.listed {
-                self.opened.insert(node.clone());
-            }
-            runner.listed = listed;
+        let (room, decision_room) =
+            if accepts { (runner.free(), runner.free_decision_slots()) } else { (0, 0) };
+        let gains_slots = relist(&mut self.free, node, &mut runner.listed, room);
+        let gains_decision_slots =
+            relist(&mut self.free_for_decisions, node, &mut runner.listed_for_decisions, decision_room);
+        if gains_slots || gains_decision_slots {
+            self.opened.insert(node.clone());
         }
         // The last response is too old only after the instant `at + fresh`.
         let stale_at =
@@ -433,11 +445,10 @@ impl Fleet {
 
     /// Removes a node's runner from memory and from the indices.
     fn remove(&mut self, node: &NodeId) {
-        let Some(runner) = self.list.remove(node) else { return };
+        let Some(mut runner) = self.list.remove(node) else { return };
         self.nodes.remove(node);
-        if let Some(free) = runner.listed {
-            self.free.remove(&(Reverse(free), node.clone()));
-        }
+        relist(&mut self.free, node, &mut runner.listed, 0);
+        relist(&mut self.free_for_decisions, node, &mut runner.listed_for_decisions, 0);
         if let Some(at) = runner.turns_at {
             self.turns.remove(&(at, node.clone()));
         }
@@ -468,6 +479,22 @@ impl Kind {
     fn has_room_on(&self, node: &NodeId) -> bool {
         self.quota.per_node.is_none_or(|max| self.on.get(node).copied().unwrap_or(0) < max)
     }
+}
+
+/// Moves a node from the key `listed` of an index to `room`, or removes it if that is zero. Returns true if the
+/// node has gained room.
+fn relist(index: &mut FreeIndex, node: &NodeId, listed: &mut Option<u32>, room: u32) -> bool {
+    let new = Some(room).filter(|room| *room > 0);
+    let old = std::mem::replace(listed, new);
+    if new != old {
+        if let Some(free) = old {
+            index.remove(&(Reverse(free), node.clone()));
+        }
+        if let Some(free) = new {
+            index.insert((Reverse(free), node.clone()));
+        }
+    }
+    new > old
 }
 
 fn less(on: &mut BTreeMap<NodeId, u32>, node: &NodeId) {
@@ -514,6 +541,7 @@ mod tests {
             worker: None,
             versions: Default::default(),
             accepts_older: false,
+            is_decision: false,
         };
         let mut placed = Vec::new();
         while let Some(node) = runners.best(&need("noop", None), None).cloned() {

@@ -20,12 +20,12 @@ mod requirements;
 mod waiting;
 
 pub use self::backfill_usage::BackfillUsage;
-pub use self::fleet::Fleet;
 pub use self::fleet::calls::CallEnd;
 pub use self::fleet::quarantine::Quarantine;
 pub use self::fleet::revocation::Revocation;
 pub use self::fleet::runner::Runner;
 pub use self::fleet::workers::Seat;
+pub use self::fleet::{Fleet, Occupancy};
 pub use self::hook_slots::{Command, HookSlots, hook_account, occupied};
 pub use self::members::MemberInfo;
 pub use self::now::Now;

@@ -47,7 +47,9 @@ pub fn signal(
     if let Some(received) = read_before_restart(engine.db(), id, signal) {
         return Ok(receipt(id, signal, received));
     }
-    let open: Vec<_> = gates.iter().filter(|gate| !gate.state().is_final()).collect();
+    // A gate that the retry of a suspended workflow has removed is about to be cancelled.
+    let open: Vec<_> =
+        gates.iter().filter(|gate| !gate.state().is_final() && !is_replaced(run, gate)).collect();
     if let Some(gate) = open.first() {
         check_unambiguous(gate, &gates, signal)?;
     }
@@ -188,8 +190,13 @@ pub(crate) fn not_waiting(run: &Task, signal: &Signal) -> ApiError {
 /// Explains what an open gate waits for. Returns `None` for other tasks.
 pub fn why_gate(now: Now, task: &Task) -> Option<Explanation> {
     let gate = task.gate()?;
-    let left = gate.wait_ms.map(|ms| {
-        span(Duration::from_millis(ms.saturating_sub(now.wall_ms.saturating_sub(task.submitted_ms))))
+    let left = gate::remaining_ms(gate, task.submitted_ms, now.wall_ms).map(|ms| {
+        let left = span(Duration::from_millis(ms));
+        let preposition = if gate::event(gate).is_some() { "at" } else { "until" };
+        match gate.until_ms {
+            Some(until_ms) => format!("{left} ({preposition} {})", text::date_in_seconds(until_ms)),
+            None => left,
+        }
     });
     let timeout = left.as_ref().map(|left| format!(", which times out in {left}")).unwrap_or_default();
     let Some(name) = &gate.signal else {

@@ -29,6 +29,7 @@ mod replay;
 mod restart;
 mod retry;
 mod review;
+mod rewind;
 mod send_or_start;
 mod signals;
 mod status;

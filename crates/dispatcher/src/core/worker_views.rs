@@ -85,9 +85,10 @@ impl Core {
     }
 
     fn worker_state(&self, now: Now, worker: &Worker, runner: &Runner) -> WorkerState {
+        let has_slots = runner.capacity.slots > 0 || runner.decision_slots().is_some_and(|slots| slots > 0);
         if now.at.since(worker.seen) > self.engine.workers().silence_max() {
             WorkerState::Unresponsive
-        } else if worker.is_leaving || runner.capacity.slots == 0 || runner.drained() {
+        } else if worker.is_leaving || !has_slots || runner.drained() {
             WorkerState::Draining
         } else {
             WorkerState::Ready
@@ -123,7 +124,18 @@ fn worker_view(now: Now, name: &NodeId, worker: &Worker, runner: &Runner, state:
         kind_count: kinds.len() as u64,
         labels: (label_bytes <= LABEL_BYTES_SHOWN).then(|| labels.clone()),
         slots: runner.capacity.slots,
-        used: runner.used,
+        used: regular_slots_shown(runner),
+        decision_slots: runner.decision_slots(),
+        decision_slots_used: runner.decision_slots().map(|_| runner.decisions()),
         last_seen_ms: millis(now.at.since(worker.seen)),
+    }
+}
+
+/// Returns the number of a worker's occupied regular slots. If a node of an earlier release has dropped
+/// `decision_slots` from a request, the decisions that do not fit into these slots are omitted.
+fn regular_slots_shown(runner: &Runner) -> u32 {
+    match runner.capacity.slots {
+        0 => runner.regular_slots_used(),
+        slots => runner.regular_slots_used().min(slots).max(runner.used.saturating_sub(runner.decisions())),
     }
 }

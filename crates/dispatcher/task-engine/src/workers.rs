@@ -16,6 +16,7 @@
 //! because the request may be an old one that was delayed.
 
 pub(crate) mod admission;
+mod affinity;
 mod declarations;
 pub(crate) mod outcomes;
 pub(crate) mod requests;
@@ -30,7 +31,7 @@ use attempts::{Attempts, Sessions, Worker, WorkerId};
 use coord::log::BodyRef;
 use placement::{Fleet, Now};
 use proto::worker::{SYNC_WAIT_MS_MAX, SyncRequest, hosted_session};
-use proto::{AttemptId, NodeId};
+use proto::{AttemptId, NodeId, TaskId};
 
 /// Divisor of the lease for the longest wait, so that a worker can retry several times before its lease
 /// expires.
@@ -58,6 +59,8 @@ pub struct WorkerSync {
 #[derive(Debug)]
 pub struct Workers {
     sessions: Sessions,
+    /// The preferred worker of each queued task that has one.
+    affinities: BTreeMap<TaskId, NodeId>,
     /// The time after a request for which the worker may run attempts.
     lease: Duration,
     /// The time that a worker may take between a response and its next request.
@@ -66,7 +69,7 @@ pub struct Workers {
 
 impl Workers {
     pub(crate) fn new(lease: Duration, fresh: Duration) -> Self {
-        Self { sessions: Sessions::default(), lease, fresh }
+        Self { sessions: Sessions::default(), affinities: BTreeMap::new(), lease, fresh }
     }
 
     /// Applies the lease that a test has changed during a term.

@@ -138,6 +138,11 @@ features! {
     SendOrStart = 6, "messages that start a workflow";
     /// An earlier release would drop the time, so that it would change between replays.
     WorkflowStartTimes = 6, "recorded start times of workflows";
+
+    /// An earlier release would drop the time, so that the wait would never end.
+    AbsoluteDeadlines = 7, "sleeps and timeouts that end at a point in time";
+    /// An earlier release would not stop the removed steps before it repeats them.
+    SuspendedRetries = 7, "forced retries of suspended workflows";
 }
 
 impl Feature {
@@ -164,7 +169,7 @@ mod tests {
 
     /// The level of a released feature never changes, because the nodes of that release rely on it.
     #[rustfmt::skip]
-    const LEVELS: [(u32, &[Feature]); 5] = [
+    const LEVELS: [(u32, &[Feature]); 6] = [
         (2, &[
             AccessRules, Capabilities, FailureHooks, NodeDepartures, Workload, ZooKeeperCredentials,
         ]),
@@ -188,6 +193,7 @@ mod tests {
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
         (6, &[BulkAuditFiles, CompactBoots, CompressedSegments, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SearchFilters, SendOrStart, WorkflowStartTimes]),
+        (7, &[AbsoluteDeadlines, SuspendedRetries]),
     ];
 
     #[test]

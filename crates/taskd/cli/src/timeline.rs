@@ -92,7 +92,8 @@ fn row(event: &Event, first_ms: u64, runner_column: &str) -> (Tone, Vec<String>)
         detail.push_str(&output::clean(&caller));
     }
     if let Some(until) = event.until_ms {
-        detail.push_str(&format!("until {}", date(until)));
+        let separator = if detail.is_empty() { "" } else { " " };
+        detail.push_str(&format!("{separator}until {}", date(until)));
     }
     if event.clock == "node" {
         detail.push_str(&format!("measured by the {}'s clock", runner_column.to_lowercase()));

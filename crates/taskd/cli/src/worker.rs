@@ -27,8 +27,12 @@ fn describe(list: &WorkerList) -> String {
     if list.workers.is_empty() {
         parts.push("no workers are connected".to_owned());
     } else {
-        let rows: Vec<_> = list.workers.iter().map(worker_row).collect();
-        let mut text = table(&["WORKER", "STATE", "SLOTS", "LAST SEEN", "CALLER", "KINDS"], &rows);
+        let shows_decisions = list.workers.iter().any(|worker| worker.decision_slots.is_some());
+        let rows: Vec<_> = list.workers.iter().map(|worker| worker_row(worker, shows_decisions)).collect();
+        let mut header = vec!["WORKER", "STATE", "SLOTS"];
+        header.extend(shows_decisions.then_some("DECISIONS"));
+        header.extend(["LAST SEEN", "CALLER", "KINDS"]);
+        let mut text = table(&header, &rows);
         if list.total > rows.len() as u64 {
             text.push_str(&format!("\nshowing {} of {} workers", rows.len(), list.total));
         }
@@ -64,7 +68,7 @@ fn describe(list: &WorkerList) -> String {
     parts.join("\n\n")
 }
 
-fn worker_row(worker: &WorkerView) -> (Tone, Vec<String>) {
+fn worker_row(worker: &WorkerView, shows_decisions: bool) -> (Tone, Vec<String>) {
     let (tone, state) = match worker.state {
         WorkerState::Ready => (Tone::Good, "ready"),
         WorkerState::Draining => (Tone::Busy, "draining"),
@@ -75,14 +79,17 @@ fn worker_row(worker: &WorkerView) -> (Tone, Vec<String>) {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     };
-    let cells = vec![
-        worker.worker.to_string(),
-        state.to_owned(),
-        format!("{}/{}", worker.used, worker.slots),
+    let mut cells =
+        vec![worker.worker.to_string(), state.to_owned(), format!("{}/{}", worker.used, worker.slots)];
+    if shows_decisions {
+        let decisions = worker.decision_slots_used.zip(worker.decision_slots);
+        cells.push(decisions.map_or_else(|| "-".to_owned(), |(used, slots)| format!("{used}/{slots}")));
+    }
+    cells.extend([
         format!("{} ago", span_cell(worker.last_seen_ms)),
         worker.principal.clone().unwrap_or_else(|| "-".to_owned()),
         kinds,
-    ];
+    ]);
     (tone, cells)
 }
 

@@ -145,7 +145,8 @@ impl Timeline {
                 it.signal.as_ref().map_or_else(|| "sleep".to_owned(), |name| format!("signal {name}"))
             });
             let detail = detail.or(awaited);
-            let (until_ms, state) = (step.until_ms, Some(step.state));
+            let until_ms = step.until_ms.or(gate.and_then(|it| it.until_ms));
+            let state = Some(step.state);
             add((step.at_ms, phase), Event { until_ms, state, detail, ..event(step.at_ms, what) });
         }
         if let Some(at_ms) = task.run_started_ms {
@@ -340,6 +341,20 @@ mod tests {
         assert_eq!(told(&run), events.map(|(at_ms, what)| (at_ms, what, None)));
         let detail = Timeline::of(&run).timeline.remove(3).detail;
         assert_eq!(detail.as_deref(), Some("failed; acknowledged by user:ada: disk replaced"));
+    }
+
+    #[test]
+    fn a_sleep_shows_its_point_in_time() {
+        let step =
+            serde_json::json!({ "run": TaskId::from_u128(1), "step": "nap", "gate": { "until_ms": 900 } });
+        let mut task: TaskView = serde_json::from_value(serde_json::json!({
+            "id": TaskId::from_u128(7), "revision": 1, "spec": { "kind": "sleep", "rules": { "step": step } },
+            "state": "blocked", "submitted_ms": 100, "attempt_count": 0, "attempts": [],
+        }))
+        .expect("a sleep");
+        task.steps.steps.push(Step { at_ms: 100, state: TaskState::Blocked, until_ms: None });
+        let event = Timeline::of(&task).timeline.remove(1);
+        assert_eq!((event.what, event.until_ms), (What::Blocked, Some(900)));
     }
 
     #[test]

@@ -17,9 +17,16 @@ const isOpen = ({ gate, state }) => Boolean(gate) && !isFinal(state);
  * @type {() => boolean} */
 const isWorkflow = () => Boolean(s.run?.task.spec.rules?.workflow);
 
+/** Returns the end of a sleep or the time of a timeout, in Unix milliseconds.
+ * @type {(task: StepTask) => number | undefined} */
+const deadline = ({ gate, submitted_ms }) => gate?.until_ms ?? (typeof gate?.wait_ms === "number" ? submitted_ms + gate.wait_ms : undefined);
+
 /** Returns the time that is left of a sleep or until a timeout.
  * @type {(task: StepTask) => string} */
-export const timeLeft = ({ gate, submitted_ms }) => (typeof gate?.wait_ms === "number" ? span(submitted_ms + gate.wait_ms - now()) : "");
+export function timeLeft(task) {
+  const endMs = deadline(task);
+  return endMs === undefined ? "" : span(endMs - now());
+}
 
 /** @type {(received: Received) => string} */
 const verb = ({ rejected }) => (rejected ? "rejected" : isWorkflow() ? "sent" : "approved");
@@ -42,11 +49,12 @@ const decision = (received) => html`${verb(received)}${received.by ? html` by ${
 /** Describes what a gate waits for, or how it has finished.
  * @type {(task: StepTask) => Html} */
 export function gateDetails(task) {
-  const { signal, topic, wait_ms, received } = task.gate ?? {};
-  const until = typeof wait_ms === "number" && moment(task.submitted_ms + wait_ms);
+  const { signal, topic, received } = task.gate ?? {};
+  const endMs = deadline(task);
+  const until = endMs !== undefined && moment(endMs);
   if (received && topic) return html`A message on topic <code>${named(topic)}</code> was ${decision(received)}.`;
   if (received) return html`Signal <code>${named(signal)}</code> was ${decision(received)}.`;
-  const sleptMs = Math.min(wait_ms ?? 0, (task.finished_ms ?? Infinity) - task.submitted_ms);
+  const sleptMs = Math.max(0, Math.min(endMs ?? 0, task.finished_ms ?? Infinity) - task.submitted_ms);
   if (!isOpen(task)) return task.reason ? named(task.reason) : task.state === "succeeded" ? html`Slept for ${span(sleptMs)}.` : html`The wait has ended.`;
   if (topic) return html`Waiting for a message on topic <code>${named(topic)}</code>${until ? ` until ${until}` : ""}.`;
   if (!signal) return html`Sleeping until ${until}, for another ${timeLeft(task)}.`;

@@ -174,7 +174,7 @@ interface Received {
 
 interface StepTask extends Timed {
   submitted_ms: number;
-  gate?: { signal?: string; topic?: string; wait_ms?: number; excludes_owner?: boolean; received?: Received };
+  gate?: { signal?: string; topic?: string; wait_ms?: number; until_ms?: number; excludes_owner?: boolean; received?: Received };
   output_line?: string;
   may_signal?: boolean;
   id: string;

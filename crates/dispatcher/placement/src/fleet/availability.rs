@@ -18,7 +18,7 @@ impl Fleet {
     pub fn available(&self, need: &Need, now: Instant) -> impl Iterator<Item = (&NodeId, &Runner)> {
         let carriers = self.rarest(need).1.into_iter().flatten();
         carriers.filter_map(|node| self.list.get_key_value(node)).filter(move |(_, runner)| {
-            runner.ready(now, self.fresh) && runner.capacity.slots > 0 && self.may_run(runner, need)
+            runner.ready(now, self.fresh) && runner.slots_for(need) > 0 && self.may_run(runner, need)
         })
     }
 

@@ -48,10 +48,14 @@ pub struct Runner {
     pub revocation: Option<Revocation>,
     /// True if an operator has drained the node, so that it gets no further task.
     pub(super) drained: bool,
-    /// Number of slots that attempts occupy, including hook slots.
+    /// Number of slots that attempts occupy, including hook slots and decision slots.
     pub used: u32,
     /// Part of `used` that is in hook slots.
     pub hook_slots_used: u32,
+    /// Part of `used` that the decisions of workflows occupy.
+    pub(super) decisions: u32,
+    /// Number of a worker's separate slots for decisions; `None` if they share its regular slots.
+    pub(super) decision_slots: Option<u32>,
     /// Attempts that have yet to be sent to the runner, in this order.
     pub outbox: VecDeque<AttemptId>,
     /// Number of start requests in flight.
@@ -68,6 +72,8 @@ pub struct Runner {
     pub(crate) purged: VecDeque<AttemptId>,
     /// The runner's key in the index of free nodes: its number of free slots. `None` if it is not in the index.
     pub(super) listed: Option<u32>,
+    /// Like `listed`, for the index of free decision slots.
+    pub(super) listed_for_decisions: Option<u32>,
     /// Time at which the runner starts or stops accepting work because a hold or a heartbeat expires.
     pub(super) turns_at: Option<Instant>,
 }
@@ -122,10 +128,11 @@ impl Runner {
             && self.acknowledged.is_some_and(|at| now.since(at) <= fresh)
     }
 
-    /// Returns the number of occupied slots other than hook slots.
+    /// Returns the number of occupied slots other than hook slots and decision slots.
     #[inline]
     pub fn regular_slots_used(&self) -> u32 {
-        self.used.saturating_sub(self.hook_slots_used)
+        let in_decision_slots = if self.decision_slots.is_some() { self.decisions } else { 0 };
+        self.used.saturating_sub(self.hook_slots_used).saturating_sub(in_decision_slots)
     }
 
     /// Returns the number of free slots according to the leader.

@@ -7,14 +7,14 @@ use std::mem::take;
 use proto::NodeId;
 use proto::placement::Placing;
 
-use super::{Fleet, Runner};
+use super::Fleet;
 use crate::queue::{ANY, ClassId, Label, Need, Parked, Place};
 
 impl Fleet {
     /// Returns true if a node has a free slot.
     #[inline]
     pub fn any_free(&self) -> bool {
-        !self.free.is_empty()
+        !(self.free.is_empty() && self.free_for_decisions.is_empty())
     }
 
     /// Returns true if a node has gained capacity since tasks were last assigned.
@@ -49,8 +49,10 @@ impl Fleet {
     fn has_place(&self, node: &NodeId, need: &Need) -> bool {
         #[cfg(any(test, feature = "testing"))]
         self.examined.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        self.list.get(node).is_some_and(|runner| runner.room() >= need.slots && self.may_run(runner, need))
-            && !self.reserved.contains_key(node)
+        let Some(runner) = self.list.get(node) else { return false };
+        runner.room_for(need) >= need.slots
+            && self.may_run(runner, need)
+            && (runner.uses_decision_slot(need) || !self.reserved.contains_key(node))
             && self.kinds.get(&need.kind).is_none_or(|kind| kind.has_room_on(node))
     }
 
@@ -66,9 +68,11 @@ impl Fleet {
         self.has_place(node, need) || self.may_gather(node, need)
     }
 
-    /// Returns true if the node has a free slot and is not reserved for a multi-slot task.
+    /// Returns true if the node has a free slot that is not reserved for a multi-slot task.
     pub fn is_open(&self, node: &NodeId) -> bool {
-        self.list.get(node).is_some_and(|runner| runner.room() > 0) && !self.reserved.contains_key(node)
+        self.list.get(node).is_some_and(|runner| {
+            runner.listed_for_decisions.is_some() || runner.room() > 0 && !self.reserved.contains_key(node)
+        })
     }
 
     /// Returns the required label that the fewest nodes have, together with these nodes. This keeps the search for a node short.
@@ -94,26 +98,44 @@ impl Fleet {
     /// Returns the best node for a task, or `None` if no node has room. Without `preferences`, this is the node with the most
     /// free slots. Otherwise, the task's spread key and preferred labels take precedence.
     pub fn best(&self, need: &Need, preferences: Option<&Placing>) -> Option<&NodeId> {
-        let spread = preferences.and_then(|placement| self.spread.get(placement.spread.as_ref()?));
         let rank = |node: &&NodeId| {
-            let beside = spread.and_then(|on| on.get(*node)).copied().unwrap_or(0);
-            let runner = self.list.get(*node);
-            let met = preferences.zip(runner).map_or(0, |(placement, runner)| {
-                placement.prefer.iter().filter(|term| term.is_met_by(&runner.capacity.labels)).count()
-            });
-            (beside, Reverse(met), Reverse(runner.map_or(0, Runner::room)))
+            let room = self.list.get(*node).map_or(0, |runner| runner.room_for(need));
+            (self.preference_rank(node, preferences), Reverse(room))
         };
         let has_place = |node: &&NodeId| self.has_place(node, need);
         let carriers = self.rarest(need).1;
         let few = carriers.map_or(0, BTreeSet::len);
+        let for_decisions = need.is_decision.then_some(&self.free_for_decisions);
         // Scanning all nodes with the label is cheaper than searching all free nodes.
-        if few.saturating_mul(few) <= self.free.len() {
+        if few.saturating_mul(few) <= self.free.len() + for_decisions.map_or(0, BTreeSet::len) {
             return carriers.into_iter().flatten().filter(has_place).min_by_key(rank);
         }
-        let free =
-            self.free.iter().take_while(|(Reverse(free), _)| *free >= need.slots).map(|(_, node)| node);
-        let mut free = free.filter(has_place);
-        if preferences.is_some() { free.min_by_key(rank) } else { free.next() }
+        let best_of_each = for_decisions.into_iter().chain([&self.free]).filter_map(|index| {
+            let free =
+                index.iter().take_while(|(Reverse(free), _)| *free >= need.slots).map(|(_, node)| node);
+            let mut free = free.filter(has_place);
+            if preferences.is_some() { free.min_by_key(rank) } else { free.next() }
+        });
+        best_of_each.reduce(|first, second| std::cmp::min_by_key(first, second, rank))
+    }
+
+    /// Returns true if a node has room for a task, and no node with room meets its `preferences` better.
+    pub fn is_among_best(&self, node: &NodeId, need: &Need, preferences: Option<&Placing>) -> bool {
+        let rank = |node: &NodeId| self.preference_rank(node, preferences);
+        self.has_place(node, need)
+            && (preferences.is_none()
+                || self.best(need, preferences).is_none_or(|best| rank(node) <= rank(best)))
+    }
+
+    /// Returns a key that is lowest for the nodes that best meet a task's spread key and preferred labels.
+    fn preference_rank(&self, node: &NodeId, preferences: Option<&Placing>) -> (u32, Reverse<usize>) {
+        let Some(placement) = preferences else { return (0, Reverse(0)) };
+        let spread = placement.spread.as_ref().and_then(|key| self.spread.get(key));
+        let beside = spread.and_then(|on| on.get(node)).copied().unwrap_or(0);
+        let met = self.list.get(node).map_or(0, |runner| {
+            placement.prefer.iter().filter(|term| term.is_met_by(&runner.capacity.labels)).count()
+        });
+        (beside, Reverse(met))
     }
 
     /// Returns all nodes that have room for a task.

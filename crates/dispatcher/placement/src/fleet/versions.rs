@@ -41,7 +41,7 @@ impl Fleet {
     pub(super) fn may_run(&self, runner: &Runner, need: &Need) -> bool {
         let is_current = |runner: &Runner| runner.missing_version(need).is_none();
         let is_preferred = |other: &Runner| {
-            is_current(other) && !other.drained && other.capacity.slots > 0 && other.suits(need)
+            is_current(other) && !other.drained && other.slots_for(need) > 0 && other.suits(need)
         };
         runner.suits(need)
             && (is_current(runner) || self.knows_workers && !self.workers_for(need).any(is_preferred))

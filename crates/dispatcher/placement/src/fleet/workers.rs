@@ -4,7 +4,7 @@ use clock::Instant;
 use proto::runner::Capacity;
 use proto::{Incarnation, NodeId};
 
-use super::{Fleet, Runner};
+use super::{Fleet, Occupancy, Runner};
 use crate::queue::{Need, worker_label};
 
 /// The availability of a worker.
@@ -19,13 +19,15 @@ pub enum Seat {
 }
 
 impl Fleet {
-    /// Adds a worker whose attempts occupy `used` slots. Returns false if a node has this name.
-    pub fn add_worker(&mut self, worker: &NodeId, session: Incarnation, used: u32) -> bool {
+    /// Adds a worker whose attempts already occupy some slots. Returns false if a node has this name.
+    pub fn add_worker(&mut self, worker: &NodeId, session: Incarnation, occupied: Occupancy) -> bool {
         if self.nodes.contains(worker) {
             return false;
         }
         let (incarnation, drained) = (Some(session), self.drained.contains(worker));
-        let runner = Runner { seat: Some(Seat::Absent), incarnation, used, drained, ..Runner::default() };
+        let Occupancy { slots: used, decisions } = occupied;
+        let seat = Some(Seat::Absent);
+        let runner = Runner { seat, incarnation, used, decisions, drained, ..Runner::default() };
         self.list.insert(worker.clone(), runner);
         true
     }

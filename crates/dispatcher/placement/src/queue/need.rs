@@ -38,6 +38,8 @@ pub struct Need {
     pub versions: BTreeMap<String, u32>,
     /// Whether an older worker may run the task while none with these versions is connected.
     pub accepts_older: bool,
+    /// Whether the task is the decision of a workflow, for which a worker may have separate slots.
+    pub is_decision: bool,
 }
 
 impl Need {
@@ -53,6 +55,7 @@ impl Need {
             worker: Some(worker_label(kind)),
             versions: BTreeMap::new(),
             accepts_older: false,
+            is_decision: false,
         }
     }
 
@@ -88,6 +91,7 @@ impl Need {
             worker,
             versions,
             accepts_older,
+            is_decision: proto::workflow::is_decision(spec),
         }
     }
 }

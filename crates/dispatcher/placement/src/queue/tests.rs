@@ -35,6 +35,7 @@ fn need(kind: &str) -> Need {
         worker: None,
         versions: Default::default(),
         accepts_older: false,
+        is_decision: false,
     }
 }
 

@@ -3,7 +3,7 @@
 use proto::TaskId;
 use proto::level::Feature;
 use proto::progress::Progress;
-use proto::task::{TaskSpec, TaskState};
+use proto::task::{AttemptEnd, TaskSpec, TaskState};
 use task_engine::{Annotation, Applicant, Control, Engine, Now, Shortage};
 use task_store::{Account, Owner, RunRecord, Task, record_bytes};
 
@@ -166,12 +166,12 @@ impl Runs {
                 if decider.is_none() {
                     self.check_space(engine, turn, &spec).map_err(Obstacle::Space)?;
                 }
-                let task = create(engine, turn, *spec);
+                let task = create_decision(engine, turn, *spec);
                 decider.into_iter().for_each(|id| engine.discard(id));
                 all(vec![task])
             }
             Action::Reconsider(spec, record) => {
-                let task = create(engine, turn, *spec);
+                let task = create_decision(engine, turn, *spec);
                 // Without the new decision, the next leader would find the old one without its obstacle, and finish the workflow.
                 engine.annotate(task, Annotation::WriteFirst);
                 engine.annotate(id, Annotation::Round(record));
@@ -303,6 +303,20 @@ fn create(engine: &mut Control<'_>, turn: &mut Turn<'_>, spec: TaskSpec) -> Task
     *turn.room = turn.room.saturating_sub(record_bytes(&spec) + spec.payload.len() as u64);
     *turn.work = turn.work.saturating_sub(1);
     create_task(engine, turn.now, spec)
+}
+
+/// Creates the task of a decision. It prefers the worker that made the previous one, which may still hold the
+/// workflow's function and history.
+fn create_decision(engine: &mut Control<'_>, turn: &mut Turn<'_>, spec: TaskSpec) -> TaskId {
+    let previous = turn.standing.decider.and_then(|id| engine.db().get(id));
+    let mut attempts = previous.into_iter().flat_map(|task| &task.attempts);
+    let success = attempts.find(|attempt| attempt.end.as_ref().is_some_and(AttemptEnd::is_success));
+    let worker = success.map(|attempt| attempt.node.clone());
+    let task = create(engine, turn, spec);
+    if let Some(worker) = worker {
+        engine.annotate(task, Annotation::Affinity(worker));
+    }
+    task
 }
 
 fn finish(engine: &mut Control<'_>, now: Now, id: TaskId, workflow: Workflow, conclusion: Conclusion) {

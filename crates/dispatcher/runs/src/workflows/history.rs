@@ -204,9 +204,16 @@ impl<'a> History<'a> {
         self.steps().next_back().is_some_and(|last| step.precedes(last.task))
     }
 
-    /// Returns the tasks of the steps and of the latest decision.
+    /// Returns the steps and decisions that a retry has made obsolete, and that may still be running.
+    pub(super) fn obsolete_tasks(&self) -> impl Iterator<Item = &'a Task> {
+        let decisions = self.superseded.iter().filter_map(|id| self.db.get(*id));
+        let steps = self.ledger.removed.iter().filter_map(|id| self.db.get(*id));
+        decisions.filter(|task| !task.state().is_final()).chain(steps)
+    }
+
+    /// Returns the tasks of the steps and of the latest decision, and the obsolete ones.
     pub(super) fn tasks(&self) -> impl Iterator<Item = &'a Task> {
-        self.steps().map(|step| step.task).chain(self.decider)
+        self.steps().map(|step| step.task).chain(self.decider).chain(self.obsolete_tasks())
     }
 
     /// Returns the number of steps and cleanups.

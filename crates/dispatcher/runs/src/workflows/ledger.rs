@@ -52,6 +52,8 @@ pub(super) struct Ledger {
     pub(super) lost: Option<usize>,
     /// The tasks of the decisions and cleanups, oldest first.
     pub(super) others: Vec<TaskId>,
+    /// The tasks that a retry has removed from the history, and that may still be running.
+    pub(super) removed: Vec<TaskId>,
     pub(super) registrations: Vec<Registration>,
     pub(super) roles: BTreeMap<Box<str>, Role>,
     pub(super) cleanup_count: usize,
@@ -72,6 +74,7 @@ impl Ledger {
         for task in engine.db().steps_from(run, self.next_order) {
             self.add_task(record, task);
         }
+        self.removed.retain(|id| engine.db().get(*id).is_some_and(may_run));
         self.add_outcomes(engine, record);
         while let Some(registration) = engine.db().entry(Owner::Task(run.id()), &self.next_entry_name(record))
         {
@@ -92,6 +95,7 @@ impl Ledger {
     fn add_task(&mut self, record: &RunRecord, task: &Task) {
         self.next_order = task.order() + 1;
         if record.replaced.binary_search(&task.order()).is_ok() {
+            self.removed.push(task.id());
             return;
         }
         if task.is_cleanup() || task.is_decision() {
@@ -147,6 +151,11 @@ pub(super) fn entry_name(record: &RunRecord, number: usize) -> String {
         0 => format!("{REGISTERED}{number:06}"),
         restarts => format!("{REGISTERED}{restarts}/{number:06}"),
     }
+}
+
+/// Returns true if a task is unfinished, or has an attempt that has not terminated.
+fn may_run(task: &Task) -> bool {
+    !task.state().is_final() || task.attempts.iter().any(|attempt| attempt.end.is_none())
 }
 
 /// Returns the outcome of a step that decisions see, if it has one.

@@ -43,6 +43,9 @@ pub(super) fn plan(engine: &Engine, history: &History<'_>) -> Action {
     if let Some(ending) = ending(engine, history) {
         return wind_down(history, ending);
     }
+    if let Some(action) = stop_obsolete(history) {
+        return action;
+    }
     let decide = |seen| Action::Decide(Box::new(tasks::decision(history, seen)));
     let Some(decider) = history.decider else {
         return resume_children(history).unwrap_or_else(|| decide(None));
@@ -77,6 +80,15 @@ pub(super) fn plan(engine: &Engine, history: &History<'_>) -> Action {
         }
         deliveries => Action::Deliver(deliveries),
     }
+}
+
+/// Returns the action that stops the obsolete tasks of the previous round, if there are any. A round advances only
+/// after them, so that no step overlaps with its repetition, and no decision with the next one.
+fn stop_obsolete(history: &History<'_>) -> Option<Action> {
+    history.obsolete_tasks().next()?;
+    let open: Vec<_> =
+        history.obsolete_tasks().filter(|task| !task.state().is_final()).map(Task::id).collect();
+    Some(if open.is_empty() { Action::AwaitAttempts } else { Action::Stop(open) })
 }
 
 /// Returns the action that retries the children of a new round, if there are any.

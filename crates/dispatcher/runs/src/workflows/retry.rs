@@ -14,6 +14,7 @@ use task_store::RunRecord;
 use super::ending::failed_step;
 use super::history::{History, Step};
 use super::plan::required_cleanups;
+use super::rewind;
 use crate::Runs;
 
 /// Returns the reason why a workflow that finishes unsuccessfully can be retried only by force, if there is one.
@@ -128,7 +129,7 @@ fn next_record(last: &RunRecord, steps: &[Step<'_>]) -> RunRecord {
     next
 }
 
-fn forced_record(last: &RunRecord, steps: &[Step<'_>]) -> RunRecord {
+pub(super) fn forced_record(last: &RunRecord, steps: &[Step<'_>]) -> RunRecord {
     RunRecord { forced_round: Some(last.round + 1), ..next_record(last, steps) }
 }
 
@@ -165,6 +166,19 @@ impl Runs {
     ) -> Result<ResumePlan, ApiError> {
         let history = engine.db().get(id).and_then(|run| History::load(engine, run));
         let history = history.ok_or_else(|| proto::message::task_not_found(id))?;
+        if options.current_definition || options.start_over || options.skip_cleanup {
+            return Err(invalid(format!(
+                "task {id} is a workflow, not a run of a job; use taskd task retry {id}"
+            )));
+        }
+        if options.force && !options.from.is_empty() && history.run.state() == TaskState::Running {
+            let (plan, record) = rewind::next_round(engine, &history, &options.from)?;
+            if !options.dry_run {
+                self.due.insert((history.run.order(), id));
+                engine.annotate(id, Annotation::Round(Box::new(record)));
+            }
+            return Ok(plan);
+        }
         let steps = repeated_steps(engine, &history, options)?;
         let plan = describe(&history, &steps, options.force);
         if options.dry_run {
@@ -189,11 +203,6 @@ fn repeated_steps<'a>(
     options: &Resume,
 ) -> Result<Vec<Step<'a>>, ApiError> {
     let id = history.run.id();
-    if options.current_definition || options.start_over || options.skip_cleanup {
-        return Err(invalid(format!(
-            "task {id} is a workflow, not a run of a job; use taskd task retry {id}"
-        )));
-    }
     if !options.force {
         if !options.from.is_empty() {
             return Err(invalid(format!(
@@ -207,12 +216,27 @@ fn repeated_steps<'a>(
     let mut unblocked = history.run.clone();
     unblocked.run.iter_mut().for_each(|record| record.retry_refusal = None);
     engine.check_retry(&unblocked, Unmet::Reject)?;
-    let mut names = forced_names(history);
-    for name in &options.from {
+    forced_steps(history, forced_names(history), &options.from)
+}
+
+/// Returns the steps that a forced retry repeats: `names`, and those that follow from the steps in `from`.
+///
+/// # Errors
+/// A step in `from` does not exist, or the workflow's retries would repeat too many steps.
+pub(super) fn forced_steps<'a>(
+    history: &History<'a>,
+    mut names: BTreeSet<&'a str>,
+    from: &[String],
+) -> Result<Vec<Step<'a>>, ApiError> {
+    let id = history.run.id();
+    for name in from {
         names.extend(steps_from(history, name).ok_or_else(|| {
             ApiError::new(
                 ApiErrorKind::NotFound,
-                format!("workflow {id} has no step {:?}", text::excerpt(name, 128)),
+                format!(
+                    "workflow {id} has no step {:?}; see taskd job status {id}",
+                    text::excerpt(name, 128)
+                ),
             )
         })?);
     }
@@ -237,7 +261,7 @@ fn steps_from<'a>(history: &History<'a>, name: &str) -> Option<Vec<&'a str>> {
 }
 
 /// Describes a retry that repeats `repeated`.
-fn describe(history: &History<'_>, repeated: &[Step<'_>], is_forced: bool) -> ResumePlan {
+pub(super) fn describe(history: &History<'_>, repeated: &[Step<'_>], is_forced: bool) -> ResumePlan {
     let has_run =
         |name: &str| history.cleanups.get(name).is_some_and(|task| task.state() == TaskState::Succeeded);
     let only_cleans_up = only_cleans_up(history) && !is_forced;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::gate::check_name;
+use proto::gate::{Gate, check_name};
 use proto::job::PAYLOAD_BYTES_MAX;
 use proto::level::Feature;
 use proto::task::{Rules, TaskSpec};
@@ -117,13 +117,8 @@ fn check(engine: &Engine, history: &History<'_>, decider: &Task, decision: &Deci
     }
     for step in &decision.steps {
         let Work::Gate(gate) = &step.work else { continue };
-        if gate.wait_ms.map_or(proto::gate::event(gate).is_none(), |ms| ms > Rules::DELAY_MS_MAX) {
-            return Err(format!("step {}: the duration is out of range: expected up to 10 years", step.name));
-        }
-        gate.topic
-            .as_deref()
-            .map_or(Ok(()), check_name)
-            .map_err(|error| format!("step {}: topic: {error}", step.name))?;
+        check_gate(gate, engine.db().wall_ms())
+            .map_err(|problem| format!("step {}: {problem}", step.name))?;
     }
     if let Some(successor) = &decision.restart {
         return check_payload(successor.payload.len()).map_err(|problem| format!("restart: {problem}"));
@@ -146,12 +141,27 @@ fn check(engine: &Engine, history: &History<'_>, decider: &Task, decision: &Deci
     Ok(())
 }
 
+fn check_gate(gate: &Gate, now_ms: u64) -> Result<(), String> {
+    let needs_duration = gate.until_ms.is_none() && proto::gate::event(gate).is_none();
+    if gate.wait_ms.map_or(needs_duration, |ms| ms > Rules::DELAY_MS_MAX) {
+        return Err("the duration is out of range: expected up to 10 years".to_owned());
+    }
+    if let Some(ms) = gate.until_ms.filter(|ms| ms.saturating_sub(now_ms) > Rules::DELAY_MS_MAX) {
+        return Err(format!(
+            "until_ms {ms} is out of range: expected Unix milliseconds up to 10 years from now"
+        ));
+    }
+    gate.topic.as_deref().map_or(Ok(()), check_name).map_err(|error| format!("topic: {error}"))
+}
+
 /// Checks that every member that may become the leader can continue from the decision.
 fn check_features(engine: &Engine, decision: &Decision) -> Result<(), String> {
-    let receives =
-        decision.steps.iter().any(|step| matches!(&step.work, Work::Gate(gate) if gate.topic.is_some()));
+    let has_gate = |applies: fn(&Gate) -> bool| {
+        decision.steps.iter().any(|step| matches!(&step.work, Work::Gate(gate) if applies(gate)))
+    };
     let features = [
-        (receives, Feature::Messages),
+        (has_gate(|gate| gate.until_ms.is_some()), Feature::AbsoluteDeadlines),
+        (has_gate(|gate| gate.topic.is_some()), Feature::Messages),
         (!decision.published.is_empty(), Feature::PublishedValues),
         (decision.restart.is_some(), Feature::Restarts),
         (decision.is_history_missing, Feature::IncrementalHistories),

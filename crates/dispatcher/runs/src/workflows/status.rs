@@ -68,8 +68,8 @@ fn current_wait(runs: &Runs, db: &Database, run: &Task) -> Option<Wait> {
     if open.len() > 1 {
         description.push_str(&format!(" and {} more", open.len() - 1));
     }
-    let wait_ms = first.gate().and_then(|gate| gate.wait_ms);
-    Some(Wait { description, until_ms: wait_ms.map(|ms| first.submitted_ms.saturating_add(ms)) })
+    let until_ms = first.gate().and_then(|gate| proto::gate::deadline_ms(gate, first.submitted_ms));
+    Some(Wait { description, until_ms })
 }
 
 /// Returns the wait of a workflow whose workers are too old. Only one of its tasks is examined.

@@ -48,11 +48,12 @@ pub(super) fn seen_before(decider: &Task) -> Option<u32> {
 pub(super) fn step(history: &History<'_>, NewStep { name, work, digest }: &NewStep) -> TaskSpec {
     let (mut spec, gate) = match work {
         Work::Task(task) => (TaskSpec::clone(task), None),
-        Work::Gate(Gate { signal, topic, wait_ms, .. }) => {
-            let gate = match topic {
+        Work::Gate(Gate { signal, topic, wait_ms, until_ms, .. }) => {
+            let mut gate = match topic {
                 Some(topic) => gate::for_message(topic.clone(), *wait_ms),
                 None => gate::gate(signal.as_ref().map(|_| name.clone()), *wait_ms),
             };
+            gate.until_ms = *until_ms;
             (gate::task(&gate), Some(Box::new(gate)))
         }
     };

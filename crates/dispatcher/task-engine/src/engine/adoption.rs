@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use attempts::Adoption;
-use placement::Now;
+use placement::{Now, Occupancy};
 use proto::{AttemptId, Incarnation, NodeId};
 
 use super::Engine;
@@ -30,7 +30,7 @@ impl Engine {
                 continue;
             };
             self.fences.adopted(node, from, incarnation);
-            self.fleet.take_slots(node, incarnation, slots, now.at);
+            self.fleet.take_slots(node, incarnation, Occupancy { slots, decisions: 0 }, now.at);
             self.db.change(attempt.task, |task| {
                 if let Some(kept) = task.attempts.iter_mut().find(|kept| kept.number == attempt.number) {
                     kept.incarnation = incarnation;

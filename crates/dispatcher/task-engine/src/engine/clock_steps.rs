@@ -1,7 +1,8 @@
 //! Recomputes start times and sleeps after the wall clock has been corrected, as a new leader does.
 //!
 //! Timers run on the boot clock. They follow a step of the wall clock only once the new setting agrees with
-//! ZooKeeper's clock, so that one wrong clock starts nothing early. Timeouts and backoffs never follow.
+//! ZooKeeper's clock, so that one wrong clock starts nothing early. Backoffs never follow, and a timeout does
+//! only if it is a point in time.
 
 use clock::{Setting, WallMs};
 use placement::Now;
@@ -57,11 +58,12 @@ impl Engine {
 
     fn recompute_timer(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };
-        let is_sleep = task.gate().is_some_and(|gate| gate::event(gate).is_none());
-        if (is_sleep || task.state() == TaskState::Scheduled) && self.waiting.end_delay(id) {
+        let follows_clock =
+            task.gate().is_some_and(|gate| gate::event(gate).is_none() || gate.until_ms.is_some());
+        if (follows_clock || task.state() == TaskState::Scheduled) && self.waiting.end_delay(id) {
             self.await_start(now, id);
             // Overdue sleeps all have the same timer. A workflow must see them finish in their original order.
-            if is_sleep && self.waiting.delayed_until(id) == Some(now.at) {
+            if follows_clock && self.waiting.delayed_until(id) == Some(now.at) {
                 self.waiting.end_delay(id);
                 self.expire_gate(now, id);
             }

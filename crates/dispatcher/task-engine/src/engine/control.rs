@@ -7,11 +7,11 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use placement::Now;
-use proto::TaskId;
 use proto::api::ApiError;
 use proto::job::{Job, JobName};
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::TaskError;
+use proto::{NodeId, TaskId};
 use rand::RngExt;
 use serde::Serialize;
 use task_store::{Owner, Returned, RunRecord, Schedule, TaskEvent};
@@ -78,6 +78,7 @@ impl Control<'_> {
             Annotation::FailureHandled => db.clear_hook_due(id),
             Annotation::WriteFirst => db.write_first(id),
             Annotation::Retain(span) => db.hold(id, span),
+            Annotation::Affinity(worker) => self.0.workers.set_affinity(id, worker),
         }
     }
 
@@ -210,6 +211,8 @@ pub enum Annotation {
     WriteFirst,
     /// Protects the task from purging for this time.
     Retain(Duration),
+    /// Prefers this worker for the first attempt of a queued task, which is not written to the log.
+    Affinity(NodeId),
 }
 
 impl Engine {

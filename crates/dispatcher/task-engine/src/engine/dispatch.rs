@@ -7,7 +7,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use attempts::{Open, Sent, attempt_id};
-use placement::{Head, Need, Next, Now, queue_limit};
+use placement::{Head, Need, Next, Now, Occupancy, queue_limit};
 use proto::level::Feature;
 use proto::task::Attempt;
 use proto::{AttemptId, NodeId, TaskId};
@@ -152,6 +152,10 @@ impl Engine {
                 .with_place(&need)
                 .min_by_key(|name| (declined_at(name), self.rng.random::<u32>()))
                 .cloned()
+        } else if let Some(worker) = self.workers.affinity(task)
+            && self.fleet.is_among_best(worker, &need, preferences)
+        {
+            Some(worker.clone())
         } else if preferences.is_some() {
             self.fleet.best(&need, preferences).cloned()
         } else {
@@ -232,6 +236,7 @@ impl Engine {
             self.reboots.observe(task);
         }
         self.waiting.clear_queue_deadline(id);
+        self.workers.clear_affinity(id);
         let attempt_id = attempt_id(id, attempt.number);
         self.track_attempt(now, attempt_id, &attempt, Sent::Unsent);
         if self.attempts.get(attempt_id).is_some_and(|open| open.is_on_worker) {
@@ -251,7 +256,8 @@ impl Engine {
         let tolerance = task.map_or(Duration::ZERO, Task::tolerance);
         // An earlier leader may have recorded processes that the node cannot terminate.
         let left = task.filter(|task| task.attempt_count == id.number).and_then(|task| task.left.clone());
-        self.fleet.take_slots(&node, incarnation, slots, now.at);
+        let is_decision = task.is_some_and(Task::is_decision);
+        self.fleet.take_slots(&node, incarnation, Occupancy { slots, decisions: is_decision.into() }, now.at);
         if let Some(task) = task {
             self.fleet.began(&task.spec.kind, task.spread(), &node);
         }
@@ -264,6 +270,7 @@ impl Engine {
             retry_after_ms: None,
             sent,
             slots,
+            is_decision,
             evicted: false,
             missing: 0,
             overdue_at: None,

@@ -19,8 +19,9 @@ impl Engine {
     /// Sets the timer of an open gate. Has no effect on other tasks.
     pub(super) fn await_gate(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };
-        if let Some(wait_ms) = task.gate().and_then(|gate| gate.wait_ms) {
-            let left_ms = wait_ms.saturating_sub(now.wall_ms.saturating_sub(task.submitted_ms));
+        if let Some(left_ms) =
+            task.gate().and_then(|it| gate::remaining_ms(it, task.submitted_ms, now.wall_ms))
+        {
             self.waiting.delay(id, now.at + Duration::from_millis(left_ms));
         }
     }
@@ -38,8 +39,11 @@ impl Engine {
             self.waiting.delay(id, now.at + RECHECK_AFTER);
             return true;
         }
-        let wait = span(Duration::from_millis(gate.wait_ms.unwrap_or(0)));
-        match gate::event(gate).map(|event| format!("{event} did not arrive within {wait}")) {
+        let limit = match gate.until_ms {
+            Some(ms) => format!("by {}", text::date_in_seconds(ms)),
+            None => format!("within {}", span(Duration::from_millis(gate.wait_ms.unwrap_or(0)))),
+        };
+        match gate::event(gate).map(|event| format!("{event} did not arrive {limit}")) {
             Some(note) => self.finish(now, id, TaskState::TimedOut, Some(&note)),
             None => self.finish(now, id, TaskState::Succeeded, None),
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use attempts::retry::{self, FAULTS_MAX, Next};
 use attempts::{Budget, Open, Sent, attempt_id};
-use placement::{Now, Timer};
+use placement::{Now, Occupancy, Timer};
 use proto::placement::NODE_LABEL;
 use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskState};
 use proto::{AttemptId, NodeId};
@@ -214,7 +214,8 @@ impl Engine {
             }
         }
         self.hook_closed(now, attempt, &open.node);
-        self.fleet.free_slots(attempt, &open.node, open.incarnation, open.slots, now.at);
+        let freed = Occupancy { slots: open.slots, decisions: open.is_decision.into() };
+        self.fleet.free_slots(attempt, &open.node, open.incarnation, freed, now.at);
         self.dispatch_due = true;
         Some(open)
     }

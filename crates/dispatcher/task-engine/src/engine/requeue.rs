@@ -8,7 +8,7 @@ use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::level::Feature;
 use proto::permit::Permit;
-use proto::task::AttemptEnd;
+use proto::task::{AttemptEnd, TaskState};
 use task_spec::authorize;
 use task_store::{Owner, Spared, Task, TaskEvent, Transition};
 
@@ -47,6 +47,13 @@ impl Engine {
     /// One of them does not allow the retry.
     pub fn check_retry(&self, task: &Task, unmet: Unmet) -> Result<(), ApiError> {
         let (id, state) = (task.id(), task.state());
+        if state == TaskState::Running && self.db.is_suspended(id) {
+            let message = format!(
+                "workflow {id} is suspended, and continues once its workers have corrected code; see taskd task \
+                 why {id}. To run a recorded step again, use taskd task retry --force --from STEP {id}"
+            );
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
+        }
         Self::check_not_a_step(task)?;
         if !task.can_be_retried() {
             return Err(ApiError::new(

@@ -70,6 +70,7 @@ impl Engine {
         self.waiting.clear_queue_deadline(id);
         self.unblock(id);
         self.hook_slots.dequeue(id);
+        self.workers.clear_affinity(id);
         self.db.get(id).into_iter().for_each(|task| self.start_conditions.dequeued(task));
         if self.waiting.end_delay(id) {
             return;

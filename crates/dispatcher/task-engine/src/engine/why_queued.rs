@@ -168,13 +168,15 @@ impl Engine {
         if let Some(reason) = self.why_held(now, need, task) {
             return reason;
         }
-        if eligible().any(|runner| runner.free() >= need.slots) {
+        if eligible().any(|runner| runner.free_for(need) >= need.slots) {
             return Explanation::without_hint("the task is about to be assigned");
         }
-        let slots: u64 = eligible().map(|runner| u64::from(runner.capacity.slots)).sum();
+        let slots: u64 = eligible().map(|runner| u64::from(runner.slots_for(need))).sum();
+        let noun =
+            if eligible().all(|runner| runner.uses_decision_slot(need)) { "decision slots" } else { "slots" };
         Explanation::new(
             format!(
-                "all {slots} slots of the workers for kind {kind:?} are busy; {}",
+                "all {slots} {noun} of the workers for kind {kind:?} are busy; {}",
                 self.tasks_ahead(task)
             ),
             Hint::AddWorkers,

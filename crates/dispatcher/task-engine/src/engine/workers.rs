@@ -17,7 +17,7 @@ mod window;
 use std::collections::BTreeSet;
 
 use attempts::{OpenSync, Sent, WorkerId};
-use placement::{Now, Seat};
+use placement::{Now, Occupancy, Seat};
 use proto::api::ApiError;
 use proto::level::Feature;
 use proto::worker::SyncRequest;
@@ -49,7 +49,7 @@ impl Engine {
 
     /// Returns true if a short delay of the request does not reduce throughput: no task can be waiting for
     /// its outcomes, and the worker's attempts and the queued tasks of its kinds together need at most half
-    /// of its slots.
+    /// of its slots. Decisions count even if they have slots of their own, which can only prevent a delay.
     pub fn can_postpone(&self, request: &SyncRequest) -> bool {
         let SyncRequest { kinds, slots, holding, ends, .. } = request;
         let queued = || kinds.iter().map(|kind| self.db.backlog_of(kind).queued).sum::<u64>();
@@ -82,16 +82,19 @@ impl Engine {
         let admission =
             self.workers.check_request(sync, &self.attempts, || self.require(Feature::Workers))?;
         let id = &sync.id.clone();
-        if let Admission::New { slots_used } = admission
-            && !self.fleet.add_worker(&id.name, id.incarnation, slots_used)
-        {
-            return Err(name_in_use(id));
+        if let Admission::New { slots_used } = admission {
+            let decisions = self.attempts.decisions_on(&id.name, id.incarnation);
+            if !self.fleet.add_worker(&id.name, id.incarnation, Occupancy { slots: slots_used, decisions }) {
+                return Err(name_in_use(id));
+            }
         }
         let Some(accepted) = self.workers.accept(now, sync, admission) else { return Ok(()) };
-        let Accepted { capacity, versions, holding, reports, ends, is_leaving, until } = accepted;
+        let Accepted { capacity, decision_slots, versions, holding, reports, ends, is_leaving, until } =
+            accepted;
         let withdrawals = self.fences.renew_lease(now, id);
         self.write_withdrawals(now, &id.name, withdrawals);
         self.fleet.offer_worker(&id.name, now.at, capacity);
+        self.fleet.set_decision_slots(&id.name, decision_slots, now.at);
         self.fleet.set_versions(&id.name, versions);
         if let Some(host) = sync.principal.as_deref().and_then(proto::worker::host_of) {
             self.share_drain(now, &host, &id.name);

@@ -36,6 +36,7 @@ fn attempts(change: impl FnOnce(&mut Open)) -> Attempts {
         retry_after_ms: None,
         sent: Sent::Accepted,
         slots: 1,
+        is_decision: false,
         missing: 0,
         overdue_at: None,
         overdue: false,

@@ -18,6 +18,7 @@ use super::{PROBLEMS_MAX, WorkerSync, Workers, one_line};
 #[derive(Debug)]
 pub(crate) struct Accepted {
     pub(crate) capacity: Capacity,
+    pub(crate) decision_slots: Option<u32>,
     /// The version of each workflow that the worker runs.
     pub(crate) versions: BTreeMap<String, u32>,
     pub(crate) holding: Vec<AttemptId>,
@@ -98,6 +99,7 @@ impl Workers {
                 labels: request.labels,
                 ..Capacity::default()
             },
+            decision_slots: request.decision_slots,
             versions: request.versions,
             holding: request.holding,
             reports: request.reports.into_iter().map(attempt_report).collect(),

@@ -207,7 +207,8 @@ included; with -o json, see \"omitted\" and \"warnings\".
 
 A run of a job resumes at its failed steps. A task on all nodes runs again only
 on the nodes where it has not succeeded. A workflow repeats its failed steps;
-with its ID, --dry-run lists them.
+with its ID, --dry-run lists them. A suspended workflow can be retried only with
+--force --from STEP, which cancels the repeated steps that are still unfinished.
 
 If a run would keep steps that precede a rollback, such as a dump, the command
 names them. On a terminal, it then waits 15 seconds unless --yes is set.")]

@@ -25,7 +25,8 @@ QUEUED counts the tasks that are ready to start or waiting for a retry. DEFERRED
 counts those that are waiting for their start time or a dependency. A worker
 shares its slots among its kinds. OLDEST is the age of the oldest queued task.
 DONE/MIN counts the tasks that succeeded in the last minute, and FAILED/MIN the
-attempts that failed.
+attempts that failed. DECISIONS shows the additional slots that a worker has for
+the decisions of workflows, if any worker has them.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"workers\": [WORKER…], \"total\", \"kinds\": [KIND…], \"oldest_result_ms\": age
@@ -33,7 +34,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
    \"outboxes\": [OUTBOX…], \"relays\"}
   WORKER  {\"worker\", \"principal\", \"state\": \"ready\"|\"draining\"|\"unresponsive\",
            \"kinds\": the first 16, \"kind_count\", \"labels\", \"slots\", \"used\",
-           \"last_seen_ms\": time since the last contact}
+           \"last_seen_ms\": time since the last contact; if it has them,
+           \"decision_slots\" and \"decision_slots_used\"}
   KIND    {\"kind\", \"workers\", \"slots\", \"queued\", \"running\", \"deferred\",
            \"oldest_ms\", \"succeeded_per_minute\", \"failed_per_minute\",
            \"paused\": {\"by\", \"reason\", \"at_ms\"} or null}

@@ -186,7 +186,7 @@ pub(super) fn result(task: &StepTask) -> String {
 /// Describes what a gate waits for, or the signal that it has received. `since_ms` is the time at which it opened.
 pub(crate) fn gate(gate: &Gate, state: TaskState, since_ms: u64) -> Option<String> {
     let until =
-        gate.wait_ms.map(|ms| format!(" until {}", date(since_ms.saturating_add(ms)))).unwrap_or_default();
+        proto::gate::deadline_ms(gate, since_ms).map(|ms| format!(" until {}", date(ms))).unwrap_or_default();
     match (proto::gate::event(gate), &gate.received) {
         // The value of a message says more.
         (_, Some(_)) if gate.topic.is_some() => None,

@@ -10,6 +10,7 @@ use crate::support::{Cluster, SOON, free_addresses};
 struct Worker<'a> {
     caller: Caller<'a>,
     seq: u64,
+    decision_slots: Option<u32>,
 }
 
 impl Worker<'_> {
@@ -17,7 +18,7 @@ impl Worker<'_> {
         self.seq += 1;
         let request = json!({
             "seq": self.seq, "name": "w", "kinds": ["shop.order", "shop.charge"], "slots": 1, "ends": ends,
-            "workflows": true,
+            "workflows": true, "decision_slots": self.decision_slots,
             "wait_ms": if ends.is_empty() { 1_000 } else { 0 },
         });
         self.caller.post(&format!("/v1/workers/{:032x}/sync", 1), request, 200).await
@@ -62,7 +63,7 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
     .await;
     let [app, other, worker, reader, ci] =
         [&app, &other, &worker, &reader, &ci].map(|(token, _)| Caller { address: &address, token });
-    let mut worker = Worker { caller: worker, seq: 0 };
+    let mut worker = Worker { caller: worker, seq: 0, decision_slots: None };
 
     let document = json!({ "kind": "shop.order", "worker": true, "workflow": true, "payload": "[7]" });
     let id = app.post("/v1/tasks", document, 201).await["id"].as_str().unwrap().to_owned();
@@ -114,6 +115,7 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
     worker.succeed(&start, decision("shop.charge")).await;
     let start = worker.next().await;
     assert_eq!((&start["step"]["step"], &start["workflow"]), (&json!("charge"), &Value::Null));
+    assert_eq!(start["step"]["cleanup"], Value::Null);
     worker.succeed(&start, json!({ "result": "1" })).await;
     let start = worker.next().await;
     let replay = &start["workflow"];
@@ -129,10 +131,49 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
     app.post(&format!("/v1/tasks/{id}/cancel"), json!({}), 200).await;
     worker.sync(&[json!({ "attempt": start["attempt"], "outcome": "cancelled" })]).await;
     let start = worker.next().await;
-    assert_eq!(start["step"]["step"], "refund");
+    assert_eq!((&start["step"]["step"], &start["step"]["cleanup"]), (&json!("refund"), &json!(true)));
     worker.succeed(&start, json!({})).await;
     assert_eq!(app.wait(&id).await["tasks"][0]["state"], "cancelled");
     let status = cluster.cli(&["job", "status", &id]).await.stdout;
     assert!(status.contains("refund (undoes shop.order)") && status.contains("paid/7"), "{status}");
     assert!(status.contains("1 on topic notes") && status.contains("stage=\"secret\""), "{status}");
+}
+
+#[tokio::test]
+async fn an_operator_inspects_wakes_and_repeats_a_sleep_until_a_point_in_time() {
+    let (token, rule) = token(&["app", "--work", "shop.*", "--submit", "shop.*"]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (access, address) = (dir.path().join("access.toml"), free_addresses(1).remove(0));
+    std::fs::write(&access, format!("operator = 'user:*'\n{rule}")).unwrap();
+    let cluster = Cluster::start_with(1, |config| {
+        config.set_quoted("http.listen", &address);
+        config.set_quoted("access.file", &access);
+    })
+    .await;
+    let caller = Caller { address: &address, token: &token };
+    let mut worker = Worker { caller, seq: 0, decision_slots: Some(3) };
+    let document = json!({ "kind": "shop.order", "worker": true, "workflow": true });
+    let id = caller.post("/v1/tasks", document, 201).await["id"].as_str().unwrap().to_owned();
+
+    let start = worker.next().await;
+    let list = cluster.cli(&["worker", "list"]).await.stdout;
+    assert!(list.contains("DECISIONS") && list.contains(" 0/1 ") && list.contains(" 1/3 "), "{list}");
+    let name = "taskd:timer:0:charge";
+    let until_ms = start["submitted_ms"].as_u64().unwrap() + 86_400_000;
+    let decision = json!({ "steps": [{ "name": name, "until_ms": until_ms }], "wait": { "all": [name] } });
+    worker.succeed(&start, json!({ "decision": decision })).await;
+    let run = caller.get(&format!("/v1/runs/{id}")).await;
+    assert_eq!(run["steps"][0]["tasks"][0]["gate"], json!({ "until_ms": until_ms }));
+    let status = cluster.cli(&["job", "status", &id]).await.stdout;
+    assert!(status.contains("sleeping until 2"), "{status}");
+
+    cluster.cli(&["task", "wake", &id, name]).await;
+    let start = worker.next().await;
+    assert_eq!(start["workflow"]["steps"][0]["state"], "succeeded");
+    worker
+        .sync(&[json!({ "attempt": start["attempt"], "outcome": "failed", "retry_after_ms": 60_000 })])
+        .await;
+    let retry = cluster.cli(&["task", "retry", "--force", "--from", name, &id]).await;
+    assert!(retry.stderr.contains("the workflow was retried"), "{}", retry.stderr);
+    assert_eq!(worker.next().await["workflow"]["steps"], json!([]));
 }

@@ -66,6 +66,7 @@ struct WireStep<'a> {
     signal: bool,
     topic: Option<String>,
     timeout_ms: Option<u64>,
+    until_ms: Option<u64>,
     digest: Option<u32>,
 }
 
@@ -169,18 +170,61 @@ fn parse_decision(json: &RawValue) -> Result<Decision, String> {
 }
 
 fn parse_step(
-    WireStep { name, task, sleep_ms, signal, topic, timeout_ms, digest }: WireStep<'_>,
+    WireStep { name, task, sleep_ms, signal, topic, timeout_ms, until_ms, digest }: WireStep<'_>,
 ) -> Result<NewStep, String> {
-    let work = match (task, sleep_ms, signal, topic) {
+    if until_ms.is_some() && (task.is_some() || sleep_ms.or(timeout_ms).is_some()) {
+        return Err(format!("step {name}: cannot combine until_ms with task, sleep_ms or timeout_ms"));
+    }
+    let mut work = match (task, sleep_ms, signal, topic) {
         (Some(task), None, false, None) => Work::Task(Box::new(parse_task(&name, task)?)),
         (None, Some(_), false, None) => Work::Gate(gate(None, sleep_ms)),
+        (None, None, false, None) if until_ms.is_some() => Work::Gate(gate(None, None)),
         (None, None, true, None) => Work::Gate(gate(Some(name.clone()), timeout_ms)),
         (None, None, false, Some(topic)) => Work::Gate(for_message(topic, timeout_ms)),
-        _ => return Err(format!("step {name}: expected exactly one of task, sleep_ms, signal and topic")),
+        _ => {
+            return Err(format!(
+                "step {name}: expected exactly one of task, sleep_ms, signal and topic, or only until_ms"
+            ));
+        }
     };
+    if let Work::Gate(gate) = &mut work {
+        gate.until_ms = until_ms;
+    }
     Ok(NewStep { name, work, digest })
 }
 
 fn parse_task(name: &str, json: &RawValue) -> Result<TaskSpec, String> {
     parse::step(json).map_err(|problem| format!("step {name}: {}", problem.detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(fields: &str) -> Result<Work, String> {
+        let json = format!(r#"{{"name": "a", {fields}}}"#);
+        parse_step(serde_json::from_str(&json).map_err(|error| error.to_string())?).map(|step| step.work)
+    }
+
+    #[test]
+    fn until_ms_is_a_sleep_or_a_timeout() {
+        let rows = [
+            (r#""until_ms": 7"#, gate(None, None)),
+            (r#""until_ms": 7, "signal": true"#, gate(Some("a".to_owned()), None)),
+            (r#""until_ms": 7, "topic": "t""#, for_message("t".to_owned(), None)),
+        ];
+        for (fields, mut expected) in rows {
+            expected.until_ms = Some(7);
+            assert_eq!(parse(fields), Ok(Work::Gate(expected)), "{fields}");
+        }
+    }
+
+    #[test]
+    fn until_ms_excludes_durations_and_tasks() {
+        for other in [r#""sleep_ms": 1"#, r#""signal": true, "timeout_ms": 1"#, r#""task": {"kind": "k"}"#] {
+            let error = parse(&format!(r#""until_ms": 7, {other}"#)).unwrap_err();
+            assert!(error.contains("cannot combine until_ms"), "{error}");
+        }
+        assert!(parse(r#""timeout_ms": 7"#).unwrap_err().contains("expected exactly one of"));
+    }
 }

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::fixture::{Shop, any, cleanup, decision, fail, name_of, outcomes, run, step, workflow};
+use super::fixture::{Shop, any, cleanup, decision, fail, name_of, outcomes, run, sleep, step, workflow};
 
 /// Completes a replay from the retained history, as the protocol specifies.
 fn merge(retained: Option<Replay>, mut new: Replay) -> Replay {
@@ -61,6 +61,20 @@ fn the_changes_add_up_to_the_history_that_a_new_leader_reads() {
         let ((merged, few), (complete, many)) = (histories(seed, true), histories(seed, false));
         assert_eq!(merged, complete, "seed {seed}");
         assert!(few * 4 < many, "seed {seed}: {few} of {many}");
+    }
+}
+
+#[test]
+fn a_decision_receives_one_step_however_long_the_history_is() {
+    let mut shop = Shop::new();
+    shop.submit(workflow());
+    for number in 0..200 {
+        // The timers of Python's asyncio have such names.
+        let name = format!("taskd:timer:{number}:charge");
+        shop.decide(Decision { cached: shop.replay().cursor.clone(), ..run(vec![sleep(&name, 0)]) });
+        if number >= 50 {
+            assert_eq!(outcomes(shop.replay()), format!("{name}=succeeded"));
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::api::ApiError;
 use proto::gate::{Signal, SignalReceipt, for_message, gate};
+use proto::job::{Resume, ResumePlan, StepAction};
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::{TaskError, WorkerEnd, WorkerOutcome, WorkerStart};
 use proto::workflow::{Cleanup, Continuation, Decision, Message, NewStep, Replay, Successor, Work};
@@ -117,6 +118,11 @@ pub(super) fn outcomes(replay: &Replay) -> String {
     steps.collect::<Vec<_>>().join(" ")
 }
 
+/// Returns the names of the steps that a retry repeats.
+pub(super) fn repeated(plan: &ResumePlan) -> Vec<&str> {
+    plan.steps.iter().filter(|step| step.action == StepAction::Run).map(|step| step.name.as_str()).collect()
+}
+
 pub(super) fn name_of(start: &WorkerStart) -> &str {
     start.step.as_ref().map_or("plain", |of| if of.step.is_empty() { "?" } else { &of.step })
 }
@@ -124,6 +130,10 @@ pub(super) fn name_of(start: &WorkerStart) -> &str {
 impl Shop {
     pub(super) fn new() -> Self {
         Self::with(|_| ())
+    }
+
+    pub(super) fn at_seventh_level() -> Self {
+        Self::with(|settings| settings.levels = levels(level::SEVENTH))
     }
 
     pub(super) fn with(change: impl FnOnce(&mut Settings)) -> Self {
@@ -262,6 +272,13 @@ impl Shop {
         self.leader.core.retry(self.leader.now(), &id.to_string()).map_err(|error| error.message)?;
         self.settle();
         Ok(())
+    }
+
+    /// Retries a workflow with options.
+    pub(super) fn resume(&mut self, id: TaskId, options: &Resume) -> Result<ResumePlan, String> {
+        let plan = self.leader.core.resume_run(self.leader.now(), &id.to_string(), options);
+        self.settle();
+        plan.map_err(|error| error.message)
     }
 
     pub(super) fn task(&self, id: TaskId) -> &Task {

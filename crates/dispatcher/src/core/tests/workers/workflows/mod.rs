@@ -1,7 +1,10 @@
 //! Workflows: decisions, steps, signals and suspension.
 
+mod affinity;
 mod cache;
 mod children;
+mod deadlines;
+mod decision_slots;
 mod endings;
 mod fixture;
 mod load;
@@ -9,6 +12,7 @@ mod messages;
 mod on_call;
 mod repairs;
 mod restarts;
+mod rewinds;
 mod send_or_start;
 mod space;
 mod storage;

@@ -1,21 +1,12 @@
 //! An operator's retries with options, and sleeps that end early.
 
-use proto::TaskId;
-use proto::job::{Resume, ResumePlan, StepAction};
+use proto::job::Resume;
 use proto::task::TaskState;
 use proto::workflow::Decision;
 
-use super::fixture::{Shop, any, cleanup, decision, fail, outcomes, run, signal, sleep, step, workflow};
-
-fn resume(shop: &mut Shop, id: TaskId, options: &Resume) -> Result<ResumePlan, String> {
-    let plan = shop.leader.core.resume_run(shop.leader.now(), &id.to_string(), options);
-    shop.settle();
-    plan.map_err(|error| error.message)
-}
-
-fn repeated(plan: &ResumePlan) -> Vec<&str> {
-    plan.steps.iter().filter(|step| step.action == StepAction::Run).map(|step| step.name.as_str()).collect()
-}
+use super::fixture::{
+    Shop, any, cleanup, decision, fail, outcomes, repeated, run, signal, sleep, step, workflow,
+};
 
 #[test]
 fn a_retry_repeats_the_failures_that_the_code_has_not_handled_despite_later_steps() {
@@ -26,7 +17,7 @@ fn a_retry_repeats_the_failures_that_the_code_has_not_handled_despite_later_step
     shop.decide(run(vec![step("mail")]));
     shop.succeed("mail", "1");
     shop.decide(Decision { unhandled: vec!["label".to_owned(), "insure".to_owned()], ..fail(Some("label")) });
-    let plan = resume(&mut shop, id, &Resume { dry_run: true, ..Resume::default() }).unwrap();
+    let plan = shop.resume(id, &Resume { dry_run: true, ..Resume::default() }).unwrap();
     assert_eq!((repeated(&plan), &plan.risk), (vec!["label", "insure"], &None));
     shop.retry(id).unwrap();
     assert_eq!(
@@ -43,7 +34,7 @@ fn a_retry_retains_the_failed_loser_of_a_race_but_repeats_a_failure_that_the_cod
     shop.succeed("pay-b", "1");
     ["pay-a", "ship", "mail"].into_iter().for_each(|name| shop.fail(name));
     shop.decide(Decision { unhandled: vec!["ship".to_owned()], seen: Some(3), ..fail(Some("ship")) });
-    let plan = resume(&mut shop, id, &Resume { dry_run: true, ..Resume::default() }).unwrap();
+    let plan = shop.resume(id, &Resume { dry_run: true, ..Resume::default() }).unwrap();
     assert_eq!(repeated(&plan), ["ship", "mail"]);
 }
 
@@ -63,21 +54,21 @@ fn a_forced_retry_continues_after_a_compensation_and_repeats_a_successful_cleanu
     assert!(shop.retry(id).unwrap_err().contains("--force --dry-run"));
 
     let forced = |from: &str| Resume { force: true, from: vec![from.to_owned()], ..Resume::default() };
-    assert!(resume(&mut shop, id, &forced("chrage")).unwrap_err().contains("has no step"));
-    let plan = resume(&mut shop, id, &Resume { dry_run: true, ..forced("charge") }).unwrap();
+    assert!(shop.resume(id, &forced("chrage")).unwrap_err().contains("has no step"));
+    let plan = shop.resume(id, &Resume { dry_run: true, ..forced("charge") }).unwrap();
     assert_eq!(
         (repeated(&plan), plan.risk.as_deref()),
         (vec!["charge", "ship", "undo"], Some("its cleanups have run"))
     );
     assert_eq!(shop.task(id).state(), TaskState::Failed);
-    assert_eq!(resume(&mut shop, id, &forced("charge")), Ok(plan));
+    assert_eq!(shop.resume(id, &forced("charge")), Ok(plan));
     shop.fail_over();
     assert_eq!((outcomes(shop.replay()).as_str(), shop.replay().forced), ("", true));
     shop.decide(run(vec![step("ship")]));
     shop.fail("ship");
     shop.decide(fail(Some("ship")));
     assert_eq!(shop.task(id).state(), TaskState::Failed);
-    resume(&mut shop, id, &forced("refund")).unwrap();
+    shop.resume(id, &forced("refund")).unwrap();
     shop.decide(fail(None));
     assert_eq!(shop.names(), "refund");
 }
