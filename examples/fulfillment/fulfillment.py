@@ -31,7 +31,7 @@ def transaction() -> Iterator[sqlite3.Connection]:
         yield db
 
 
-app = App("fulfillment", edition="0.6")
+app = App("fulfillment", edition="0.7")
 outbox = Outbox(app, connect)
 
 

@@ -8,7 +8,7 @@ import sys
 import store
 from taskd_worker import App, Fail, Handle, Retry, TaskFailed, chain, group
 
-app = App("orders", edition="0.6")
+app = App("orders", edition="0.7")
 app.on_startup(store.migrate)
 
 

@@ -109,18 +109,23 @@ def test_timers_are_durable_sleeps(tasks: Testing) -> None:
     assert submit(function).result() == ["done", 3700, True]
 
 
-def test_an_inserted_timer_does_not_rename_later_ones() -> None:
-    is_changed = False
-
+@pytest.mark.parametrize("order", ["ab", "ba"])
+def test_the_names_of_timers_do_not_depend_on_other_branches(order: str) -> None:
     async def function(flow: AsyncFlow) -> None:
-        if is_changed:
+        async def branch(name: str) -> None:
+            await flow.run(name, act.step())
             await asyncio.sleep(1)
-        await asyncio.wait_for(flow.run("charge", act.step()), 60)
+            await asyncio.sleep(1)
+
+        await asyncio.gather(branch("a"), branch("b"))
 
     leader = leader_of(function)
-    assert requested(leader.decide()) == ["charge", "taskd:timer:0:charge"]
-    is_changed = True
-    assert requested(leader_of(function).decide()) == ["taskd:timer:0"]
+    leader.decide()
+    for names in (order, [f"taskd:timer:0:{name}" for name in order]):
+        for name in names:
+            leader.finish(name)
+        decision = leader.decide()
+    assert requested(decision) == [f"taskd:timer:1:{name}" for name in order]
 
 
 def test_the_step_of_a_cancelled_wait_is_not_awaited() -> None:
@@ -320,12 +325,53 @@ def test_a_timer_advances_the_time_of_the_flow(tasks: Testing) -> None:
     assert submit(function).result() == 60
 
 
-def test_a_dropped_step_still_names_its_timer() -> None:
-    async def function(flow: AsyncFlow) -> None:
-        flow.drop("old")
+@pytest.mark.parametrize("change", ["drop", "unknown drop", "new step", "no timeout"])
+def test_a_deployment_never_revives_an_expired_wait(change: str) -> None:
+    async def function(flow: AsyncFlow, change: str = "") -> str:
+        if change == "drop":
+            flow.drop("old")
+        else:
+            await flow.run("old", act.step())
         await asyncio.sleep(60)
+        if change == "unknown drop":
+            flow.drop("unknown")
+        if change == "new step":
+            flow.start("new", act.step())
+        try:
+            await asyncio.wait_for(flow.signal("approval"), None if change == "no timeout" else 60)
+        except asyncio.TimeoutError:
+            return "expired"
+        return "approved"
 
-    assert requested(leader_of(function).decide()) == ["taskd:timer:0:old"]
+    leader = leader_of(function)
+    for name in ("old", "taskd:timer:0:old", "taskd:timer:0:approval"):
+        assert name in requested(leader.decide())
+        leader.finish(name)
+    leader.finish("approval")
+    leader.payload = f'{{"args":["{change}"]}}'
+    end = leader.attempt()
+    if "drop" in change:
+        assert end["decision"]["outcome"] == {"result": '"expired"'}
+    else:
+        assert "has not reached the recorded step 'taskd:timer:0:approval'" in end["error"]["message"]
+
+
+async def skips(flow: AsyncFlow) -> None:
+    flow.run("charge", act.step())
+
+
+async def approves(flow: AsyncFlow) -> None:
+    if flow.signal("approval", timeout="1d"):
+        await flow.run("refund", act.step())
+
+
+async def rejects(flow: AsyncFlow) -> bool:
+    return not flow.start_signal("approval").result()
+
+
+@pytest.mark.parametrize("function", [skips, approves, rejects])
+def test_a_forgotten_await_suspends_the_workflow(function: Any) -> None:
+    assert "has no effect without `await`" in leader_of(function).attempt()["error"]["message"]
 
 
 @needs_task_groups
@@ -421,3 +467,16 @@ def test_a_finalizer_adds_no_task(tasks: Testing) -> None:
 
     submit(function).result()
     assert calls == []
+
+
+def test_a_repeated_step_has_a_new_timeout() -> None:
+    async def function(flow: AsyncFlow) -> Any:
+        return await asyncio.wait_for(flow.run("ask", act.step()), 60)
+
+    leader = leader_of(function)
+    for name in requested(leader.decide()):
+        leader.finish(name)
+    del leader.journal.finished["ask"]
+    assert requested(leader.decide()) == ["ask", "taskd:timer:1:ask"]
+    leader.finish("ask", 7)
+    assert leader.decide()["outcome"] == {"result": "7"}

@@ -155,7 +155,7 @@ export async function checkReplay(
 
 /** Fails the step of a workflow that could not decode its result. A retry would repeat the step's effect. */
 function checkStepResult({ kind, step }: Start, text: string | undefined, codec: Codec | undefined): void {
-  if (step?.workflow === undefined || step.cleanup || step.undoes !== undefined) return;
+  if (step?.workflow === undefined || step.undoes !== undefined) return;
   const problem = decodingProblem(text, codec);
   if (problem)
     throw new Fail(`the task ${kind} returned a result that its workflow cannot decode: ${problem}`);

@@ -338,7 +338,8 @@ function resultOf<R>(start: () => Pending<R>): Promise<R> {
 }
 
 function checkWaitOptions(subject: string, options: object): void {
-  if (Object.keys(options).some((option) => option !== "timeout") || typeof options !== "object")
+  const isOptions = typeof options === "object" && !types.isDate(options);
+  if (Object.keys(options).some((option) => option !== "timeout") || !isOptions)
     throw new TypeError(`${subject}: expected options such as { timeout: "7d" }`);
 }
 

@@ -69,8 +69,7 @@ export interface Start {
     workflow?: string;
     step: string;
     index?: number;
-    /** True for the cleanup of a workflow. Nodes before release 0.7 set only `undoes`. */
-    cleanup?: boolean;
+    /** Set for a cleanup. */
     undoes?: string;
     /** The lowest version of each workflow kind with which a worker may run the task. */
     versions?: Versions;

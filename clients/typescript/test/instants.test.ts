@@ -77,3 +77,10 @@ it("prefers a stored signal and an unread message to a timeout that has passed",
   await handle.send("chat", 2);
   assert.deepEqual(await handle.result(), [1, 2]);
 });
+
+it("rejects a Date in place of the options of a wait", async () => {
+  const app = new App("shop");
+  const workflow = app.workflow("flow", (flow) => flow.signal("approval", new Date(0) as never));
+  app.testing();
+  await assert.rejects((await workflow.submit()).result(), /expected options/);
+});

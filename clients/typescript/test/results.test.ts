@@ -80,7 +80,7 @@ describe("a recorded result", () => {
     });
     state.isValid = () => false;
     await handle.signal("go");
-    const hint = `run the step again with \`taskd task retry --force --from 'ada'\\''s date' ${handle.id}\``;
+    const hint = `repeat the step and all later ones (--dry-run lists them) with \`taskd task retry --force --from 'ada'\\''s date' ${handle.id}\``;
     const expected = `step "ada's date" (the date is too early): deploy code that accepts it, or ${hint}`;
     await assert.rejects(handle.result(), ({ message }: Error) => message.includes(expected));
   });

@@ -4,7 +4,6 @@
 //! fields, so later releases can add optional ones. None of the types is stored, except [`TaskError`].
 
 mod relay;
-mod step;
 
 use std::collections::BTreeMap;
 
@@ -314,8 +313,8 @@ pub struct WorkerStart {
     /// The schedule and the tick that created the task or its run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<Origin>>,
-    /// The run and the step that the task belongs to. In JSON, a workflow's cleanup also has `"cleanup": true`.
-    #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "step::serialize")]
+    /// The run and the step that the task belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<Box<StepOf>>,
     /// True if the attempt must not share its process with another one. Not set by releases before 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -4,7 +4,7 @@ import json
 
 from taskd_worker import App
 
-app = App("examples.python", edition="0.6")
+app = App("examples.python", edition="0.7")
 
 
 def call(service: str, key: list[str | int], request: object = None) -> None:

@@ -4,7 +4,7 @@ import { appendFile } from "node:fs/promises";
 
 import { App } from "taskd-worker";
 
-export const app = new App("examples.typescript", { edition: "0.6" });
+export const app = new App("examples.typescript", { edition: "0.7" });
 
 /**
  * Appends a request to `calls.jsonl`.

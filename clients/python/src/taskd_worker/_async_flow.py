@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
+import functools
+import sys
 import zlib
 from collections.abc import Callable, Coroutine, Generator, Iterable
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, TypeVar, cast, overload
 
 from ._flow import BaseFlow, Encode, Flow, Pending, Time
 from ._graph import Step
 from ._replay.async_replay import AsyncReplay
+from ._replay.blocks import is_result_unused
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+
+def _awaited(method: Method) -> Method:
+    """Rejects the plain forms of a forgotten `await`, which would skip a step or an approval."""
+
+    @functools.wraps(method)
+    def call(self: AsyncFlow | AsyncPending[Any], /, *args: Any, **kwargs: Any) -> Any:
+        if is_result_unused(sys._getframe(1)):
+            self._replay.abort(RuntimeError(f"{method.__name__}() has no effect without `await`"))
+        return method(self, *args, **kwargs)
+
+    return cast(Method, call)
 
 
 class AsyncPending(Generic[R_co]):
@@ -33,6 +49,7 @@ class AsyncPending(Generic[R_co]):
     def __await__(self) -> Generator[Any, None, R_co]:
         return self.result().__await__()
 
+    @_awaited
     async def result(self) -> R_co:
         """Waits for the step and returns its result. Raises `TaskFailed` or `SignalTimeout`."""
         await self._replay.until_all([self.name])
@@ -48,6 +65,7 @@ class AsyncFlow(BaseFlow):
         super().__init__(replay, encode)
         self._flow = Flow(replay, encode)
 
+    @_awaited
     async def run(self, name: str, step: Step[R]) -> R:
         """Runs a task or a workflow as a step, and returns its result. Raises `TaskFailed`."""
         return await self.start(name, step).result()
@@ -56,6 +74,7 @@ class AsyncFlow(BaseFlow):
         """Starts a task or a workflow as a step without waiting for it."""
         return AsyncPending(self._replay, self._flow.start(name, step))
 
+    @_awaited
     async def sleep(self, name: str, duration: Time) -> None:
         """Waits for a duration or until an aware `datetime`, without occupying a worker."""
         await self.start_sleep(name, duration).result()
@@ -64,6 +83,7 @@ class AsyncFlow(BaseFlow):
         """Starts a sleep without waiting for it."""
         return AsyncPending(self._replay, self._flow.start_sleep(name, duration))
 
+    @_awaited
     async def signal(self, name: str, *, timeout: Time | None = None) -> Any:
         """Waits for a signal, which may already have arrived, and returns its value.
 
@@ -75,6 +95,7 @@ class AsyncFlow(BaseFlow):
         """Starts the wait for a signal without blocking the workflow."""
         return AsyncPending(self._replay, self._flow.start_signal(name, timeout=timeout))
 
+    @_awaited
     async def receive(self, name: str, topic: str, *, timeout: Time | None = None) -> Any:
         """Waits for the oldest unread message of a topic, and returns its value. Raises `MessageTimeout`."""
         return await AsyncPending(self._replay, self._flow._start_receive(name, topic, timeout)).result()
@@ -83,6 +104,7 @@ class AsyncFlow(BaseFlow):
         """Returns a wait for a message. It takes a message only while the workflow waits for it."""
         return AsyncPending(self._replay, self._flow.start_receive(name, topic))
 
+    @_awaited
     async def all(self, steps: Iterable[AsyncPending[R]]) -> list[R]:
         """Waits until all steps have finished, and returns their results in order.
 
@@ -92,6 +114,7 @@ class AsyncFlow(BaseFlow):
         await self._replay.until_all([member.name for member in members])
         return self._flow.all(member._pending for member in members)
 
+    @_awaited
     async def first(self, steps: Iterable[AsyncPending[R]]) -> AsyncPending[R]:
         """Returns the step that finishes first, even if it fails. The others run until the workflow ends."""
         members = self._race(steps, AsyncPending)

@@ -67,8 +67,8 @@ class Pending(Generic[R_co]):
     def _undecodable(self, error: TypeError) -> str:
         repair = f"taskd task retry --force --from {shlex.quote(self.name)} {self._replay.history.id}"
         return (
-            f"{_json.shortened(str(error), 200)}; deploy code that accepts the recorded result, or run the "
-            f"step again with `{repair}`"
+            f"{_json.shortened(str(error), 200)}; deploy code that accepts the recorded result, or repeat "
+            f"the step and all later ones (--dry-run lists them) with `{repair}`"
         )
 
 

@@ -30,7 +30,7 @@ export function undecodableResult({ name, kind }: StepRecord, run: string, cause
   const from = `--from${name.startsWith("-") ? "=" : " "}${shellQuoted(name)}`;
   const hint = EVENT_KINDS.includes(kind)
     ? "deploy code that accepts it"
-    : `deploy code that accepts it, or run the step again with \`taskd task retry --force ${from} ${run}\``;
+    : `deploy code that accepts it, or repeat the step and all later ones (--dry-run lists them) with \`taskd task retry --force ${from} ${run}\``;
   // The cluster cuts off the end of a long message.
   const room = MESSAGE_BYTES_MAX - Buffer.byteLength(`${subject} (): ${hint}`);
   const reason = shorten(describeError(cause).message, Math.max(room, 16));

@@ -43,7 +43,7 @@ export interface Final {
  */
 export interface Role {
   step: string;
-  cleanup?: boolean;
+  undoes?: string;
 }
 
 /**
@@ -273,7 +273,7 @@ export class Run {
     const [cleanup] = index < 0 ? [] : cleanups.splice(index, 1);
     if (cleanup) {
       const { name, task } = cleanup;
-      this.#submitStep({ step: name, cleanup: true }, task, ({ state, error }) => {
+      this.#submitStep({ step: name, undoes: name }, task, ({ state, error }) => {
         const message = `cleanup ${name} failed: ${error?.message ?? state}`;
         if (state !== "succeeded") this.#cleanupErrors.push({ ...error, message });
         this.#cleanUp(this.#outcome as Final);

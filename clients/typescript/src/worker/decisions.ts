@@ -7,6 +7,8 @@ import { Histories, historyMissing, isWaiting, merge } from "./histories.js";
 
 const PARKED_MAX = 1000;
 const PARKED_MS_MAX = 600_000;
+/** The memory that a parked function retains for each of its steps, such as promises and branches. */
+const STEP_BYTES = 2000;
 
 /** A function is retained only together with its history, which it needs if it cannot be resumed. */
 export class Decisions {
@@ -34,7 +36,8 @@ export class Decisions {
     const outcome = await runtime.execute(start, controls, undefined, this.#isEnabled ? parking : undefined);
     if (!isWaiting(outcome)) return outcome;
     if (parking.parked && !controls.isAborted) {
-      if (this.#histories.retain(history, inputBytes(start))) this.#park(history.run, parking.parked);
+      const functionBytes = inputBytes(start) + STEP_BYTES * history.finishedCount;
+      if (this.#histories.retain(history, functionBytes)) this.#park(history.run, parking.parked);
     } else if (history.cursor !== undefined) {
       this.#histories.retain(history);
     }

@@ -27,6 +27,10 @@ export class MergedHistory {
     return this.#latest.run;
   }
 
+  get finishedCount(): number {
+    return this.#finished.length;
+  }
+
   get cursor(): string | undefined {
     return this.#latest.cursor;
   }

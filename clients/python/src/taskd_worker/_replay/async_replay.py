@@ -147,7 +147,7 @@ class AsyncReplay(Replay):
     def drop(self, name: str) -> None:
         super().drop(name)
         self._receivers.pop(name, None)
-        if name not in self._claimed:
+        if name in self.history.kinds and name not in self._claimed:
             self._timers.note_name(name)
 
     def outside(self, function: Callable[[], T]) -> T:
@@ -183,9 +183,13 @@ class AsyncReplay(Replay):
                     self._cancel_branches()
                 elif self._main.done() and not loop.tasks:
                     break
-                elif not (self._timers.start() or self._scheduler.deliver()):
-                    if self._park():
-                        return None
+                elif self._timers.start():
+                    continue
+                elif name := self._scheduler.deliver():
+                    self._timers.note_delivery(name)
+                elif self._park():
+                    return None
+                else:
                     break
         if self._error:
             raise self._error

@@ -2,7 +2,6 @@
 
 A replay that adds a step or a cleanup, or that ends the workflow, must reach every recorded step and cleanup.
 Values are exempt, because a retry of a workflow retains those that follow the steps that it removes.
-Timers are exempt, because the function does not choose their names.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 
 from .._log import logger
-from .decision import TIMER_PREFIX
 
 # Bounds the steps that a warning names.
 _NAMES_MAX = 10
@@ -32,7 +30,7 @@ class Audit:
 
     def begin(self, recorded: Iterable[str]) -> None:
         """Starts a decision, which must also reach these steps and cleanups."""
-        self._unreached.update((name, None) for name in recorded if not name.startswith(TIMER_PREFIX))
+        self._unreached.update(dict.fromkeys(recorded))
         self._first_effect: tuple[str, TracebackType | None] | None = None
 
     def reach(self, name: str) -> None:

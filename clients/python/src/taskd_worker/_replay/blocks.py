@@ -1,4 +1,4 @@
-"""Finds the `with`, `except` and `finally` blocks around a call in the bytecode."""
+"""Inspects the bytecode around a call: its `with`, `except` and `finally` blocks, and its result."""
 
 from __future__ import annotations
 
@@ -60,6 +60,15 @@ def blocks_around(code: CodeType, call: int, only_flags: bool) -> list[Block]:
             )
             blocks.append(Block(handler, skipped=tuple(skipped)))
     return blocks
+
+
+def is_result_unused(frame: FrameType) -> bool:
+    """Returns true if the frame discards the result of its current call, or only tests its truth."""
+    code, offset = frame.f_code.co_code, frame.f_lasti + 2
+    while dis.opname[code[offset]] in ("CACHE", "EXTENDED_ARG"):
+        offset += 2
+    name = dis.opname[code[offset]]
+    return name in ("POP_TOP", "TO_BOOL", "UNARY_NOT") or name.endswith(("IF_FALSE", "IF_TRUE"))
 
 
 def _body(ops: list[dis.Instruction], handler: int) -> Iterator[dis.Instruction]:

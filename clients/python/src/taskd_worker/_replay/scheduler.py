@@ -55,11 +55,11 @@ class Scheduler:
         self.add(Wait(mode, names, is_over, lambda: future.set_result(None), future.cancelled))
         await future
 
-    def deliver(self) -> bool:
-        """Delivers the next outcome. Returns false at the end of the history."""
+    def deliver(self) -> str | None:
+        """Delivers the next outcome and returns its name, unless the history has ended."""
         history = self._history
         if self._position == len(history.order):
-            return False
+            return None
         name = history.order[self._position]
         self._position += 1
         history.advance_to(name)
@@ -70,7 +70,7 @@ class Scheduler:
                 if wait.is_over():
                     wait.names.clear()
                     wait.wake()
-        return True
+        return name
 
     def open_waits(self) -> list[Wait]:
         self._waits = [wait for wait in self._waits if wait.names and not wait.is_cancelled()]

@@ -47,6 +47,17 @@ pub(super) fn next_round(
         )));
     }
     // The workflow's timeout keeps counting from its start.
-    let record = RunRecord { started_ms: history.record.started_ms, ..forced_record(history.record, &steps) };
+    let mut record =
+        RunRecord { started_ms: history.record.started_ms, ..forced_record(history.record, &steps) };
+    // The arguments of a later child may derive from a repeated result, so it starts anew instead of resuming.
+    for step in &steps {
+        let order = step.task.order();
+        let must_resume = from.iter().any(|name| name == step.name) || step.failed_cleanups().is_some();
+        if !must_resume && record.resumed.contains(&order) {
+            record.resumed.retain(|resumed| *resumed != order);
+            record.replaced.push(order);
+        }
+    }
+    record.replaced.sort_unstable();
     Ok((describe(history, &steps, true), record))
 }

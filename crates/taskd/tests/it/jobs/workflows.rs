@@ -115,7 +115,7 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
     worker.succeed(&start, decision("shop.charge")).await;
     let start = worker.next().await;
     assert_eq!((&start["step"]["step"], &start["workflow"]), (&json!("charge"), &Value::Null));
-    assert_eq!(start["step"]["cleanup"], Value::Null);
+    assert_eq!(start["step"]["undoes"], Value::Null);
     worker.succeed(&start, json!({ "result": "1" })).await;
     let start = worker.next().await;
     let replay = &start["workflow"];
@@ -131,7 +131,7 @@ async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_
     app.post(&format!("/v1/tasks/{id}/cancel"), json!({}), 200).await;
     worker.sync(&[json!({ "attempt": start["attempt"], "outcome": "cancelled" })]).await;
     let start = worker.next().await;
-    assert_eq!((&start["step"]["step"], &start["step"]["cleanup"]), (&json!("refund"), &json!(true)));
+    assert_eq!((&start["step"]["step"], &start["step"]["undoes"]), (&json!("refund"), &json!("shop.order")));
     worker.succeed(&start, json!({})).await;
     assert_eq!(app.wait(&id).await["tasks"][0]["state"], "cancelled");
     let status = cluster.cli(&["job", "status", &id]).await.stdout;

@@ -160,7 +160,9 @@ fn an_unfinished_child_has_to_be_cancelled_first() {
     let child: TaskId = child.parse().unwrap();
     shop.cancel(child);
     shop.resume(id, &from("ask")).unwrap();
-    assert_eq!(shop.task(child).state(), TaskState::Running);
+    // Its arguments may derive from the removed result, so the next decision must add it again.
+    assert_eq!(shop.task(child).state(), TaskState::Cancelled);
+    assert!(shop.replay().steps.iter().all(|step| step.name != "child"));
 }
 
 #[test]
