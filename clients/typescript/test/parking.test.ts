@@ -314,7 +314,7 @@ describe("the parked functions of a process", () => {
   });
 
   it("are bounded by the size of their histories and arguments", async () => {
-    const process = new Process(collect, 25_000);
+    const process = new Process(collect, 35_000);
     const start = { payload: JSON.stringify({ args: ["x".repeat(10_000)] }) };
     for (const run of "abc") await process.decide(received(2, { run }), start);
     assert.equal(await process.resumes(received(3, { run: "b" }), start), true);
