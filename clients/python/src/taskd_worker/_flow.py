@@ -65,7 +65,9 @@ class Pending(Generic[R_co]):
         return value
 
     def _undecodable(self, error: TypeError) -> str:
-        repair = f"taskd task retry --force --from {shlex.quote(self.name)} {self._replay.history.id}"
+        # A separate argument that starts with a hyphen would be an option.
+        option = ("--from=" if self.name.startswith("-") else "--from ") + shlex.quote(self.name)
+        repair = f"taskd task retry --force {option} {self._replay.history.id}"
         return (
             f"{_json.shortened(str(error), 200)}; deploy code that accepts the recorded result, or repeat "
             f"the step and all later ones (--dry-run lists them) with `{repair}`"

@@ -25,6 +25,7 @@ mod ledger;
 mod messages;
 mod plan;
 mod published;
+mod races;
 mod replay;
 mod restart;
 mod retry;

@@ -14,6 +14,7 @@ use task_store::RunRecord;
 use super::ending::failed_step;
 use super::history::{History, Step};
 use super::plan::required_cleanups;
+use super::races::Reopened;
 use super::rewind;
 use crate::Runs;
 
@@ -172,9 +173,10 @@ impl Runs {
             )));
         }
         if options.force && !options.from.is_empty() && history.run.state() == TaskState::Running {
-            let (plan, record) = rewind::next_round(engine, &history, &options.from)?;
+            let (plan, record, races) = rewind::next_round(engine, &history, &options.from)?;
             if !options.dry_run {
                 self.due.insert((history.run.order(), id));
+                races.store(engine, id);
                 engine.annotate(id, Annotation::Round(Box::new(record)));
             }
             return Ok(plan);
@@ -186,8 +188,10 @@ impl Runs {
         }
         let unblocked = RunRecord { retry_refusal: None, ..history.record.clone() };
         let next = forced_record(&unblocked, &steps);
+        let races = Reopened::new(&history, &steps, &options.from);
         engine.annotate(id, Annotation::Round(Box::new(unblocked)));
         engine.retry(now, id)?;
+        races.store(engine, id);
         self.observe(engine);
         if options.force {
             engine.annotate(id, Annotation::Round(Box::new(next)));

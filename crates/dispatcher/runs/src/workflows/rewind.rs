@@ -1,6 +1,6 @@
 //! Forced retries of suspended workflows, which remove recorded steps that the code cannot replay.
 //!
-//! The workflow keeps running, so no cleanup starts. Such a retry stores only the record of the next round. That
+//! The workflow keeps running, so no cleanup starts. Such a retry stores the record of the next round. That
 //! makes the pending decision obsolete and invalidates all cursors, and [`plan`](super::plan::plan) then stops
 //! the obsolete tasks under any leader.
 
@@ -14,10 +14,11 @@ use task_store::{RunRecord, Task};
 
 use super::ending::ending;
 use super::history::History;
+use super::races::Reopened;
 use super::retry::{describe, forced_record, forced_steps};
 
-/// Returns the plan and the record of a round in which a running workflow repeats the steps in `from`, and
-/// those that started after them.
+/// Returns the plan, the record and the races of a round in which a running workflow repeats the steps in
+/// `from`, and those that started after them.
 ///
 /// # Errors
 /// The workflow is not suspended, the cluster's level is too low, or a step cannot be repeated.
@@ -25,7 +26,7 @@ pub(super) fn next_round(
     engine: &Engine,
     history: &History<'_>,
     from: &[String],
-) -> Result<(ResumePlan, RunRecord), ApiError> {
+) -> Result<(ResumePlan, RunRecord, Reopened), ApiError> {
     let id = history.run.id();
     let conflict =
         |reason| ApiError::new(ApiErrorKind::Conflict, format!("cannot retry workflow {id}: {reason}"));
@@ -59,5 +60,5 @@ pub(super) fn next_round(
         }
     }
     record.replaced.sort_unstable();
-    Ok((describe(history, &steps, true), record))
+    Ok((describe(history, &steps, true), record, Reopened::new(history, &steps, from)))
 }

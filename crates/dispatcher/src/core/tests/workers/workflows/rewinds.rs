@@ -7,7 +7,8 @@ use proto::worker::WorkerOutcome;
 use proto::workflow::{Decision, NewStep};
 
 use super::fixture::{
-    Shop, any, child, cleanup, decision, outcomes, repeated, run, signal, step, succeed, workflow,
+    Shop, any, child, cleanup, decision, fail, outcomes, repeated, run, signal, sleep, step, succeed,
+    workflow,
 };
 
 fn from(step: &str) -> Resume {
@@ -73,6 +74,41 @@ fn the_step_and_its_successors_are_repeated_without_a_cleanup() {
     shop.decide(succeed("5"));
     shop.succeed("undo", "null");
     assert_eq!(shop.task(id).state(), TaskState::Succeeded);
+}
+
+#[test]
+fn a_race_that_a_later_step_has_won_is_decided_again() {
+    for is_finished in [false, true] {
+        let mut shop = Shop::at_seventh_level();
+        let id = shop.submit(workflow());
+        shop.decide(decision(vec![step("ask"), step("rival")], any(&["ask", "rival"])));
+        shop.succeed("ask", "1");
+        let mut second = decision(vec![signal("approved", None), sleep("timeout", 1_000)], any(&["timeout"]));
+        second.registers.values.insert("first:own".to_owned(), r#""ask""#.to_owned());
+        shop.decide(second);
+        shop.pass(2_000);
+        let mut third = run(vec![step("reject")]);
+        for (name, value) in [("first:later", "timeout"), ("first:later:after", "rival"), ("text", "timeout")]
+        {
+            third.registers.values.insert(name.to_owned(), format!("{value:?}"));
+        }
+        shop.decide(third);
+        shop.succeed("reject", "1");
+        if is_finished {
+            shop.decide(fail(None));
+        } else {
+            suspend(&mut shop);
+        }
+        shop.resume(id, &from("ask")).unwrap();
+        assert_eq!(Vec::from_iter(shop.replay().values.keys()), ["first:own", "text"]);
+
+        let mut again = decision(vec![step("ask")], any(&["ask"]));
+        again.registers.values.insert("first:later".to_owned(), r#""approved""#.to_owned());
+        shop.decide(again);
+        shop.fail_over();
+        shop.succeed("ask", "2");
+        assert_eq!(shop.replay().values["first:later"], r#""approved""#);
+    }
 }
 
 #[test]
