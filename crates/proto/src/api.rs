@@ -41,6 +41,7 @@ use crate::search::Conditions;
 use crate::status::ClusterStatus;
 use crate::task::{TaskSpec, TaskView};
 use crate::token::TokenList;
+use crate::value::{MissingValues, Part, Reference, Upload, UploadStep, ValueId};
 use crate::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
 use crate::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList, WorkerStart,
@@ -534,4 +535,21 @@ declare_api! {
         task(id) = Other("replayed"), audit = None, denied = on([id])
     )]
     async fn replay(via: Via, id: String) -> Result<Box<WorkerStart>, ApiError>;
+
+    /// Begins, continues, finishes or aborts the upload of a [large value](crate::value). Repeating the call
+    /// is safe.
+    #[rpc(UploadValue, need = Upload, since = Cluster(Feature::LargeValues), leader = Read, audit = None)]
+    async fn upload_value(via: Via, step: Box<UploadStep>) -> Result<Upload, ApiError>;
+
+    /// Stores one part of an open upload durably. Repeating the call is safe.
+    #[rpc(WriteValue, need = Upload, since = Node(7), audit = None)]
+    async fn write_value(via: Via, id: ValueId, index: u32, part: Part) -> Result<(), ApiError>;
+
+    /// Returns one part of a large value. The caller verifies the digest. Works without a leader.
+    #[rpc(ReadValue, need = Download, since = Node(7), audit = None)]
+    async fn read_value(via: Via, reference: Box<Reference>, index: u32) -> Result<Part, ApiError>;
+
+    /// Returns the retained tasks whose large values the storage lacks. The first page lists the storage.
+    #[rpc(MissingValues, need = Operate, since = Leader(7, "check large values"), leader = Archive, audit = None)]
+    async fn missing_values(via: Via, after: Option<TaskId>) -> Result<MissingValues, ApiError>;
 }

@@ -60,6 +60,8 @@ pub struct ArchiveStatus {
     pub gaps: Vec<Gap>,
     /// The clusters from which this one was restored. Their history is readable.
     pub predecessors: Vec<Predecessor>,
+    /// The space that large values occupy. Set only by a leader that can store them.
+    pub values: Option<crate::value::ValuesStatus>,
 }
 
 /// A period in which data was deleted before it could be archived.

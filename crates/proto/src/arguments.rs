@@ -5,11 +5,14 @@
 //! | a command | `backup --full /srv` |
 //! | `{"args": [7, ["a"]], "kwargs": {"to": "Zo\u00eb"}}` | `7, [a], to=Zoë` |
 //! | other JSON, such as the parameters of a run | `volume=v2` |
+//! | a reference to a large value | the reference's preview |
 //! | anything else | the payload itself |
 //!
-//! **Invariant:** the text contains no environment variable, secret or input of a command, and no header of a worker task.
+//! **Invariant:** the text contains no environment variable, secret or input of a command, no header of a
+//! worker task, and no reference.
 
 mod exact;
+mod head;
 
 use std::collections::BTreeMap;
 
@@ -17,6 +20,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 pub use self::exact::Exact;
+pub(crate) use self::head::of_head;
+pub use self::head::stated_version;
 use crate::task::TaskSpec;
 use crate::workflow::is_decision;
 
@@ -42,6 +47,11 @@ pub fn preview(spec: &TaskSpec, payload: &[u8]) -> Option<String> {
     if str::from_utf8(payload).is_err() {
         return Some(size_preview(payload.len() as u64));
     }
+    if let Some(reference) = crate::value::of_payload(spec, payload) {
+        return Some(
+            format!("{} {}", reference.preview(), size_preview(reference.bytes)).trim_start().to_owned(),
+        );
+    }
     let beginning = render(spec, payload, (PREVIEW_CHARS_MAX + 1) * size_of::<char>());
     let text = text::shorten_chars(&beginning, PREVIEW_CHARS_MAX);
     (!text.is_empty()).then_some(text)
@@ -57,6 +67,9 @@ const DISCARDED: &str = " bytes discarded)";
 
 /// Returns the text that replaces the discarded payload of a workflow's step. It begins with the preview.
 pub fn placeholder(spec: &TaskSpec, payload: &[u8]) -> String {
+    if let Some(reference) = crate::value::of_payload(spec, payload) {
+        return format!("{} ({}{DISCARDED}", reference.preview(), reference.bytes);
+    }
     format!("{} ({}{DISCARDED}", preview(spec, payload).unwrap_or_default(), payload.len())
 }
 
@@ -94,6 +107,8 @@ fn render(spec: &TaskSpec, payload: &[u8], bytes_max: usize) -> String {
         if let Ok(command) = serde_json::from_slice::<Command>(payload) {
             line.push(&command.argv.join(" "));
         }
+    } else if let Some(reference) = crate::value::of_payload(spec, payload) {
+        line.push(reference.preview());
     } else if let Ok(fields) = serde_json::from_slice(payload) {
         line.push_fields(&fields, spec.rules().worker);
     } else if let Ok(json) = serde_json::from_slice::<&RawValue>(payload) {

@@ -58,6 +58,7 @@ pub fn of_task(spec: &TaskSpec) -> Option<Feature> {
     let rules = spec.rules();
     let has_timing = rules.jitter_ms.or(rules.stop_grace_ms).or(rules.warn_after_ms).is_some();
     let features = [
+        (crate::value::of_payload(spec, &spec.payload).is_some(), Feature::LargeValues),
         (rules.fifo, Feature::Fifo),
         (rules.worker && rules.disconnect_tolerance_ms.is_some(), Feature::WorkerTolerance),
         (

@@ -50,6 +50,7 @@ pub mod search;
 pub mod status;
 pub mod task;
 pub mod token;
+pub mod value;
 pub mod vip;
 pub mod worker;
 pub mod workflow;
@@ -58,7 +59,7 @@ pub use ids::{
     AttemptId, ClusterId, Epoch, FencingToken, Grant, Incarnation, InvalidId, NodeId, ScheduleId, TaskId,
 };
 
-/// The maximum size of a task's payload, in bytes. Keep larger data on shared storage.
+/// The maximum size of a task's payload, in bytes. A worker task can have a [large value](value) instead.
 pub const PAYLOAD_BYTES_MAX: usize = 256 * 1024;
 
 /// The maximum number of tasks that a client submits in one request.

@@ -126,6 +126,12 @@ pub struct SyncRequest {
     /// The schedules that the worker declares. They cannot be removed while it is connected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<crate::schedule::ScheduleName>,
+    /// True if the worker transfers large values. Otherwise it receives no start that contains a reference.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub references: bool,
+    /// The attempts in `holding` that only transfer values, so that their timeouts do not apply.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transferring: Vec<AttemptId>,
 }
 
 /// The progress and the checkpoint of a running attempt.
@@ -153,7 +159,7 @@ pub struct WorkerEnd {
     pub attempt: AttemptId,
     /// How the attempt ended.
     pub outcome: WorkerOutcome,
-    /// The result of a successful attempt, as text of up to 256 KiB. The SDKs use JSON.
+    /// The result of a successful attempt, as text of up to 256 KiB or as a reference. The SDKs use JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
     /// The cause of an unsuccessful outcome.
@@ -257,6 +263,9 @@ pub struct SyncResponse {
     pub lost: Vec<AttemptId>,
     /// The ends that are stored and need not be repeated.
     pub acknowledged: Vec<AttemptId>,
+    /// The ends that are accepted only after the worker has uploaded their values, for the first time or again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upload: Vec<AttemptId>,
     /// The number of queued or deferred worker tasks of each kind that a relay has named and may submit. Set only for relays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
@@ -360,6 +369,8 @@ pub struct TaskResult {
 pub enum Unavailable {
     /// The task belongs to another owner.
     Forbidden,
+    /// The result is a large value, and the caller has not declared that it understands references.
+    TooLarge,
     /// The task was purged, or the task log had no room for its result.
     #[serde(other)]
     Expired,
@@ -377,6 +388,9 @@ pub struct WaitRequest {
     /// Reports an ID that the cluster does not retain as unknown, without searching the archive. Releases before 0.5.0 ignore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retained_ids_only: bool,
+    /// True if the caller downloads large values. Otherwise such a result is `unavailable`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub references: bool,
 }
 
 /// Restricts the results that a caller can read. The receiving node overwrites it.
@@ -542,6 +556,7 @@ impl SyncRequest {
             ("schedules", self.schedules.len(), KINDS_MAX),
             ("labels", self.labels.len(), 32),
             ("attempts in holding", self.holding.len(), 2 * SLOTS_MAX as usize),
+            ("attempts in transferring", self.transferring.len(), 2 * SLOTS_MAX as usize),
             ("reports", self.reports.len(), ENTRIES_MAX),
             ("ends", self.ends.len(), ENTRIES_MAX),
             ("bytes of results", results, SYNC_RESULTS_BYTES_MAX),

@@ -85,6 +85,9 @@ pub struct Replay {
     /// The earlier `cursor` to which the values, cleanups and steps are additions. Not set if they are complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<String>,
+    /// Whether the cluster stores large values, so that a decision can contain references.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_storage: bool,
 }
 
 /// A step in a [`Replay`].

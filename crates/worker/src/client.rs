@@ -166,7 +166,7 @@ impl<K: Kind> Handle<K> {
                 ErrorKind::Forbidden,
                 format!("the result of task {id} belongs to another owner"),
             )),
-            Some(Unavailable::Expired) => Err(Error::new(
+            Some(Unavailable::Expired | Unavailable::TooLarge) => Err(Error::new(
                 ErrorKind::NotFound,
                 format!("task {id} succeeded, but its result is not stored"),
             )),

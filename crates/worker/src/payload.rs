@@ -127,7 +127,7 @@ impl Payload {
 fn result_of(input: &TaskResult) -> Result<Box<RawValue>, Error> {
     let reason = match input.unavailable {
         None => return serde_json::from_str(input.result.as_deref().unwrap_or("null")),
-        Some(Unavailable::Expired) => "is no longer stored",
+        Some(Unavailable::Expired | Unavailable::TooLarge) => "is no longer stored",
         Some(Unavailable::Forbidden) => "belongs to another owner",
     };
     Err(Error::custom(format!("the result of dependency {} {reason}", input.id)))

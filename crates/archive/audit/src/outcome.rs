@@ -176,6 +176,9 @@ impl Audited for proto::schedule::SchedulePage {}
 impl Audited for proto::schedule::ScheduleView {}
 impl Audited for proto::status::ClusterStatus {}
 impl Audited for proto::token::TokenList {}
+impl Audited for proto::value::MissingValues {}
+impl Audited for proto::value::Part {}
+impl Audited for proto::value::Upload {}
 impl Audited for proto::vip::ConfigText {}
 impl Audited for proto::vip::VipPage {}
 impl Audited for proto::vip::VipWhy {}

@@ -120,6 +120,10 @@ impl Handle {
             | Request::Vips { .. }
             | Request::Wait { .. }
             | Request::Watch { .. }
+            | Request::UploadValue { .. }
+            | Request::WriteValue { .. }
+            | Request::ReadValue { .. }
+            | Request::MissingValues { .. }
             | Request::Why { .. } => {
                 let message = "internal error: the request has no handler; this is a bug in taskd";
                 rejection(&request, ApiError::new(ApiErrorKind::Internal, message))

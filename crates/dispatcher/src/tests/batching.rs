@@ -101,7 +101,7 @@ async fn a_waiting_client_releases_the_batch() {
         sleep(MS).await;
         term.handle
             .wait(
-                WaitRequest { ids: vec![attempt.task], wait_ms: 1_000, retained_ids_only: false },
+                WaitRequest { ids: vec![attempt.task], wait_ms: 1_000, ..WaitRequest::default() },
                 ResultAccess::All,
             )
             .await

@@ -46,7 +46,7 @@ pub async fn sync(
 /// # Errors
 /// See [`CallError`].
 pub async fn wait(client: &Client, ids: Vec<TaskId>, timeout: Duration) -> Result<WaitResponse, CallError> {
-    let request = WaitRequest { ids, wait_ms: proto::millis(timeout), retained_ids_only: false };
+    let request = WaitRequest { ids, wait_ms: proto::millis(timeout), ..WaitRequest::default() };
     // The node replaces the access with that of the caller.
     client.call(TimeLimits::poll(timeout), Repeat::Yes, call::wait(request, ResultAccess::All)).await
 }

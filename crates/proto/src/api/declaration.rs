@@ -40,6 +40,10 @@ pub enum Need {
     OwnSchedule,
     /// The caller has an `approve` grant for the job, owns the workflow and could submit it, or is an operator.
     Signal,
+    /// The caller is a submitter, or has a `submit` or `work` grant.
+    Upload,
+    /// The caller has any role or grant. The reference in the call permits reading the value.
+    Download,
     /// The caller is an operator.
     Operate,
 }

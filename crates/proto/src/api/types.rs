@@ -179,6 +179,10 @@ pub enum ApiErrorCode {
     Forbidden,
     /// The task was not retried because a dependency finished with a result that does not allow the task to run.
     UnmetDependency,
+    /// The leader does not know an upload or a reference to a large value. Uploading the value again helps.
+    StaleValue,
+    /// A large value has expired, or is missing or corrupt in the storage.
+    LostValue,
     /// A category added in a later release.
     #[serde(other)]
     Other,

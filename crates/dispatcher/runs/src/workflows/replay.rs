@@ -152,6 +152,7 @@ fn changes(engine: &Engine, history: &History<'_>, seen: Option<u32>, retained: 
         forced: record.forced_round.is_some(),
         cursor: is_incremental.then(|| Cursor::format(ledger)),
         base,
+        has_storage: false,
     }
 }
 

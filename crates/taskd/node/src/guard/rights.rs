@@ -7,8 +7,10 @@ use proto::job::JobName;
 /// Returns the lowest role that meets a need without a grant.
 pub(super) const fn required_role(need: Need) -> Role {
     match need {
-        Need::Read | Need::ReadOwn | Need::ReadOwnSchedule | Need::ReadJobs => Role::Reader,
-        Need::Submit | Need::OwnTask | Need::OwnTasks | Need::OwnSchedule | Need::Signal => Role::Submitter,
+        Need::Read | Need::ReadOwn | Need::ReadOwnSchedule | Need::ReadJobs | Need::Download => Role::Reader,
+        Need::Submit | Need::OwnTask | Need::OwnTasks | Need::OwnSchedule | Need::Signal | Need::Upload => {
+            Role::Submitter
+        }
         Need::Work | Need::Operate => Role::Operator,
     }
 }
@@ -29,6 +31,8 @@ impl Rights {
             || match need {
                 Need::Read | Need::Operate => false,
                 Need::Work => !self.grants.work.is_empty(),
+                Need::Upload => !self.grants.submit.is_empty() || !self.grants.work.is_empty(),
+                Need::Download => self.can_meet(Need::ReadOwn) || self.can_meet(Need::Work),
                 Need::ReadJobs => !self.grants.run.is_empty() || !self.grants.view.is_empty(),
                 Need::ReadOwn => self.can_meet(Need::Submit) || self.can_meet(Need::ReadJobs),
                 Need::ReadOwnSchedule | Need::OwnTasks | Need::OwnSchedule | Need::Signal => {

@@ -155,7 +155,7 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (
             ApiRequest::Wait {
                 via,
-                request: WaitRequest { ids: vec![task], wait_ms: 0, retained_ids_only: false },
+                request: WaitRequest { ids: vec![task], ..WaitRequest::default() },
                 access: ResultAccess::All,
             },
             Reader,
