@@ -538,7 +538,7 @@ declare_api! {
 
     /// Begins, continues, finishes or aborts the upload of a [large value](crate::value). Repeating the call
     /// is safe.
-    #[rpc(UploadValue, need = Upload, since = Cluster(Feature::LargeValues), leader = Read, audit = None)]
+    #[rpc(UploadValue, need = Upload, since = Cluster(Feature::LargeValues), leader = Archive, audit = None)]
     async fn upload_value(via: Via, step: Box<UploadStep>) -> Result<Upload, ApiError>;
 
     /// Stores one part of an open upload durably. Repeating the call is safe.

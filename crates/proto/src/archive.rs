@@ -62,6 +62,10 @@ pub struct ArchiveStatus {
     pub predecessors: Vec<Predecessor>,
     /// The space that large values occupy. Set only by a leader that can store them.
     pub values: Option<crate::value::ValuesStatus>,
+    /// Whether the leader cannot read the files that the node writes or, on the leader, no other member can.
+    /// Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unshared: bool,
 }
 
 /// A period in which data was deleted before it could be archived.

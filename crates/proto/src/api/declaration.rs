@@ -97,7 +97,7 @@ pub enum CallKind {
     Config,
     /// Sends a test notification.
     Notify,
-    /// Adopts the archived files of another cluster.
+    /// Uses the archive's storage: adopts the files of another cluster, or uploads or checks large values.
     Archive,
 }
 
