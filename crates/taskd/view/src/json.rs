@@ -1,18 +1,22 @@
 //! JSON representation of responses.
 
+use proto::value::Reference;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
+
+use crate::LargeValue;
 
 /// Converts `value` to JSON. A payload or checkpoint that is valid UTF-8 becomes a string instead of an array of bytes.
+/// A task with a large value also gets `large_payload` or `large_result`.
 pub fn json<T: Serialize>(value: &T) -> Value {
     let mut value = serde_json::to_value(value).unwrap_or(Value::Null);
-    payload_as_text(&mut value);
+    adapt(&mut value);
     value
 }
 
-fn payload_as_text(value: &mut Value) {
+fn adapt(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(payload_as_text),
+        Value::Array(items) => items.iter_mut().for_each(adapt),
         Value::Object(fields) => {
             for (name, field) in fields.iter_mut() {
                 match field.as_array() {
@@ -25,12 +29,25 @@ fn payload_as_text(value: &mut Value) {
                             *field = Value::String(text);
                         }
                     }
-                    _ => payload_as_text(field),
+                    _ => adapt(field),
                 }
             }
+            describe_large_values(fields);
         }
         _ => {}
     }
+}
+
+/// Adds the descriptions of large values if the object is the view of a worker task.
+fn describe_large_values(task: &mut Map<String, Value>) {
+    let Some(spec) = task.get("spec").filter(|spec| spec["rules"]["worker"] == true) else { return };
+    let describe = |text: Option<&Value>| {
+        let reference = Reference::parse(text?.as_str()?)?;
+        serde_json::to_value(LargeValue::from(&reference)).ok()
+    };
+    let values =
+        [("large_payload", describe(spec.get("payload"))), ("large_result", describe(task.get("result")))];
+    task.extend(values.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
 }
 
 #[cfg(test)]

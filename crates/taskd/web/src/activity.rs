@@ -18,8 +18,9 @@ use tokio_util::sync::CancellationToken;
 enum Phase {
     Idle(Instant),
     Receiving(Instant),
-    Responding,
-    Flushing,
+    /// Contains the deadline of the response, if it has one.
+    Responding(Option<Instant>),
+    Flushing(Option<Instant>),
 }
 
 /// The kind of client that uses a connection for long polls.
@@ -38,6 +39,8 @@ pub(crate) struct Activity {
     phase: Mutex<Phase>,
     held: Mutex<Held>,
     pub(crate) evicted: CancellationToken,
+    /// Canceled when the client has closed its side of the connection.
+    pub(crate) input_ended: CancellationToken,
 }
 
 impl Default for Activity {
@@ -46,6 +49,7 @@ impl Default for Activity {
             phase: Mutex::new(Phase::Idle(Instant::now())),
             held: Mutex::default(),
             evicted: CancellationToken::new(),
+            input_ended: CancellationToken::new(),
         }
     }
 }
@@ -58,31 +62,39 @@ impl Activity {
 
     /// Marks the connection as busy until the guard is dropped and the response is flushed.
     pub(crate) fn respond(self: &Arc<Self>) -> Responding {
-        *self.phase.lock() = Phase::Responding;
+        *self.phase.lock() = Phase::Responding(None);
         Responding(Arc::clone(self))
+    }
+
+    /// Sets or moves the time at which the connection is closed unless the current response has been written.
+    pub(crate) fn respond_by(&self, deadline: Instant) {
+        self.advance(|phase| {
+            matches!(phase, Phase::Responding(_)).then_some(Phase::Responding(Some(deadline)))
+        });
     }
 
     /// Records that all pending output has been written.
     pub(crate) fn flushed(&self) {
-        self.advance(|phase| matches!(phase, Phase::Flushing).then(|| Phase::Idle(Instant::now())));
+        self.advance(|phase| matches!(phase, Phase::Flushing(_)).then(|| Phase::Idle(Instant::now())));
     }
 
     /// Returns the time since which the connection has been waiting for its client, or `None` if a request is in progress.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         match *self.phase.lock() {
             Phase::Idle(since) | Phase::Receiving(since) => Some(since),
-            Phase::Responding | Phase::Flushing => None,
+            Phase::Responding(_) | Phase::Flushing(_) => None,
         }
     }
 
-    /// Completes when the connection has been idle for `idle`, or the headers of a request are incomplete after `head`.
+    /// Completes when the connection has been idle for `idle`, the headers of a request are incomplete after
+    /// `head`, or a response has missed its deadline.
     pub(crate) async fn timed_out(&self, idle: Duration, head: Duration) {
         loop {
             let now = Instant::now();
             let deadline = match *self.phase.lock() {
                 Phase::Idle(since) => Some(since + idle),
                 Phase::Receiving(since) => Some(since + head),
-                Phase::Responding | Phase::Flushing => None,
+                Phase::Responding(deadline) | Phase::Flushing(deadline) => deadline,
             };
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return;
@@ -115,6 +127,9 @@ pub(crate) struct Responding(Arc<Activity>);
 
 impl Drop for Responding {
     fn drop(&mut self) {
-        *self.0.phase.lock() = Phase::Flushing;
+        self.0.advance(|phase| match phase {
+            Phase::Responding(deadline) => Some(Phase::Flushing(deadline)),
+            _ => Some(Phase::Flushing(None)),
+        });
     }
 }

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use headers::authorization::Bearer;
 use headers::{Authorization, HeaderMapExt as _};
 
-use proto::api::{ApiRequest, ApiResponse, Call};
+use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Call};
 use tarpc::client::RpcError;
 
 use crate::backend::Session;
@@ -47,7 +47,13 @@ impl Caller {
     /// # Errors
     /// The node rejects the call, or the call times out.
     pub(crate) async fn call<T>(&self, within: Duration, call: Call<T>) -> ApiResult<T> {
-        Ok((call.result)(self.send(within, call.request).await?)?)
+        Ok(self.call_api(within, call).await?)
+    }
+
+    /// Like [`call`](Self::call), for code that examines the error.
+    pub(crate) async fn call_api<T>(&self, within: Duration, call: Call<T>) -> Result<T, ApiError> {
+        let unknown = |error| ApiError::new(ApiErrorKind::Unknown, format!("no response received: {error}"));
+        (call.result)(self.send(within, call.request).await.map_err(unknown)?)
     }
 
     async fn send(&self, within: Duration, request: ApiRequest) -> Result<ApiResponse, RpcError> {

@@ -8,7 +8,7 @@
 //! authorizes like any other call, and the response into JSON.
 //!
 //! **Invariant** no body is read before the caller's role is checked, and a large one only within the node's
-//! [`listener::Budget`].
+//! [`listener::Budget`] or the limits of `transfers`.
 //!
 //! | module | contents |
 //! |---|---|
@@ -16,6 +16,7 @@
 //! | `server` | [`Server`]: serves one connection |
 //! | `slots` | [`Slots`]: the connection limit, and eviction of idle connections |
 //! | `long_polls` | separate connection limits for workers and waiting clients |
+//! | `transfers` | separate limits for uploads and downloads of large values |
 //! | `activity` | whether a connection is idle, and its timeouts |
 //! | `timeout_stream` | write timeouts and half-closed connections |
 //! | `repoll` | keeps a connection that wakes itself on its thread |
@@ -54,6 +55,7 @@ mod sse;
 #[cfg(test)]
 mod tests;
 mod timeout_stream;
+mod transfers;
 
 pub use backend::{Backend, Calls, Check, CheckError, Intent, Permits, ResponseFuture, Session};
 pub use proxy::{Proxied, ProxyError};

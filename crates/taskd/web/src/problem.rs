@@ -8,7 +8,6 @@ use listener::Busy;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
 use proto::message::{ErrorCause, TOO_MANY_READS_SHOWN};
 use serde::Serialize;
-use tarpc::client::RpcError;
 
 /// Seconds after which a client may retry while the cluster has no leader.
 const LEADER_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("2");
@@ -33,7 +32,8 @@ pub(crate) struct Problem {
     pub(crate) detail: String,
     /// Machine-readable error category.
     pub(crate) kind: &'static str,
-    /// More specific category, if there is one: `unmet_dependency`. Later releases may add others.
+    /// More specific category, if there is one: `unmet_dependency`, `stale_value` or `lost_value`. Later
+    /// releases may add others.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<&'static str>,
     /// Whether the request was executed.
@@ -128,14 +128,13 @@ impl From<ApiError> for Problem {
             ApiErrorKind::Unknown => (StatusCode::GATEWAY_TIMEOUT, "unknown"),
             ApiErrorKind::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
         };
-        let code = (error.code == Some(ApiErrorCode::UnmetDependency)).then_some("unmet_dependency");
+        let code = match error.code {
+            Some(ApiErrorCode::UnmetDependency) => Some("unmet_dependency"),
+            Some(ApiErrorCode::StaleValue) => Some("stale_value"),
+            Some(ApiErrorCode::LostValue) => Some("lost_value"),
+            _ => None,
+        };
         Self { code, ..Self::new(status, kind, error.message) }
-    }
-}
-
-impl From<RpcError> for Problem {
-    fn from(error: RpcError) -> Self {
-        Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown", format!("no response received: {error}"))
     }
 }
 

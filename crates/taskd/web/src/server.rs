@@ -33,11 +33,14 @@ use crate::read::Reserved;
 use crate::repoll::repoll;
 use crate::slots::Slot;
 use crate::timeout_stream::TimeoutStream;
+use crate::transfers::{OpenUpload, Transfers};
 use crate::{api, health, metrics, page};
 
-/// Upper bounds on the time and the bytes for discarding the rest of a rejected request.
-const LINGER_WITHIN: Duration = Duration::from_secs(5);
-const LINGER_BYTES_MAX: u64 = 32 << 20;
+/// Upper bounds on the time, on a pause and on the bytes while the rest of a rejected request is discarded.
+/// The times are the defaults of nginx, and the bytes also cover a value that is well above its limit.
+const LINGER_WITHIN: Duration = Duration::from_secs(30);
+const LINGER_PAUSE_MAX: Duration = Duration::from_secs(5);
+const LINGER_BYTES_MAX: u64 = 8 * proto::value::VALUE_BYTES_MAX;
 
 /// The size, time and concurrency limits of the server.
 #[derive(Clone, Copy, Debug)]
@@ -80,6 +83,7 @@ pub struct Server {
     limits: Limits,
     budget: Budget,
     sync_budget: Budget,
+    transfers: Arc<Transfers>,
     streams: Streams,
     long_polls: LongPolls,
     hub: Hub,
@@ -100,9 +104,11 @@ pub(crate) struct Site {
     pub(crate) budget: Budget,
     /// A separate budget for large syncs, so that a worker's lease does not expire while its sync waits behind submissions.
     pub(crate) sync_budget: Budget,
+    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) upload: Arc<OpenUpload>,
     /// True if the last request was rejected and has a body, which the client may still be sending.
     rejected_body: Arc<AtomicBool>,
-    activity: Arc<Activity>,
+    pub(crate) activity: Arc<Activity>,
     pub(crate) streams: Streams,
     long_polls: LongPolls,
     pub(crate) hub: Hub,
@@ -160,6 +166,7 @@ impl Server {
             limits,
             budget: Budget::default(),
             sync_budget: Budget::default(),
+            transfers: Arc::default(),
             streams: Streams::new(limits.streams_max),
             long_polls: LongPolls::new(limits.long_polls_max),
             hub: Hub::default(),
@@ -195,6 +202,7 @@ impl Server {
     {
         let site = self.site(backend, slot);
         self.run(&mut stream, site.clone(), slot).await;
+        self.ending.run_until_cancelled(site.upload.abort()).await;
         if site.rejected_body.load(Ordering::Relaxed) {
             self.ending.run_until_cancelled(tokio::time::timeout(LINGER_WITHIN, linger(stream))).await;
         }
@@ -207,6 +215,8 @@ impl Server {
             body_bytes_max: self.limits.body_bytes_max,
             budget: self.budget(),
             sync_budget: self.sync_budget.clone(),
+            transfers: Arc::clone(&self.transfers),
+            upload: Arc::default(),
             rejected_body: Arc::default(),
             activity: Arc::clone(&slot.activity),
             streams: self.streams.clone(),
@@ -258,7 +268,9 @@ impl Server {
 async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     // An error means that the client has disconnected.
     let _ = stream.shutdown().await;
-    let _ = tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await;
+    let mut rest = stream.take(LINGER_BYTES_MAX);
+    let mut buffer = vec![0; 16 << 10];
+    while let Ok(Ok(1..)) = tokio::time::timeout(LINGER_PAUSE_MAX, rest.read(&mut buffer)).await {}
 }
 
 fn tracked(routes: Router) -> Router {

@@ -4,6 +4,7 @@ mod bodies;
 mod connections;
 mod graphs;
 mod streams;
+mod values;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -121,6 +122,9 @@ fn answer(request: &ApiRequest) -> ApiResponse {
         ApiRequest::ConfigChange { .. } => ApiResponse::ConfigChange(Err(unknown())),
         ApiRequest::WorkerSync { .. } => ApiResponse::WorkerSync(Ok(Default::default())),
         ApiRequest::Wait { .. } => ApiResponse::Wait(Ok(Default::default())),
+        ApiRequest::UploadValue { .. } | ApiRequest::WriteValue { .. } | ApiRequest::ReadValue { .. } => {
+            values::answer(request)
+        }
         other => panic!("nobody should ask {other:?}"),
     }
 }

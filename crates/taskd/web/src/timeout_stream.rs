@@ -62,6 +62,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
             self.activity.received();
         } else if self.owes || self.waits.is_some() {
             self.closed = true;
+            self.activity.input_ended.cancel();
             return Poll::Pending;
         }
         Poll::Ready(Ok(()))

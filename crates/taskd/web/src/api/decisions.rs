@@ -98,8 +98,8 @@ fn parse_decision(json: &RawValue) -> Result<Decision, String> {
     let bytes = json.get().len();
     if bytes > DECISION_BYTES_MAX {
         return Err(format!(
-            "it is too large ({bytes} bytes, maximum {DECISION_BYTES_MAX}): start fewer steps at once, or pass \
-             references to large data"
+            "it is too large ({bytes} bytes, maximum {DECISION_BYTES_MAX}): start fewer steps at once, or \
+             upload their payloads as large values"
         ));
     }
     let WireDecision {

@@ -26,7 +26,8 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         proto::task::TaskSpec,
         proto::schedule::ScheduleSpec,
         submit::Accepted,
-        submit::Batch
+        submit::Batch,
+        view::LargeValue
     ))
 )]
 struct Document;
@@ -44,7 +45,7 @@ const PROBLEMS: [(StatusCode, &str, bool); 13] = [
         false,
     ),
     (StatusCode::PAYLOAD_TOO_LARGE, "The request body is too large", true),
-    (StatusCode::UNSUPPORTED_MEDIA_TYPE, "The content type is not `application/json`", true),
+    (StatusCode::UNSUPPORTED_MEDIA_TYPE, "The content type is not the documented one", true),
     (StatusCode::MISDIRECTED_REQUEST, "`Host` is neither an IP address nor a name of this node", false),
     (StatusCode::TOO_MANY_REQUESTS, "The node is overloaded or a limit has been reached; retry later", false),
     (StatusCode::INTERNAL_SERVER_ERROR, "Internal error", false),
@@ -63,6 +64,7 @@ fn document() -> Value {
     document["security"] = json!([{}, { "token": [] }]);
     let schemas = document["components"]["schemas"].as_object_mut().expect("schemas");
     inputs(schemas);
+    large_values(schemas);
     generators::name_variants(schemas);
     // openapi-python-client confuses a class with a field of the same name, unless a title gives the class another one.
     for (name, title) in [
@@ -162,6 +164,15 @@ fn inputs(schemas: &mut Map<String, Value>) {
     let responses =
         json!([{ "$ref": "#/components/schemas/Accepted" }, { "$ref": "#/components/schemas/Batch" }]);
     schemas.insert("Answers".to_owned(), json!({ "anyOf": responses }));
+}
+
+/// Adds the fields that [`view::json`] adds to a task.
+fn large_values(schemas: &mut Map<String, Value>) {
+    for (name, field) in [("large_payload", "spec.payload"), ("large_result", "result")] {
+        let description = format!("Set if `{field}` is a reference to a large value.");
+        schemas["TaskView"]["properties"][name] =
+            json!({ "$ref": "#/components/schemas/LargeValue", "description": description });
+    }
 }
 
 /// Returns the paths outside `/v1`: health checks, metrics and this document.

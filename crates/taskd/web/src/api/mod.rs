@@ -20,6 +20,7 @@ mod schedules;
 mod submit;
 mod tasks;
 mod trends;
+mod values;
 mod vips;
 mod workers;
 mod workflows;
@@ -60,6 +61,7 @@ fn all_routes() -> impl Iterator<Item = Route> {
         tasks::routes(),
         submit::routes(),
         trends::routes(),
+        values::routes(),
         vips::routes(),
         workers::routes(),
         workflows::routes(),

@@ -90,7 +90,7 @@ impl FromRequest<()> for Unread {
         let budget = if method == Some(Method::WorkerSync) { &site.sync_budget } else { &site.budget };
         Ok(Self {
             body,
-            is_json: is_json(&parts.headers),
+            is_json: has_type(&parts.headers, "application/json"),
             bytes_max: bytes_max.min(site.body_bytes_max),
             caller,
             budget: budget.clone(),
@@ -100,6 +100,11 @@ impl FromRequest<()> for Unread {
 }
 
 impl Unread {
+    /// Returns the body to a handler that streams it, and that therefore limits its size and memory itself.
+    pub(crate) fn into_stream(self) -> axum::body::Body {
+        self.body
+    }
+
     /// Reads the body as JSON and converts it, a large one on a blocking thread.
     ///
     /// # Errors
@@ -218,7 +223,7 @@ fn check_type(is_json: bool, bytes: &[u8]) -> ApiResult<()> {
 fn too_large(bytes_max: usize) -> Problem {
     let detail = format!(
         "the request body is too large (the limit for this endpoint is {bytes_max} bytes): split it \
-         into several requests, and keep large data on shared storage"
+         into several requests, and upload large payloads with POST /v1/values"
     );
     Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", detail)
 }
@@ -232,8 +237,9 @@ fn late() -> Problem {
     Problem::new(StatusCode::REQUEST_TIMEOUT, "invalid", detail)
 }
 
-fn is_json(headers: &HeaderMap) -> bool {
+/// Returns true if the body of a request has this media type.
+pub(crate) fn has_type(headers: &HeaderMap, expected: &str) -> bool {
     let given = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let kind = given.split(';').next().unwrap_or_default().trim();
-    kind.eq_ignore_ascii_case("application/json")
+    kind.eq_ignore_ascii_case(expected)
 }

@@ -13,7 +13,7 @@ use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::request::Parts;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::body::{Body, Reserved, Text, Unread};
+pub(crate) use self::body::{Body, Reserved, Text, Unread, has_type};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::body::{json, receive};
 pub(crate) use self::rule::BodyRule;

@@ -47,6 +47,11 @@ impl BodyRule {
         Self { bytes_max: usize::MAX, ..Self::options(method) }
     }
 
+    /// Returns the rule for a large value, which its handler streams. None of it may be buffered as a whole.
+    pub(crate) const fn value(method: Method) -> Self {
+        Self { bytes_max: 0, ..Self::options(method) }
+    }
+
     /// Returns the rule for the sync of a worker. The session in its path is not recorded.
     pub(crate) const fn sync(method: Method) -> Self {
         Self { method: Some(method), names_object: false, bytes_max: SYNC_BYTES_MAX }

@@ -32,6 +32,8 @@ async fn every_route_checks_the_role_and_the_size_before_it_reads_a_body() {
                 path.replace("{id}", TASK).replace("{session}", TASK).replace("{name}", "x")
             );
             let (least, bytes_max) = match path.split('/').skip(2).collect::<Vec<_>>()[..] {
+                // Uploads have tests of their own.
+                ["values"] => continue,
                 ["login" | "logout"] => (0, 4 << 10),
                 ["tasks"] | ["tasks", "{id}"] | ["messages", _] => (2, 8 * MIB),
                 ["tasks", _, "signals" | "messages", _] => (2, 64 << 10),
