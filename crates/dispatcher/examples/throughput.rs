@@ -65,6 +65,7 @@ async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: 
         disconnect_tolerance_max: Duration::from_secs(3_600),
         ledger: None,
         archive_backlog_bytes: None,
+        values: None,
         queue_tasks_max: 10_000_000,
         payload_inline_max: 4_096,
         priority_ageing: Duration::from_secs(60),

@@ -10,7 +10,7 @@ use promises::SharedLedger;
 use proto::NodeId;
 use proto::level::Levels;
 use proto::status::AbsentNode;
-use task_engine::OnFailure;
+use task_engine::{OnFailure, ValueLimits};
 use task_store::Retention;
 use tokio::sync::watch;
 
@@ -51,6 +51,8 @@ pub struct Config {
     pub retention: Retention,
     /// Size in bytes up to which finished tasks are retained until they are archived. `None` if the node has no archive.
     pub archive_backlog_bytes: Option<u64>,
+    /// The limits on large values. `None` if the node has no storage for them.
+    pub values: Option<ValueLimits>,
     /// Upper bound on the number of tasks that wait or run at the same time.
     pub queue_tasks_max: usize,
     /// Size in bytes up to which a payload is stored inside its task's record. Larger payloads are stored separately. If the

@@ -8,6 +8,7 @@ mod requests;
 pub(crate) mod restore;
 mod search;
 mod tasks;
+mod values;
 mod workers;
 
 use std::sync::{Arc, Weak};

@@ -65,7 +65,7 @@ pub use crate::core::{Configuration, Examined, Gauges, NodeGauge, RunnerSeen};
 pub use attempts::worker_name;
 pub use placement::{MemberInfo, requires_capabilities};
 pub use schedules::StallCause;
-pub use task_engine::{Maintenance, OnFailure, Reboots, RestoreOptions, dependencies_first};
+pub use task_engine::{Maintenance, OnFailure, Reboots, RestoreOptions, ValueLimits, dependencies_first};
 pub use task_store::Retention;
 
 #[cfg(test)]

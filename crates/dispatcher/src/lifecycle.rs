@@ -159,6 +159,7 @@ async fn begin(
         ledger: config.ledger.clone(),
         retention: config.retention,
         archive_backlog_bytes: config.archive_backlog_bytes,
+        values: config.values,
         queue_tasks_max: config.queue_tasks_max,
         payload_inline_max: config.payload_inline_max,
         priority_ageing: config.priority_ageing,

@@ -71,6 +71,7 @@ pub(super) async fn lead_on(
         disconnect_tolerance_max: Duration::from_secs(3_600),
         ledger: None,
         archive_backlog_bytes: None,
+        values: None,
         queue_tasks_max: 50,
         payload_inline_max: 64,
         priority_ageing: Duration::from_secs(60),

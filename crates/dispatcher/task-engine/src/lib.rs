@@ -125,7 +125,7 @@ pub use self::job_catalog::{Definition, JobCatalog};
 pub use self::log_space::backpressure::lost_results;
 pub use self::log_space::workflows::{Applicant, Shortage};
 pub use self::log_space::{LogSpace, LogState};
-pub use self::settings::{OnFailure, Settings};
+pub use self::settings::{OnFailure, Settings, ValueLimits};
 pub use self::start_conditions::StartConditions;
 pub use self::start_conditions::locks::lock_key;
 pub use self::workers::outcomes::error_summary;

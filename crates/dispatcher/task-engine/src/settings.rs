@@ -26,6 +26,8 @@ pub struct Settings {
     pub retention: Retention,
     /// The limit on the archive's backlog, if there is an archive.
     pub archive_backlog_bytes: Option<u64>,
+    /// The limits on large values. `None` if the node has no storage for them.
+    pub values: Option<ValueLimits>,
     /// The limit on unfinished tasks.
     pub queue_tasks_max: usize,
     /// The size above which a payload is stored separately, in bytes.
@@ -60,4 +62,13 @@ impl Default for OnFailure {
     fn default() -> Self {
         Self { command: None, retries: 5 }
     }
+}
+
+/// The limits on large values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ValueLimits {
+    /// The limit on the total size of all values, in bytes.
+    pub bytes_max: u64,
+    /// The time for which a value remains after no task names it, unless its space is needed.
+    pub retention_age: Duration,
 }

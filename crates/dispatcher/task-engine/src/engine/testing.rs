@@ -84,6 +84,7 @@ pub fn settings() -> Settings {
         disconnect_tolerance_max: Duration::from_secs(3_600),
         ledger: None,
         archive_backlog_bytes: None,
+        values: None,
         queue_tasks_max: 100_000,
         payload_inline_max: 64,
         priority_ageing: Duration::from_secs(60),
