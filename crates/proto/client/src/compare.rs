@@ -10,7 +10,7 @@ use proto::api::{Submission, Submitted, call};
 use tokio::time::{Instant, timeout_at};
 
 use crate::submit::{batches, wait_for_known};
-use crate::{Client, Repeat, TimeLimits};
+use crate::{Client, Repeat, TimeLimits, values};
 
 /// Time limit for the whole comparison, which delays the report of tasks that are already acknowledged.
 const COMPARE_WITHIN: Duration = Duration::from_secs(3);
@@ -40,7 +40,9 @@ pub async fn differences(
 ) -> Vec<Option<bool>> {
     let mut differs = vec![None; tasks.len()];
     let (indices, tasks) = repeated(tasks, results);
-    let batches = batches(&tasks, &(0..tasks.len()).collect::<Vec<_>>());
+    // A large payload does not fit into a request.
+    let small: Vec<_> = (0..tasks.len()).filter(|&i| !values::needs_upload(&tasks[i].spec)).collect();
+    let batches = batches(&tasks, &small);
     let tasks = &tasks;
     let compared = until_deadline(batches, move |batch| async move {
         let tasks = batch.iter().map(|&i| tasks[i].clone()).collect();

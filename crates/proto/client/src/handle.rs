@@ -6,11 +6,12 @@ use clock::{Backoff, Jitter};
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted, Why};
 use proto::task::{TaskState, TaskView};
+use proto::value::Reference;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::submit::too_few;
-use super::{CALL_DEADLINE, CallError, Client, Task};
+use super::{CALL_DEADLINE, CallError, Client, Task, values};
 
 /// The maximum duration of one long poll for a task's changes.
 const POLL: Duration = Duration::from_secs(10);
@@ -91,7 +92,8 @@ impl Client {
     /// Submits a task. Once this method succeeds, the task is stored durably and survives the loss of any node.
     ///
     /// If no node responds or the cluster has no leader, the submission is retried with the same ID until
-    /// [`Task::submit_within`] elapses.
+    /// [`Task::submit_within`] elapses. The payload of a worker task can have up to 32 MiB if the cluster has
+    /// storage for large values.
     ///
     /// # Errors
     /// See [`SubmitError`].
@@ -305,6 +307,7 @@ impl Handle<'_> {
 
     /// Returns the result of the task, deserialized from its output. Empty output is treated as `null`, which deserializes to
     /// `()`. If a run, a step or a worker has returned a [`result`](TaskView::result), that is deserialized instead.
+    /// A large result is downloaded, whereas the task's view has only its reference.
     ///
     /// # Errors
     /// See [`ResultError`].
@@ -317,7 +320,10 @@ impl Handle<'_> {
         }
         let has_no_output = task.spec.rules().worker || proto::job::is_run(&task.spec);
         let output = match task.result {
-            Some(result) => result.into_bytes(),
+            Some(result) => match Reference::parse(&result).filter(|_| task.spec.rules().worker) {
+                Some(reference) => Box::pin(values::download(self.client, &reference)).await?,
+                None => result.into_bytes(),
+            },
             None if has_no_output => Vec::new(),
             None => self.output().await?,
         };

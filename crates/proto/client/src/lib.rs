@@ -8,6 +8,7 @@ pub mod incidents;
 pub mod maintenance;
 pub mod net;
 pub mod search;
+pub mod values;
 pub mod workers;
 
 mod archive;
@@ -165,6 +166,7 @@ pub struct Client {
     addresses: Arc<[String]>,
     /// Counter that selects the address in use. It advances when an address fails.
     current: Arc<AtomicUsize>,
+    transfers: Arc<values::Route>,
 }
 
 impl Client {
@@ -195,6 +197,7 @@ impl Client {
             peers: Peers::new(Arc::new(WithSockets(network)), Identity::client(), CONNECT_DEADLINE),
             addresses: addresses.0.into(),
             current: Arc::default(),
+            transfers: Arc::default(),
         }
     }
 

@@ -8,7 +8,7 @@ use proto::task::TaskSpec;
 use proto::{BATCH_BYTES_MAX, BATCH_TASKS_MAX, TaskId};
 use tokio::time::Instant;
 
-use super::{ATTEMPT, CallError, Client, Repeat, TimeLimits, backoff};
+use super::{ATTEMPT, CallError, Client, Repeat, TimeLimits, backoff, values};
 
 /// The timeout for one node's response to a submission. It is longer than usual, because ZooKeeper must write the tasks to disk.
 const SUBMIT_ATTEMPT: Duration = Duration::from_secs(10);
@@ -32,7 +32,8 @@ impl Client {
     }
 
     /// Submits tasks and returns one result per task, in the same order. If no node responds or the cluster has no leader,
-    /// retries with the same IDs for up to `within`.
+    /// retries with the same IDs for up to `within`. The payload of a worker task is uploaded first if it
+    /// exceeds [`PAYLOAD_BYTES_MAX`](proto::PAYLOAD_BYTES_MAX), and `within` then applies to each request.
     ///
     /// # Errors
     /// Returns an error only if no node could be reached or responded, so that the outcome of every task is unknown. Rejections
@@ -55,6 +56,19 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the tasks in the request in flight may or may not have been accepted.
     pub async fn submit_each(
+        &self,
+        tasks: Vec<Submission>,
+        within: Duration,
+        on_result: impl FnMut(usize, &Submitted),
+    ) -> Result<Vec<Submitted>, CallError> {
+        if tasks.iter().any(|task| values::needs_upload(&task.spec)) {
+            return Box::pin(values::submit_each(self, tasks, within, on_result)).await;
+        }
+        self.submit_inline(tasks, within, on_result).await
+    }
+
+    /// Like [`submit_each`](Self::submit_each), but uploads nothing.
+    pub(crate) async fn submit_inline(
         &self,
         mut tasks: Vec<Submission>,
         within: Duration,
@@ -101,13 +115,8 @@ impl Client {
                             || matches!(error, CallError::NoAnswer { .. })
                                 && Instant::now() + pause < deadline =>
                     {
-                        let kind = match error {
-                            CallError::Unreachable(_) => ApiErrorKind::NoLeader,
-                            _ => ApiErrorKind::Unknown,
-                        };
                         for &i in &batch {
-                            let error = ApiError::new(kind, error.to_string());
-                            results[i] = Some(merge_rejection(results[i].take(), error));
+                            results[i] = Some(merge_rejection(results[i].take(), lost_call(&error)));
                         }
                         break 'batches;
                     }
@@ -120,14 +129,22 @@ impl Client {
             }
             tokio::time::sleep(pause).await;
         }
-        let unsent = || {
-            Submitted::Refused(ApiError::new(
-                ApiErrorKind::NoLeader,
-                "the task was not sent: submit it again",
-            ))
-        };
         Ok(results.into_iter().map(|submitted| submitted.unwrap_or_else(unsent)).collect())
     }
+}
+
+/// Returns the result of a task that follows one whose submission has failed.
+pub(super) fn unsent() -> Submitted {
+    Submitted::Refused(ApiError::new(ApiErrorKind::NoLeader, "the task was not sent: submit it again"))
+}
+
+/// Returns the error of the tasks in a call to which no node has responded.
+pub(super) fn lost_call(error: &CallError) -> ApiError {
+    let kind = match error {
+        CallError::Unreachable(_) => ApiErrorKind::NoLeader,
+        _ => ApiErrorKind::Unknown,
+    };
+    ApiError::new(kind, error.to_string())
 }
 
 /// Returns the time limits of one batch of `tasks` tasks, in a submission that began at `begun`.
@@ -177,7 +194,7 @@ fn merge_rejection(before: Option<Submitted>, error: ApiError) -> Submitted {
 }
 
 /// Returns true if a task's result is final, so that the task need not be resubmitted.
-fn is_settled(submitted: Option<&Submitted>) -> bool {
+pub(super) fn is_settled(submitted: Option<&Submitted>) -> bool {
     match submitted {
         None => false,
         Some(Submitted::Refused(error)) => {

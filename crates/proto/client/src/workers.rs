@@ -41,12 +41,14 @@ pub async fn sync(
     response
 }
 
-/// Waits up to `timeout` for one of the tasks to finish, and returns the results of the finished ones.
+/// Waits up to `timeout` for one of the tasks to finish, and returns the results of the finished ones. A
+/// large result is a reference, which the caller [downloads](crate::values).
 ///
 /// # Errors
 /// See [`CallError`].
 pub async fn wait(client: &Client, ids: Vec<TaskId>, timeout: Duration) -> Result<WaitResponse, CallError> {
-    let request = WaitRequest { ids, wait_ms: proto::millis(timeout), ..WaitRequest::default() };
+    let request =
+        WaitRequest { ids, wait_ms: proto::millis(timeout), references: true, ..WaitRequest::default() };
     // The node replaces the access with that of the caller.
     client.call(TimeLimits::poll(timeout), Repeat::Yes, call::wait(request, ResultAccess::All)).await
 }

@@ -33,6 +33,7 @@ struct Inner {
     api: Pool<ApiClient>,
     syncs: Pool<LongPollClient>,
     waits: Pool<LongPollClient>,
+    values: Pool<ApiClient>,
     runner: Pool<RunnerRpcClient>,
     leader: Pool<LeaderRpcClient>,
     closing: CancellationToken,
@@ -54,6 +55,7 @@ impl Peers {
             api: Pool::new(IDLE_MAX),
             syncs: Pool::new(IDLE_MAX),
             waits: Pool::new(IDLE_MAX),
+            values: Pool::new(IDLE_MAX),
             runner: Pool::new(NODE_IDLE_MAX),
             leader: Pool::new(NODE_IDLE_MAX),
             closing: CancellationToken::new(),
@@ -77,7 +79,8 @@ impl Peers {
         self.client(&self.0.api, address).await
     }
 
-    /// Like [`api_and_release`](Self::api_and_release), but uses separate connections for long polls.
+    /// Like [`api_and_release`](Self::api_and_release), but uses separate connections for long polls
+    /// and for large values.
     pub(crate) async fn api_for(
         &self,
         method: Method,
@@ -86,6 +89,9 @@ impl Peers {
         let pool = match method {
             Method::WorkerSync => &self.0.syncs,
             Method::Wait => &self.0.waits,
+            Method::UploadValue | Method::WriteValue | Method::ReadValue => {
+                return self.client(&self.0.values, address).await;
+            }
             _ => return self.api_and_release(address).await,
         };
         let (LongPollClient(client), release) = self.client(pool, address).await?;
@@ -114,6 +120,7 @@ impl Peers {
         self.0.api.evict(address);
         self.0.syncs.evict(address);
         self.0.waits.evict(address);
+        self.0.values.evict(address);
         self.0.runner.evict(address);
         self.0.leader.evict(address);
     }
@@ -124,6 +131,7 @@ impl Peers {
         self.0.api.evict_all();
         self.0.syncs.evict_all();
         self.0.waits.evict_all();
+        self.0.values.evict_all();
         self.0.runner.evict_all();
         self.0.leader.evict_all();
     }
@@ -160,6 +168,7 @@ pub fn evict_if_silent(peers: &Peers, service: Service, address: &str) {
             peers.0.api.evict_if_silent(address);
             peers.0.syncs.evict_if_silent(address);
             peers.0.waits.evict_if_silent(address);
+            peers.0.values.evict_if_silent(address);
         }
         Service::Runner => peers.0.runner.evict_if_silent(address),
         Service::Leader => peers.0.leader.evict_if_silent(address),
