@@ -1,30 +1,49 @@
 //! The attempts of a session, from their start until the leader has acknowledged their end.
+//!
+//! ```text
+//!  start ──► download ──► handler ──► upload ──► end ──► acknowledged
+//!                                       ▲─────────┘ `upload` in a response
+//! ```
+//!
+//! Only an attempt with large values downloads or uploads. Both run on the executor, under the attempt's lease.
 
+mod ended;
 mod running;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use client::values::Transfers;
 use clock::{Instant, SharedClock};
-use executor::{Executor, Interruption, Scope};
+use executor::{Aborter, Executor, Interruption, Scope};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use lifecycle::Mutex;
 use proto::AttemptId;
 use proto::worker::{
-    ENTRIES_MAX, SYNC_RESULTS_BYTES_MAX, SyncRequest, SyncResponse, WorkerEnd, WorkerOutcome, WorkerStart,
+    ENTRIES_MAX, RESULT_BYTES_MAX, SLOTS_MAX, SYNC_RESULTS_BYTES_MAX, SyncRequest, SyncResponse, WorkerEnd,
+    WorkerOutcome, WorkerStart,
 };
 
-use self::running::{Lease, Limits, Mark, Running};
+use self::ended::{Ended, declined_end, failed_end, plain_end};
+use self::running::{Lease, Limits, Mark, Running, Upload};
 use crate::context::Shared;
 use crate::declines::Declines;
+use crate::download::Downloads;
 use crate::failure::{Raised, Retry, task_error};
 use crate::handler::{Handlers, Returned};
+use crate::upload::{Content, Uploads, extra_slots};
 
 /// The space in a request that an end needs besides its result, if it has an error or a checkpoint.
 const DETAILS_BYTES_MAX: usize = 10 * 1024;
+
+/// The number of times that a result is uploaded. Every change of leader can require another upload.
+const UPLOAD_ROUNDS_MAX: u32 = 8;
+
+/// The time for which a task waits after a temporary failure of a download.
+const DOWNLOAD_DELAY: Duration = Duration::from_secs(5);
 
 /// An attempt none of whose code is running.
 type Finished = (AttemptId, Result<Returned, Interruption>);
@@ -38,14 +57,17 @@ pub(crate) struct Attempts {
     running: HashMap<AttemptId, Running>,
     executions: FuturesUnordered<BoxFuture<'static, Finished>>,
     /// The unacknowledged ends, in the order in which they are sent.
-    ends: Vec<WorkerEnd>,
+    ends: Vec<Ended>,
     declines: Declines,
+    downloads: Arc<Downloads>,
+    uploads: Uploads,
 }
 
 impl Attempts {
     pub(crate) fn new(
         handlers: Handlers,
         executor: Executor,
+        transfers: Transfers,
         clock: SharedClock,
         stop_grace: Duration,
     ) -> Self {
@@ -59,6 +81,8 @@ impl Attempts {
             executions: FuturesUnordered::new(),
             ends: Vec::new(),
             declines: Declines::default(),
+            downloads: Arc::new(Downloads::new(transfers.clone())),
+            uploads: Uploads::new(transfers),
         }
     }
 
@@ -74,7 +98,7 @@ impl Attempts {
     pub(crate) fn describe(&mut self, request: &mut SyncRequest, minimal: bool, now: Instant) {
         let entries_max = if minimal { 0 } else { ENTRIES_MAX };
         let mut bytes = 0;
-        for end in &self.ends {
+        for Ended { end, .. } in &self.ends {
             let has_details = end.error.is_some() || end.checkpoint.is_some();
             bytes += if has_details { DETAILS_BYTES_MAX } else { end.result.as_ref().map_or(0, String::len) };
             if request.ends.len() < entries_max && bytes <= SYNC_RESULTS_BYTES_MAX {
@@ -85,9 +109,17 @@ impl Attempts {
         }
         // Results that wait for room in the task log must not keep the others from being sent.
         self.ends.rotate_left(request.ends.len());
+        if request.slots > 0 {
+            let sizes = self.running.values().filter_map(|running| Some(running.upload?.bytes)).collect();
+            let extra = extra_slots(sizes, self.ends.iter().map(Ended::retained_bytes).sum());
+            request.slots = SLOTS_MAX.min(request.slots + extra);
+        }
         let mut due = Vec::new();
         for (attempt, running) in &mut self.running {
             request.holding.push(*attempt);
+            if running.is_transferring() {
+                request.transferring.push(*attempt);
+            }
             running.sent = None;
             if running.is_stuck(now) && request.problems.is_empty() {
                 request.problems.push(format!(
@@ -120,18 +152,22 @@ impl Attempts {
                 running.delivered.count = 0;
             }
         }
-        let ended: HashSet<AttemptId> = self.ends.iter().map(|end| end.attempt).collect();
+        let ended: HashSet<AttemptId> = self.ends.iter().map(|ended| ended.end.attempt).collect();
         let acknowledged: HashSet<AttemptId> = response.acknowledged.into_iter().collect();
-        self.ends.retain(|end| !acknowledged.contains(&end.attempt));
+        self.ends.retain(|ended| !acknowledged.contains(&ended.end.attempt));
+        // The next response repeats the uploads and the starts that are skipped.
+        let has_lease = now + self.lease.margin() < self.lease.expiry;
+        if has_lease && !response.upload.is_empty() {
+            self.upload_again(&response.upload);
+        }
         for attempt in response.cancel {
             if let Some(running) = self.running.get_mut(&attempt) {
                 running.stop(WorkerOutcome::Cancelled, now, Duration::MAX);
             } else if !ended.contains(&attempt) {
-                self.ends.push(plain_end(attempt, WorkerOutcome::Declined));
+                self.ends.push(Ended::declined(attempt));
             }
         }
-        // The next response repeats the starts that are skipped.
-        if now + self.lease.margin() < self.lease.expiry {
+        if has_lease {
             for start in response.starts {
                 if !self.running.contains_key(&start.attempt) && !ended.contains(&start.attempt) {
                     self.start(start, now);
@@ -161,7 +197,7 @@ impl Attempts {
 
     fn start(&mut self, start: WorkerStart, now: Instant) {
         let attempt = start.attempt;
-        let limits = Limits::of(&start, self.stop_grace, now);
+        let limits = Limits::of(&start, self.stop_grace);
         let scope = Scope::default();
         let shared = Arc::new(Shared {
             attempt,
@@ -169,46 +205,95 @@ impl Attempts {
             clock: Arc::clone(&self.clock),
             expiry: Mutex::new(self.lease.expiry_with(limits.tolerance)),
             reports: Mutex::default(),
+            started: OnceLock::new(),
         });
-        let Some(future) = self.handlers.prepare(start, Arc::clone(&shared), scope.clone()) else {
-            return self.ends.push(plain_end(attempt, WorkerOutcome::Declined));
+        let downloads = Arc::clone(&self.downloads);
+        let Some(future) = self.handlers.prepare(start, Arc::clone(&shared), scope.clone(), downloads) else {
+            return self.ends.push(Ended::declined(attempt));
         };
-        let cancelled = scope.cancelled.clone();
-        let execution = self.executor.spawn(scope, shared.clone(), future);
         let running = Running {
+            cancelled: scope.cancelled.clone(),
+            aborter: self.execute(&shared, scope, future),
             shared,
-            cancelled,
-            aborter: execution.aborter(),
             worker: Arc::clone(&self.lease.worker),
             limits,
-            started_ms: self.clock.wall().0,
+            upload: None,
             stop: None,
             progressed: Mark { count: 0, at: now },
             delivered: Mark::default(),
             sent: None,
         };
         self.running.insert(attempt, running);
+    }
+
+    fn execute(&self, shared: &Arc<Shared>, scope: Scope, future: BoxFuture<'static, Returned>) -> Aborter {
+        let attempt = shared.attempt;
+        let execution = self.executor.spawn(scope, shared.clone(), future);
+        let aborter = execution.aborter();
         self.executions.push(Box::pin(async move { (attempt, execution.stopped().await) }));
+        aborter
+    }
+
+    /// Continues an attempt with the upload of its result, under the same lease.
+    fn upload(&mut self, mut running: Running, content: Content) {
+        let round = running.upload.map_or(1, |upload| upload.round + 1);
+        running.upload = Some(Upload { bytes: content.bytes(), round });
+        let uploads = self.uploads.clone();
+        let shared = Arc::clone(&running.shared);
+        let future = async move {
+            if round > UPLOAD_ROUNDS_MAX {
+                let message =
+                    format!("the leader has accepted none of {UPLOAD_ROUNDS_MAX} uploads of the result");
+                return Returned::permanent(&message);
+            }
+            match uploads.store(&shared, content).await {
+                Ok((reference, value)) => Returned::Uploaded { reference: reference.text(), value },
+                Err(message) => Returned::permanent(&message),
+            }
+        };
+        running.aborter = self.execute(&running.shared, Scope::default(), Box::pin(future));
+        self.running.insert(running.shared.attempt, running);
+    }
+
+    /// Takes back the ends that the leader accepts only after an upload.
+    fn upload_again(&mut self, attempts: &[AttemptId]) {
+        let is_requested = |ended: &mut Ended| ended.can_upload() && attempts.contains(&ended.end.attempt);
+        let requested: Vec<_> = self.ends.extract_if(.., is_requested).collect();
+        for (mut running, content) in requested.into_iter().filter_map(Ended::into_upload) {
+            running.resume(&self.lease);
+            self.upload(running, content);
+        }
     }
 
     fn finish(&mut self, (attempt, result): Finished) {
         let Some(running) = self.running.remove(&attempt) else { return };
+        let started = running.shared.started.get().copied();
+        let mut uploaded = None;
         let mut end = match result {
+            Ok(Returned::Result(Some(text))) if text.len() > RESULT_BYTES_MAX => {
+                return self.upload(running, Content::Text(text));
+            }
+            Ok(Returned::Uploaded { reference, value }) => {
+                uploaded = Some(value);
+                WorkerEnd { result: Some(reference), ..plain_end(attempt, WorkerOutcome::Succeeded) }
+            }
+            Ok(Returned::Unavailable(message)) => declined_end(attempt, DOWNLOAD_DELAY, &message),
             Ok(Returned::Result(result)) => {
                 WorkerEnd { result, ..plain_end(attempt, WorkerOutcome::Succeeded) }
             }
             Ok(Returned::Error(raised)) => failed_end(attempt, raised),
             Ok(Returned::Mismatch(message)) => match self.declines.delay(attempt.task, self.clock.now()) {
-                Some(delay) => WorkerEnd {
-                    outcome: WorkerOutcome::Declined,
-                    ..failed_end(attempt, Raised::new(Retry::After(delay), &message))
-                },
+                Some(delay) => declined_end(attempt, delay, &message),
                 None => failed_end(attempt, Raised::new(Retry::WithBackoff, &message)),
             },
             Err(Interruption::Panicked(message)) if running.stop.is_none() => failed_end(
                 attempt,
                 Raised::new(Retry::WithBackoff, &format!("the handler panicked: {message}")),
             ),
+            // The attempt was stopped during a download, so it has had no effect.
+            Ok(Returned::Interrupted) | Err(_) if started.is_none() => {
+                plain_end(attempt, WorkerOutcome::Declined)
+            }
             // Without a request, only an expiring lease interrupts a handler.
             Ok(Returned::Interrupted) | Err(_) => {
                 let outcome = running.stop.map_or(WorkerOutcome::Lost, |stop| stop.outcome);
@@ -218,7 +303,7 @@ impl Attempts {
             }
         };
         if end.outcome != WorkerOutcome::Declined {
-            end.started_ms = Some(running.started_ms);
+            end.started_ms = started.map(|started| started.wall_ms);
         }
         if end.outcome != WorkerOutcome::Succeeded {
             end.checkpoint.clone_from(&running.shared.reports.lock().checkpoint);
@@ -229,37 +314,6 @@ impl Attempts {
             let error = end.error.as_ref().map(|error| error.message.as_str());
             tracing::warn!(target: "taskd_worker", outcome = ?end.outcome, error, "{} did not succeed", running.shared);
         }
-        self.ends.push(end);
-    }
-}
-
-fn failed_end(attempt: AttemptId, Raised { error, retry }: Raised) -> WorkerEnd {
-    WorkerEnd {
-        error: Some(error),
-        permanent: retry == Retry::Never,
-        snoozed: matches!(retry, Retry::Snooze(_)),
-        retry_after_ms: match retry {
-            Retry::After(delay) | Retry::Snooze(delay) => Some(proto::millis(delay)),
-            Retry::WithBackoff | Retry::Never => None,
-        },
-        ..plain_end(attempt, WorkerOutcome::Failed)
-    }
-}
-
-fn plain_end(attempt: AttemptId, outcome: WorkerOutcome) -> WorkerEnd {
-    WorkerEnd {
-        attempt,
-        outcome,
-        result: None,
-        error: None,
-        permanent: false,
-        retry_after_ms: None,
-        checkpoint: None,
-        started_ms: None,
-        snoozed: false,
-        isolate: false,
-        log: None,
-        decision: None,
-        decided: None,
+        self.ends.push(Ended::new(end, running, uploaded));
     }
 }

@@ -5,16 +5,19 @@ use std::marker::PhantomData;
 use std::path::Path;
 use std::sync::Arc;
 
+use client::values::Transfers;
 use client::{Addresses, Task};
 use proto::TaskId;
 use proto::task::{TaskSpec, TaskState, TaskView};
+use proto::value::Reference;
 use proto::worker::Unavailable;
+use serde::de::DeserializeOwned;
 
 use crate::context::TRACEPARENT;
 use crate::error::{Error, ErrorKind, FailedTask};
 use crate::kind::Kind;
 use crate::payload;
-use crate::waits::Waits;
+use crate::waits::{SILENCE_MAX, Waits};
 
 /// Submits tasks through any node of a cluster. It connects on first use, and fails over to the other nodes.
 /// Clones share their connections.
@@ -66,7 +69,8 @@ impl Client {
     }
 
     /// Submits a task, and returns once it is stored durably. Without a leader, the request is repeated with
-    /// the same task ID for 30 seconds, or for [`Task::submit_within`].
+    /// the same task ID for 30 seconds, or for [`Task::submit_within`]. Arguments above 256 KiB are uploaded
+    /// first, and can have up to 32 MiB.
     ///
     /// # Errors
     /// The task was not queued, unless the kind of the error is [`ErrorKind::Unconfirmed`].
@@ -94,7 +98,7 @@ impl Client {
     /// independently, and the results have the order of `requests`.
     ///
     /// # Errors
-    /// No node has responded, or a request has no JSON form or exceeds the size of a batch.
+    /// No node has responded, or a request has no JSON form.
     ///
     /// # Cancel safety
     /// If the future is dropped, some of the tasks may have been queued.
@@ -124,14 +128,6 @@ impl Client {
 fn task_of<K: Kind>(request: &K) -> Result<Task, Error> {
     let payload = payload::encode(request, TRACEPARENT.try_with(Clone::clone).ok().flatten())
         .map_err(|error| Error::invalid(format!("cannot serialize the arguments of {}: {error}", K::NAME)))?;
-    // A node cannot respond to a request that exceeds a frame. It rejects smaller payloads itself.
-    if payload.len() > proto::BATCH_BYTES_MAX {
-        return Err(Error::invalid(format!(
-            "the arguments of {} are too large ({} bytes): put the data on shared storage and pass its location",
-            K::NAME,
-            payload.len()
-        )));
-    }
     Ok(request.options(Task::from(TaskSpec::new(K::NAME, payload.into_bytes())).worker(true)))
 }
 
@@ -153,7 +149,7 @@ impl<K: Kind> Handle<K> {
     ///
     /// # Errors
     /// The task has [failed](Error::failed_task), its result is unavailable or is not a `K::Output`, or no
-    /// leader has responded for two minutes.
+    /// leader has responded for two minutes. The download of a large result is retried for as long.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -166,17 +162,37 @@ impl<K: Kind> Handle<K> {
                 ErrorKind::Forbidden,
                 format!("the result of task {id} belongs to another owner"),
             )),
-            Some(Unavailable::Expired | Unavailable::TooLarge) => Err(Error::new(
+            Some(Unavailable::Expired) => Err(Error::new(
                 ErrorKind::NotFound,
                 format!("task {id} succeeded, but its result is not stored"),
             )),
-            None => serde_json::from_str(task.result.as_deref().unwrap_or("null")).map_err(|error| {
-                Error::invalid(format!("task {id} succeeded, but its result has another type: {error}"))
-            }),
+            Some(Unavailable::TooLarge) => Err(Error::new(
+                ErrorKind::Conflict,
+                format!(
+                    "task {id} succeeded, but this node cannot return its large result: upgrade the node"
+                ),
+            )),
+            None => match task.result.as_ref().and_then(Reference::parse) {
+                Some(reference) => Box::pin(self.download(reference)).await,
+                None => parse(id, task.result.as_deref().unwrap_or("null").as_bytes()),
+            },
         }
     }
 
-    /// Returns the current state of the task, with its progress and attempts.
+    async fn download(&self, reference: Reference) -> Result<K::Output, Error> {
+        let id = self.id;
+        let downloaded = Transfers::over(self.client.rpc()).download(&reference, SILENCE_MAX).await;
+        let json = downloaded.map_err(|error| Error::of_download(id, error))?;
+        // This thread may be the one that renews a worker's lease.
+        let parsed = executor::on_thread((), move || parse(id, &json)).await;
+        parsed.unwrap_or_else(|panic| {
+            let cause = executor::panic_message(&*panic);
+            Err(Error::invalid(format!("task {id} succeeded, but its result cannot be parsed: {cause}")))
+        })
+    }
+
+    /// Returns the current state of the task, with its progress and attempts. The view has a reference in
+    /// place of a large payload or result; [`result`](Self::result) returns the value.
     ///
     /// # Errors
     /// The task does not exist, or no leader has responded.
@@ -191,6 +207,12 @@ impl<K: Kind> Handle<K> {
     pub async fn cancel(&self) -> Result<(), Error> {
         self.client.rpc().task(self.id).cancel().await.map(drop).map_err(Error::of_call)
     }
+}
+
+fn parse<T: DeserializeOwned>(id: TaskId, json: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(json).map_err(|error| {
+        Error::invalid(format!("task {id} succeeded, but its result has another type: {error}"))
+    })
 }
 
 impl<K> Clone for Handle<K> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clock::{Instant, ManualClock, SharedClock};
@@ -39,6 +39,23 @@ pub(crate) struct Shared {
     pub(crate) clock: SharedClock,
     pub(crate) expiry: Mutex<Instant>,
     pub(crate) reports: Mutex<Reports>,
+    /// Set once the attempt has all of its values.
+    pub(crate) started: OnceLock<Started>,
+}
+
+/// The start of an attempt's handler.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Started {
+    pub(crate) at: Instant,
+    /// The time in Unix milliseconds.
+    pub(crate) wall_ms: u64,
+}
+
+impl Shared {
+    /// Starts the attempt's timeouts. Later calls have no effect.
+    pub(crate) fn start(&self) {
+        self.started.get_or_init(|| Started { at: self.clock.now(), wall_ms: self.clock.wall().0 });
+    }
 }
 
 /// The latest reports of an attempt.
@@ -210,6 +227,7 @@ impl Context {
             clock: Arc::new(ManualClock::default()),
             expiry: Mutex::new(Instant::default() + Duration::from_secs(30)),
             reports: Mutex::default(),
+            started: OnceLock::new(),
         };
         let details = Details { token: format!("{:032x}:1:{attempt}", 0), ..Details::default() };
         Self { shared: Arc::new(shared), details: Arc::new(details), scope: Scope::default() }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::CallError;
+use client::values::Transfers;
 use clock::{Backoff, Instant, Jitter, LogLimiter, SharedClock};
 use executor::Executor;
 use futures::future::{BoxFuture, OptionFuture};
@@ -74,6 +75,7 @@ impl Options {
             kinds: self.handlers.kinds(),
             labels: self.labels.clone(),
             slots: self.slots,
+            references: true,
             ..SyncRequest::default()
         }
     }
@@ -82,7 +84,7 @@ impl Options {
 /// The attempts that a worker holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The number of attempts whose code is running.
+    /// The number of attempts whose code is running, or that transfer values.
     pub running: usize,
     /// The number of attempts whose end no leader has acknowledged.
     pub unacknowledged: usize,
@@ -134,12 +136,12 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(crate) fn new(options: Options, executor: Executor, link: Link) -> Self {
+    pub(crate) fn new(options: Options, executor: Executor, link: Link, transfers: Transfers) -> Self {
         Self {
             link,
             clock: Arc::clone(&options.clock),
             template: options.request(),
-            attempts: Attempts::new(options.handlers, executor, options.clock, options.stop_grace),
+            attempts: Attempts::new(options.handlers, executor, transfers, options.clock, options.stop_grace),
             mode: Mode::Running,
             pending: None,
             lease: Duration::MAX,

@@ -97,16 +97,20 @@ impl Error {
         match error {
             CallError::Api(error) => Self::of_response(error),
             CallError::NoAnswer { .. } => Self::new(ErrorKind::Unconfirmed, error),
-            // Its own message refers to a flag of the CLI.
-            CallError::Unreachable(error) => {
-                let causes: Vec<_> =
-                    error.failures.iter().map(|failure| text::with_causes(failure)).collect();
-                Self::new(
-                    ErrorKind::Unavailable,
-                    format!("no taskd node is available: {}", causes.join("; ")),
-                )
-            }
+            CallError::Unreachable(_) => Self::new(ErrorKind::Unavailable, cause_of(&error)),
         }
+    }
+
+    /// Returns the error for a large result of `task` that cannot be downloaded.
+    pub(crate) fn of_download(task: TaskId, error: CallError) -> Self {
+        let message =
+            format!("task {task} succeeded, but its result cannot be downloaded: {}", cause_of(&error));
+        let kind = if client::values::is_temporary(&error) {
+            ErrorKind::Unavailable
+        } else {
+            Self::of_call(error).kind
+        };
+        Self::new(kind, message)
     }
 
     pub(crate) fn of_submission(error: SubmitError) -> Self {
@@ -126,5 +130,17 @@ impl Error {
             ApiErrorKind::Unknown | ApiErrorKind::Internal => ErrorKind::Unconfirmed,
         };
         Self::new(kind, error.message)
+    }
+}
+
+/// Returns the message of a failed call.
+pub(crate) fn cause_of(error: &CallError) -> String {
+    match error {
+        // Its own message refers to a flag of the CLI.
+        CallError::Unreachable(error) => {
+            let causes: Vec<_> = error.failures.iter().map(|failure| text::with_causes(failure)).collect();
+            format!("no taskd node is available: {}", causes.join("; "))
+        }
+        CallError::Api(_) | CallError::NoAnswer { .. } => error.to_string(),
     }
 }

@@ -3,28 +3,54 @@
 use std::fmt;
 use std::sync::Arc;
 
+use client::values::Value;
 use executor::Scope;
 use futures::future::BoxFuture;
-use proto::worker::{RESULT_BYTES_MAX, WorkerStart};
+use proto::value::Reference;
+use proto::worker::WorkerStart;
 use serde::Serialize;
 use tracing::Instrument;
 
 use crate::context::{Context, Details, Shared, TRACEPARENT};
+use crate::download::{DownloadError, Downloads};
 use crate::error::FailedTask;
 use crate::failure::{BoxError, Raised, Retry};
 use crate::kind::Kind;
 use crate::payload::Payload;
 
-/// The way in which a handler has ended.
+/// The way in which a handler or the upload of its result has ended.
 #[derive(Debug)]
 pub(crate) enum Returned {
     /// The result as JSON, unless it is `null`.
     Result(Option<String>),
+    /// The result is stored as a large value.
+    Uploaded {
+        reference: String,
+        value: Value,
+    },
     Error(Raised),
+    /// The handler was not called, because a large value cannot be downloaded at present.
+    Unavailable(String),
     /// The handler was not called, because it cannot parse the arguments.
     Mismatch(String),
     /// The handler returned after it was cancelled, so its work may be incomplete.
     Interrupted,
+}
+
+impl Returned {
+    /// Fails the task without a retry.
+    pub(crate) fn permanent(message: &str) -> Self {
+        Self::Error(Raised::new(Retry::Never, message))
+    }
+}
+
+impl From<DownloadError> for Returned {
+    fn from(error: DownloadError) -> Self {
+        match error {
+            DownloadError::Temporary(message) => Self::Unavailable(message),
+            DownloadError::Permanent(message) => Self::permanent(&message),
+        }
+    }
 }
 
 type Handler = Arc<dyn Fn(Context, Payload) -> BoxFuture<'static, Returned> + Send + Sync>;
@@ -75,9 +101,15 @@ impl Handlers {
         start: WorkerStart,
         shared: Arc<Shared>,
         scope: Scope,
+        downloads: Arc<Downloads>,
     ) -> Option<BoxFuture<'static, Returned>> {
         let position = self.0.binary_search_by_key(&start.kind.as_str(), |(kind, _)| kind).ok()?;
-        Some(Box::pin(run(Arc::clone(&self.0[position].1), start, shared, scope)))
+        let results = start.inputs.iter().filter_map(|input| input.result.as_ref());
+        if results.chain([&start.payload]).all(|text| Reference::parse(text).is_none()) {
+            // The attempt must not count as transferring while it waits for a thread.
+            shared.start();
+        }
+        Some(Box::pin(run(Arc::clone(&self.0[position].1), start, shared, scope, downloads)))
     }
 }
 
@@ -87,12 +119,37 @@ impl fmt::Debug for Handlers {
     }
 }
 
-async fn run(handler: Handler, start: WorkerStart, shared: Arc<Shared>, scope: Scope) -> Returned {
-    let mut payload = match Payload::parse(&start.payload, &start.inputs) {
-        Ok(payload) => payload,
-        Err(error) => return permanent(&format!("invalid payload: {error}")),
+/// Downloads and parses the arguments of an attempt. Takes them out of `start`, so that they are freed.
+async fn arguments(start: &mut WorkerStart, downloads: &Downloads) -> Result<Payload, Returned> {
+    let invalid = |error| Returned::permanent(&format!("invalid payload: {error}"));
+    let mut inputs = std::mem::take(&mut start.inputs);
+    downloads.resolve("the arguments", vec![&mut start.payload]).await?;
+    let mut payload = Payload::parse(&std::mem::take(&mut start.payload)).map_err(invalid)?;
+    if payload.uses_inputs() {
+        let results = inputs.iter_mut().filter_map(|input| input.result.as_mut()).collect();
+        downloads.resolve("the results of the dependencies", results).await?;
+        payload.pass(inputs).map_err(invalid)?;
+    }
+    Ok(payload)
+}
+
+async fn run(
+    handler: Handler,
+    mut start: WorkerStart,
+    shared: Arc<Shared>,
+    scope: Scope,
+    downloads: Arc<Downloads>,
+) -> Returned {
+    let parsed = tokio::select! {
+        biased;
+        parsed = arguments(&mut start, &downloads) => parsed,
+        () = scope.cancelled.cancelled() => Err(Returned::Interrupted),
     };
-    drop((start.payload, start.inputs));
+    let mut payload = match parsed {
+        Ok(payload) => payload,
+        Err(returned) => return returned,
+    };
+    shared.start();
     let traceparent = payload.traceparent.take();
     let span = tracing::info_span!(
         target: "taskd_worker",
@@ -116,16 +173,7 @@ async fn run(handler: Handler, start: WorkerStart, shared: Arc<Shared>, scope: S
 
 fn succeeded(output: &impl Serialize) -> Returned {
     match serde_json::to_string(output) {
-        Ok(json) if json.len() > RESULT_BYTES_MAX => permanent(&format!(
-            "the result is too large ({} bytes, maximum {RESULT_BYTES_MAX}): put the data on shared storage \
-             and return its location",
-            json.len()
-        )),
         Ok(json) => Returned::Result((json != "null").then_some(json)),
-        Err(error) => permanent(&format!("cannot serialize the result: {error}")),
+        Err(error) => Returned::permanent(&format!("cannot serialize the result: {error}")),
     }
-}
-
-fn permanent(message: &str) -> Returned {
-    Returned::Error(Raised::new(Retry::Never, message))
 }

@@ -19,7 +19,7 @@ pub trait Kind: Serialize + DeserializeOwned + Send + 'static {
     /// The name of the kind, such as `store.copy`: up to 64 letters, digits, `.`, `_` and `-`.
     const NAME: &str;
 
-    /// The result, which is stored as JSON of up to 256 KiB. Use `()` if there is none.
+    /// The result, which is stored as JSON of up to 32 MiB. Use `()` if there is none.
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
     /// Sets the options of each task that a Rust client submits. By default, a failed task is not retried.

@@ -7,6 +7,7 @@
 //!      driver     the loop: sends one `worker_sync` request at a time, over a `Link`
 //!      attempts   the running attempts with their leases and timeouts, and the unacknowledged ends
 //!        handler  parses the `payload` and calls the application's function, on the `executor`
+//!        download, upload  transfer large values before and after the handler, on the `executor`
 //!  Client         submits tasks; its handles share long polls (`waits`)
 //! ```
 //!
@@ -18,6 +19,7 @@ mod attempts;
 mod client;
 mod context;
 mod declines;
+mod download;
 mod driver;
 mod error;
 mod failure;
@@ -29,6 +31,7 @@ mod remote;
 mod session;
 #[cfg(test)]
 mod tests;
+mod upload;
 mod waits;
 
 pub use crate::client::{Client, Handle};

@@ -58,15 +58,15 @@ enum Pass {
 }
 
 impl Payload {
-    /// Parses the payload of a task whose dependencies have returned `inputs`.
+    /// Parses the payload of a task.
     ///
     /// # Errors
     /// No version of any handler could accept the payload.
-    pub(crate) fn parse(text: &str, inputs: &[TaskResult]) -> Result<Self, Error> {
+    pub(crate) fn parse(text: &str) -> Result<Self, Error> {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let mut payload: Self = serde_json::from_str(text)?;
+        let payload: Self = serde_json::from_str(text)?;
         if payload.args.is_none() && payload.kwargs.is_none() {
             let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
             let known = ["args", "kwargs", "pass", "traceparent", "headers"];
@@ -76,21 +76,36 @@ impl Payload {
                 )));
             }
         }
-        let first = match (payload.pass, inputs) {
-            (None, _) => return Ok(payload),
-            (Some(Pass::Result), [input]) => result_of(input)?,
-            (Some(Pass::Result), _) => {
-                return Err(Error::custom(format!(
-                    r#""pass": "result" requires one dependency, not {}"#,
-                    inputs.len()
-                )));
+        Ok(payload)
+    }
+
+    /// Returns true if the handler receives the results of the dependencies.
+    pub(crate) fn uses_inputs(&self) -> bool {
+        self.pass.is_some()
+    }
+
+    /// Makes the results of the dependencies the first argument, if the payload requests that.
+    ///
+    /// # Errors
+    /// A result is unavailable or is not JSON, or the number of dependencies is wrong.
+    pub(crate) fn pass(&mut self, inputs: Vec<TaskResult>) -> Result<(), Error> {
+        let first = match self.pass {
+            None => return Ok(()),
+            Some(Pass::Result) => {
+                let [input] = <[_; 1]>::try_from(inputs).map_err(|inputs| {
+                    Error::custom(format!(
+                        r#""pass": "result" requires one dependency, not {}"#,
+                        inputs.len()
+                    ))
+                })?;
+                result_of(input)?
             }
-            (Some(Pass::Results), _) => {
-                to_raw_value(&inputs.iter().map(result_of).collect::<Result<Vec<_>, _>>()?)?
+            Some(Pass::Results) => {
+                to_raw_value(&inputs.into_iter().map(result_of).collect::<Result<Vec<_>, _>>()?)?
             }
         };
-        payload.args.get_or_insert_default().insert(0, first);
-        Ok(payload)
+        self.args.get_or_insert_default().insert(0, first);
+        Ok(())
     }
 
     /// Returns the arguments as a `T`.
@@ -124,10 +139,11 @@ impl Payload {
     }
 }
 
-fn result_of(input: &TaskResult) -> Result<Box<RawValue>, Error> {
+fn result_of(input: TaskResult) -> Result<Box<RawValue>, Error> {
     let reason = match input.unavailable {
-        None => return serde_json::from_str(input.result.as_deref().unwrap_or("null")),
-        Some(Unavailable::Expired | Unavailable::TooLarge) => "is no longer stored",
+        None => return RawValue::from_string(input.result.unwrap_or_else(|| "null".to_owned())),
+        Some(Unavailable::Expired) => "is no longer stored",
+        Some(Unavailable::TooLarge) => "is a large value, which the leader has not passed to this worker",
         Some(Unavailable::Forbidden) => "belongs to another owner",
     };
     Err(Error::custom(format!("the result of dependency {} {reason}", input.id)))
@@ -171,7 +187,11 @@ mod tests {
     }
 
     fn decode<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-        Payload::parse(text, &[]).and_then(|payload| payload.decode()).map_err(|error| error.to_string())
+        let decoded = Payload::parse(text).and_then(|mut payload| {
+            payload.pass(Vec::new())?;
+            payload.decode()
+        });
+        decoded.map_err(|error| error.to_string())
     }
 
     #[test]

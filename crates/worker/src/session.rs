@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::values::Transfers;
 use clock::SharedClock;
 use executor::Executor;
 use tokio::sync::watch;
@@ -33,9 +34,9 @@ pub struct Session {
 
 impl Session {
     /// Starts a worker, whether or not the cluster has a leader.
-    pub fn start(options: Options, executor: Executor, link: Link) -> Self {
+    pub fn start(options: Options, executor: Executor, link: Link, transfers: Transfers) -> Self {
         let clock = Arc::clone(&options.clock);
-        Self::spawn(Driver::new(options, executor, link), clock)
+        Self::spawn(Driver::new(options, executor, link, transfers), clock)
     }
 
     /// Starts a worker once a leader has accepted it.
@@ -43,10 +44,11 @@ impl Session {
         options: Options,
         executor: Executor,
         link: Link,
+        transfers: Transfers,
         timeout: Duration,
     ) -> Result<Self, Error> {
         let clock = Arc::clone(&options.clock);
-        let mut driver = Driver::new(options, executor, link);
+        let mut driver = Driver::new(options, executor, link, transfers);
         driver.register(timeout).await?;
         Ok(Self::spawn(driver, clock))
     }

@@ -1,5 +1,8 @@
 //! The rules of the protocol that a real leader rarely exercises. The test acts as the leader.
 
+mod storage;
+mod values;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +13,7 @@ use proto::{AttemptId, TaskId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
+use self::storage::Storage;
 use crate::{Context, Failure, Handlers, Kind, Link, Options, Session};
 
 /// Returns a text of this length, or else waits for its cancellation.
@@ -33,6 +37,7 @@ type Exchange = (SyncRequest, oneshot::Sender<SyncResponse>);
 struct Leader {
     requests: mpsc::UnboundedReceiver<Exchange>,
     session: Session,
+    storage: Storage,
     worker: &'static str,
 }
 
@@ -46,6 +51,7 @@ impl Leader {
         });
         let mut handlers = Handlers::default();
         handlers.add(work);
+        handlers.add(values::measure);
         let clock = BootClock::shared();
         let executor = executor::Executor::start(Arc::clone(&clock), Box::new(|_| {})).unwrap();
         let options = Options {
@@ -56,7 +62,9 @@ impl Leader {
             handlers,
             clock,
         };
-        Self { requests, session: Session::start(options, executor, link), worker: "w-1" }
+        let storage = Storage::default();
+        let session = Session::start(options, executor, link, storage.transfers());
+        Self { requests, session, storage, worker: "w-1" }
     }
 
     fn renewal(&self) -> SyncResponse {

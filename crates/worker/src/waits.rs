@@ -25,7 +25,7 @@ const POLLS_MAX: usize = 512;
 /// A poll collects tasks for one millisecond per this number of open polls, which keeps that number low.
 const POLLS_PER_MS: usize = 16;
 /// The time without a response after which a wait fails. It allows for several failovers.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(120);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// A poll, which returns its finished tasks, and `None` for each unknown one.

@@ -26,7 +26,9 @@ mod rollback;
 mod stores;
 mod sync;
 mod tokens;
+mod transfers;
 mod upgrade;
+mod values;
 mod vips;
 
 use std::sync::Arc;
@@ -147,6 +149,12 @@ impl ApiServer {
             }
             Request::WorkerSync { session, request, .. } => {
                 Response::WorkerSync(self.sync(context, via, session, request).await)
+            }
+            Request::WriteValue { id, index, part, .. } => {
+                Response::WriteValue(Box::pin(self.write_value(context, via, id, index, part)).await)
+            }
+            Request::ReadValue { reference, index, .. } => {
+                Response::ReadValue(Box::pin(self.read_value(via, &reference, index)).await)
             }
             Request::Restricted { permit, action, .. } => {
                 Response::Restricted(Box::pin(self.serve_restricted(context, via, permit, action)).await)

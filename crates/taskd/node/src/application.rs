@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::values::Transfers;
 use clock::SharedClock;
 use executor::{Executor, OnOverrun};
 use futures::future::OptionFuture;
@@ -63,7 +64,13 @@ pub(crate) struct Prepared {
 
 impl Prepared {
     /// Starts the worker and the leader services. Both wait until the node has joined the cluster.
-    pub(crate) fn start(self, link: Link, node_state: &StateWatch, clock: &SharedClock) -> Application {
+    pub(crate) fn start(
+        self,
+        link: Link,
+        transfers: Transfers,
+        node_state: &StateWatch,
+        clock: &SharedClock,
+    ) -> Application {
         let stopping = watch::Sender::new(None);
         let mut leader_services = JoinSet::new();
         for function in self.leader_services {
@@ -76,7 +83,7 @@ impl Prepared {
             };
             leader_services.spawn(lifecycle::boxed(service.run()));
         }
-        let worker = self.worker.map(|options| Session::start(options, self.executor, link));
+        let worker = self.worker.map(|options| Session::start(options, self.executor, link, transfers));
         Application { worker, leader_services, stopping }
     }
 }

@@ -173,8 +173,9 @@ impl Resources {
         );
         let handles = (standby.clone(), settles, notifier, &prober, &failsafe, zookeeper);
         let servers = self.servers(&node_state, &peers, handles, metrics.clone(), marks, archive_handle);
-        components.application =
-            self.application.map(|it| it.start(servers.api.clone().worker_link(), &node_state, clock));
+        components.application = self.application.map(|application| {
+            application.start(servers.api.clone().worker_link(), servers.api.transfers(), &node_state, clock)
+        });
 
         // The supervisor, and the task that runs it.
         let on_stop = watch::Sender::new(config.tasks.on_stop);

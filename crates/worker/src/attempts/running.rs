@@ -44,16 +44,16 @@ impl Lease {
 /// The time limits of an attempt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    run_until: Option<Instant>,
+    run_timeout: Option<Duration>,
     progress_timeout: Option<Duration>,
     stop_grace: Duration,
     pub(super) tolerance: Option<Duration>,
 }
 
 impl Limits {
-    pub(super) fn of(start: &WorkerStart, stop_grace: Duration, now: Instant) -> Self {
+    pub(super) fn of(start: &WorkerStart, stop_grace: Duration) -> Self {
         Self {
-            run_until: start.run_timeout_ms.map(|ms| now + Duration::from_millis(ms)),
+            run_timeout: start.run_timeout_ms.map(Duration::from_millis),
             progress_timeout: start.progress_timeout_ms.map(Duration::from_millis),
             stop_grace: start.stop_grace_ms.map_or(stop_grace, Duration::from_millis),
             tolerance: start.disconnect_tolerance_ms.map(Duration::from_millis),
@@ -75,6 +75,14 @@ pub(super) struct Mark {
     pub(super) at: Instant,
 }
 
+/// The upload of an attempt's result.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Upload {
+    pub(super) bytes: u64,
+    /// The number of uploads of this result so far, including this one.
+    pub(super) round: u32,
+}
+
 #[derive(Debug)]
 pub(super) struct Running {
     pub(super) shared: Arc<Shared>,
@@ -83,7 +91,8 @@ pub(super) struct Running {
     /// The name under which the session has received the attempt.
     pub(super) worker: Arc<str>,
     pub(super) limits: Limits,
-    pub(super) started_ms: u64,
+    /// Set once the handler has returned a result that needs an upload.
+    pub(super) upload: Option<Upload>,
     pub(super) stop: Option<Stop>,
     pub(super) progressed: Mark,
     /// The reports that the leader has received.
@@ -102,9 +111,28 @@ impl Running {
         }
     }
 
+    /// Prepares an attempt that had ended for an upload. No handler runs, so it can have the current lease.
+    pub(super) fn resume(&mut self, lease: &Lease) {
+        *self.shared.expiry.lock() = lease.expiry_with(self.limits.tolerance);
+        self.worker = Arc::clone(&lease.worker);
+        self.stop = None;
+    }
+
+    /// Returns true if the handler has yet to start, or has returned. No timeout applies then.
+    pub(super) fn is_transferring(&self) -> bool {
+        self.handler_start().is_none()
+    }
+
+    /// Returns the time at which the handler has started, unless it has returned.
+    fn handler_start(&self) -> Option<Instant> {
+        self.shared.started.get().filter(|_| self.upload.is_none()).map(|started| started.at)
+    }
+
     /// Cancels the handler. A later call retains the outcome, and can only shorten the grace period.
     pub(super) fn stop(&mut self, outcome: WorkerOutcome, now: Instant, grace_max: Duration) {
-        let drop_at = now + self.limits.stop_grace.min(grace_max);
+        // An upload has nothing to clean up. In a shutdown, completing it saves another attempt.
+        let has_grace = self.upload.is_none() || outcome == WorkerOutcome::Released;
+        let drop_at = if has_grace { now + self.limits.stop_grace.min(grace_max) } else { now };
         let stop = self.stop.get_or_insert(Stop { outcome, drop_at });
         stop.drop_at = stop.drop_at.min(drop_at);
         self.cancelled.cancel();
@@ -118,10 +146,13 @@ impl Running {
         let expiry = *self.shared.expiry.lock();
         if now + lease.margin() >= expiry {
             self.stop(WorkerOutcome::Lost, now, Duration::MAX);
-        } else if self.limits.run_until.is_some_and(|until| now >= until) {
-            self.stop(WorkerOutcome::TimedOut, now, Duration::MAX);
-        } else if self.limits.progress_timeout.is_some_and(|timeout| now >= self.progressed.at + timeout) {
-            self.stop(WorkerOutcome::NoProgress, now, Duration::MAX);
+        } else if let Some(start) = self.handler_start() {
+            let progressed_at = self.progressed.at.max(start);
+            if self.limits.run_timeout.is_some_and(|timeout| now >= start + timeout) {
+                self.stop(WorkerOutcome::TimedOut, now, Duration::MAX);
+            } else if self.limits.progress_timeout.is_some_and(|timeout| now >= progressed_at + timeout) {
+                self.stop(WorkerOutcome::NoProgress, now, Duration::MAX);
+            }
         }
         if self.stop.is_some_and(|stop| now >= stop.drop_at) {
             self.aborter.abort();
