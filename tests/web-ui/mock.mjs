@@ -24,9 +24,9 @@ const FAILED = ["failed", "dead", "timed_out", "lost"];
 const CAN = { retry: [...FAILED, "cancelled"], cancel: ["scheduled", "blocked", "queued", "running", "retrying"] };
 
 class Problem extends Error {
-  constructor(status, detail, kind = "invalid") {
+  constructor(status, detail, kind = "invalid", code) {
     super(detail);
-    this.body = { type: "about:blank", title: kind, status, detail, kind, done: "no" };
+    this.body = { type: "about:blank", title: kind, status, detail, kind, code, done: "no" };
   }
 }
 
@@ -216,14 +216,23 @@ async function call(cluster, request, response, path, query) {
   if (id === "bulk") return cluster.bulk(await body(request));
   const task = cluster.find(id);
   if (verb === "output") return output(cluster, task, request, response, query);
+  if (verb === "payload" || verb === "result") return value(task.stored?.[verb], response, query);
   if (verb === "why" || verb === "timeline") return cluster[verb](task);
   if (verb === "cancel-preview" && cluster.level < 5) throw new Problem(409, "the leader has no previews; upgrade it", "conflict");
   if (verb === "cancel-preview") return { matched: 1, ...effectsOf([task]) };
   if (verb === "run-now") return cluster.runNow(task);
   if (verb === "acknowledge") return brief(Object.assign(task, { acknowledged: { by: who, at_ms: Date.now(), ...(await body(request)) } }));
   if (verb) return cluster.change(task, verb);
-  const { output: _, why, run, ...view } = task;
+  const { output: _, why, run, stored, ...view } = task;
   return view;
+}
+
+/** Sends a large value, or reports it as lost. */
+function value(text, response, query) {
+  if (text === undefined) throw new Problem(404, "the value is missing", "not_found", "lost_value");
+  response.writeHead(200, { "Content-Type": "application/octet-stream", "Content-Disposition": "attachment" });
+  response.end(Buffer.from(text).subarray(0, Number(query.bytes_max ?? Infinity)));
+  return null;
 }
 
 function events(cluster, request, response) {

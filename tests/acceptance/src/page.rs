@@ -29,6 +29,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     test(&tests, "archive.test.mjs", &[])?;
     test(&tests, "oncall.test.mjs", &[])?;
     test(&tests, "legibility.test.mjs", &[])?;
+    test(&tests, "large.test.mjs", &[])?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_archive(cluster, &tests))?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;

@@ -45,6 +45,12 @@ export async function get(path, query = {}, signal) {
   return response.json();
 }
 
+/** Returns the first bytes of a payload or result as text, without an incomplete last character. */
+export async function beginning(path, bytesMax) {
+  const response = await ask(`${path}?bytes_max=${bytesMax}`, {}, PATIENCE);
+  return new TextDecoder().decode(await response.arrayBuffer(), { stream: true });
+}
+
 /** Gives an order. */
 export async function post(path, body = {}) {
   const options = { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };

@@ -60,7 +60,7 @@ function actions(view) {
   const { job, step } = spec.rules ?? {};
   const live = !view.archived;
   // The archive omits standard input and the values of environment variables, so the command would not be the same.
-  const submit = live && again(spec);
+  const submit = live && !view.large_payload && again(spec);
   return html`
     ${step ? html`<a class="button" href=${toStep(step)}>View run</a>` : nothing}
     ${(isDelayed(view) && !(step && delegated())) || hasRetryingSteps() || isSuspended() ? runNow(view) : nothing}

@@ -90,6 +90,7 @@ function archiveSize() {
     archive.index_bytes && `${bytes(archive.index_bytes)} for the index on each node`,
   ].filter(Boolean);
   return html`<p class="dim">Archive size: ${bytes(archive.bytes)} of ${bytes(archive.retention_bytes)}.
+    ${archive.values?.count ? `Large values: ${bytes(archive.values.bytes)} of ${bytes(archive.values.bytes_max)}.` : nothing}
     ${uses.length > 0 ? `Disk use: ${uses.join(", ")}.` : nothing}</p>`;
 }
 

@@ -1,6 +1,7 @@
 // Arguments and results. They are formatted for reading, and copied exactly as they are stored.
 import { bytes, shorten } from "./format.js";
 import { indented } from "./json.js";
+import { largeSection } from "./large.js";
 import { copyButton } from "./parts.js";
 import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
@@ -25,9 +26,12 @@ function formatted(id, stored) {
   return value;
 }
 
+/** @type {(name: string) => string} */
+const idOf = (name) => name.toLowerCase().replaceAll(" ", "-");
+
 /** @type {(task: TaskView, name: string, stored: string) => Html} */
 function section(task, name, stored) {
-  const id = name.toLowerCase().replaceAll(" ", "-");
+  const id = idOf(name);
   const { size, beginning, blocks } = formatted(id, stored);
   const key = `${task.id} ${id}`;
   const isExpanded = blocks.length > 0 && s.whole.has(key);
@@ -42,12 +46,15 @@ function section(task, name, stored) {
 
 /** The result of a task or a run, if it has one.
  * @type {(task: TaskView, name?: string) => Html} */
-export const result = (task, name = "Result") =>
-  (typeof task.result === "string" ? section(task, name, task.result) : nothing);
+export function result(task, name = "Result") {
+  if (task.large_result) return largeSection(task, "result", task.large_result, name, idOf(name));
+  return typeof task.result === "string" ? section(task, name, task.result) : nothing;
+}
 
 /** The payload of a task. Commands and the parameters of jobs have their own presentation.
  * @type {(task: TaskView, name?: string) => Html} */
 export function payload(task, name = "Arguments") {
+  if (task.large_payload) return largeSection(task, "payload", task.large_payload, name, idOf(name));
   const { kind, rules, payload: stored } = task.spec;
   if (!stored?.length || kind === "exec" || rules?.job) return nothing;
   if (typeof stored === "string") return section(task, name, stored);

@@ -51,6 +51,7 @@ files![
     "journal.js",
     "json.js",
     "keys.js",
+    "large.js",
     "layout.js",
     "live.js",
     "maintenance.js",

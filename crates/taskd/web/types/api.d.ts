@@ -42,6 +42,13 @@ interface TaskSpec {
   rules?: { job?: string | null; worker?: boolean; workflow?: boolean; fan_out?: object | null; step?: { job?: string; node?: string | null } | null } | null;
 }
 
+/** A payload or result that its task only refers to. */
+interface LargeValue {
+  bytes: number;
+  sha256: string;
+  preview: string;
+}
+
 interface TaskView {
   id: string;
   state: string;
@@ -57,6 +64,8 @@ interface TaskView {
   note?: string | null;
   progress?: Progress | null;
   result?: string | null;
+  large_payload?: LargeValue;
+  large_result?: LargeValue;
   error?: { type?: string; message?: string; traceback?: string | null; log?: string | null } | null;
 }
 
@@ -287,6 +296,7 @@ interface ArchiveStatus {
   retention_bytes?: number | null;
   disk_bytes?: number | null;
   index_bytes?: number | null;
+  values?: { count: number; bytes: number; bytes_max: number } | null;
 }
 
 /** Sends one page of a bulk retry that includes the archive, with additional fields. */

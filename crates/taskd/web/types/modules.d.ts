@@ -12,6 +12,7 @@ type On<T extends Element, E extends Event = Event> = E & { target: T; currentTa
 declare module "*/api.js" {
   export function now(): number;
   export function get<T>(path: string, query?: Query): Promise<T>;
+  export function beginning(path: string, bytesMax: number): Promise<string>;
   export function post<T>(path: string, body?: object): Promise<T>;
   export function put<T>(path: string, json: string): Promise<T>;
   export function remove<T>(path: string): Promise<T>;
