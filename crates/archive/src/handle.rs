@@ -19,6 +19,7 @@ use crate::health::Activity;
 use crate::manifest;
 use crate::query::{GAP_WARNING, Queries, Selector};
 use crate::upload::tasks;
+use crate::values::Values;
 
 /// The deadline of a call. It leaves the index time to report why it is incomplete.
 const CALL_TIMEOUT: Duration = Duration::from_secs(13);
@@ -39,16 +40,24 @@ pub struct Handle {
     context: Arc<Context>,
     queries: Queries,
     calls: mpsc::Sender<Call>,
+    values: Values,
 }
 
 impl Handle {
-    pub(crate) fn new(context: Arc<Context>, calls: mpsc::Sender<Call>) -> Self {
-        Self { queries: Queries::new(context.index.clone()), context, calls }
+    pub(crate) fn new(context: Arc<Context>, calls: mpsc::Sender<Call>, values: Values) -> Self {
+        Self { queries: Queries::new(context.index.clone()), context, calls, values }
     }
 
     /// Returns the state of this node's access to the archive, without any I/O.
     pub fn status(&self) -> ArchiveStatus {
-        self.context.status()
+        let mut status = self.context.status();
+        self.values.report(&mut status);
+        status
+    }
+
+    /// Returns the storage of large values.
+    pub const fn values(&self) -> &Values {
+        &self.values
     }
 
     /// Returns the newest record of the task with this ID or ID prefix.

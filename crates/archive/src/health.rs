@@ -30,6 +30,8 @@ pub(crate) enum Activity {
     Audit,
     #[strum(to_string = "delete old archive files")]
     Cleaner,
+    #[strum(to_string = "list or delete large values")]
+    Values,
 }
 
 #[derive(Debug)]

@@ -1,8 +1,12 @@
 //! The names of an archive's files: `CLUSTER/STREAM/YYYY-MM-DD/MILLISECONDS-WRITER[.bulk].jsonl.gz`.
 
+mod values;
+
 use std::fmt;
 
 use proto::{ClusterId, Epoch, NodeId};
+
+pub(crate) use self::values::{Role, Shard, ValueFile, values_directory};
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
 /// The time by which the clocks of two nodes may differ, and thus by which a file's name may precede its records, in milliseconds.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::context::{Context, POLL_INTERVAL, Trust};
 use crate::health::Activity;
 use crate::lineage::Lineage;
-use crate::store::Error;
+use crate::store::{Error, Store};
 use crate::{identity, layout};
 
 /// The version of the layout and of the rows.
@@ -239,6 +239,17 @@ async fn read(context: &Context, cluster: ClusterId) -> Result<Option<Option<Man
         Err(_) => Ok(Some(None)),
         Ok(None) => Ok(None),
     }
+}
+
+/// Returns the clusters whose files are readable according to the manifest in `store`, which can be newer than
+/// `known`. Fails if the storage no longer contains that archive.
+pub(crate) async fn readable_now(store: &Store, known: &Lineage) -> Result<Vec<ClusterId>, Error> {
+    let path = layout::manifest(known.cluster);
+    let stored =
+        store.manifest(known.cluster).await?.map(|bytes| Manifest::parse(&bytes, &path)).transpose()?;
+    let changed = || Error::other(format!("{path} has disappeared or has been replaced"));
+    let manifest = stored.flatten().filter(|manifest| manifest.id == known.id).ok_or_else(changed)?;
+    Ok(Lineage { predecessors: manifest.predecessors, ..known.clone() }.readable())
 }
 
 /// Returns the manifest of a new archive. If it replaces a lost one, the predecessors remain readable.

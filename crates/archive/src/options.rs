@@ -18,6 +18,7 @@ use proto::{AttemptId, ClusterId, NodeId, TaskId};
 
 use crate::location::Location;
 use crate::metrics::Metrics;
+use crate::values::ValueSources;
 
 /// The settings of an [`Archive`](crate::Archive).
 #[derive(Clone, Debug)]
@@ -36,6 +37,8 @@ pub struct Options {
     pub flush_interval: Duration,
     /// The components that supply the data.
     pub sources: Arc<dyn Sources>,
+    /// The dispatcher and the other members, for large values.
+    pub value_sources: Arc<dyn ValueSources>,
     /// The node's clock.
     pub clock: SharedClock,
     /// The seed from which the ID of a new archive is derived.

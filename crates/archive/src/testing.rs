@@ -19,7 +19,7 @@ use proto::{AttemptId, ClusterId, Epoch, TaskId};
 use serde_json::json;
 
 use crate::layout::{DAY_MS, FileName, Stream, Writer};
-use crate::{Location, Metrics, Options, Sources};
+use crate::{Location, Metrics, Options, Sources, Term, ValueSources, Witnesses};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_u128(0xc1);
 /// The time on the clock of a [`Fixture`].
@@ -190,6 +190,24 @@ impl Sources for Fake {
     }
 }
 
+/// A cluster whose feature level is too low for large values.
+#[derive(Debug)]
+struct WithoutValues;
+
+impl ValueSources for WithoutValues {
+    fn term(&self) -> Option<Box<dyn Term>> {
+        None
+    }
+
+    fn witnesses(&self) -> Option<Witnesses> {
+        None
+    }
+
+    fn read_at(&self, _: String, _: proto::value::Reference) -> BoxFuture<'_, Result<(), ApiError>> {
+        ready(Err(proto::value::no_storage())).boxed()
+    }
+}
+
 /// A leader with a data directory and a separate archive directory. Its clock advances only manually.
 pub(crate) struct Fixture {
     pub(crate) root: PathBuf,
@@ -216,6 +234,7 @@ impl Fixture {
             // Long enough that no timer triggers an upload.
             flush_interval: Duration::from_secs(3_600),
             sources: fake.clone(),
+            value_sources: Arc::new(WithoutValues),
             clock: Arc::new(clock.clone()),
             rng_seed: 1,
             metrics: Metrics::default(),

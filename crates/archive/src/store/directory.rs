@@ -60,8 +60,13 @@ impl Directory {
             if !root.try_exists()? {
                 return Err(Error::new(Kind::NotFound, format!("{} does not exist", root.display())));
             }
-            if let Access::Upload(bytes) = access {
-                check_room(root, bytes)?;
+            match access {
+                Access::Upload(bytes) => check_room(root, bytes)?,
+                Access::Value(bytes) if value_room(root)?.is_some_and(|room| room < bytes) => {
+                    let message = format!("the file system of {} has too little free space", root.display());
+                    return Err(Error::new(Kind::Full, message));
+                }
+                Access::Value(_) | Access::Data | Access::Manifest => {}
             }
             Ok(Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)) as Arc<dyn ObjectStore>)
         })
@@ -134,7 +139,7 @@ impl Directory {
     }
 
     /// Runs `work` with the root directory, unless the volume has disappeared.
-    async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &self,
         access: Access,
         work: impl FnOnce(&Path) -> Result<T, Error> + Send + 'static,
@@ -166,7 +171,7 @@ fn check_manifest(path: &Path, id: &str) -> Result<(), Error> {
 }
 
 /// Removes the old temporary files in `parent`. `object_store` names them after their destination, followed by `#` and a number.
-fn remove_staged(
+pub(super) fn remove_staged(
     root: &Path,
     parent: &str,
     before_ms: u64,
@@ -188,7 +193,10 @@ fn remove_staged(
 }
 
 /// Calls `each` for the entries of a directory whose names are UTF-8. A missing directory is empty.
-fn visit(path: &Path, mut each: impl FnMut(&str, &DirEntry) -> Result<(), Error>) -> Result<(), Error> {
+pub(super) fn visit(
+    path: &Path,
+    mut each: impl FnMut(&str, &DirEntry) -> Result<(), Error>,
+) -> Result<(), Error> {
     for entry in if_exists(fs::read_dir(path))?.into_iter().flatten() {
         let entry = entry?;
         if let Some(name) = entry.file_name().to_str() {
@@ -203,11 +211,28 @@ pub(crate) fn check_space(path: &Path) -> io::Result<()> {
     check_room(path, 0)
 }
 
-fn check_room(path: &Path, bytes: u64) -> io::Result<()> {
+/// Returns the size of the large values that fit on the file system of `path`, in bytes, if it reports its size.
+pub(super) fn value_room(path: &Path) -> io::Result<Option<u64>> {
+    let (total, free) = space(path)?;
+    Ok(room_for_values(total, free))
+}
+
+/// Values leave half as much space again as the archive does, so that they cannot stop archiving either.
+fn room_for_values(total: u64, free: u64) -> Option<u64> {
+    (total > 0).then(|| free.saturating_sub(floor(total) + floor(total) / 2))
+}
+
+/// Returns the total and the free space of the file system of `path`, in bytes.
+fn space(path: &Path) -> io::Result<(u64, u64)> {
     let disk = statvfs(path)?;
     let size =
         |blocks| u64::try_from(u128::from(blocks) * u128::from(disk.fragment_size())).unwrap_or(u64::MAX);
-    match missed_floor(size(disk.blocks()), size(disk.blocks_available()), bytes) {
+    Ok((size(disk.blocks()), size(disk.blocks_available())))
+}
+
+fn check_room(path: &Path, bytes: u64) -> io::Result<()> {
+    let (total, free) = space(path)?;
+    match missed_floor(total, free, bytes) {
         None => Ok(()),
         Some(floor) => {
             let message =
@@ -217,15 +242,27 @@ fn check_room(path: &Path, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Returns the free space that must remain, if writing `bytes` would leave less. A small file system keeps a tenth of its size.
+/// Returns the free space that must remain, if writing `bytes` would leave less.
 fn missed_floor(total: u64, free: u64, bytes: u64) -> Option<u64> {
-    let floor = FREE_BYTES_MIN.min(total / 10);
-    (free.saturating_sub(bytes) < floor).then_some(floor)
+    Some(floor(total)).filter(|floor| free.saturating_sub(bytes) < *floor)
+}
+
+/// Returns the free space that must remain, in bytes. A small file system keeps a tenth of its size.
+fn floor(total: u64) -> u64 {
+    FREE_BYTES_MIN.min(total / 10)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_leave_more_free_space_than_the_archive() {
+        let rows = [(100_000, 800, Some(32)), (100_000, 700, Some(0)), (100, 20, Some(5)), (0, 0, None)];
+        for (total, free, expected) in rows {
+            assert_eq!(room_for_values(total << 20, free << 20), expected.map(|mib: u64| mib << 20));
+        }
+    }
 
     #[test]
     fn writes_leave_free_space() {

@@ -20,6 +20,8 @@ pub(super) enum Kind {
     Denied,
     /// The upload exceeds a size limit of the storage or of a proxy.
     TooLarge,
+    /// A directory's file system has too little free space.
+    Full,
     /// The storage has reported an error that may concern only this file.
     Faulty,
     /// The upload has failed without a stated reason, and the server has confirmed that the file does not exist.
@@ -69,6 +71,10 @@ impl Error {
     /// Returns `true` after status 500 or a failed connection. After a gateway's error, the request may still be running.
     pub(super) fn may_be_aborted(&self) -> bool {
         matches!(self.kind, Kind::Faulty | Kind::Other)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.kind == Kind::Full
     }
 
     pub(crate) fn is_too_large(&self) -> bool {

@@ -8,6 +8,7 @@ mod s3;
 #[cfg(test)]
 mod tests;
 mod usage;
+mod values;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -72,6 +73,8 @@ enum Access {
     Data,
     /// An upload of this many bytes.
     Upload(u64),
+    /// An upload of this many bytes of a large value, which leaves more space free.
+    Value(u64),
     /// An operation on `cluster.json`, which does not have to exist.
     Manifest,
 }
@@ -95,10 +98,14 @@ impl Store {
 
     /// Creates a data file, unless its name exists.
     pub(crate) async fn put(&self, name: &FileName, bytes: Bytes) -> Result<Put, Error> {
-        let (path, length) = (name.to_string(), bytes.len() as u64);
-        let within = TIMEOUT + Duration::from_secs(length / UPLOAD_RATE_MIN);
-        self.run("write", &path, within, async {
-            let (objects, key) = self.open(&path, Access::Upload(length)).await?;
+        let access = Access::Upload(bytes.len() as u64);
+        self.create(&name.to_string(), bytes, access).await
+    }
+
+    async fn create(&self, path: &str, bytes: Bytes, access: Access) -> Result<Put, Error> {
+        let within = TIMEOUT + Duration::from_secs(bytes.len() as u64 / UPLOAD_RATE_MIN);
+        self.run("write", path, within, async {
+            let (objects, key) = self.open(path, access).await?;
             let put = match self.write(&*objects, &key, bytes.clone(), PutMode::Create).await {
                 Ok(()) => Ok(Put::Created),
                 // A conflict with another request does not prove that the file exists.
@@ -120,7 +127,7 @@ impl Store {
                 Err(error) => Err(error),
             }?;
             // The volume may have been unmounted since the first check.
-            self.open(&path, Access::Data).await.map(|_| put)
+            self.open(path, Access::Data).await.map(|_| put)
         })
         .await
     }
@@ -178,9 +185,12 @@ impl Store {
 
     /// Deletes a data file. A missing file is not an error.
     pub(crate) async fn delete(&self, name: &FileName) -> Result<(), Error> {
-        let path = name.to_string();
-        self.run("delete", &path, TIMEOUT, async {
-            let (objects, key) = self.open(&path, Access::Data).await?;
+        self.remove(&name.to_string()).await
+    }
+
+    async fn remove(&self, path: &str) -> Result<(), Error> {
+        self.run("delete", path, TIMEOUT, async {
+            let (objects, key) = self.open(path, Access::Data).await?;
             found(objects.delete(&key).await.map_err(Error::from)).map(drop)
         })
         .await

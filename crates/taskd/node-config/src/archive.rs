@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Upper bound on `retention_age`, which keeps arithmetic on times from overflowing.
 const RETENTION_AGE_MAX: Duration = Duration::from_secs(36_525 * 24 * 60 * 60);
 
+/// Lower bound on `values_bytes`. A smaller number is probably meant in another unit.
+const VALUES_BYTES_MIN: u64 = 1 << 20;
+
 /// Settings of the archive, which stores finished tasks, their output and the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -35,6 +38,9 @@ pub struct Archive {
     /// Maximum size of the finished tasks that stay in the task log until they are archived, in bytes. Capped at a quarter of
     /// `tasks.log_bytes_budget`.
     pub backlog_bytes: u64,
+    /// Maximum size of the large payloads and results in the archive's storage, in bytes. They do not count
+    /// toward `retention_bytes`.
+    pub values_bytes: u64,
     /// Maximum time that a node collects data before writing it to the archive.
     #[serde(with = "crate::duration")]
     pub flush_interval: Duration,
@@ -52,6 +58,7 @@ impl Default for Archive {
             retention_age: Duration::from_secs(30 * 24 * 60 * 60),
             retention_bytes: None,
             backlog_bytes: 64 << 20,
+            values_bytes: 10 << 30,
             flush_interval: Duration::from_secs(30),
         }
     }
@@ -98,6 +105,11 @@ pub(crate) fn check(archive: &Archive, unless: &mut impl FnMut(bool, &str, Strin
         archive.retention_bytes != Some(0),
         "archive.retention_bytes",
         "must be at least 1: to disable the archive, set archive.url = \"\"".to_owned(),
+    );
+    unless(
+        archive.values_bytes >= VALUES_BYTES_MIN,
+        "archive.values_bytes",
+        format!("must be at least {VALUES_BYTES_MIN} (1 MiB)"),
     );
     unless(
         (Duration::from_millis(10)..=Duration::from_secs(3_600)).contains(&archive.flush_interval),
@@ -209,6 +221,7 @@ mod tests {
             ("retention_age = '100years'", ""),
             ("retention_age = '101years'", "archive.retention_age"),
             ("retention_bytes = 0", "archive.retention_bytes"),
+            ("values_bytes = 10", "archive.values_bytes: must be at least"),
             ("flush_interval = '2h'", "archive.flush_interval"),
         ];
         for (text, expected) in rows {

@@ -83,6 +83,7 @@ mod status;
 mod summary;
 mod supervisor;
 mod tls_state;
+mod value_sources;
 mod vips;
 mod wiring;
 mod zookeeper;

@@ -52,6 +52,12 @@ impl ApiServer {
             Request::AdoptArchive { cluster, .. } => {
                 Response::AdoptArchive(self.required_archive()?.adopt(cluster).await)
             }
+            Request::UploadValue { step, .. } => {
+                Response::UploadValue(Box::pin(self.upload_here(&live, *step)).await)
+            }
+            Request::MissingValues { after, .. } => {
+                Response::MissingValues(Box::pin(self.missing_here(&live, after)).await)
+            }
             Request::Handover { to, .. } => {
                 Response::Handover(Box::pin(self.hand_over(to, context.deadline)).await)
             }

@@ -3,7 +3,7 @@
 use std::cell::LazyCell;
 
 use access::{Patterns, Role};
-use proto::api::{ApiError, ApiErrorKind, ListFilter};
+use proto::api::{ApiError, ApiErrorKind, ListFilter, Need};
 use proto::archive::{Grouping, TrendQuery};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::job::JobName;
@@ -42,6 +42,34 @@ pub(super) fn limit_relay(rights: &Rights, who: &str, relay: &mut RelayReport) -
         relay.kinds.retain(|kind| rights.grants.submit.matches(kind));
     }
     Ok(())
+}
+
+/// Checks that the caller `who` can upload a large value for a task of this kind, or for the end of an attempt.
+/// Both determine whose share of the space the value uses.
+pub(super) fn check_upload(
+    rights: &Rights,
+    who: &str,
+    kind: Option<&str>,
+    names_attempt: bool,
+) -> Result<(), ApiError> {
+    let granted = &rights.grants;
+    if names_attempt && !rights.can_meet(Need::Work) {
+        return Err(ApiError::forbidden(format!(
+            "permission denied: {who} cannot upload a value for an attempt, because it has no work grant"
+        )));
+    }
+    let is_granted = |kind: &str| {
+        rights.role >= Role::Submitter
+            || granted.submit.matches(kind)
+            || names_attempt && granted.work.matches(kind)
+    };
+    match kind.filter(|kind| !is_granted(kind)) {
+        Some(kind) => Err(ApiError::forbidden(format!(
+            "permission denied: {who} cannot upload a value for tasks of kind {:?}; its grant is {granted}",
+            text::excerpt(kind, QUOTED_BYTES_MAX)
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Replaces each decision that has a step which the worker could not submit itself. A denial fails only that attempt, because

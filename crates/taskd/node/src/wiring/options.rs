@@ -17,6 +17,7 @@ use crate::node_state::StateWatch;
 use crate::progress::Heartbeats;
 use crate::promising::{self, ToRoster};
 use crate::supervisor::follow::MembershipFeed;
+use crate::value_sources::{PROBE_TIMEOUT, ValueSources};
 use crate::{archiving, vips};
 
 /// Largest payload that is stored inside of the task log, in bytes. Larger payloads are stored separately, which schedules cannot
@@ -59,6 +60,11 @@ impl Resources {
                     self.net_identity.clone(),
                     archiving::LEADER_TIMEOUT,
                 ),
+            }),
+            value_sources: Arc::new(ValueSources {
+                node_state: node_state.clone(),
+                incarnation: self.incarnation,
+                peers: Peers::new(self.encryption.network(), self.net_identity.clone(), PROBE_TIMEOUT),
             }),
             clock: Arc::clone(&self.clock),
             rng_seed,
@@ -234,6 +240,10 @@ impl Resources {
                 state_age: tasks.state_retention_age,
             },
             archive_backlog_bytes: self.archive.as_ref().map(|archive| archive.backlog_bytes),
+            values: self.archive.is_some().then_some(dispatcher::ValueLimits {
+                bytes_max: self.config.archive.values_bytes,
+                retention_age: self.config.archive.retention_age,
+            }),
             queue_tasks_max: tasks.queue_tasks_max,
             priority_ageing: tasks.priority_ageing,
             on_failure: dispatcher::OnFailure {

@@ -18,6 +18,7 @@ use tarpc::context::Context;
 use task_spec::search::{Matcher, Verdict};
 
 use super::search::examine;
+use super::values::LargePayloads;
 use super::{CORRUPT_FILES, History, has_corrupt_files, timed};
 use crate::api_server::ApiServer;
 
@@ -136,7 +137,7 @@ impl History {
         }
         let count = async {
             while done.next.is_some() {
-                let tasks = self.next_archived(archive, order, call, &mut done).await?;
+                let tasks = self.next_archived(archive, order, call.selector(order)?, &mut done).await?;
                 omit(&mut done, reason::ARCHIVED, tasks.len() as u64);
             }
             Ok(())
@@ -157,7 +158,9 @@ impl History {
         let as_of_ms =
             order.as_of_ms.ok_or_else(|| invalid("a cursor requires the as_of_ms of the first response"))?;
         let mut done = BulkDone { as_of_ms, next: order.filter.after.clone(), ..BulkDone::default() };
-        let mut tasks = self.next_archived(archive, order, call, &mut done).await?;
+        let payloads = LargePayloads::default();
+        let selector = payloads.collecting(call.selector(order)?);
+        let mut tasks = self.next_archived(archive, order, selector, &mut done).await?;
         let matched = tasks.len() as u64;
         let Some(expect) = order.expect else { return Ok(BulkDone { matched, ..done }) };
         if matched > expect {
@@ -173,11 +176,11 @@ impl History {
             has_more_pages: next.is_some(),
             gaps: archive.status().gaps,
         };
-        let read = |ids| async move {
-            Ok(archive.find_all(ids).await?.into_iter().flatten().map(|found| found.task).collect())
-        };
-        for tasks in tasks.chunks(RESTORE_TASKS_MAX) {
-            match self.live.restore(tasks, options.clone(), read).await {
+        let mut rest = tasks.as_slice();
+        while !rest.is_empty() {
+            let (tasks, later) = rest.split_at(payloads.batch_length(rest, RESTORE_TASKS_MAX));
+            rest = later;
+            match Box::pin(self.restore(archive, tasks, &payloads, options.clone())).await {
                 Ok(part) => append(&mut done, part),
                 Err(error) if done.done == 0 => return Err(error),
                 Err(error) => {
@@ -197,7 +200,7 @@ impl History {
         &self,
         archive: &archive::Handle,
         order: &BulkOrder,
-        call: &BulkCall,
+        selector: archive::Selector,
         done: &mut BulkDone,
     ) -> Result<Vec<TaskView>, ApiError> {
         let mut filter = ListFilter { after: done.next.clone(), ..order.filter.clone() };
@@ -210,7 +213,7 @@ impl History {
         // The archive orders the outcomes of a task by time, so a new outcome must not precede the one that it replaces.
         let end_ms = done.as_of_ms.saturating_add(1).min(self.now_ms);
         filter.ended_until_ms = Some(filter.ended_until_ms.map_or(end_ms, |ms| ms.min(end_ms)));
-        let page = archive.search(filter, call.selector(order)?).await?;
+        let page = archive.search(filter, selector).await?;
         let retained = self.live.retained(page.tasks.iter().map(|task| task.id).collect()).await?;
         let mut tasks = Vec::new();
         for (task, _) in page.tasks.into_iter().zip(retained).filter(|(_, is_retained)| !is_retained) {

@@ -11,11 +11,13 @@
 //! | `output` | the output of purged tasks and lost nodes |
 //! | `list` | lists that include the archive, and the recent runs of jobs |
 //! | `search` | searches that include the archive |
+//! | `values` | references to large values in results and in retried tasks |
 
 mod bulk;
 mod list;
 mod output;
 mod search;
+mod values;
 mod waits;
 
 use std::time::Duration;

@@ -12,6 +12,7 @@ use proto::worker::{ResultAccess, TaskResult, Unavailable, WAIT_TASKS_MAX, WaitR
 use proto::{FRAME_BYTES_MAX, TaskId};
 use tokio::time::Instant;
 
+use super::values::{has_reference_form, withhold};
 use super::{History, LOOKUP_TIMEOUT, details_timeout, encoded_bytes, has_corrupt_files, timed};
 
 /// The number of tasks that are read in one batch. Each may have a large payload and result.
@@ -85,11 +86,15 @@ impl History {
         access: ResultAccess,
     ) -> Result<WaitResponse, ApiError> {
         let retained_ids_only = request.retained_ids_only;
-        let response = self.live.wait(request, access.clone()).await?;
+        let reads_references = request.references;
+        let mut response = self.live.wait(request, access.clone()).await?;
+        if response.tasks.iter().any(has_reference_form) {
+            Box::pin(self.withhold_live(&mut response.tasks, reads_references)).await?;
+        }
         let unknown = if retained_ids_only { Vec::new() } else { response.unknown.clone() };
         match &self.archive {
             Some(archive) if !unknown.is_empty() || response.tasks.iter().any(is_expired) => {
-                Box::pin(self.add_results(archive, response, unknown, &access)).await
+                Box::pin(self.add_results(archive, response, unknown, &access, reads_references)).await
             }
             _ => Ok(response),
         }
@@ -102,13 +107,19 @@ impl History {
         response: WaitResponse,
         unknown: Vec<TaskId>,
         access: &ResultAccess,
+        reads_references: bool,
     ) -> Result<WaitResponse, ApiError> {
         // The result of a retained task is also reported as expired if the task log had no room for it.
         let expired: Vec<_> = response.tasks.iter().filter(|it| is_expired(it)).map(|it| it.id).collect();
         let retained = self.live.retained(expired.clone()).await?;
         let purged = expired.into_iter().zip(retained).filter_map(|(id, retained)| (!retained).then_some(id));
         let wanted: Vec<_> = purged.chain(unknown).collect();
-        let convert = |task| result(task, access);
+        let convert = |archived: FinishedTask| {
+            let is_worker_task = archived.task.spec.rules().worker;
+            let mut result = result(archived, access);
+            withhold(&mut result, is_worker_task, reads_references);
+            result
+        };
         let has_others = response.tasks.len() + response.unknown.len() > wanted.len();
         let timeout = if has_others { details_timeout(archive) } else { LOOKUP_TIMEOUT };
         let Lookup { found, error } = lookup(archive, &wanted, timeout, convert).await;

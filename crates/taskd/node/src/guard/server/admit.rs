@@ -9,6 +9,7 @@ use proto::bulk::{BulkAction, BulkOrder};
 use proto::schedule::{Origin, ScheduleName, ScheduleOrder};
 use proto::search::Viewer;
 use proto::task::{TaskSpec, TaskView};
+use proto::value::UploadStep;
 use proto::worker::{ResultAccess, SyncRequest};
 use tarpc::context::Context;
 use tarpc::server::Serve;
@@ -169,6 +170,12 @@ where
                 // An open node does not authenticate, so the caller's identity would vary with the route of each request.
                 let is_open = *self.gate.mode() == Mode::Open;
                 session.principal = if is_open { None } else { owner(&self.connection.caller) };
+            }
+            ApiRequest::UploadValue { step, .. } => {
+                if let UploadStep::Begin { kind, attempt, caller, .. } = &mut **step {
+                    grants::check_upload(rights, self.who(), kind.as_deref(), attempt.is_some())?;
+                    *caller = owner(&self.connection.caller);
+                }
             }
             ApiRequest::BulkGroup { order, scope, .. } => {
                 if role < Role::Operator {

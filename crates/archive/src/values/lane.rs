@@ -1,0 +1,191 @@
+//! Bounds the operations of one type, and rejects them quickly while the storage is failing or hanging.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use instruments::Counter;
+use lifecycle::Mutex;
+use proto::api::{ApiError, ApiErrorKind};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use super::storage::{failure, unavailable};
+use crate::store::Error;
+
+/// The maximum number of concurrent operations. Each holds at most one part.
+pub(super) const RUNNING_MAX: usize = 12;
+/// The maximum number of operations that wait. A waiting write holds its part too.
+const WAITING_MAX: usize = 128;
+/// The maximum time for which an operation waits for its turn.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The time without a response after which the storage counts as hanging.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The number of consecutive failures after which the storage counts as failing. Fewer can concern one file.
+const FAILURES_MAX: u32 = 3;
+/// The time after a failure at which one operation tries failing storage again.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The idle time after which failures are forgotten.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Lane {
+    running: Arc<Semaphore>,
+    waiting: Semaphore,
+    condition: Arc<Mutex<Condition>>,
+    failures: Counter,
+}
+
+/// The permission to run one operation. It counts against the limit until it and its [`Turn::slot`] are dropped.
+#[derive(Debug)]
+pub(super) struct Turn {
+    slot: Arc<OwnedSemaphorePermit>,
+    condition: Arc<Mutex<Condition>>,
+    failures: Counter,
+}
+
+#[derive(Debug)]
+struct Condition {
+    running: usize,
+    /// The time of the last result, or at which the lane ceased to be idle.
+    progress: Instant,
+    consecutive_failures: u32,
+    last_error: Option<ApiError>,
+}
+
+impl Lane {
+    pub(super) fn new(failures: Counter) -> Self {
+        let condition =
+            Condition { running: 0, progress: Instant::now(), consecutive_failures: 0, last_error: None };
+        Self {
+            running: Arc::new(Semaphore::new(RUNNING_MAX)),
+            waiting: Semaphore::new(WAITING_MAX),
+            condition: Arc::new(Mutex::new(condition)),
+            failures,
+        }
+    }
+
+    /// Fails if the storage is known to be failing or hanging.
+    pub(super) fn check(&self) -> Result<(), ApiError> {
+        self.condition.lock().check()
+    }
+
+    /// Waits for a turn. Cancel safe.
+    pub(super) async fn enter(&self) -> Result<Turn, ApiError> {
+        self.check()?;
+        let _place = self.waiting.try_acquire().map_err(|_| busy())?;
+        let slot = timeout(WAIT_MAX, Arc::clone(&self.running).acquire_owned()).await;
+        let mut condition = self.condition.lock();
+        condition.check()?;
+        let slot = slot.ok().and_then(Result::ok).ok_or_else(busy)?;
+        if condition.running == 0 {
+            if condition.progress.elapsed() >= FAILURE_AGE_MAX {
+                condition.consecutive_failures = 0;
+            }
+            condition.progress = Instant::now();
+        }
+        condition.running += 1;
+        Ok(Turn {
+            slot: Arc::new(slot),
+            condition: Arc::clone(&self.condition),
+            failures: self.failures.clone(),
+        })
+    }
+}
+
+impl Turn {
+    /// Returns a share of the turn's slot, for a buffer that can outlive the operation.
+    pub(super) fn slot(&self) -> Arc<OwnedSemaphorePermit> {
+        Arc::clone(&self.slot)
+    }
+
+    /// Records the result of the operation.
+    pub(super) fn end<T>(self, result: Result<T, Error>) -> Result<T, ApiError> {
+        let result = result.map_err(|error| failure(&error));
+        let mut condition = self.condition.lock();
+        condition.progress = Instant::now();
+        condition.last_error = result.as_ref().err().cloned();
+        if result.is_ok() {
+            condition.consecutive_failures = 0;
+        } else {
+            condition.consecutive_failures = condition.consecutive_failures.saturating_add(1);
+            self.failures.inc();
+        }
+        result
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.condition.lock().running -= 1;
+    }
+}
+
+impl Condition {
+    fn check(&self) -> Result<(), ApiError> {
+        let silence = self.progress.elapsed();
+        if self.running > 0 && silence >= SILENCE_MAX {
+            return Err(unavailable(format!("it has not responded for {} s", silence.as_secs())));
+        }
+        let is_retry_due = self.running == 0 && silence >= RETRY_DELAY;
+        match &self.last_error {
+            Some(error) if self.consecutive_failures >= FAILURES_MAX && !is_retry_due => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn busy() -> ApiError {
+    let message = "this node is busy with other large values: retry later or use another node";
+    ApiError::new(ApiErrorKind::Full, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use tokio::time::advance;
+
+    use super::*;
+
+    fn enter(lane: &Lane) -> Result<Turn, ApiError> {
+        lane.enter().now_or_never().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hanging_storage_is_rejected_until_it_responds() {
+        let lane = Lane::new(Counter::default());
+        advance(SILENCE_MAX).await;
+        let hanging = enter(&lane).unwrap();
+        assert!(lane.check().is_ok(), "idle time is not silence");
+        advance(SILENCE_MAX).await;
+        assert!(enter(&lane).unwrap_err().message.contains("has not responded for 5 s"));
+        hanging.end(Ok(())).unwrap();
+        assert!(enter(&lane).is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failing_storage_is_tried_by_one_operation_at_a_time() {
+        let lane = Lane::new(Counter::default());
+        for _ in 0..FAILURES_MAX {
+            enter(&lane).unwrap().end::<()>(Err(Error::other("refused"))).unwrap_err();
+        }
+        assert!(enter(&lane).unwrap_err().message.contains("refused"));
+        advance(RETRY_DELAY).await;
+        let trial = enter(&lane).unwrap();
+        advance(RETRY_DELAY).await;
+        assert!(enter(&lane).is_err());
+        trial.end(Ok(())).unwrap();
+        assert!(enter(&lane).is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn buffers_and_waiting_operations_are_bounded() {
+        let lane = Lane::new(Counter::default());
+        let mut buffers: Vec<_> = (0..RUNNING_MAX).map(|_| enter(&lane).unwrap().slot()).collect();
+        let mut waiting: Vec<_> = (0..WAITING_MAX).map(|_| Box::pin(lane.enter())).collect();
+        assert!(waiting.iter_mut().all(|turn| turn.now_or_never().is_none()));
+        assert_eq!(enter(&lane).unwrap_err().kind, ApiErrorKind::Full);
+        buffers.pop();
+        buffers.push(waiting.remove(0).await.unwrap().slot());
+        assert_eq!(waiting.remove(0).await.unwrap_err().kind, ApiErrorKind::Full);
+    }
+}
