@@ -69,7 +69,7 @@ def misbehave(how: str) -> Any:
         raise Fail("card stolen")
     if how == "exit":
         raise SystemExit(3)
-    return {"lazy": [map(print, "ab")], "large": "x" * 300_000}[how]
+    return [map(print, "ab")] if how == "lazy" else "x" * (32 << 20)
 
 
 @app.task(unique="item-{item}", debounce="1h")

@@ -22,7 +22,7 @@ import shop
 from processes import Dev
 from taskd_worker import App, RequestError, Task, _client, chain, group
 from taskd_worker._client import waiting as _waiting
-from taskd_worker._client.http import Connection, Parser, Response
+from taskd_worker._client.http import Connection, Parser
 from taskd_worker._client.transport import Request
 
 CLOSE = 0
@@ -103,7 +103,7 @@ def fill_pool(app: App, stack: ExitStack) -> list[socket.socket]:
         ours.setblocking(False)
         connection = Connection(app._client._endpoint(), ours)
         connection.requests = 1
-        app._client._release(connection, Response(200, b""))
+        app._client._connections.release(connection, is_complete=True)
         peers.append(stack.enter_context(peer))
     return peers
 

@@ -41,7 +41,10 @@ def test_an_invalid_argument_is_named(value: Any, problem: str) -> None:
     ("mistake", "message"),
     [
         (lambda: shop.add.submit(1), "invalid arguments for shop.add: missing a required argument: 'b'"),
-        (lambda: shop.echo.submit_many([("a",), ("é" * 140_000,)]), "the payload of shop.echo is too large"),
+        (
+            lambda: shop.echo.submit_many([("a",), ("é" * (16 << 20),)]),
+            "the payload of shop.echo is too large",
+        ),
         (lambda: shop.echo.submit_many(["ab"]), "one tuple of arguments per task"),
         (lambda: shop.add.using(retry=1), "did you mean 'retries'?"),
         (lambda: shop.add.using(timeout="90"), "invalid timeout '90'"),

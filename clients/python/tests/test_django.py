@@ -231,7 +231,7 @@ def test_an_edition_enqueues_on_commit(
                 enqueue("rolled back")
                 raise KeyError
             with pytest.raises(ValueError, match="too large"):
-                enqueue("x" * 262144)
+                enqueue("x" * (32 << 20))
             with pytest.raises(ValueError, match="lock or limit has 129 bytes"):
                 using(tasks.send, lock="x" * 129).enqueue("ada")
             assert [task.id for task in testing.submitted] == announced == ids[:1]

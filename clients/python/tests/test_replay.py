@@ -312,8 +312,10 @@ def test_discarding_arguments_requires_the_edition_and_the_level(edition: Any, l
     assert decision.get("discard_arguments", False) == ((edition, level) == ("0.6", 6))
 
 
-def test_an_oversized_payload_refers_to_the_example() -> None:
+def test_an_oversized_payload_has_a_hint() -> None:
     error = suspension(lambda flow: flow.run("a", act.step("x" * 2**18)), level=6)
+    assert "archive.url" in error["message"]
+    error = suspension(lambda flow: flow.run("a", act.step("x" * 2**25)), level=7, has_storage=True)
     assert '"documents" in examples/workflows' in error["message"]
 
 

@@ -42,7 +42,7 @@ def test_retries_receive_the_checkpoint() -> None:
         ("exit", 2, "SystemExit", "3"),
         ("fail", 1, "taskd_worker.Fail", "card stolen"),
         ("lazy", 1, "taskd_worker.Fail", "type map, whose code may not have run"),
-        ("large", 1, "taskd_worker.Fail", "is too large (300002 bytes"),
+        ("large", 1, "taskd_worker.Fail", "is too large (33554434 bytes"),
     ],
 )
 def test_failures(how: str, attempts: int, type: str, message: str) -> None:

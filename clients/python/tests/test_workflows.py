@@ -256,8 +256,8 @@ MISTAKES: dict[str, Callable[[Flow], object]] = {
     "ZeroDivisionError": lambda flow: flow.value("a", lambda: 1 / 0),
     "is not JSON": lambda flow: flow.value("a", date.today),
     "maximum 4096": lambda flow: flow.value("a", lambda: "x" * 4096),
-    "maximum 262144": lambda flow: flow.run("a", echo.step("x" * 262144)),
-    "700 KiB": lambda flow: [flow.start(str(n), echo.step("x" * 16000)) for n in range(50)],
+    "maximum 33554432": lambda flow: flow.run("a", echo.step("x" * (32 << 20))),
+    "700 KiB": lambda flow: [flow.value(str(n), lambda: "x" * 4000) for n in range(200)],
     "single task": lambda flow: flow.run("a", chain(echo.step(1), echo.step(2))),
     "option key": lambda flow: flow.run("a", echo.using(key="1").step(1)),
     "must be a task": lambda flow: flow.cleanup("a", order.step(1)),
@@ -295,8 +295,15 @@ def test_limits_fail_the_workflow_after_its_cleanups() -> None:
 
     with pytest.raises(TaskFailed, match="limit of 1000 steps"):
         result_of(lambda flow: endless(flow, lambda name: flow.start_sleep(name, 1)))
-    with pytest.raises(TaskFailed, match="2 MiB of history"):
-        result_of(lambda flow: endless(flow, lambda name: flow.run(name, large.step())))
+
+    def fill(flow: Flow, name: str) -> None:
+        # Results fill the history only up to its reserve, but values are never uploaded.
+        for number in range(100):
+            flow.value(f"{name}-{number}", lambda: "x" * 4000)
+        flow.run(name, large.step())
+
+    with pytest.raises(TaskFailed, match="3 MiB of history"):
+        result_of(lambda flow: endless(flow, lambda name: fill(flow, name)))
     assert calls == ["cleanup"] * 2
 
 
@@ -322,7 +329,7 @@ def test_invalid_definitions() -> None:
         app.workflow(version=0)(lambda flow: None)
     with pytest.raises(TypeError, match="set it on a step"):
         order.using(retries=1)
-    with pytest.raises(ValueError, match="maximum 262144"):
-        app.workflow(name="long")(lambda flow, text: None).submit("x" * 262144)
+    with pytest.raises(ValueError, match="maximum 33554432"):
+        app.workflow(name="long")(lambda flow, text: None).submit("x" * (32 << 20))
     with pytest.raises(TypeError, match="cannot be called"):
         order(1)

@@ -14,6 +14,7 @@ from ._async_flow import AsyncFlow
 from ._client import Client
 from ._client.transport import Transport
 from ._context import Context
+from ._downloads import Cache
 from ._duration import Duration, seconds
 from ._edition import defaults_of
 from ._encoding import json as _json
@@ -109,6 +110,8 @@ class App:
         self._task_hooks: list[Callable[[Context], AbstractContextManager[object]]] = []
         # Set in a handler process. Without it, every decision replays its function.
         self._parking: Parking | None = None
+        # Set in a handler process. Without it, every replay downloads its large values.
+        self._downloaded: Cache | None = None
         # The labels that the app's workers have in addition to those of `--label`.
         self._labels: dict[str, str] = {}
         # True if a task that must run alone can follow other tasks in a process of the process pool.

@@ -86,6 +86,8 @@ class Context:
         self._stop_reason: str | None = None
         # Receives the attempt's `AttemptSpan` before the handler starts, if the span is recorded.
         self._on_span: Callable[[Any], None] = _ignore
+        # Receives true before a download and false after it, so that it counts toward no timeout.
+        self._on_transfer: Callable[[bool], None] = _ignore
 
     def __repr__(self) -> str:
         return f"<Context {self.kind} {self.id}.{self.attempt}>"
@@ -149,8 +151,9 @@ def _input(task: Mapping[str, Any]) -> Input:
         raise Fail(f"the result of the dependency {task['id']} is not available ({reason})")
     if task["state"] != "succeeded":
         return Input(task["state"], None, failure_of(task))
+    text = task["load"]() if "load" in task else task.get("result")
     try:
-        return Input(task["state"], _results.decode(task.get("result")), None)
+        return Input(task["state"], _results.decode(text), None)
     except TypeError as error:
         raise Fail(f"the dependency {task['id']} succeeded, but {error}") from None
     except (ValueError, RecursionError):

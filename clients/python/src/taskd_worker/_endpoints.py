@@ -82,10 +82,13 @@ class Endpoint:
                 self._tls = _tls_context(ca_file)
         authorization = f"Authorization: Bearer {token}\r\n" if token else ""
         self._headers = f"Host: {host}\r\n{authorization}Content-Type: application/json\r\n"
+        self._binary_headers = f"Host: {host}\r\n{authorization}Content-Type: application/octet-stream\r\n"
 
-    def encode(self, method: str, path: str, body: bytes, idempotency_key: str | None = None) -> bytes:
+    def encode(
+        self, method: str, path: str, body: bytes, idempotency_key: str | None = None, is_binary: bool = False
+    ) -> bytes:
         """Returns a complete HTTP request."""
-        headers = self._headers
+        headers = self._binary_headers if is_binary else self._headers
         if idempotency_key:
             headers += f"Idempotency-Key: {idempotency_key}\r\n"
         head = f"{method} {self._prefix}{path} HTTP/1.1\r\n{headers}Content-Length: {len(body)}\r\n\r\n"

@@ -74,6 +74,8 @@ class RequestError(TaskdError):
         """The HTTP status, or None if no node responded."""
         self.handles: Sequence[Handle[Any]] = ()
         """The tasks of a batch that were accepted."""
+        # The field `code` of the response.
+        self._code: str | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (str(self), self.status)

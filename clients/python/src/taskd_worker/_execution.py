@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from . import _django_db, _sentry, _trace
+from . import _django_db, _downloads, _sentry, _trace
 from ._context import Context, current
 from ._encoding import json as _json
 from ._errors import Fail, Interrupted, Retry, Snooze
@@ -50,6 +50,8 @@ def run(app: App, context: Context, stub: Handler | None = None) -> End:
     """Runs a handler that is not async."""
     attempt = _Attempt(app, context)
     with attempt:
+        if _downloads.are_needed(context._start):
+            attempt.download()
         invocation = attempt.prepare(stub)
         with attempt.hook_stack() as hooks:
             if hooks:
@@ -68,6 +70,8 @@ async def arun(app: App, context: Context, stub: Handler | None = None) -> End:
     """Runs an async handler."""
     attempt = _Attempt(app, context)
     with attempt:
+        if _downloads.are_needed(context._start):
+            await attempt.adownload()
         invocation = attempt.prepare(stub)
         with attempt.hook_stack() as hooks:
             if hooks:
@@ -124,6 +128,18 @@ class _Attempt:
             current.reset(self._token)
             if self._scope:
                 self._scope.__exit__(None, None, None)
+
+    def download(self) -> None:
+        app, context = self._app, self._context
+        # `prepare` declines an unknown task.
+        if handler := app._tasks.get(context.kind):
+            _downloads.Downloads(app._client, context, app._downloaded).prepare(handler._reads_inputs)
+
+    async def adownload(self) -> None:
+        try:
+            await asyncio.to_thread(self.download)
+        except asyncio.CancelledError:
+            raise _downloads.Unavailable("the attempt was stopped during a download") from None
 
     def prepare(self, stub: Handler | None) -> Invocation:
         context = self._context
@@ -185,11 +201,17 @@ class _Attempt:
         if self._is_test:
             self._fail(Fail(str(error)))
             return
-        warn_once(f"leaving tasks for another worker: {error}")
+        context = self._context
+        if isinstance(error, _downloads.Unavailable):
+            seconds = _downloads.RETRY_SECONDS
+            if not context.cancelled:
+                logger().warning("%s %s.%d is postponed: %s", self._name, context.id, context.attempt, error)
+        else:
+            seconds = min(1 + context.attempt // _DECLINES_PER_STEP, _DECLINE_SECONDS_MAX)
+            warn_once(f"leaving tasks for another worker: {error}")
         self.end = {
             "outcome": "declined",
-            "retry_after_ms": 1000
-            * min(1 + self._context.attempt // _DECLINES_PER_STEP, _DECLINE_SECONDS_MAX),
+            "retry_after_ms": 1000 * seconds,
             "error": {"type": "", "message": _json.shortened(str(error), _MESSAGE_BYTES_MAX)},
         }
 

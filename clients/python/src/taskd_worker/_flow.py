@@ -13,7 +13,6 @@ from ._encoding import json as _json
 from ._graph import Step
 from ._handle import check_step_name
 from ._replay import digest as _digest
-from ._replay.decision import check_size
 from ._replay.deferral import DeferredStep
 from ._replay.history import INSTANTS_LEVEL
 from ._replay.replay import Replay
@@ -111,7 +110,7 @@ class BaseFlow:
         with self._replay:
             self._replay.require_upgrade("flow.restart()")
             payload = self._replay.payload_of(self._encode(args, kwargs))
-            check_size(payload, "the payload of the restart", _json.VALUE_BYTES_MAX)
+            self._replay.check_restart(payload)
         self._replay.restart(payload)
 
     def cleanup(self, name: str, step: Step[object], *, on: Literal["always", "failure"] = "always") -> None:

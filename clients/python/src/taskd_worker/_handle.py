@@ -7,17 +7,19 @@ import math
 import os
 import re
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, NoReturn, TypeVar
 from urllib.parse import quote
 
+from ._client import transfers
 from ._client import waiting as _waiting
 from ._client.backoff import Backoff
-from ._client.transport import Operation, Request, Transport
+from ._client.transport import Download, Operation, Request, Transport
 from ._duration import Duration, seconds
 from ._encoding import json as _json
+from ._encoding import references
 from ._encoding import results as _results
 from ._errors import RequestError, ResultExpired, TaskdError, failure_of
 
@@ -249,9 +251,9 @@ class Handle(Generic[R_co]):
         if outcome["state"] != "succeeded":
             raise failure_of(outcome)
         if unavailable:
-            raise ResultExpired(self.id)
+            raise ResultExpired(self.id) from outcome.get("loss")
         try:
-            plain = _results.decode(outcome.get("result"))
+            plain = _results.decode(outcome.get("value", outcome.get("result")))
             value: R_co = self._decode(plain) if self._decode else plain
         except TypeError as error:
             raise TaskdError(f"task {self.id} succeeded, but {error}") from None
@@ -278,8 +280,22 @@ def deadline_after(timeout: Duration | None) -> float | None:
     return None if timeout is None else time.monotonic() + seconds(timeout, "timeout")
 
 
-def wait_for_all(handles: Iterable[Handle[Any]], deadline: float | None) -> Operation[None]:
-    """Stores the outcome in each handle, or raises `TimeoutError`."""
+def wait_for_all(handles: Sequence[Handle[Any]], deadline: float | None) -> Operation[None]:
+    """Stores the outcome in each handle, or raises `TimeoutError`. A large result is stored as `value`."""
+    yield from _wait_for_outcomes(handles, deadline)
+    for handle in handles:
+        outcome = handle._outcome or {}
+        if "value" not in outcome and (reference := references.parse(outcome.get("result"))):
+            download = Download(reference, deadline)
+            try:
+                outcome["value"] = yield from _waiting.until_deadline(download, f"the result of {handle.id}")
+            except RequestError as error:
+                if not transfers.is_lost(error):
+                    raise
+                outcome.update(value=None, unavailable="expired", loss=error)
+
+
+def _wait_for_outcomes(handles: Iterable[Handle[Any]], deadline: float | None) -> Operation[None]:
     by_id: dict[str, list[Handle[Any]]] = {}
     for handle in handles:
         # An unknown task appears when the transaction that added it to an outbox commits.

@@ -63,6 +63,9 @@ class Invocation(NamedTuple):
 
 
 class Handler(ABC):
+    # False if large results of dependencies need no download.
+    _reads_inputs = True
+
     def __init__(self, spec: Spec, queue: str, function: Callable[..., Any]) -> None:
         self._spec = spec
         self._queue = queue

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote
 
 from . import _trace
-from ._client.transport import Operation, Request, Transport
+from ._client import transfers
+from ._client.transport import Operation, Request, Transport, Upload
 from ._encoding import json as _json
+from ._encoding.references import is_large
 from ._errors import RequestError
 from ._handle import Handle, message_members
 from ._options import Spec
@@ -22,6 +25,9 @@ _BATCH_TASKS_MAX = 1000
 
 # Half of the limit for the payloads of one request.
 _BATCH_BYTES_MAX = 2 * 1024 * 1024
+
+# Bounds the values that are uploaded for one request, because unsubmitted ones have a quota and expire.
+_BATCH_UPLOADED_BYTES_MAX = 64 * 1024 * 1024
 
 # The node inserts a task for each part of this size of a longer list of dependencies.
 _JOIN_SIZE = 64
@@ -49,10 +55,18 @@ class Call(NamedTuple):
     """The lowest version of a workflow's code that can read the arguments."""
 
     def members(self, traceparent: str | None, passing: str | None = None, *, hooks: bool = True) -> str:
-        """Returns `all_fields` together with the payload. Raises `ValueError` if that is too large."""
-        payload = self.payload(traceparent, passing, hooks=hooks)
-        _json.limited(payload, f"the payload of {self.spec.kind}")
+        """Returns `all_fields` together with the whole payload. Raises `ValueError` if that is too large."""
+        return self.members_with(self.checked_payload(traceparent, passing, hooks=hooks))
+
+    def members_with(self, payload: str) -> str:
         return f'{self.all_fields()},"payload":{_json.dumps(payload)}'
+
+    def checked_payload(
+        self, traceparent: str | None, passing: str | None = None, *, hooks: bool = True
+    ) -> str:
+        return _json.limited(
+            self.payload(traceparent, passing, hooks=hooks), f"the payload of {self.spec.kind}"
+        )
 
     def all_fields(self) -> str:
         """Returns `fields` together with the failure callback."""
@@ -84,17 +98,56 @@ class Node(NamedTuple):
     passing: str | None = None
 
 
-def request_of(call: Call) -> tuple[str, Request]:
-    """Returns a new task ID, and the request that submits the task."""
-    id = os.urandom(16).hex()
-    return id, Request("PUT", f"/v1/tasks/{id}", f"{{{call.members(_trace.outgoing())}}}".encode())
+class Submission:
+    """A single task with a new ID. Raises `ValueError` if its payload is too large."""
+
+    __slots__ = ("_call", "_payload", "_text", "id")
+
+    def __init__(self, call: Call) -> None:
+        self.id = os.urandom(16).hex()
+        self._call = call
+        self._payload = call.checked_payload(_trace.outgoing())
+        # The payload or its reference, or None if it has to be uploaded.
+        self._text = None if is_large(self._payload) else self._payload
+
+    def prepare(self) -> Operation[bytes]:
+        """Uploads the payload if necessary, and returns the body of the request."""
+        if self._text is None:
+            self._text = yield from upload(self._payload, self._call.spec.kind)
+        return f"{{{self._call.members_with(self._text)}}}".encode()
+
+    def send(self) -> Operation[str]:
+        """Returns the ID of the task. With `key` or `unique`, it can be that of another one."""
+        rounds = 1
+        while True:
+            body = yield from self.prepare()
+            try:
+                response = yield Request("PUT", f"/v1/tasks/{self.id}", body)
+                return str(response["id"])
+            except RequestError as error:
+                if not transfers.is_stale(error) or rounds == transfers.ROUNDS_MAX:
+                    raise
+            self._text = None
+            rounds += 1
+
+
+def upload(payload: str, kind: str, subject: str | None = None) -> Operation[str]:
+    """Returns the reference for a large payload. Raises `ValueError` if the cluster has no storage."""
+    try:
+        reference: str = yield Upload(payload, kind)
+    except RequestError as error:
+        if not transfers.is_unsupported(error):
+            raise
+        subject = subject or f"the payload of {kind}"
+        raise ValueError(transfers.describe_unsupported(subject, _json.size_of(payload), error)) from None
+    return reference
 
 
 def one(transport: Transport, call: Call) -> Operation[Handle[Any]]:
-    id, request = request_of(call)
-    response = yield request
+    submission = Submission(call)
+    id = yield from submission.send()
     # `existing` in the response is also true if only the response to an earlier try was lost.
-    return Handle(transport, response["id"], response["id"] != id, call.decode_result)
+    return Handle(transport, id, id != submission.id, call.decode_result)
 
 
 def with_message(
@@ -123,9 +176,8 @@ def with_message(
 
 def many(transport: Transport, nodes: Sequence[Node]) -> Operation[list[Handle[Any]]]:
     """Submits a graph in as few requests as possible, and returns one handle for each node."""
-    traceparent = _trace.outgoing()
     # Encoding everything first ensures that an oversized payload submits nothing.
-    members = [node.call.members(traceparent, node.passing) for node in nodes]
+    members = _Members(nodes, _trace.outgoing())
     random = os.urandom(16 * len(nodes)).hex()
     ids = [random[32 * index : 32 * index + 32] for index in range(len(nodes))]
     handles: list[Handle[Any]] = []
@@ -133,15 +185,23 @@ def many(transport: Transport, nodes: Sequence[Node]) -> Operation[list[Handle[A
     try:
         while len(handles) < len(nodes):
             start = len(handles)
-            tasks = _next_batch(nodes, members, ids, start, bytes_max)
+            yield from members.upload(start)
+            tasks = _next_batch(nodes, members.texts, ids, start, bytes_max)
+            batch = range(start, start + len(tasks))
             body = b'{"tasks":[%b]}' % b",".join(tasks)
             try:
                 response = yield Request("POST", "/v1/tasks", body, incomplete=_has_transient_error)
             except RequestError as rejection:
+                if transfers.is_stale(rejection) and members.discard_references(batch):
+                    continue
                 # A proxy can have a lower limit than the nodes.
                 if rejection.status != 413 or len(tasks) == 1:
                     raise
                 bytes_max = len(body) // 2
+                continue
+            results = enumerate(response["tasks"], start)
+            if members.discard_references(index for index, task in results if transfers.is_stale_item(task)):
+                # Tasks can depend on a stale one, so the whole batch is repeated.
                 continue
             errors = []
             for index, task in enumerate(response["tasks"], start):
@@ -164,12 +224,50 @@ def many(transport: Transport, nodes: Sequence[Node]) -> Operation[list[Handle[A
     return handles
 
 
+class _Members:
+    """The members of each task's JSON object. A large payload is uploaded shortly before its batch."""
+
+    def __init__(self, nodes: Sequence[Node], traceparent: str | None) -> None:
+        self.texts: list[str | None] = []
+        """None for a task whose payload has to be uploaded."""
+        self._nodes = nodes
+        self._large: dict[int, str] = {}
+        self._rounds: Counter[int] = Counter()
+        for index, (call, _, passing) in enumerate(nodes):
+            if is_large(payload := call.checked_payload(traceparent, passing)):
+                self._large[index] = payload
+            self.texts.append(None if index in self._large else call.members_with(payload))
+
+    def upload(self, start: int) -> Operation[None]:
+        """Uploads the next payloads, so that a cluster without storage receives no task at all."""
+        size = 0
+        for index in (index for index in self._large if index >= start):
+            if self.texts[index] is None:
+                call = self._nodes[index].call
+                self.texts[index] = call.members_with((yield from upload(self._large[index], call.spec.kind)))
+                self._rounds[index] += 1
+            size += len(self._large[index])
+            if size >= _BATCH_UPLOADED_BYTES_MAX:
+                return
+
+    def discard_references(self, indexes: Iterable[int]) -> bool:
+        """Makes `upload` repeat these tasks. Returns false if there is none, or one has no round left."""
+        stale = [index for index in indexes if index in self._large] if self._large else []
+        if any(self._rounds[index] >= transfers.ROUNDS_MAX for index in stale):
+            return False
+        for index in stale:
+            self.texts[index] = None
+        return bool(stale)
+
+
 def _next_batch(
-    nodes: Sequence[Node], members: Sequence[str], ids: Sequence[str], start: int, bytes_max: int
+    nodes: Sequence[Node], members: Sequence[str | None], ids: Sequence[str], start: int, bytes_max: int
 ) -> list[bytes]:
     tasks: list[bytes] = []
     count = size = 0
     for index in range(start, len(nodes)):
+        if members[index] is None:
+            break
         after = nodes[index].after
         # A dependency with `key` or `unique` can resolve to another ID, which only the response reveals.
         if any(other >= start and _may_exist(nodes[other].call.spec) for other in after):

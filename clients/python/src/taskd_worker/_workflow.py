@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from ._async_flow import AsyncFlow
 from ._context import Context
+from ._downloads import Downloads
 from ._encoding import payload as _payload
 from ._encoding.signature import Arguments, parameters_of
 from ._errors import Fail
@@ -87,6 +88,7 @@ class Workflow(Task[..., Any]):
 
     def _run(self, context: Context, replay: Replay) -> dict[str, Any]:
         """Returns the decision of a function, and parks or discards the function."""
+        replay.download_with(Downloads(self._app._client, context, self._app._downloaded))
         try:
             decision = replay.decide()
             if (parking := self._app._parking) and isinstance(replay, AsyncReplay) and "wait" in decision:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
+import threading
 import time
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
@@ -12,8 +13,10 @@ from typing import Any
 from .._endpoints import Endpoint, Settings
 from .._errors import RequestError
 from .backoff import Backoff
+from .connections import Connections
 from .http import Connection, Response
-from .transport import Request, Transport
+from .transfers import Transfers
+from .transport import Request, Transfer, Transport, Upload
 
 # A node that has not responded in this time is skipped. The time doubles whenever all nodes have exceeded it,
 # because a timeout closes the connection, and makes a slow node repeat its work.
@@ -27,11 +30,11 @@ _CONNECT_SECONDS_MAX = 3.0
 # The last try of a request gets at least this time, even if the deadline is closer.
 _TRY_SECONDS_MIN = 1.0
 
-# Nodes close connections that have been idle for 75 s.
-_IDLE_SECONDS_MAX = 60.0
-
 # Bounds the idle connections to one node, and the concurrent requests of one event loop other than waits.
 _CONNECTIONS_MAX = 32
+
+# Bounds the transfers of one event loop. Each occupies a thread of its executor, which has at least five.
+_TRANSFERS_MAX = 4
 
 # An event loop that cannot watch sockets checks them at an interval that grows between these bounds.
 _POLL_SECONDS_MIN = 0.001
@@ -39,11 +42,7 @@ _POLL_SECONDS_MAX = 0.05
 
 
 class Client(Transport):
-    """A connection pool.
-
-    It uses no locks, because a lock that is held during `fork` would never be released in the child. List
-    and dictionary operations are atomic, and a race between them at worst opens another connection.
-    """
+    """Like its `Connections`, it uses no locks, so that threads and forked processes can share it."""
 
     def __init__(self, settings: Settings, timeout: float) -> None:
         self.settings = settings
@@ -52,9 +51,10 @@ class Client(Transport):
         """Receives all requests, if the app has an outbox."""
         self._endpoints: list[Endpoint] = []
         self._preferred = 0
-        self._pid = os.getpid()
-        self._idle: dict[Endpoint, list[Connection]] = {}
-        self._limits: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
+        self.transfers = Transfers(settings, timeout)
+        self._connections = Connections(_CONNECTIONS_MAX)
+        self._limits = _Limits(_CONNECTIONS_MAX)
+        self._transfer_limits = _Limits(_TRANSFERS_MAX)
 
     @property
     def direct(self) -> Transport:
@@ -67,11 +67,30 @@ class Client(Transport):
     async def arequest(self, request: Request) -> dict[str, Any]:
         return await (self.router.arequest(request) if self.router else self._arequest(request))
 
+    def transfer(self, transfer: Transfer) -> str:
+        return self._transfer(transfer, threading.Event())
+
+    async def atransfer(self, transfer: Transfer) -> str:
+        # The timeout includes the time in the queue, so that an outage fails all transfers together.
+        deadline, stop = time.monotonic() + self.timeout, threading.Event()
+        async with self._transfer_limits.current():
+            try:
+                return await asyncio.to_thread(self._transfer, transfer, stop, deadline)
+            finally:
+                stop.set()
+
+    def _transfer(self, transfer: Transfer, stop: threading.Event, deadline: float | None = None) -> str:
+        if isinstance(transfer, Upload):
+            text, kind = transfer
+            return self.transfers.upload(text, kind=kind, deadline=deadline, is_stopped=stop.is_set)
+        deadline = transfer.deadline or deadline
+        return self.transfers.download(transfer.reference, deadline=deadline, is_stopped=stop.is_set)
+
     def _request(self, request: Request) -> dict[str, Any]:
         tries = _Tries(self, request)
         while True:
             endpoint = self._endpoint()
-            connection = self._take(endpoint)
+            connection = self._connections.take(endpoint)
             deadline = tries.deadline(is_pooled=connection is not None)
             outcome: Response | OSError
             try:
@@ -90,7 +109,7 @@ class Client(Transport):
         async with self._limit(request):
             while True:
                 endpoint = self._endpoint()
-                connection = self._take(endpoint)
+                connection = self._connections.take(endpoint)
                 deadline = tries.deadline(is_pooled=connection is not None)
                 outcome: Response | OSError
                 try:
@@ -115,9 +134,11 @@ class Client(Transport):
 
     def reconfigure(self, settings: Settings) -> None:
         self.settings, self._endpoints = settings, []
+        self.transfers = Transfers(settings, self.timeout)
 
     def discard_idle(self) -> None:
-        self._idle = {}
+        self._connections.discard()
+        self.transfers.discard_idle()
 
     def _endpoint(self) -> Endpoint:
         endpoints = self._endpoints
@@ -126,40 +147,8 @@ class Client(Transport):
             self.discard_idle()
         return endpoints[self._preferred % len(endpoints)]
 
-    def _take(self, endpoint: Endpoint) -> Connection | None:
-        pid = os.getpid()
-        if pid != self._pid:
-            # The parent process still uses the inherited connections.
-            self._idle, self._limits = {}, {}
-            self._pid = pid
-        idle = self._idle.get(endpoint, [])
-        while True:
-            try:
-                connection = idle.pop()
-            except IndexError:
-                return None
-            # A request that is sent only once must not use a connection that a proxy has closed.
-            if time.monotonic() - connection.idle_since < _IDLE_SECONDS_MAX and connection.is_quiet():
-                return connection
-            connection.close()
-
-    def _release(self, connection: Connection, response: Response | None) -> None:
-        idle = self._idle.setdefault(connection.endpoint, [])
-        if response and connection.reusable and len(idle) < _CONNECTIONS_MAX:
-            connection.idle_since = time.monotonic()
-            idle.append(connection)
-        else:
-            connection.close()
-
     def _limit(self, request: Request) -> AbstractAsyncContextManager[None]:
-        if request.wait:
-            return nullcontext()
-        loop = asyncio.get_running_loop()
-        if (limit := self._limits.get(loop)) is None:
-            for closed in [other for other in list(self._limits) if other.is_closed()]:
-                self._limits.pop(closed, None)
-            limit = self._limits[loop] = asyncio.Semaphore(_CONNECTIONS_MAX)
-        return limit
+        return nullcontext() if request.wait else self._limits.current()
 
     def _exchange(self, connection: Connection, request: Request, deadline: float) -> Response:
         response = None
@@ -170,7 +159,7 @@ class Client(Transport):
                     response = connection.advance()
             return response
         finally:
-            self._release(connection, response)
+            self._connections.release(connection, response is not None)
 
     async def _aexchange(self, connection: Connection, request: Request, deadline: float) -> Response:
         response = None
@@ -181,7 +170,27 @@ class Client(Transport):
                 response = connection.advance()
             return response
         finally:
-            self._release(connection, response)
+            self._connections.release(connection, response is not None)
+
+
+class _Limits:
+    """A semaphore for each event loop."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._limits: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
+        self._pid = os.getpid()
+
+    def current(self) -> asyncio.Semaphore:
+        if (pid := os.getpid()) != self._pid:
+            self._limits = {}
+            self._pid = pid
+        loop = asyncio.get_running_loop()
+        if (limit := self._limits.get(loop)) is None:
+            for closed in [other for other in list(self._limits) if other.is_closed()]:
+                self._limits.pop(closed, None)
+            limit = self._limits[loop] = asyncio.Semaphore(self._count)
+        return limit
 
 
 class _Direct(Transport):
@@ -193,6 +202,12 @@ class _Direct(Transport):
 
     async def arequest(self, request: Request) -> dict[str, Any]:
         return await self._client._arequest(request)
+
+    def transfer(self, transfer: Transfer) -> str:
+        return self._client.transfer(transfer)
+
+    async def atransfer(self, transfer: Transfer) -> str:
+        return await self._client.atransfer(transfer)
 
 
 class _Tries:

@@ -22,6 +22,8 @@ _BODY_BYTES_MAX = 1024 * 1024 * 1024
 
 _READ_BYTES = 64 * 1024
 
+_NO_OUTPUT = memoryview(b"")
+
 _HINTS = {
     401: "check the token in TASKD_BEARER",
     403: "check TASKD_BEARER and the grants in the cluster's access rules",
@@ -44,13 +46,17 @@ class Response(NamedTuple):
 
     def error(self, endpoint: Endpoint) -> RequestError:
         """Describes an unsuccessful response."""
+        code = None
         try:
-            detail = str(self.json()["detail"])
+            problem = self.json()
+            detail, code = str(problem["detail"]), problem.get("code")
         except (OSError, KeyError):
             detail = " ".join(self.body[:200].decode(errors="replace").split()) or "no details"
         hint = f" ({_HINTS[self.status]})" if self.status in _HINTS else ""
         message = f"{endpoint.url} responded with status {self.status}: {detail}{hint}"
-        return RequestError(message, self.status)
+        error = RequestError(message, self.status)
+        error._code = code
+        return error
 
     def is_transient(self) -> bool:
         return self.status >= 500 or self.status in (408, 429)
@@ -66,7 +72,7 @@ class Connection:
         self.reusable = True
         self.requests = 0
         self.idle_since = 0.0
-        self._output = memoryview(b"")
+        self._output = _NO_OUTPUT
         self._parser = Parser()
 
     def __del__(self) -> None:
@@ -76,10 +82,12 @@ class Connection:
     def close(self) -> None:
         self.socket.close()
 
-    def send(self, method: str, path: str, body: bytes, idempotency_key: str | None = None) -> None:
+    def send(
+        self, method: str, path: str, body: bytes, idempotency_key: str | None = None, is_binary: bool = False
+    ) -> None:
         self.requests += 1
         self._parser = Parser()
-        self._output = memoryview(self.endpoint.encode(method, path, body, idempotency_key))
+        self._output = memoryview(self.endpoint.encode(method, path, body, idempotency_key, is_binary))
         self._write()
 
     def advance(self) -> Response | None:
@@ -88,6 +96,16 @@ class Connection:
             self._write()
             return None
         self.wants_write = False
+        return self._read()
+
+    def early_response(self) -> Response | None:
+        """Returns the response of a node that has stopped reading the request, if there is one."""
+        response = self._read() if self._output else None
+        if response:
+            self.reusable = False
+        return response
+
+    def _read(self) -> Response | None:
         while True:
             try:
                 data = self.socket.recv(_READ_BYTES)
@@ -122,14 +140,15 @@ class Connection:
         self.wants_write = False
         try:
             while self._output:
-                self._output = self._output[self.socket.send(self._output) :]
+                # An empty slice would retain the whole request.
+                self._output = self._output[self.socket.send(self._output) :] or _NO_OUTPUT
         except (BlockingIOError, ssl.SSLWantWriteError):
             self.wants_write = True
         except ssl.SSLWantReadError:
             pass
         except OSError:
             # A node can reject a request without reading its body. Reading returns the reason, or fails too.
-            self._output = memoryview(b"")
+            self._output = _NO_OUTPUT
             self.reusable = False
 
 
@@ -154,6 +173,9 @@ class Parser:
             raise ConnectionResetError("the connection was closed before the response was complete")
         if len(self._buffer) + len(self._chunks or b"") > _BODY_BYTES_MAX:
             raise OSError("the response is too large")
+        if response:
+            # An idle connection must not retain a large value.
+            self._buffer, self._chunks = bytearray(), None
         return response
 
     def _parse(self, at_end: bool) -> Response | None:
@@ -173,7 +195,10 @@ class Parser:
         if self._length is None:
             self.keep_alive = False
             return Response(self._status, bytes(buffer)) if at_end else None
-        return Response(self._status, bytes(buffer[: self._length])) if len(buffer) >= self._length else None
+        if len(buffer) < self._length:
+            return None
+        del buffer[self._length :]
+        return Response(self._status, bytes(buffer))
 
     def _parse_chunks(self, body: bytearray) -> Response | None:
         buffer = self._buffer

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Generator
 from contextvars import ContextVar
 from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar
 
+from .._encoding.references import Reference
 from .._errors import RequestError
 
 S = TypeVar("S")
@@ -37,7 +38,24 @@ class Request(NamedTuple):
     once_per_node: bool = False
 
 
-Operation = Generator[Request, dict[str, Any], T]
+class Upload(NamedTuple):
+    """Stores a large payload. The response is the text that replaces it."""
+
+    text: str
+    kind: str
+
+
+class Download(NamedTuple):
+    """Reads a large value. The response is its text."""
+
+    reference: Reference
+    deadline: float | None = None
+    """The end of retries according to `time.monotonic`. It replaces the request timeout."""
+
+
+Transfer = Upload | Download
+
+Operation = Generator[Request | Transfer, Any, T]
 
 
 class RunningReplay(Protocol):
@@ -74,13 +92,27 @@ class Transport(ABC):
         """Like `request`, but test mode does not run a submitted task yet."""
         return self.request(request)
 
+    def transfer(self, transfer: Transfer) -> str:
+        """Raises `RequestError`. Test mode has no references, because it retains whole values."""
+        return transfer.text if isinstance(transfer, Upload) else transfer.reference.text
+
+    async def atransfer(self, transfer: Transfer) -> str:
+        """The async variant of `transfer`."""
+        return self.transfer(transfer)
+
     def run(self, operation: Operation[T]) -> T:
         reject_in_workflow()
-        return drive(operation, self.request)
+        return drive(operation, self._perform_step)
 
     async def arun(self, operation: Operation[T]) -> T:
         reject_in_workflow()
-        return await adrive(operation, self.arequest)
+        return await adrive(operation, self._aperform_step)
+
+    def _perform_step(self, step: Request | Transfer) -> object:
+        return self.request(step) if isinstance(step, Request) else self.transfer(step)
+
+    def _aperform_step(self, step: Request | Transfer) -> Awaitable[object]:
+        return self.arequest(step) if isinstance(step, Request) else self.atransfer(step)
 
 
 def drive(steps: Generator[S, Any, T], perform: Callable[[S], object]) -> T:

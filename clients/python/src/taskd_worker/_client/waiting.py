@@ -10,7 +10,7 @@ from typing import Any
 
 from .._encoding import json as _json
 from .._errors import RequestError
-from .transport import Operation, Request, Transport
+from .transport import Download, Operation, Request, Transport
 
 # The limit of one request.
 IDS_MAX = 1000
@@ -26,7 +26,7 @@ def outcomes(ids: Collection[str], deadline: float | None, *, wait: bool) -> Ope
     """Returns the outcomes of the finished tasks. With `wait`, the node first waits for one of them."""
     remaining = math.inf if deadline is None else max(deadline - time.monotonic(), 0)
     duration = min(remaining, WAIT_SECONDS_MAX) if wait else 0
-    body = _json.dumps({"ids": list(ids), "wait_ms": math.ceil(duration * 1000)}).encode()
+    body = _json.dumps({"ids": list(ids), "wait_ms": math.ceil(duration * 1000), "references": True}).encode()
     response = yield from until_deadline(
         Request("POST", "/v1/tasks/wait", body, duration, deadline), "a result"
     )
@@ -35,7 +35,7 @@ def outcomes(ids: Collection[str], deadline: float | None, *, wait: bool) -> Ope
     return found
 
 
-def until_deadline(request: Request, subject: str) -> Operation[dict[str, Any]]:
+def until_deadline(request: Request | Download, subject: str) -> Operation[Any]:
     """Sends a request. Raises `TimeoutError` if the cluster is unavailable until the request's deadline."""
     try:
         return (yield request)

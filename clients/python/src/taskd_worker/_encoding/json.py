@@ -6,8 +6,11 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
-# The cluster's limit for a payload and for a result.
-VALUE_BYTES_MAX = 256 * 1024
+# The cluster's limits for a payload and for a result, with and without an upload.
+VALUE_BYTES_MAX = 32 * 1024 * 1024
+INLINE_BYTES_MAX = 256 * 1024
+
+STORAGE_HINT = "larger values require shared storage: set archive.url on every node"
 
 # Well below Python's recursion limit. It also stops circular references.
 _DEPTH_MAX = 100
@@ -97,13 +100,23 @@ def encode(value: object, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str
 
 def limited(text: str, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str:
     """Returns `text`, or raises `ValueError` if it is too large."""
-    size = len(text) if text.isascii() else len(text.encode())
-    if size > bytes_max:
+    if (size := size_of(text)) > bytes_max:
         hint = "store the data elsewhere and pass a reference"
         if bytes_max == VALUE_BYTES_MAX:
             hint += ', as the example "documents" in examples/workflows does'
-        raise ValueError(f"{subject} is too large ({size} bytes as JSON, maximum {bytes_max}): {hint}")
+        elif bytes_max == INLINE_BYTES_MAX:
+            hint = STORAGE_HINT
+        raise ValueError(describe_excess(subject, size, bytes_max, hint))
     return text
+
+
+def size_of(text: str) -> int:
+    """Returns the length in bytes."""
+    return len(text) if text.isascii() else len(text.encode())
+
+
+def describe_excess(subject: str, size: int, bytes_max: int, hint: str) -> str:
+    return f"{subject} is too large ({size} bytes as JSON, maximum {bytes_max}): {hint}"
 
 
 def truncated(text: str, bytes_max: int) -> str:

@@ -33,6 +33,10 @@ class Audit:
         self._unreached.update(dict.fromkeys(recorded))
         self._first_effect: tuple[str, TracebackType | None] | None = None
 
+    @property
+    def has_unreached(self) -> bool:
+        return bool(self._unreached)
+
     def reach(self, name: str) -> None:
         self._unreached.pop(name, None)
 

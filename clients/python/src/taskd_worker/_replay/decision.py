@@ -8,11 +8,13 @@ from collections.abc import Mapping
 from typing import Any, Literal
 
 from .._encoding import json as _json
+from .._encoding import references
 from .history import History
 
 # The cluster's limits.
 STEPS_MAX = 1000
 HISTORY_BYTES_MAX = 2 * 1024 * 1024
+HISTORY_RESERVE_BYTES = 1024 * 1024
 PUBLISHED_MAX = 32
 PUBLISHED_BYTES_MAX = 64 * 1024
 _VALUE_BYTES_MAX = 4096
@@ -20,6 +22,12 @@ _PAYLOAD_BYTES_MAX_BEFORE_UPGRADE = 16 * 1024
 
 # The cluster's limit of 1 MiB, less the room for the awaited names or the outcome.
 _ADDITIONS_BYTES_MAX = 700 * 1024
+
+# The cluster's limit, less the room for the field that the supervisor adds.
+_DECISION_BYTES_MAX = 1024 * 1024 - 256
+
+# Bounds the memory for the payloads between two waits, if the cluster stores large values.
+_PAYLOADS_BYTES_MAX = 1024 * 1024 * 1024
 
 # The additional room for the SDK's own entries, such as timers, the winners of races and the exceeded limits.
 _RESERVE_BYTES = 128 * 1024
@@ -69,10 +77,20 @@ class Decision:
         """The recorded and the new values."""
         self._count = len(history.kinds)
         self.added_bytes = 0
+        """The size of the additions if every payload is uploaded that a reference would shorten."""
+        # The tasks whose payloads only an overflow would upload, and the bytes that this would save.
+        self._savings: list[tuple[int, dict[str, Any]]] = []
+        self._saved_bytes = self._payload_bytes = 0
+        self._overflows = False
         while text := self.values.get(f"{_REJECTION_PREFIX}{self._rejection_count}"):
             name, message = json.loads(text)
             self._rejections.setdefault(name, deque()).append(message)
             self._rejection_count += 1
+
+    @property
+    def retained_bytes(self) -> int:
+        """The size of the additions, without the payloads that are always uploaded."""
+        return self.added_bytes + self._saved_bytes
 
     def is_recorded(self, kinds: Mapping[str, str]) -> bool:
         """Returns true if the history has everything that the decision adds. `kinds` covers its names."""
@@ -92,7 +110,10 @@ class Decision:
             raise Exceeded(message, name, is_fatal=True)
         if "task" in entry:
             self._check_payload(name, entry["task"]["payload"])
-        self._charge(entry, name, _ADDITIONS_BYTES_MAX + _RESERVE_BYTES * name.startswith(TIMER_PREFIX))
+        if "task" in entry and self._history.has_storage:
+            self._charge_task(entry)
+        else:
+            self._charge(entry, name, _ADDITIONS_BYTES_MAX + _RESERVE_BYTES * name.startswith(TIMER_PREFIX))
         self._count += 1
         self.fields.setdefault(section, []).append(entry)
 
@@ -127,29 +148,90 @@ class Decision:
         self._published_bytes = sizes
         self._published[name] = self.fields.setdefault("published", {})[name] = text
 
+    @property
+    def text_bytes_max(self) -> int:
+        """The limit for a payload and for the result."""
+        return _json.VALUE_BYTES_MAX if self._history.has_storage else _json.INLINE_BYTES_MAX
+
+    def fit(self) -> None:
+        """Marks texts for an upload until the decision fits, starting with the largest payload."""
+        excess = self.retained_bytes - _ADDITIONS_BYTES_MAX
+        if self._overflows:
+            for saving, task in sorted(self._savings, key=lambda each: -each[0]):
+                if excess > 0:
+                    task["payload"] = references.Stored(task["payload"])
+                    excess -= saving
+        # Escaping can double the size of the last text, for which the additions may have left no room.
+        if self._history.has_storage and 2 * self.retained_bytes > _ADDITIONS_BYTES_MAX:
+            for owner, field in (
+                (self.fields.get("outcome", {}), "result"),
+                (self.fields.get("restart", {}), "payload"),
+            ):
+                if field in owner and self._inline_size() > _DECISION_BYTES_MAX:
+                    owner[field] = references.Stored(owner[field])
+
     def has_used_half(self) -> bool:
         """Returns true if the workflow has used more than half of its steps or of its history."""
-        length = self._history.length + sum(map(len, self.fields.get("values", {}).values()))
-        return 2 * self._count > STEPS_MAX or 2 * length > HISTORY_BYTES_MAX
+        history = self._history
+        added = sum(map(len, self.fields.get("values", {}).values()))
+        is_long = 2 * (history.length + added) > HISTORY_BYTES_MAX
+        if history.has_storage:
+            # Results can fill the history up to its reserve, but never exceed the limit.
+            is_long = is_long and 2 * (history.event_length + added) > HISTORY_RESERVE_BYTES
+        return 2 * self._count > STEPS_MAX or is_long
+
+    def _inline_size(self) -> int:
+        """Returns the size of a decision without steps, in which references replace the uploaded texts."""
+
+        def shrunk(value: Any) -> Any:
+            if isinstance(value, dict):
+                return {key: shrunk(item) for key, item in value.items()}
+            if isinstance(value, list):
+                return list(map(shrunk, value))
+            is_uploaded = isinstance(value, str) and references.is_uploaded(value)
+            return "0" * references.BYTES_MAX if is_uploaded else value
+
+        return _json.size_of(_json.dumps(shrunk(self.fields)))
 
     def _check_payload(self, name: str, payload: str) -> None:
         subject = f"the payload of the step {name!r}"
-        check_size(payload, subject, _json.VALUE_BYTES_MAX, name)
+        check_size(payload, subject, self.text_bytes_max, name)
         if not self._history.is_upgraded:
             try:
                 check_size(payload, subject, _PAYLOAD_BYTES_MAX_BEFORE_UPGRADE)
             except Exceeded as error:
                 raise Exceeded(f"{error}, or {UPGRADE_HINT.format('0.5')}", name) from None
 
-    def _charge(self, entry: object, name: str, bytes_max: int) -> None:
+    def _charge_task(self, entry: dict[str, Any]) -> None:
+        """Charges a step or a cleanup whose payload can be uploaded."""
+        name, task = entry["name"], entry["task"]
+        size = _json.size_of(payload := task["payload"])
+        if self._payload_bytes + size > _PAYLOADS_BYTES_MAX:
+            raise Exceeded(
+                "the workflow adds more than 1 GiB of payloads without waiting: start the steps in batches",
+                name,
+            )
+        if size > references.BYTES_MAX:
+            entry = {**entry, "task": {**task, "payload": "0" * references.BYTES_MAX}}
+        is_optional = references.BYTES_MAX < size <= _json.INLINE_BYTES_MAX
+        saving = _json.size_of(_json.dumps(payload)) - 2 - references.BYTES_MAX if is_optional else 0
+        self._charge(entry, name, _ADDITIONS_BYTES_MAX, saving)
+        self._payload_bytes += size
+        if saving:
+            self._savings.append((saving, task))
+
+    def _charge(self, entry: object, name: str, bytes_max: int, saving: int = 0) -> None:
         added_bytes = self.added_bytes + len(_json.dumps(entry).encode())
         if added_bytes > bytes_max:
+            hint = "" if self._history.has_storage else ", or set archive.url on every node"
             raise Exceeded(
                 f"the workflow adds more than {_ADDITIONS_BYTES_MAX // 1024} KiB of steps and values without "
-                "waiting: start the steps in batches, or pass references to large data",
+                f"waiting: start the steps in batches{hint}",
                 name,
             )
         self.added_bytes = added_bytes
+        self._saved_bytes += saving
+        self._overflows = self._overflows or added_bytes + self._saved_bytes > bytes_max
 
 
 def check_size(text: str, subject: str, bytes_max: int, name: str | None = None) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Literal, NoReturn
 
 from .. import _execution
 from .._context import Context, current
+from .._downloads import Downloads, Unavailable
 from .._encoding import payload as _payload
 from .._handle import FINAL_STATES
 from .._handler import Declined
@@ -23,13 +24,18 @@ from .replay import Replay
 
 
 def problem_of(workflow: Workflow, start: Mapping[str, Any]) -> str | None:
-    """Returns the reason why a decision would be declined, would fail, or would violate strict replay."""
+    """Returns the reason why a decision would be declined, would fail, or would violate strict replay.
+
+    Raises `Unavailable` if a large value cannot be downloaded at the moment.
+    """
     context = Context(start, lambda *_: None)
     defaults = workflow._app._defaults._replace(strict_replay=True, log_once=False)
     token = current.set(context)
     with redirect_stdout(io.TextIOWrapper(io.BytesIO(), "utf-8")), _replay_log.once(lambda: True):
         try:
             _execution.require_versions(workflow._app, context)
+            downloads = Downloads(workflow._app._client, context, None)
+            downloads.prepare(reads_inputs=True)
             history = History(start["workflow"])
             workflow._require_version(history.version or _payload.version(context))
             payload = _payload.read(context)
@@ -37,16 +43,17 @@ def problem_of(workflow: Workflow, start: Mapping[str, Any]) -> str | None:
                 kind = _AsyncDryRun if workflow._is_coroutine else _DryRun
                 replay = kind(workflow.kind, history, workflow._version, defaults, may_defer=False)
                 workflow._attach(replay, (payload.with_inputs(context), payload.kwargs))
+                replay.download_with(downloads)
                 try:
                     replay.decide()
                 finally:
                     replay.discard()
             else:
                 workflow._signature.check(payload.args, payload.kwargs, bool(payload.passing))
+        except (Unavailable, KeyboardInterrupt):
+            raise
         except Declined as error:
             return str(error)
-        except KeyboardInterrupt:
-            raise
         except BaseException as error:  # noqa: BLE001 - any of them would suspend the workflow
             return _describe(error)
         finally:

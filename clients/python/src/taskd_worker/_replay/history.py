@@ -34,6 +34,8 @@ class History:
         """The position of each step in `order`."""
         self.length = 0
         """The total length of the results and values."""
+        self.event_length = 0
+        """The part of `length` that is never uploaded: the values, the signals and the messages."""
         self.consumed: set[str] = set()
         """The finished steps that the function has waited for. For a race, that is only the winner."""
         self.now_ms = self.started_ms
@@ -44,6 +46,8 @@ class History:
         self.version: int | None = state.get("version")
         self.level: int = state.get("level", 0)
         self.is_upgraded = self.level >= UPGRADED_LEVEL
+        self.has_storage: bool = state.get("has_storage", False)
+        """True if the cluster stores large values."""
         self.cursor: str | None = state.get("cursor")
         self.is_revisited: bool = state.get("revisited", False)
         """True if the history is from the worker's cache, so that the worker has replayed it before."""
@@ -56,6 +60,7 @@ class History:
             if name not in self.values:
                 self.values[name] = text
                 self.length += len(text)
+                self.event_length += len(text)
         kinds: dict[str, str] = {}
         for step in state.get("steps", ()):
             if (name := step["name"]) in self.finished:
@@ -65,7 +70,8 @@ class History:
             if "state" in step:
                 self.finished[name] = len(self.order)
                 self.order.append(name)
-                self.length += len(step.get("result", ""))
+                self.length += (length := len(step.get("result", "")))
+                self.event_length += length if step["kind"] in ("signal", "message") else 0
         kinds.update(dict.fromkeys(state.get("cleanups", ()), "cleanup"))
         added = [name for name in kinds if name not in self.kinds]
         self.kinds.update(kinds)

@@ -53,7 +53,8 @@ class Parking:
         history, payload = replay.history, start["payload"]
         inputs = sum(len(task.get("result") or "") for task in start.get("inputs", ()))
         # The function retains another form of each of these texts.
-        size = 2 * (len(payload or "") + inputs + history.length + replay.decision.added_bytes)
+        size = 2 * (len(payload or "") + inputs + history.length + replay.decision.retained_bytes)
+        size += replay.large_bytes
         size += _ITEM_BYTES * (1 + len(history.kinds) + len(history.values))
         if size > self._bytes_max:
             return False

@@ -19,8 +19,10 @@ from typing import Any, Literal, NoReturn, TypeVar
 
 from .. import _trace
 from .._client.transport import replaying
+from .._downloads import Downloads, Unavailable
 from .._edition import Defaults
 from .._encoding import json as _json
+from .._encoding import references
 from .._encoding import results as _results
 from .._errors import Fail, LimitExceeded, MessageTimeout, SignalTimeout, TaskdError, TaskFailed, failure_of
 from .._execution import application_frames, describe_error
@@ -30,7 +32,7 @@ from .._log import warn_once
 from .._submit import Call
 from . import log as _replay_log
 from .audit import Audit
-from .decision import UPGRADE_HINT, Decision, Exceeded
+from .decision import UPGRADE_HINT, Decision, Exceeded, check_size
 from .deferral import Deferral, DeferredStep, EncodingRequired
 from .frames import entry_point, leave_except_clause, place, with_callers
 from .history import DISCARDING_LEVEL, UPGRADED_LEVEL, History
@@ -40,6 +42,9 @@ T = TypeVar("T")
 
 # A function that catches this many suspensions is in a loop.
 _SUSPENSIONS_MAX = 16
+
+# The values that record a restart with a large payload.
+_RESTART_PREFIX = "taskd:restart:"
 
 NON_TASK_KINDS = ("sleep", "signal", "message", "value", "cleanup")
 
@@ -68,6 +73,9 @@ class Replay:
         """The steps whose waits the failure of another step has cancelled."""
         self.computed: Mapping[str, str] = {}
         """The new values of an abandoned replay for the same decision."""
+        self.large_bytes = 0
+        """The size of the large results that the function has read, and may retain."""
+        self._downloads: Downloads | None = None
         self._logged_claims = 0
         self._deferral = Deferral(self.decision, may_defer)
         self._kind = kind
@@ -87,6 +95,10 @@ class Replay:
     def attach(self, function: Callable[[], Any], encode: Callable[[Any], str | None]) -> None:
         """Sets the function, whose flow refers to this replay, and the encoder of its result."""
         self._function, self._encode = function, encode
+
+    def download_with(self, downloads: Downloads) -> None:
+        """Sets the source of large results for the next decision."""
+        self._downloads = downloads
 
     def replace(self, abandoned: Replay) -> None:
         """Avoids repeating the effects of a replay that has raised `EncodingRequired`."""
@@ -116,6 +128,7 @@ class Replay:
             self._deferral.record()
         if self._defaults.discard_arguments and self.history.level >= DISCARDING_LEVEL and "steps" in fields:
             fields["discard_arguments"] = True
+        self.decision.fit()
         if self.decision.has_used_half():
             warn_once(f"a workflow {self._kind} has used half of its 1,000 steps or its 2 MiB of history")
         return fields
@@ -249,10 +262,28 @@ class Replay:
             raise error
         if reason := step.get("unavailable"):
             self.abort(Fail(f"the result of the step {name!r} is not available ({reason})"))
+        text = step.get("result")
+        if (reference := references.parse(text)) and self._downloads:
+            try:
+                text = self._downloads.read(reference, f"the result of the step {name!r}")
+            except (Unavailable, TaskdError) as problem:
+                self.abort(problem)
+            self.large_bytes += reference.size
         try:
-            return _results.decode(step.get("result"))
+            return _results.decode(text)
         except TypeError as error:
             raise TaskdError(f"the step {name!r} succeeded, but {error}") from None
+
+    def check_restart(self, payload: str) -> None:
+        """Raises `Exceeded` if the payload is too large, or was when an earlier decision made this call."""
+        subject, decision = "the payload of the restart", self.decision
+        check_size(payload, subject, decision.text_bytes_max)
+        record = f"{_RESTART_PREFIX}{len(self._claimed)}"
+        # The history has no record of a rejection that the function has caught, but has its consequences.
+        if self._defaults.catchable_limits and references.is_large(payload) and record not in decision.values:
+            if self.history.is_repeating and self.audit.has_unreached:
+                check_size(payload, subject, _json.INLINE_BYTES_MAX)
+            decision.record_internal(record, "true")
 
     def restart(self, payload: str) -> NoReturn:
         """Ends the function like a return, but with a successor instead of a result."""
@@ -311,7 +342,12 @@ class Replay:
                 self.audit.report_ignored(name)
         if (restart := self._restart) is None:
             self.audit.note_effect("returns", lambda: None)
-            fields["outcome"] = {"result": encode_result() or "null"}
+            result = encode_result() or "null"
+            try:
+                _json.limited(result, f"the result of {self._kind}", self.decision.text_bytes_max)
+            except ValueError as error:
+                raise Fail(str(error)) from None
+            fields["outcome"] = {"result": result}
             return
         self.audit.note_effect("restarts", lambda: restart.place)
         fields["restart"] = {"payload": restart.payload, "read_signals": history.read_signals()}

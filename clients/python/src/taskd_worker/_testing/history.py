@@ -9,7 +9,10 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
+from .._encoding import json as _json
+from .._encoding import references
 from .._errors import RequestError
+from .._replay.decision import HISTORY_BYTES_MAX
 from .._replay.history import INSTANTS_LEVEL
 
 # The state of a task or a gate, with its result or error.
@@ -22,6 +25,9 @@ _MESSAGES_MAX = 1000
 # The cluster's charges for an entry of the history, and for an error.
 _ITEM_BYTES = 100
 _ERROR_BYTES = 750
+
+# The length of a typical reference.
+_REFERENCE_BYTES = 256
 
 # Numbers signals, messages, outcomes and the creation of steps. A message retains its number when it moves.
 _sequence = itertools.count(1)
@@ -126,7 +132,7 @@ class Journal:
         """The bytes that count toward the limit of the history."""
         self._inbox = inbox
         self._clock = clock
-        self._fields: dict[str, Any] = {"level": INSTANTS_LEVEL, "started_ms": clock()}
+        self._fields: dict[str, Any] = {"level": INSTANTS_LEVEL, "started_ms": clock(), "has_storage": True}
         self._values: dict[str, str] = {}
         self._topics: dict[str, str] = {}
         self._last_creation = 0
@@ -155,7 +161,8 @@ class Journal:
             self._charge(name, text)
         for cleanup in decision.get("cleanups", ()):
             self.cleanups.append(cleanup)
-            self._charge(cleanup["name"], cleanup["task"]["payload"])
+            self._charge(cleanup["name"], "")
+            self.size += self._stored_size(cleanup["task"]["payload"])
 
     def add(self, step: dict[str, Any]) -> str:
         """Adds a step of a decision, and returns its ID."""
@@ -182,8 +189,12 @@ class Journal:
             "sequence": sequence or next(_sequence),
             "finished_ms": self._clock(),
         }
-        has_failed = outcome["state"] != "succeeded"
-        self.size += _ERROR_BYTES if has_failed else len(outcome.get("result", "").encode())
+        if outcome["state"] != "succeeded":
+            self.size += _ERROR_BYTES
+        elif self.finished[name]["kind"] in ("signal", "message"):
+            self.size += _json.size_of(outcome["result"])
+        else:
+            self.size += self._stored_size(outcome.get("result", ""))
 
     def time_out(self, name: str) -> None:
         """Ends a wait whose time has passed, as soon as its topic has no unread message."""
@@ -235,6 +246,12 @@ class Journal:
 
     def _deliver(self, name: str, event: Event) -> None:
         self.finish(name, {"state": "succeeded", "result": event.text}, event.sequence)
+
+    def _stored_size(self, text: str) -> int:
+        """Returns the size of a result or a payload in a cluster, where a reference can replace it."""
+        size = _json.size_of(text)
+        has_no_room = size > references.BYTES_MAX and self.size + size > HISTORY_BYTES_MAX
+        return _REFERENCE_BYTES if has_no_room or references.is_uploaded(text) else size
 
     def _charge(self, name: str, content: str) -> None:
         self.size += _entry_bytes(name, content)

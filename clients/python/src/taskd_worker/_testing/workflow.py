@@ -10,7 +10,7 @@ from .._duration import milliseconds
 from .._encoding import json as _json
 from .._errors import RequestError, failure_of
 from .._log import logger
-from .._replay.decision import HISTORY_BYTES_MAX, published_problem
+from .._replay.decision import HISTORY_BYTES_MAX, HISTORY_RESERVE_BYTES, published_problem
 from .history import Inbox, Journal, Outcome
 
 if TYPE_CHECKING:
@@ -139,8 +139,8 @@ class Run:
             return
         ((mode, names),) = self._wait.items()
         is_ready = self._journal.satisfy(mode, names)
-        if self._journal.size > HISTORY_BYTES_MAX:
-            message = "the workflow exceeds the limit of 2 MiB of history: return references to large data"
+        if self._journal.size > HISTORY_BYTES_MAX + HISTORY_RESERVE_BYTES:
+            message = "the workflow exceeds the limit of 3 MiB of history: use flow.restart() or children"
             self.stop({"state": "failed", "error": {"message": message}})
         elif is_ready:
             self._decide()

@@ -23,6 +23,9 @@ STOP_REASONS = {
 }
 TIMEOUTS = ("timed_out", "no_progress")
 
+# A transfer has its own, shorter limits. This one applies if its process freezes.
+_TRANSFER_SECONDS_MAX = 1800.0
+
 
 class Attempt:
     def __init__(
@@ -58,6 +61,10 @@ class Attempt:
         self.log = b""
         self.span: Outline | None = None
         """Describes a span that the handler process has started, until that process ends it early."""
+        self.values: dict[int, bytes] = {}
+        """The large texts of the end, by their positions in `ends.texts_of`."""
+        self.tolerance: float = (start.get("disconnect_tolerance_ms") or 0) / 1000
+        self._transferring_since: float | None = None
 
     def __str__(self) -> str:
         return f"{self.kind} {self.key[0]}.{self.key[1]}"
@@ -65,7 +72,15 @@ class Attempt:
     def deadline(self) -> float:
         if self.outcome:
             return min(self.kill_at, self.signal_at)
-        return min(self.run_deadline, self.progress_deadline, self.kill_at)
+        pause = 0 if self._transferring_since is None else _TRANSFER_SECONDS_MAX
+        return min(self.run_deadline + pause, self.progress_deadline + pause, self.kill_at)
+
+    def set_transferring(self, is_active: bool, now: float) -> None:
+        """Excludes a transfer of large values from the timeouts."""
+        if self._transferring_since is not None:
+            self.run_deadline += now - self._transferring_since
+            self.progress_deadline += now - self._transferring_since
+        self._transferring_since = now if is_active else None
 
     def stopped(self) -> End:
         """Returns the end of an attempt that was asked to stop."""

@@ -20,6 +20,7 @@ from .placement import Placement
 from .pool import Pool
 from .process import Process
 from .session import Session
+from .uploads import Source, Uploads
 
 # The stop signal is repeated until the process confirms it. Python misses a signal that arrives just before
 # a blocking call.
@@ -37,12 +38,19 @@ class Attempts:
     """The attempts that are running in handler processes."""
 
     def __init__(
-        self, session: Session, pool: Pool, placement: Placement, histories: Histories, kill_grace: float
+        self,
+        session: Session,
+        pool: Pool,
+        placement: Placement,
+        histories: Histories,
+        uploads: Uploads,
+        kill_grace: float,
     ) -> None:
         self._session = session
         self._pool = pool
         self._placement = placement
         self._histories = histories
+        self._uploads = uploads
         self._kill_grace = kill_grace
         self._running: dict[Key, Attempt] = {}
         # For a killed process, the end of its attempts that were not asked to stop.
@@ -59,8 +67,8 @@ class Attempts:
             attempt = self._running[key] = Attempt(key, start, history, process, now)
             self._next_check = min(self._next_check, attempt.deadline())
             batches.setdefault(process, []).append(start)
-            if tolerance_ms := start.get("disconnect_tolerance_ms"):
-                self._set_tolerance(attempt, tolerance_ms / 1000)
+            if attempt.tolerance:
+                self._set_tolerance(attempt, attempt.tolerance)
         # The guard must know the lease before a handler starts.
         self._update_guards(now)
         for process, batch in batches.items():
@@ -108,6 +116,12 @@ class Attempts:
                 self._session.report(key, value)
             case "log":
                 attempt.log = (attempt.log + value)[-channel.TEXT_BYTES_MAX :]
+            case "transfer":
+                attempt.set_transferring(value, clock())
+                (self._session.transferring.add if value else self._session.transferring.discard)(key)
+                self._next_check = min(self._next_check, attempt.deadline())
+            case "value":
+                attempt.values[value[0]] = value[1]
             case "parked":
                 attempt.has_parked = True
             case "span":
@@ -279,7 +293,13 @@ class Attempts:
         self._pool.vacate(attempt.process, attempt.key)
         if attempt.history:
             members = self._retain(attempt, attempt.history, members)
-        self._session.end(attempt.key, members, attempt.started_ms)
+        if attempt.values and members.startswith(channel.SUCCEEDED):
+            end = {**channel.decode_end(members), "started_ms": attempt.started_ms}
+            self._uploads.add(
+                attempt.key, Source(attempt.kind, attempt.tolerance), end, attempt.values, clock()
+            )
+        else:
+            self._session.end(attempt.key, members, attempt.started_ms)
         self._exit_if_drained(attempt.process)
 
     def _retain(self, attempt: Attempt, history: CachedHistory, members: bytes) -> bytes:

@@ -20,6 +20,8 @@
 |                 | `lingering, key, name`              | The attempt needs its process to exit             |
 |                 | `tainted, key, pids`                | The attempt may leave code running when it ends   |
 |                 | `parked, key, None`                 | The process retains the function of the decision  |
+|                 | `transfer, key, is_active`          | A transfer of large values has begun or ended     |
+|                 | `value, key, (position, data)`      | A text that the end lacks, and that is uploaded   |
 |                 | `end, key, end`                     | The attempt has ended                             |
 |                 | `retire, reason`                    | Replace this process                              |
 |                 | `spent`                             | An extra process has no background work left      |
@@ -133,6 +135,7 @@ class Decoder:
         buffer, messages = self._buffer, []
         buffer += data
         while len(buffer) >= (end := 4 + int.from_bytes(buffer[:4], "little")):
-            messages.append(marshal.loads(buffer[4:end]))
+            # A view spares a large value one copy, but costs more than a small message.
+            messages.append(marshal.loads(buffer[4:end] if end <= READ_BYTES else memoryview(buffer)[4:end]))
             del buffer[:end]
         return messages

@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from .._app import App
 from .._client.transport import Request
+from .._downloads import Unavailable
 from .._errors import RequestError
 from .._replay import dry_run as _dry_run
 from .._workflow import Workflow
@@ -89,8 +90,12 @@ class _Check:
             if start is None:
                 return "skipped"
             message = f"taskd-worker: the replay of {id} {kind} did not finish within one minute"
-            with exit_after(_REPLAY_SECONDS, message, _EXIT_INCOMPLETE):
-                problem = _dry_run.problem_of(workflow, start)
+            try:
+                with exit_after(_REPLAY_SECONDS, message, _EXIT_INCOMPLETE):
+                    problem = _dry_run.problem_of(workflow, start)
+            except Unavailable as error:
+                self._report_gap(f"cannot replay {id} {kind}: {error}")
+                return "unreadable"
         if problem is None:
             return "compatible"
         output.write(f"{id} {kind}: {' '.join(problem.split())}\n")

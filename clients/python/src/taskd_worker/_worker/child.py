@@ -107,7 +107,7 @@ def _serve(
     with _reporting_errors(sock):
         executor.prepare()
         loading.reject_green_threads(config)
-        description = {**loading.describe(app, config), "settings": tuple(settings)}
+        description = {**loading.describe(app, config), "settings": tuple(settings), "reads_references": True}
     incidents.report(config["incidents"])
     executor.sender.send("ready", description)
     executor.serve()

@@ -24,12 +24,15 @@ from .._app import App
 from .._client.backoff import Backoff
 from .._client.transport import Request
 from .._context import Context
-from .._errors import RequestError
+from .._downloads import Cache
+from .._encoding import json as _json
+from .._encoding import references
+from .._errors import Fail, RequestError
 from .._execution import End
 from .._log import logger
 from .._replay.parking import Parking
 from .._span import AttemptSpan
-from . import capture, channel, histories, scopes, subprocesses, telemetry
+from . import capture, channel, ends, histories, scopes, subprocesses, telemetry
 from .channel import Key, Message
 from .children import Children
 from .work import Hold, Work, owner
@@ -63,8 +66,11 @@ class Executor(ABC):
         self._pid = os.getpid()
         self._initial_members: set[int] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
-        # A supervisor of release 0.6 that has reloaded this code passes no size.
-        app._parking = Parking(config.get("cache_bytes", histories.DEFAULT_BYTES), time.monotonic)
+        # A supervisor of release 0.6 that has reloaded this code passes no size, and uploads nothing.
+        cache_bytes = config.get("cache_bytes", histories.DEFAULT_BYTES)
+        self._has_uploads: bool = config.get("has_uploads", False)
+        app._parking = Parking(cache_bytes, time.monotonic)
+        app._downloaded = Cache(cache_bytes)
 
     def prepare(self) -> None:
         """Runs the startup hooks."""
@@ -105,6 +111,9 @@ class Executor(ABC):
     def _accept(self, start: dict[str, Any]) -> Work:
         work = Work(Context(start, self._report), self.children, self._initial_members)
         self.running[work.key] = work
+        work.context._on_transfer = partial(self._send, "transfer", work.key)
+        if not self._has_uploads and start.get("workflow"):
+            start["workflow"]["has_storage"] = False
         if self._app._defaults.spans:
             work.context._on_span = partial(self._on_span, work.key)
         return work
@@ -121,11 +130,28 @@ class Executor(ABC):
 
     def _run(self, work: Work) -> End:
         owner.set(work)
-        return _execution.run(self._app, work.context)
+        end = _execution.run(self._app, work.context)
+        return self._send_values(work, end) if ends.needs_upload(end) else end
 
     async def _arun(self, work: Work) -> End:
         owner.set(work)
-        return await _execution.arun(self._app, work.context)
+        end = await _execution.arun(self._app, work.context)
+        return await asyncio.to_thread(self._send_values, work, end) if ends.needs_upload(end) else end
+
+    def _send_values(self, work: Work, end: End) -> End:
+        """Passes the large texts to the supervisor, and returns the end without them."""
+        texts = ends.texts_of(end, work.context.kind)
+        if not self._has_uploads:
+            size, hint = _json.size_of(texts[0].get()), "restart the worker to use large values"
+            error = Fail(_json.describe_excess(texts[0].subject, size, _json.INLINE_BYTES_MAX, hint))
+            return {"outcome": "failed", "permanent": True, "error": _execution.describe_error(error)}
+        work.context._on_transfer(True)
+        for position, text in enumerate(texts):
+            if references.is_uploaded(text.get()):
+                self._send("value", work.key, (position, text.get().encode()))
+                text.set("")
+        work.context._on_transfer(False)
+        return end
 
     def _report(self, context: Context, fields: dict[str, Any]) -> None:
         self._send("report", (context.id, context.attempt), fields)

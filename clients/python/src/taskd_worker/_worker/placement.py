@@ -6,6 +6,8 @@ from collections import OrderedDict
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
+from .. import _downloads
+from .._encoding import references
 from . import channel
 from .attempt import ended
 from .channel import Key
@@ -110,6 +112,8 @@ class Placement:
                 process = self._pool.choose(isolate, is_decision, holder)
             if self._session.leaving or now >= self._session.kill_at:
                 self.decline(key)
+            elif process and not process.reads_references and _has_references(start, history):
+                self.decline(key, "the handler process has an SDK that cannot read large values")
             elif process and (not process.stopping or now >= received_at + _STOPPING_SECONDS):
                 del self.waiting[key]
                 self._pool.occupy(process, key, isolate, is_decision)
@@ -140,3 +144,8 @@ class Placement:
             process.ready and not process.kind and process.attempts.isdisjoint(self._long_attempts)
             for process in self._pool.processes
         )
+
+
+def _has_references(start: dict[str, Any], history: CachedHistory | None) -> bool:
+    steps = history.whole()["steps"] if history else ()
+    return _downloads.are_needed(start) or any(references.parse(step.get("result")) for step in steps)

@@ -62,6 +62,8 @@ class Process:
         """The attempts that occupy decision slots."""
         self.versions: dict[str, int] = {}
         """The version of each workflow that the process has imported."""
+        self.reads_references = False
+        """False if the process has imported an SDK of release 0.6."""
         self.served = 0
         """The number of attempts that the process has been given."""
         self.stopping = 0

@@ -14,6 +14,7 @@ from .channel import Key
 
 # The protocol's limits. Ends are measured in encoded form, which is larger than their results.
 LABELS_MAX = 32
+_SLOTS_MAX = 4096
 _SCHEDULES_MAX = 1024
 _ENTRIES_MAX = 256
 _ENDS_BYTES_MAX = 2 * 1024 * 1024
@@ -65,6 +66,8 @@ class Update:
 
     starts: list[dict[str, Any]] = field(default_factory=list)
     cancel: list[Key] = field(default_factory=list)
+    upload: dict[Key, bytes] = field(default_factory=dict)
+    """The ends whose values must be uploaded. Their attempts are held again."""
 
 
 class Session:
@@ -85,6 +88,8 @@ class Session:
         """True if attempts can be `unfenced`, which requires a process for each."""
         self.unfenced: set[Key] = set()
         """The held attempts that need no lease, because they have no locks and never run elsewhere."""
+        self.transferring: set[Key] = set()
+        """The held attempts that only transfer large values."""
         self._lost: set[Key] = set()
         self.ends: dict[Key, bytes] = {}
         self._identity: dict[str, object] = {"name": name, "labels": labels, "workflows": True}
@@ -124,6 +129,11 @@ class Session:
             self._identity["labels"] = labels
             self._encoded_identity = None
 
+    def set_references(self, are_supported: bool) -> None:
+        if are_supported != self._identity.get("references"):
+            self._identity["references"] = are_supported
+            self._encoded_identity = None
+
     def set_schedules(self, names: Iterable[str]) -> None:
         """Sets the schedules that the cluster must not remove."""
         self._identity["schedules"] = list(islice(names, _SCHEDULES_MAX))
@@ -144,6 +154,7 @@ class Session:
         self._unreported.pop(key, None)
         self._fresh.discard(key)
         self.unfenced.discard(key)
+        self.transferring.discard(key)
         self._lost.discard(key)
         if checkpoint is not None:
             members += b',"checkpoint":' + _json.dumps(checkpoint).encode()
@@ -200,14 +211,16 @@ class Session:
         self._sent = _Sent(now, wait, ends, reports, self._state())
         self._fresh.clear()
         slots, *_, decision_slots = self._sent.state
-        more_slots = b"" if decision_slots is None else b',"decision_slots":%d' % decision_slots
+        optional = b"" if decision_slots is None else b',"decision_slots":%d' % decision_slots
+        if self.transferring:
+            optional += b',"transferring":[%b]' % b",".join(map(_attempt, self.transferring))
         body = (
             b'{"seq":%d,%b,"slots":%d%b,"leaving":%b,"wait_ms":%d,"holding":[%b],"reports":%b,"ends":[%b]}'
             % (
                 self._seq,
                 self._identity_members(),
                 slots,
-                more_slots,
+                optional,
                 b"true" if self.leaving else b"false",
                 wait * 1000,
                 b",".join(map(_attempt, [*self.held, *islice(self.ends, len(ends), None)])),
@@ -248,6 +261,10 @@ class Session:
         if response.get("registered"):
             # A new leader does not know the progress that its predecessor kept in memory.
             self._unreported.update((key, None) for key, fields in self.held.items() if fields)
+        for key in map(_key, response.get("upload", ())):
+            if key in sent.ends and key in self.ends:
+                update.upload[key] = self.ends.pop(key)
+                self.held[key] = {}
         # These can still report a late success.
         self._lost = self.unfenced.intersection(map(_key, response.get("lost", ())))
         for key in map(_key, response.get("cancel", ())):
@@ -280,7 +297,7 @@ class Session:
 
     def _state(self) -> _State:
         # The leader does not count the slots that lost attempts occupy.
-        slots = 0 if self.leaving else max(self.slots - len(self._lost), 0)
+        slots = 0 if self.leaving else min(max(self.slots - len(self._lost), 0), _SLOTS_MAX)
         decision_slots = 0 if self.leaving and self.decision_slots else self.decision_slots
         return slots, self.leaving, self.kinds, self._versions, decision_slots
 

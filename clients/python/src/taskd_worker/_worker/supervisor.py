@@ -31,6 +31,8 @@ from .process import Process, Role, describe_exit
 from .relay_process import RelayProcess
 from .schedules import Schedules
 from .session import LABELS_MAX, Session
+from .uploader import Uploader
+from .uploads import Uploads
 
 # The time allowed for the last request of a shutdown. The default timeouts total less than the 30 s after
 # which Kubernetes kills a container.
@@ -70,11 +72,16 @@ class Supervisor:
         self._started_at = time.time()
         self._selector = selectors.DefaultSelector()
         self._session = Session(config.name, config.labels)
-        self._pool = Pool(self._selector, config.processes, config.child, self._on_message, self._on_exit)
+        child = {**config.child, "has_uploads": True}
+        self._pool = Pool(self._selector, config.processes, child, self._on_message, self._on_exit)
         self._pool.exit_seconds = _EXIT_SECONDS
         self._placement = Placement(self._session, self._pool)
         histories = Histories(config.cache_bytes)
-        self._attempts = Attempts(self._session, self._pool, self._placement, histories, config.kill_grace)
+        self._uploader = Uploader(self._wake)
+        self._uploads = Uploads(self._session, self._uploader)
+        self._attempts = Attempts(
+            self._session, self._pool, self._placement, histories, self._uploads, config.kill_grace
+        )
         self._schedules: Schedules | None = None
         self._relay = RelayProcess(config.child, config.name)
         # Under `nohup`, the worker outlives its terminal.
@@ -121,9 +128,10 @@ class Supervisor:
         if now >= self._release_at:
             self._release_at = math.inf
             self._attempts.release_all(now)
+        deadline = min(self._attempts.advance(now), self._pool.advance(now), self._uploads.advance(now))
         if session.leaving and not session.held and not session.ends:
             self._exit_at = min(self._exit_at, now + _LEAVE_SECONDS)
-        deadline = min(self._attempts.advance(now), self._pool.advance(now), self._release_at, self._exit_at)
+        deadline = min(deadline, self._release_at, self._exit_at)
         has_outbox = self._description.get("has_outbox", False)
         self._relay.is_wanted = has_outbox and self._config.relay and not session.leaving
         self._relay.advance(now)
@@ -133,8 +141,7 @@ class Supervisor:
             self._fail("the app declares an invalid schedule")
         if link := self._link:
             link.advance(now)
-            session.slots = self._pool.slots()
-            session.decision_slots = self._pool.decision_slots()
+            self._update_slots()
             session.set_versions(self._pool.versions)
             link.timeout = session.timeout(now)
             if (due := session.due()) > now:
@@ -145,6 +152,16 @@ class Supervisor:
                 deadline = min(deadline, session.due())
             deadline = min(deadline, link.deadline(now))
         return deadline
+
+    def _update_slots(self) -> None:
+        session = self._session
+        tasks, decisions = self._uploads.extra_slots()
+        session.slots = self._pool.slots() + tasks
+        session.decision_slots = self._pool.decision_slots()
+        if session.decision_slots is None:
+            session.slots += decisions
+        else:
+            session.decision_slots += decisions
 
     def _wake(self) -> None:
         with suppress(OSError):
@@ -182,6 +199,7 @@ class Supervisor:
                 return
             log.info("stopping immediately")
             self._exit_at = min(self._exit_at, now + _LEAVE_SECONDS)
+            self._uploads.release_at = now
             for process in self._pool.processes:
                 process.kill()
             return
@@ -193,7 +211,8 @@ class Supervisor:
             self._schedules.are_retained = False
         self._signaled_at = now
         self._release_at = self._hooks_until = now + timeout
-        self._exit_at = self._release_at + self._config.kill_grace + _LEAVE_SECONDS
+        self._uploads.release_at = self._release_at + self._config.kill_grace
+        self._exit_at = self._uploads.release_at + _LEAVE_SECONDS
 
     def _reap(self) -> None:
         # As process 1 of a container, the supervisor also inherits orphans, such as the guards.
@@ -239,6 +258,8 @@ class Supervisor:
                 # Celery's `inspect().stats` reads this.
                 labels["taskd.process"] = f"{os.getpid()}-{self._started_at:.0f}"
             self._session.set_labels(labels)
+            # A reload can replace the SDK with that of release 0.6.
+            self._session.set_references(process.reads_references)
             self._placement.at_most_once = description["at_most_once"]
             self._placement.reuses_processes = description["reuses_processes"]
             self._placement.dedicated_kinds = description["dedicated_kinds"]
@@ -248,8 +269,9 @@ class Supervisor:
             if description["has_shutdown_hooks"]:
                 self._pool.exit_seconds = _HOOK_SECONDS
             if self._link is None:
-                endpoints = Settings(*description["settings"]).endpoints()
-                self._link = Link(self._selector, endpoints, self._wake, self._on_response)
+                settings = Settings(*description["settings"])
+                self._link = Link(self._selector, settings.endpoints(), self._wake, self._on_response)
+                self._uploader.connect(settings)
             elif self._schedules and self._schedules.declared != description["schedules"]:
                 self._schedules.abandon()
                 self._apply_schedules()
@@ -276,7 +298,10 @@ class Supervisor:
         now, session = clock(), self._session
         is_first = not session.lease
         update = session.accept(response, now)
+        for key, end in update.upload.items():
+            self._uploads.repeat(key, end, now)
         for key in update.cancel:
+            self._uploads.cancel(key)
             self._attempts.stop(key, "cancelled", now)
         self._attempts.start(update.starts, now)
         self._link.succeeded()
@@ -324,6 +349,7 @@ class Supervisor:
             log.warning("%d attempts were not reported; the cluster will consider them lost", unreported)
         if self._link:
             self._link.close()
+        self._uploads.close()
         self._relay.stop()
         pool = self._pool
         pool.stop_replacing()

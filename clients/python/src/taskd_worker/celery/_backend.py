@@ -13,10 +13,11 @@ from celery.backends.base import BaseBackend
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.result import result_from_tuple
-from kombu.exceptions import EncodeError
 
 from .._client.backoff import Backoff
 from .._client.waiting import IDS_MAX, WAIT_SECONDS_MAX
+from .._encoding import json as _json
+from .._encoding import references
 from .._errors import RequestError, ResultExpired
 from .._log import warn_once
 from . import _chords, _codec, _delivery, _generators, _records, _slots, _states
@@ -239,11 +240,7 @@ class Backend(BaseBackend):  # type: ignore[misc]
                 time.sleep(min(backoff.next_delay() * period / interval, remaining))
 
     def _store(self, id: str, meta: Json, **flags: bool) -> None:
-        try:
-            entry = self._entry(meta, flags)
-        except EncodeError:
-            # The list of a task's children alone can exceed the limit.
-            entry = self._entry({**meta, "children": []}, flags)
+        entry = self._entry(meta, flags)
         delivery = _delivery.of(id)
         if delivery is None:
             _records.append_state(self._cluster, id, entry)
@@ -263,7 +260,17 @@ class Backend(BaseBackend):  # type: ignore[misc]
 
     def _entry(self, meta: Json, flags: dict[str, bool]) -> Json:
         entry = {**_states.entry_of(self, meta), **flags}
-        _codec.limited(entry, "the result")
+        if not references.is_large(text := _codec.dumps(entry)):
+            return entry
+        if meta.get("children"):
+            # The list of a task's children alone must neither require storage nor exceed the limit.
+            childless = {**_states.entry_of(self, {**meta, "children": []}), **flags}
+            if (
+                not references.is_large(_codec.dumps(childless))
+                or _json.size_of(text) > _json.VALUE_BYTES_MAX
+            ):
+                entry = childless
+        self._cluster.encode_result(entry, "the result")
         return entry
 
 
@@ -274,4 +281,4 @@ def _wait(cluster: Cluster, tasks: dict[str, str], seconds: float) -> list[tuple
     outcomes = cluster.outcomes(ids[-1:], seconds)
     if len(ids) > 1:
         outcomes = cluster.outcomes(ids)
-    return [(id, _states.result_of(outcomes[task])) for id, task in tasks.items() if task in outcomes]
+    return [(id, cluster.result_of(outcomes[task])) for id, task in tasks.items() if task in outcomes]

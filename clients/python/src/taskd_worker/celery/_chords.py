@@ -120,9 +120,10 @@ def _headers(cluster: Cluster, backend: Any, members: list[Json], found: _Found)
         if "member_headers" in state.meta:
             yield from state.meta["member_headers"]
         elif state.slots:
-            spec = (cluster.view(state.slots[-1].id) or {}).get("spec", {})
-            if spec.get("payload") and spec["kind"] != cluster.chord_kind:
-                yield _propagation.custom(Message.decode(spec["payload"]).headers)
+            view = cluster.view(state.slots[-1].id) or {}
+            is_join = view.get("spec", {}).get("kind") == cluster.chord_kind
+            if not is_join and (payload := cluster.payload_of(view)):
+                yield _propagation.custom(Message.decode(payload).headers)
 
 
 def _unused_slots(cluster: Cluster, ids: Sequence[str]) -> dict[str, int]:
@@ -197,7 +198,7 @@ def _collect(cluster: Cluster, backend: Any, previous: list[Json]) -> tuple[list
             members.append(member)
             continue
         state = found[member["id"]]
-        added += [id for slot in state.slots for id in _states.result_of(slot.outcome).get("added", ())]
+        added += [id for slot in state.slots for id in cluster.result_of(slot.outcome).get("added", ())]
         if state.is_ready:
             culprit = state.meta.get("culprit", member["id"])
             member = {**member, "id": culprit, "status": state.meta["status"], "result": state.meta["result"]}
@@ -269,7 +270,8 @@ def _complete(backend: Any, join: Json, outcome: Json, samples: list[Json]) -> s
         meta = {"status": outcome["status"], "result": outcome["result"], "member_headers": samples}
         if outcome["status"] != states.SUCCESS:
             meta.update(culprit=outcome["id"], errbacks=outcome.get("errbacks"))
-        return _codec.limited(_states.entry_of(backend, meta), "the list of a chord's results")
+        cluster: Cluster = backend._cluster
+        return cluster.encode_result(_states.entry_of(backend, meta), "the list of a chord's results")
     app, packed = backend.app, join["body"]
     accept = serialization.prepare_accept_content(app.conf.accept_content)
     body = app.signature(

@@ -16,11 +16,14 @@ from contextvars import ContextVar
 from typing import Any
 
 from celery.exceptions import ImproperlyConfigured
+from kombu.exceptions import EncodeError
 
 from .. import _context, _kinds
 from .._app import App
+from .._client import transfers
 from .._client.transport import Request
 from .._encoding import json as _json
+from .._encoding import references
 from .._errors import RequestError
 from .._log import warn_once
 from .._outbox import Outbox, admission, rows
@@ -115,25 +118,28 @@ class Cluster:
     def submit(self, id: str, task: Json, connection: Any = None) -> bool:
         """Submits a worker task, or adds it to the outbox on `connection`. Returns false if the ID exists."""
         task = self._document(task, is_row=connection is not None)
-        document = _codec.dumps(task)
         if connection is None:
             try:
-                return not self._send("PUT", f"/v1/tasks/{id}", document)["existing"]
+                return self._put(id, task)
             except RequestError as error:
                 self._omit_fifo_or_raise(error, [task])
             return self.submit(id, task)
         if self.app._outbox is None:
             raise ImproperlyConfigured('taskd_outbox requires broker_transport_options["outbox"]')
         admission.check(task)
-        self.app._outbox._inserter.insert(connection, [rows.encode(id, task["kind"], task, document)])
+        self.app._outbox._inserter.insert(
+            connection, [rows.encode(id, task["kind"], task, _codec.dumps(task))]
+        )
         return True
 
     def submit_all(self, tasks: Mapping[str, Json]) -> dict[str, bool]:
         """Submits worker tasks in one request. Returns whether each ID is new, and omits rejected tasks."""
-        documents = [{"id": id, **self._document(task)} for id, task in tasks.items()]
+        documents = [{"id": id, **self._uploaded(self._document(task))} for id, task in tasks.items()]
         try:
             response = self.request("POST", "/v1/tasks", {"tasks": documents})
         except RequestError as error:
+            if transfers.is_stale(error):
+                return {}
             self._omit_fifo_or_raise(error, documents)
             return self.submit_all(tasks)
         results = zip(tasks, response["tasks"], strict=True)
@@ -171,10 +177,87 @@ class Cluster:
     def outcomes(self, ids: Sequence[str], wait: float = 0) -> dict[str, Json]:
         """Returns the outcome of each finished task, and an empty one for each unknown task."""
         body = {"ids": ids, "wait_ms": math.ceil(wait * 1000), "retained_ids_only": self._retained_ids_only}
-        response = self.request("POST", "/v1/tasks/wait", body, wait)
+        response = self.request("POST", "/v1/tasks/wait", {**body, "references": True}, wait)
         found: dict[str, Json] = {id: {} for id in response.get("unknown", ())}
         found.update((task["id"], task) for task in response.get("tasks", ()))
         return found
+
+    def payload_of(self, view: Json | None) -> str | None:
+        """Returns the payload of a task, or None if it has none, or it is omitted or lost."""
+        return self._resolved((view or {}).get("spec", {}).get("payload"))
+
+    def result_of(self, outcome: Json | None) -> Json:
+        """Returns a task's result, which is empty unless it has succeeded. Marks a lost one as purged."""
+        if outcome is None or not outcome.get("result"):
+            return {}
+        if "value" not in outcome:
+            outcome["value"] = self._resolved(outcome["result"])
+            if outcome["value"] is None:
+                outcome["unavailable"] = "expired"
+        result: Json = _json.loads(outcome["value"] or "{}")
+        return result
+
+    def encode_result(self, value: object, subject: str) -> str:
+        """Returns JSON. Raises `EncodeError` if the cluster would reject its size after the attempt."""
+        text = _codec.limited(value, subject)
+        if references.is_large(text):
+            try:
+                self.app._client.transfers.require_storage(subject, _json.size_of(text))
+            except ValueError as error:
+                raise EncodeError(str(error)) from None
+        return text
+
+    def _put(self, id: str, task: Json) -> bool:
+        rounds = 1
+        while True:
+            document = _codec.dumps(self._uploaded(task))
+            try:
+                return not self._send("PUT", f"/v1/tasks/{id}", document)["existing"]
+            except RequestError as error:
+                if not transfers.is_stale(error) or rounds == transfers.ROUNDS_MAX:
+                    raise
+            rounds += 1
+
+    def _uploaded(self, task: Json) -> Json:
+        """Returns the task with a reference in place of a large payload. Raises `EncodeError`."""
+        if not references.is_large(payload := task.get("payload", "")):
+            return task
+        try:
+            reference = self.app._client.transfers.upload(
+                payload, kind=task["kind"], deadline=self._transfer_deadline()
+            )
+        except RequestError as error:
+            if not transfers.is_unsupported(error):
+                raise
+            subjects = {self.record_kind: "the", self.chord_kind: "the state of the"}
+            subject = f"{subjects.get(task['kind'], 'the message for')} {task.get('name', task['kind'])}"
+            raise EncodeError(
+                transfers.describe_unsupported(subject, _json.size_of(payload), error)
+            ) from None
+        return {**task, "payload": reference}
+
+    def _resolved(self, text: str | None) -> str | None:
+        if not (reference := references.parse(text)):
+            return text
+        try:
+            return self.app._client.transfers.download(reference, deadline=self._transfer_deadline())
+        except RequestError as error:
+            if not transfers.is_lost(error):
+                raise
+            return None
+
+    def _transfer_deadline(self) -> float | None:
+        if (deadline := self._retry_deadline()) is not None:
+            return deadline
+        timeout, may_retry = publication.get()
+        if not may_retry:
+            return 0
+        return None if timeout is None else time.monotonic() + timeout
+
+    def _retry_deadline(self) -> float | None:
+        if self._deadline is None and _context.current.get():
+            return time.monotonic() + OUTAGE_SECONDS
+        return self._deadline
 
     def _document(self, task: Json, is_row: bool = False) -> Json:
         document = {"worker": True, **task}
@@ -191,9 +274,7 @@ class Cluster:
         self._omitted_until["fifo"] = time.monotonic() + _UPGRADE_SECONDS
 
     def _send(self, method: str, path: str, body: str, wait: float = 0) -> Json:
-        deadline = self._deadline
-        if deadline is None and _context.current.get():
-            deadline = time.monotonic() + OUTAGE_SECONDS
+        deadline = self._retry_deadline()
         timeout, may_retry = (None, True) if deadline else publication.get()
         return self.app._client.request(
             Request(method, path, body.encode(), wait, deadline, timeout=timeout, once_per_node=not may_retry)

@@ -12,7 +12,7 @@ JSON = "application/json"
 
 _SIZE_HINT = (
     'store the data elsewhere and pass its key, or set task_compression to "zlib" and keep another '
-    "result_backend for large results and chords"
+    "result_backend for such results and chords"
 )
 
 # Unlike the SDK's encoder, these accept what Celery's serializer produces: NaN and lone surrogates.

@@ -187,8 +187,8 @@ def _tasks(cluster: Cluster, conditions: Json) -> Iterator[tuple[Json, Json]]:
                 raise NotImplementedError(f"inspect lists at most {_LISTED_MAX} tasks: use `taskd task list`")
             view = cluster.view(listed["id"]) if is_own else None
             # The payloads of other owners are redacted.
-            if view and view["spec"]["payload"]:
-                yield view, _describe(Message.decode(view["spec"]["payload"]))
+            if view and (payload := cluster.payload_of(view)):
+                yield view, _describe(Message.decode(payload))
         if not page.get("next"):
             return
         conditions = {**conditions, "cursor": page["next"]}

@@ -129,7 +129,7 @@ class Consumer:
             request = self._request(message, task, requeues.append)
             if is_revocation:
                 # The message can also be a later one with the ID of the cancelled task.
-                is_own = view.get("spec", {}).get("payload") == context._start["payload"]
+                is_own = self._cluster.payload_of(view) == context._start["payload"]
                 terminated = is_own and any(each.get("end") == "cancelled" for each in view["attempts"][-1:])
                 reason, signum = ("terminated", signal.SIGTERM) if terminated else ("revoked", None)
                 request._announce_revoked(reason, terminated, signum, False)

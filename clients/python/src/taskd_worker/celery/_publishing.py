@@ -60,7 +60,7 @@ def has_successor(cluster: Cluster, celery_id: str, id: str) -> bool:
     for slot in reversed(_slots.scan(cluster, {celery_id: 0})[celery_id]):
         if slot.id == id:
             break
-        if _fields_of(cluster.view(slot.id) or {}).get("predecessor", {}).get("id") == id:
+        if _fields_of(cluster, cluster.view(slot.id)).get("predecessor", {}).get("id") == id:
             return True
     return False
 
@@ -134,7 +134,7 @@ def _submit_first(cluster: Cluster, message: Message, connection: Any) -> None:
     id, task = _slots.task_id(cluster, message.id), _task(cluster, message)
     if cluster.submit(id, {**task, "fifo": True}, connection):
         cluster.latest_message = (message.id, time.monotonic())
-    elif (view := cluster.view(id)) and _fields_of(view).get("token") != message.token:
+    elif (view := cluster.view(id)) and _fields_of(cluster, view).get("token") != message.token:
         # The message has several queues, or a signal handler has revoked it.
         _append(cluster, message, task, False)
 
@@ -148,7 +148,7 @@ def _append(cluster: Cluster, message: Message, task: Json, is_rerun: bool) -> N
         if last := vacancy.last:
             view = cluster.view(last.id) or {}
             # The submission would find the key too, but would make the slot's ID an alias.
-            if _fields_of(view).get("token") == message.token or (is_rerun and cluster.has_key(key)):
+            if _fields_of(cluster, view).get("token") == message.token or (is_rerun and cluster.has_key(key)):
                 return
             if view and _revocation.blocks_publication(cluster, last.id, view):
                 logger().warning(
@@ -163,6 +163,6 @@ def _append(cluster: Cluster, message: Message, task: Json, is_rerun: bool) -> N
             return
 
 
-def _fields_of(view: Json) -> Json:
-    payload = _json.loads(view.get("spec", {}).get("payload") or "{}")
+def _fields_of(cluster: Cluster, view: Json | None) -> Json:
+    payload = _json.loads(cluster.payload_of(view) or "{}")
     return dict(payload.get("celery", {}))

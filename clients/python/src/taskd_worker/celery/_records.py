@@ -72,7 +72,7 @@ def append_state(cluster: Cluster, celery_id: str, entry: Json) -> None:
 
 def read(cluster: Cluster, slot: _slots.Slot) -> Json | None:
     """Returns the value in a slot, or None if it has been purged or is only a link."""
-    payload = (cluster.view(slot.id) or {}).get("spec", {}).get("payload")
+    payload = cluster.payload_of(cluster.view(slot.id))
     value: Json | None = _json.loads(payload) if payload else None
     return value
 

@@ -14,7 +14,6 @@ from typing import Any
 from celery import states
 from celery.utils.functional import maybe_list
 
-from .._encoding import json as _json
 from .._errors import RequestError
 from .._log import warn_once
 from . import _delivery, _records, _slots, _vacancies
@@ -59,7 +58,7 @@ def _revoke_waiting(cluster: Cluster, celery_ids: Sequence[str]) -> set[str]:
                 continue
             id = slots[-1].id
             if view := _cancel(cluster, id, "cancel-waiting"):
-                if payload := view["spec"].get("payload"):
+                if payload := cluster.payload_of(view):
                     markers[_slots.task_id(cluster, _marker_key(id))] = _announcement(cluster, id, payload)
                     cancelled[celery_id] = [slot.id for slot in slots]
                 else:
@@ -160,7 +159,7 @@ def _target(cluster: Cluster, celery_id: str) -> str | None:
         slot = vacancy.last
         if slot and slot.outcome is None:
             return slot.id
-        if slot and slot.outcome and not _may_continue(slot.outcome):
+        if slot and slot.outcome and not _may_continue(cluster, slot.outcome):
             if slot.outcome["state"] == "cancelled":
                 # An interrupted revocation may have cancelled it.
                 _mark(cluster, slot.id, cluster.view(slot.id) or {})
@@ -201,7 +200,7 @@ def _revoke_task(cluster: Cluster, id: str, terminate: bool) -> None:
 
 def _mark(cluster: Cluster, id: str, view: Json) -> None:
     # A tombstone has no payload.
-    if payload := view.get("spec", {}).get("payload"):
+    if payload := cluster.payload_of(view):
         announce(cluster, _marker_key(id), id, payload)
     else:
         _records.mark(cluster, _marker_key(id))
@@ -232,9 +231,9 @@ def _cancel(cluster: Cluster, id: str, route: str) -> Json | None:
         return None
 
 
-def _may_continue(outcome: Json) -> bool:
+def _may_continue(cluster: Cluster, outcome: Json) -> bool:
     """Returns true if a finished task may have replaced itself with one that is not yet published."""
-    status = _json.loads(outcome.get("result") or "{}").get("status")
+    status = cluster.result_of(outcome).get("status")
     return outcome["state"] == "succeeded" and status not in states.READY_STATES
 
 

@@ -109,6 +109,8 @@ def worker_app(
 class _Kind(Handler):
     """Calls a function that takes the attempt's context and returns its result."""
 
+    _reads_inputs = False
+
     def __init__(self, kind: str, function: Callable[[Context], str | None], module: str = __name__) -> None:
         super().__init__(Spec(kind, {}), "default", function)
         # The worker treats the threads of this module's package as the application's.

@@ -70,12 +70,6 @@ def entry_of(backend: Any, meta: Json) -> Json:
     }
 
 
-def result_of(outcome: Json | None) -> Json:
-    """Returns the result of a task, which is empty unless it has succeeded."""
-    result: Json = _json.loads((outcome or {}).get("result") or "{}")
-    return result
-
-
 def meta_of(backend: Any, entry: Json) -> Json:
     meta: Json = backend.decode(_codec.unpack(entry))
     return meta
@@ -154,8 +148,8 @@ def read(
     found = {}
     for id in starts:
         tasks, records = slots[id], slots[_records.state_key(id)]
-        is_purged = any(slot.is_purged for slot in (tasks or records)[-1:])
         own = _own_entry(cluster, backend, id, tasks, progress)
+        is_purged = any(slot.is_purged for slot in (tasks or records)[-1:])
         record = _last_record(cluster, records, hidden)
         if own and record and record["status"] != states.PENDING and _is_tombstone(cluster, tasks):
             # As in Celery, a stored state remains until the revoked message is published.
@@ -219,7 +213,7 @@ def _own_entry(
     if outcome["state"] == "cancelled":
         return _derived(backend, states.REVOKED, TaskRevokedError("revoked"))
     if outcome["state"] == "succeeded":
-        result = result_of(outcome)
+        result = cluster.result_of(outcome)
         return result if "status" in result else None
     if not (view := cluster.view(id)):
         return None
@@ -227,7 +221,9 @@ def _own_entry(
     if checkpoint.get("final") and outcome["state"] == "failed":
         entry: Json | None = checkpoint.get("entry")
         return entry
-    if now_ms() - view.get("finished_ms", 0) < _CALLBACK_MS:
+    # The callback does not report a failure of the worker itself, such as a lost payload.
+    is_final = outcome["state"] == "failed" and error.get("type") == "taskd_worker.Fail"
+    if not is_final and now_ms() - view.get("finished_ms", 0) < _CALLBACK_MS:
         return None
     return _derived(backend, states.FAILURE, WorkerLostError(error.get("message") or outcome["state"]))
 
@@ -243,7 +239,7 @@ def _progress_entry(cluster: Cluster, tasks: list[Slot]) -> Json | None:
             entry = {**entry, "status": status, "json": {**entry["json"], "status": status, "result": result}}
     if not entry and len(tasks) > 1:
         # The previous task may have published this one as its retry.
-        entry = result_of(tasks[-2].outcome)
+        entry = cluster.result_of(tasks[-2].outcome)
     # A ready state is that of an earlier execution.
     return entry if "status" in entry and entry["status"] not in states.READY_STATES else None
 

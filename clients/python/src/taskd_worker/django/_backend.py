@@ -24,8 +24,10 @@ from django.utils.module_loading import autodiscover_modules
 
 from .. import _kinds, _submit
 from .._app import TASK_ID, App
-from .._client.transport import Operation, Request
+from .._client import transfers
+from .._client.transport import Download, Operation, Request
 from .._encoding import json as _json
+from .._encoding import references
 from .._errors import RequestError
 from .._kinds import KIND
 from .._options import Spec
@@ -207,13 +209,15 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         if app._outbox and self._uses_outbox():
             id = app._outbox._add(connections[self.options["OUTBOX"]], [call])[0].id
         elif transactions:
-            id, request = _submit.request_of(call)
-            admission.check(json.loads(request.body))
+            submission = _submit.Submission(call)
+            id = submission.id
+            # After the commit, it would be too late to report that the cluster has no storage.
+            admission.check(json.loads((yield from submission.prepare())))
         else:
             id = (yield from _submit.one(app._transport, call)).id
         result = self._result(task, id, "READY", args, kwargs, enqueued_at=from_ms(now_ms))
         if transactions:
-            _commit.submit_after(transactions, app._transport, request, result)
+            _commit.submit_after(transactions, app._transport, submission, result)
         return result
 
     def _get_result(self, id: object, unsent: dict[str, Any] | None) -> Operation[Any]:
@@ -231,8 +235,11 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         spec, prefix = view["spec"], self._kind("")
         if not spec["kind"].startswith(prefix):
             raise missing
+        text = yield from _resolved(spec.get("payload"))
+        if isinstance(text, RequestError):
+            raise missing from text
         try:
-            payload = json.loads(spec["payload"])
+            payload = json.loads(text or "")
             path, *args = payload["args"]
             task = self._find_task(path)
         except (LookupError, TypeError, ValueError) as error:
@@ -263,7 +270,8 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             worker_ids=workers,
         )
         if status == "SUCCESSFUL":
-            set_return_value(result, view.get("result"), signature_of(task, self._app()._typed).decode_result)
+            text = yield from _resolved(view.get("result"))
+            set_return_value(result, text, signature_of(task, self._app()._typed).decode_result)
         return result
 
     def _result(self, task: Any, id: str, status: str, args: object, kwargs: object, **fields: object) -> Any:
@@ -297,6 +305,19 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         if issubclass(type(task), base.Task):
             return task
         raise LookupError(f"{path!r:.200} is not a function that is decorated with @task")
+
+
+def _resolved(text: str | None) -> Operation[str | RequestError | None]:
+    """Returns a payload or a result, or the error if it is a large value that is lost."""
+    if not (reference := references.parse(text)):
+        return text
+    try:
+        value: str = yield Download(reference)
+    except RequestError as error:
+        if not transfers.is_lost(error):
+            raise
+        return error
+    return value
 
 
 def _argument(value: object, subject: str) -> object:

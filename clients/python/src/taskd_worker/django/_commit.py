@@ -9,19 +9,20 @@ from weakref import WeakValueDictionary
 
 from django.db import connections
 
-from .._client.transport import Request, Transport
+from .._client.transport import Transport
+from .._submit import Submission
 
 
 class _Submission:
-    def __init__(self, transport: Transport, request: Request, result: Any) -> None:
+    def __init__(self, transport: Transport, task: Submission, result: Any) -> None:
         self.result = result
         self._transport = transport
-        self._request = request
+        self._task = task
 
     def __call__(self) -> None:
         _delayed.pop(self.result.id, None)
         # With `key` or `unique`, the submission can return another task.
-        object.__setattr__(self.result, "id", self._transport.request(self._request)["id"])
+        object.__setattr__(self.result, "id", self._transport.run(self._task.send()))
 
 
 # By task ID. Django has no hook for a rollback, but it drops the callbacks, which removes their entries.
@@ -40,8 +41,8 @@ def open_transactions() -> list[Any]:
     ]
 
 
-def submit_after(transactions: Sequence[Any], transport: Transport, request: Request, result: Any) -> None:
-    submission = _delayed[result.id] = _Submission(transport, request, result)
+def submit_after(transactions: Sequence[Any], transport: Transport, task: Submission, result: Any) -> None:
+    submission = _delayed[result.id] = _Submission(transport, task, result)
     after(transactions, submission)
 
 

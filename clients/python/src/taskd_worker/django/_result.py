@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from .._encoding import results as _results
+from .._errors import RequestError
 from ._compat import base
 
 
@@ -21,9 +22,14 @@ class TaskResult(base.TaskResult):  # type: ignore[misc, name-defined, unused-ig
         return value
 
 
-def set_return_value(result: TaskResult, text: str | None, decode: Callable[[Any], object]) -> None:
+def set_return_value(
+    result: TaskResult, text: str | RequestError | None, decode: Callable[[Any], object]
+) -> None:
     try:
-        value = decode(_results.decode(text))
+        if isinstance(text, RequestError):
+            value: object = _Unreadable(f"its result cannot be read: {text}")
+        else:
+            value = decode(_results.decode(text))
     except TypeError as error:
         value = _Unreadable(str(error))
     # `refresh` copies this attribute.

@@ -1,0 +1,142 @@
+"""Downloads the large values that an attempt reads, in its handler process."""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from ._client import Client, transfers
+from ._client.transport import replaying
+from ._context import Context
+from ._encoding import references
+from ._encoding.references import MARKER, Reference
+from ._errors import Fail, Interrupted, RequestError, Snooze, TaskdError
+from ._handler import Declined
+
+# The delay of an attempt whose value is temporarily unavailable.
+RETRY_SECONDS = 5
+
+# A task that is not piped may never read its inputs, so they are downloaded in advance only up to this size.
+_PREFETCHED_BYTES_MAX = 64 * 1024 * 1024
+
+_CACHE_ENTRIES_MAX = 100_000
+
+
+class Unavailable(Declined):
+    """A download has failed temporarily."""
+
+
+class Cache:
+    """The values of workflows, which every replay reads again. Threads can share it."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._lock = threading.Lock()
+        self._texts: OrderedDict[Reference, str] = OrderedDict()
+        self._size = 0
+
+    def get(self, reference: Reference) -> str | None:
+        with self._lock:
+            if (text := self._texts.get(reference)) is not None:
+                self._texts.move_to_end(reference)
+            return text
+
+    def put(self, reference: Reference, text: str) -> None:
+        with self._lock:
+            if reference.size > self._bytes_max or reference in self._texts:
+                return
+            self._texts[reference] = text
+            self._size += reference.size
+            while self._size > self._bytes_max or len(self._texts) > _CACHE_ENTRIES_MAX:
+                self._size -= self._texts.popitem(last=False)[0].size
+
+
+def are_needed(start: Mapping[str, Any]) -> bool:
+    """Returns true if the payload or an input may be a reference."""
+    if (start["payload"] or "").startswith(MARKER):
+        return True
+    inputs = start.get("inputs")
+    return bool(inputs) and any((task.get("result") or "").startswith(MARKER) for task in inputs or ())
+
+
+class Downloads:
+    """The downloads of one attempt. A lost value fails a task, but only suspends a workflow."""
+
+    def __init__(self, client: Client, context: Context, cache: Cache | None) -> None:
+        self._client = client
+        self._context = context
+        self._is_decision = bool(context._start.get("workflow"))
+        self._cache = cache if self._is_decision else None
+
+    def prepare(self, reads_inputs: bool) -> None:
+        """Replaces the references in the attempt's start. Raises like `read`."""
+        start = dict(self._context._start)
+        try:
+            if reference := references.parse(start["payload"]):
+                start["payload"] = self.read(reference, "the payload")
+            if inputs := start.get("inputs"):
+                start["inputs"] = self._inputs(inputs, start["payload"] or "", reads_inputs)
+        except Interrupted:
+            raise Unavailable("the attempt was stopped during a download") from None
+        self._context._start = start
+
+    def read(self, reference: Reference, subject: str) -> str:
+        """Raises `Unavailable`. For a lost value, raises `Fail` in a task and `TaskdError` in a decision."""
+        cache, context = self._cache, self._context
+        if cache and (text := cache.get(reference)) is not None:
+            return text
+        try:
+            context._on_transfer(True)
+            # Waiting for the storage would occupy a slot that a small task could use.
+            text = self._client.transfers.download(
+                reference, deadline=0, is_stopped=lambda: context.cancelled
+            )
+        except RequestError as error:
+            message = f"cannot read {subject}: {error}"
+            if not transfers.is_lost(error):
+                raise Unavailable(message) from None
+            raise (TaskdError if self._is_decision else Fail)(message) from None
+        finally:
+            context._on_transfer(False)
+        if cache:
+            cache.put(reference, text)
+        return text
+
+    def _inputs(self, inputs: list[dict[str, Any]], payload: str, is_read: bool) -> list[dict[str, Any]]:
+        found = [references.parse(task.get("result")) for task in inputs]
+        size = sum(reference.size for reference in found if reference)
+        is_cheap = size <= _PREFETCHED_BYTES_MAX and not self._is_decision
+        is_prefetched = is_read and size > 0 and (is_cheap or '"pass"' in payload)
+        return [
+            self._input(task, reference, is_prefetched) if reference else task
+            for task, reference in zip(inputs, found, strict=True)
+        ]
+
+    def _input(self, task: dict[str, Any], reference: Reference, is_prefetched: bool) -> dict[str, Any]:
+        """Returns the input with its result, or with `load`, which `Context.inputs` calls."""
+        subject = f"the result of the dependency {task['id']}"
+        if not is_prefetched:
+            return {**task, "result": None, "load": partial(self._read_in_handler, reference, subject)}
+        try:
+            return {**task, "result": self.read(reference, subject)}
+        except Fail as error:
+            # Only a task that reads the result fails.
+            return {**task, "result": None, "load": partial(_fail, str(error))}
+
+    def _read_in_handler(self, reference: Reference, subject: str) -> str:
+        try:
+            return self.read(reference, subject)
+        except (Unavailable, TaskdError) as error:
+            if replay := replaying.get():
+                replay.abort(error)
+            if self._is_decision:
+                raise
+            # An attempt whose handler has started cannot be declined.
+            raise Snooze(RETRY_SECONDS) from error
+
+
+def _fail(message: str) -> str:
+    raise Fail(message)
