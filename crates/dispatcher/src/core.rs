@@ -20,6 +20,7 @@ mod stalled_work;
 mod starts;
 #[cfg(test)]
 mod tests;
+mod values;
 mod why;
 mod worker_views;
 

@@ -92,6 +92,12 @@ pub struct Worker {
     pub relay: Option<Box<RelayReport>>,
     /// True if the latest request has declared that the worker can run decisions.
     pub runs_workflows: bool,
+    /// True if the latest request has declared that the worker transfers large values.
+    pub has_references: bool,
+    /// The time until which the worker gets no task with large values, because it has declined one.
+    pub references_paused_until: Instant,
+    /// The attempts that only transfer values, according to the latest request.
+    pub transferring: BTreeSet<AttemptId>,
     /// The schedules that the latest request has declared.
     pub schedules: Vec<ScheduleName>,
     /// The time at which the worker last declined each function, by the hash of its kind and name.
@@ -124,6 +130,8 @@ pub struct OpenSync {
     pub holding: BTreeSet<AttemptId>,
     /// The attempts whose outcomes the response confirms.
     pub acknowledged: Vec<AttemptId>,
+    /// The attempts whose outcomes are accepted only after the worker has uploaded their values.
+    pub upload: Vec<AttemptId>,
     /// The latest time for the response.
     pub until: Instant,
 }
@@ -194,6 +202,9 @@ impl Sessions {
             problems: Vec::new(),
             relay: None,
             runs_workflows: false,
+            has_references: false,
+            references_paused_until: Instant::default(),
+            transferring: BTreeSet::new(),
             schedules: Vec::new(),
             declined: BTreeMap::new(),
         };

@@ -40,7 +40,7 @@ pub use check::{
 pub use placeholder::{Placeholder, Source, is_param_name, is_step_name};
 pub use run::tasks::CLEANUP_PRIORITY;
 pub use run::{
-    Counts, DiscardedResult, Input, InputError, Mode, Outcome, Results, Run, StepError, StepId, outline,
+    Counts, Input, InputError, Mode, Outcome, Results, Run, StepError, StepId, UnusableResult, outline,
     result_by_node, with_skipped_nodes,
 };
 pub use selectors::{LockConflict, check_locks, run_locks};

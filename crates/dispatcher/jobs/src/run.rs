@@ -18,7 +18,7 @@ use proto::task::{Condition, TaskSpec, TaskState};
 use proto::{NodeId, TaskId};
 
 pub(crate) use self::cleanups::survives_reboot;
-pub use self::error::{DiscardedResult, InputError, StepError};
+pub use self::error::{InputError, StepError, UnusableResult};
 pub(crate) use self::nodes::is_bound;
 pub use self::nodes::{result_by_node, with_skipped_nodes};
 pub use self::values::{Input, Results};

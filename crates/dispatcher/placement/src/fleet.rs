@@ -542,6 +542,7 @@ mod tests {
             versions: Default::default(),
             accepts_older: false,
             is_decision: false,
+            has_references: false,
         };
         let mut placed = Vec::new();
         while let Some(node) = runners.best(&need("noop", None), None).cloned() {

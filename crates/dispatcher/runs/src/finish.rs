@@ -14,6 +14,7 @@ use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Engine, Now, cause_of};
 use task_store::{RunRecord, Task};
 
+use crate::inputs::job_result;
 use crate::load::{record_of, restore, timeout_ms};
 use crate::{Active, Runs};
 
@@ -144,7 +145,7 @@ fn node_notes(
 /// Returns the result of a successful run, or `None` if a part of it is not available or it is too large.
 fn final_result(engine: &Engine, task: &Task, active: &Active, record: &RunRecord) -> Option<String> {
     let (run, visits) = (active.first(), &active.visits);
-    let results = |id| engine.step_result(id);
+    let results = |id| job_result(engine, id);
     let result = if run.job().node_by_node {
         let mut children: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for child in engine.db().steps_of(task) {

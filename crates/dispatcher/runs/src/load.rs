@@ -11,6 +11,7 @@ use task_engine::{Definition, Engine};
 use task_store::{Owner, RunRecord, Task};
 
 use crate::active::NodeRun;
+use crate::inputs::job_result;
 use crate::nodes::nodes_entry;
 
 /// The stored list of nodes of each step, if it has one.
@@ -116,7 +117,7 @@ pub(crate) fn prepare_stored(
         run.prepare_cleanup(step, &|id| place_of_start(engine.db().get(id)?));
         return true;
     }
-    let results = |id| engine.step_result(id);
+    let results = |id| job_result(engine, id);
     let is_prepared = run.select(step, &results).is_ok_and(|is_selected| {
         !is_selected
             || nodes.is_some() == is_on_all_nodes(run, step) && run.prepare(step, nodes, &results).is_ok()

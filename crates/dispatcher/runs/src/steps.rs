@@ -14,6 +14,7 @@ use task_store::{Owner, RunRecord, Task, record_bytes};
 use crate::active::NodeRun;
 use crate::finish::End;
 use crate::gates::with_open_gate;
+use crate::inputs::job_result;
 use crate::load::{first_outcome, is_on_all_nodes, load_as, load_nodes, mode, prepare_stored, record_of};
 use crate::node_selection::{Placed, needs_placement};
 use crate::nodes::{Hold, nodes_entry};
@@ -212,7 +213,7 @@ impl Runs {
                     from = step + 1;
                     continue;
                 }
-                let selected = run.select(step, &|id| engine.step_result(id));
+                let selected = run.select(step, &|id| job_result(engine, id));
                 let nodes = (selected == Ok(true) && is_on_all_nodes(run, step))
                     .then(|| self.step_nodes(engine, now, run, step, parent.visits));
                 let prepared = match nodes.transpose() {
@@ -230,7 +231,7 @@ impl Runs {
                                 nodes,
                             );
                         }
-                        run.prepare(step, nodes, &|id| engine.step_result(id))
+                        run.prepare(step, nodes, &|id| job_result(engine, id))
                             .map_err(|error| error.to_string())
                     }
                 };

@@ -311,7 +311,10 @@ pub(crate) fn step_task(engine: &Engine, task: &Task, end: Option<TaskState>) ->
             .filter(|end| *end != TaskState::Succeeded || task.is_cleanup() && task.note.is_some())
             .map(|_| step_failure(task)),
         output_line: task.output_line().map(str::to_owned),
-        result: engine.step_result(task.id()).ok().flatten().map(|result| excerpt(&result, RESULT_BYTES_MAX)),
+        result: match task.result_reference() {
+            Some(reference) => Some(proto::arguments::size_preview(reference.bytes)),
+            None => engine.step_result(task.id()).ok().flatten().map(|text| excerpt(&text, RESULT_BYTES_MAX)),
+        },
         gate: task.gate().cloned().map(Box::new),
         may_signal: false,
     }

@@ -35,6 +35,7 @@ mod send_or_start;
 mod signals;
 mod status;
 mod tasks;
+mod uploads;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +46,7 @@ use task_store::{Account, Database, Returned, Task};
 
 use self::cache::Cache;
 use self::lanes::{Lane, Lanes, Stage};
+use self::uploads::Reservations;
 use crate::Position;
 
 pub(crate) use self::events::recover as recover_events;
@@ -63,6 +65,7 @@ pub(crate) struct Workflows {
     active: BTreeMap<TaskId, Box<Workflow>>,
     lanes: Lanes,
     cache: Cache,
+    reservations: Reservations,
     /// The kinds for which the log has reported that a workflow approaches a limit.
     warned: BTreeSet<String>,
 }

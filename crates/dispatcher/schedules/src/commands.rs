@@ -289,6 +289,7 @@ pub(crate) fn check_schedule_level(engine: &Engine, spec: &ScheduleSpec) -> Resu
 
 /// Checks that this cluster can run a schedule's task, and that the task fits into the schedule's record.
 pub fn check_schedule_task(engine: &Engine, spec: &ScheduleSpec) -> Result<(), ApiError> {
+    task_engine::reject_reference(&spec.task, "a schedule")?;
     check_schedule_level(engine, spec)?;
     engine.check_runnable(&spec.task)?;
     engine.check_hook(&spec.task)?;

@@ -3,11 +3,12 @@
 //! The leader counts such tasks in the background, for a bounded number of the queue's classes in each tick.
 
 use clock::Instant;
-use placement::{ClassId, Need};
+use placement::ClassId;
 use proto::TaskId;
 use proto::finding::{StalledWork, finding};
+use proto::hint::Hint;
 use schedules::{GRACE, SCAN_PAUSE};
-use task_engine::{Now, bounded};
+use task_engine::{Now, bounded, need_of};
 
 use super::Core;
 
@@ -97,9 +98,15 @@ impl Core {
         work.tasks = tasks;
         let example = example.and_then(|id| self.db().get(id));
         let example = example
-            .filter(|task| self.engine.fleet().available(&Need::of(&task.spec), now.at).next().is_none());
+            .filter(|task| self.engine.fleet().available(&need_of(self.db(), task), now.at).next().is_none());
         work.first_task = example.map(|task| {
-            let (reason, hint) = self.engine.why_no_node(now, &task.spec);
+            let (reason, hint) = if need_of(self.db(), task).has_references {
+                // Its inputs and its history are not part of the specification.
+                let why = self.engine.why_unassigned(now, &task.spec, Some(task));
+                (bounded(why.reason), why.hint.unwrap_or(Hint::StartMatchingWorker))
+            } else {
+                self.engine.why_no_node(now, &task.spec)
+            };
             finding(format!("task {}: {reason}", task.id()), Some(bounded(hint.to_string())), None)
         });
         work.lost_results = task_engine::lost_results(self.engine.db());

@@ -19,6 +19,10 @@ const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Size of a response from which no further start is added, in bytes. With one more start, it still fits into a frame.
 const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
+/// Size of a response up to which the history of a further start is added, in bytes. The frame also has to take
+/// the start's inputs of up to 3 MiB, and its payload.
+const WITH_HISTORY_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 impl Core {
     /// Returns the batches of attempts that can be sent to runners now.
     pub(crate) fn next_batches(&mut self, now: Now) -> Vec<Batch> {
@@ -70,6 +74,7 @@ impl Core {
     ) -> Result<(), ApiError> {
         if log == LogState::Writable {
             self.runs.review_decisions(&mut self.engine.control(), &mut sync);
+            self.runs.request_uploads(&self.engine, &mut sync);
         }
         let relay = sync.request.relay.is_some().then(|| sync.id.name.clone());
         let new_reader = relay.filter(|name| !outboxes::can_read(&self.engine, name));
@@ -97,6 +102,11 @@ impl Core {
             };
             let inputs = self.runs.worker_step_inputs(&self.engine, task);
             let replay = self.runs.replay(&self.engine, task).transpose();
+            if matches!(replay, Ok(Some((_, history))) if bytes + history > WITH_HISTORY_BYTES_MAX)
+                && bytes > 0
+            {
+                break;
+            }
             let replay = replay.map_err(|limit| self.engine.fail_unsendable(now, attempt, limit.to_string()));
             let added = replay.ok().and_then(|replay| {
                 let start_bytes = self.engine.add_start(now, attempt, inputs, &mut sync)?;

@@ -16,8 +16,9 @@ pub(super) type RestoreReply = Reply<Result<BulkDone, ApiError>>;
 
 impl Driver {
     pub(crate) fn begin_restore(&mut self, now: Now, mut request: Box<Restore>, reply: RestoreReply) {
+        let settings = self.core.engine.settings();
         let large: Vec<_> =
-            request.tasks.extract_if(.., |task| self.core.engine.has_large_payload(task)).collect();
+            request.tasks.extract_if(.., |task| !settings.is_inline(&task.spec.payload)).collect();
         let mut writes = Vec::new();
         for task in large {
             // Dependencies are checked later, because this request may restore them.

@@ -39,6 +39,9 @@ const BULK_DURATION: Duration = Duration::from_secs(40);
 /// Number of large payloads that are read together. It is small, because the starts of tasks use the same connection.
 const READS_MAX: usize = 8;
 
+/// Number of the unexamined tasks that a warning names.
+const EXAMPLES_MAX: usize = 5;
+
 const UNREAD_WARNING: &str =
     "the search is incomplete, because the large payloads of some tasks could not be read; try again";
 
@@ -74,6 +77,37 @@ struct Scanned {
     payload_bytes: u64,
     has_discarded: bool,
     has_unread: bool,
+    unexamined: Unexamined,
+}
+
+/// The tasks that may match, but whose arguments are large values.
+#[derive(Debug, Default)]
+struct Unexamined {
+    count: usize,
+    /// The first of these tasks.
+    examples: Vec<TaskId>,
+}
+
+impl Unexamined {
+    fn add(&mut self, id: TaskId) {
+        self.count += 1;
+        if self.examples.len() < EXAMPLES_MAX {
+            self.examples.push(id);
+        }
+    }
+
+    fn warning(&self) -> Option<String> {
+        let examples: Vec<_> = self.examples.iter().map(TaskId::to_string).collect();
+        let more = if self.count > examples.len() { ", …" } else { "" };
+        (self.count > 0).then(|| {
+            format!(
+                "the search is incomplete, because it does not read arguments that are large values: {} not \
+                 examined ({}{more})",
+                text::plural(self.count, "task"),
+                examples.join(", ")
+            )
+        })
+    }
 }
 
 impl Scanned {
@@ -95,7 +129,8 @@ impl Handle {
             payload_bytes: PAGE_PAYLOAD_BYTES,
         };
         let search = Arc::new(Search { filter, matcher: Matcher::new(conditions)? });
-        let Scanned { found, next, has_discarded, has_unread, .. } = self.scan(&search, limits).await?;
+        let Scanned { found, next, has_discarded, has_unread, unexamined, .. } =
+            self.scan(&search, limits).await?;
         // Unlike a slice, this query waits until everything that it returns has committed.
         let page = self.query(move |driver, _| {
             let page = driver.core.db().list_among(&search.filter, &found);
@@ -105,6 +140,7 @@ impl Handle {
         page.next = page.next.or_else(|| next.map(|position| position.to_string()));
         page.warnings.extend(has_discarded.then(|| DISCARDED_WARNING.to_owned()));
         page.warnings.extend(has_unread.then(|| UNREAD_WARNING.to_owned()));
+        page.warnings.extend(unexamined.warning());
         Ok(page)
     }
 
@@ -142,7 +178,10 @@ impl Handle {
         let unmet = if ignore_dependencies { Unmet::Ignore } else { Unmet::Reject };
         let request =
             BulkRequest { matcher: Some(Box::new(search.matcher.clone())), ..BulkRequest::new(order, unmet) };
-        self.run_bulk(request, Some(scanned.found.into_iter().map(|(_, id)| id).collect())).await
+        let mut done =
+            self.run_bulk(request, Some(scanned.found.into_iter().map(|(_, id)| id).collect())).await?;
+        done.warnings.extend(scanned.unexamined.warning());
+        Ok(done)
     }
 
     /// Examines tasks until the list ends or a limit is reached. Always examines at least one task, so that a cursor advances.
@@ -155,8 +194,9 @@ impl Handle {
             });
             let (shared, (slice, params)) = (Arc::clone(search), slice.await?);
             let end = slice.next;
-            let (candidates, has_discarded) =
+            let (candidates, has_discarded, unexamined) =
                 self.off_thread(move || examine(&shared, slice, &params)).await?;
+            unexamined.into_iter().for_each(|id| scanned.unexamined.add(id));
             scanned.has_discarded |= has_discarded;
 
             let mut candidates = candidates.into_iter().peekable();
@@ -230,8 +270,10 @@ impl Handle {
     }
 }
 
-/// Returns the candidates in a slice, and whether the result for another task depends on a deleted payload.
-fn examine(search: &Search, slice: Slice, params: &RunParams) -> (Vec<Candidate>, bool) {
+/// Returns the candidates in a slice, whether the result for another task depends on a deleted payload, and the
+/// tasks for which it depends on a large value.
+fn examine(search: &Search, slice: Slice, params: &RunParams) -> (Vec<Candidate>, bool, Vec<TaskId>) {
+    let mut unexamined = Vec::new();
     let (mut candidates, mut has_discarded) = (Vec::new(), false);
     for (position, task) in lifecycle::yielding(slice.into_tasks(&search.filter)) {
         if !search.matcher.matches_error(&task.spec, |with_output| task.error_texts(with_output))
@@ -240,8 +282,17 @@ fn examine(search: &Search, slice: Slice, params: &RunParams) -> (Vec<Candidate>
             continue;
         }
         let id = task.id();
-        match search.matcher.examine(&task.spec, task.has_large_payload(), || task.failure_group()) {
+        let is_reference = task.payload_reference().is_some();
+        let is_separate = task.has_large_payload() || is_reference;
+        match search.matcher.examine(&task.spec, is_separate, || task.failure_group()) {
             Verdict::Match => candidates.push(Candidate { position, id, undecided: None }),
+            // A text can be found in the preview.
+            Verdict::NeedsPayload
+                if is_reference && search.matcher.matches_payload(&task.spec, &task.spec.payload) =>
+            {
+                candidates.push(Candidate { position, id, undecided: None });
+            }
+            Verdict::NeedsPayload if is_reference => unexamined.push(id),
             Verdict::NeedsPayload => {
                 candidates.push(Candidate { position, id, undecided: Some(Box::new(task.spec)) });
             }
@@ -249,5 +300,5 @@ fn examine(search: &Search, slice: Slice, params: &RunParams) -> (Vec<Candidate>
             Verdict::Mismatch => {}
         }
     }
-    (candidates, has_discarded)
+    (candidates, has_discarded, unexamined)
 }

@@ -49,6 +49,7 @@ impl Handle {
             request,
             bodies: BTreeMap::new(),
             rejected: BTreeSet::new(),
+            uploads: BTreeSet::new(),
         });
         let event = |reply| {
             Event::with_reply(Class::Report, reply, |driver, now, reply| {

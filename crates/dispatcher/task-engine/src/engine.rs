@@ -42,6 +42,7 @@ mod timers;
 mod tolerance_limit;
 mod unique;
 mod unplaceable;
+mod values;
 mod waits;
 mod why_queued;
 mod workers;
@@ -70,6 +71,7 @@ use crate::job_catalog::JobCatalog;
 use crate::log_space::LogSpace;
 use crate::settings::Settings;
 use crate::start_conditions::StartConditions;
+use crate::values::Values;
 use crate::workers::Workers;
 
 /// The tasks, attempts, nodes and workers of one term of leadership.
@@ -90,6 +92,8 @@ pub struct Engine {
     cursor: EventCursor,
     hook_slots: Box<HookSlots>,
     log_space: Box<LogSpace>,
+    /// `None` if the node has no storage for large values.
+    values: Option<Box<Values>>,
     reboots: Box<RebootGuard>,
     archive_grace: Box<ArchiveGrace>,
     effects: Vec<Effect>,
@@ -118,6 +122,7 @@ impl Engine {
         db.granted(settings.fence_after);
         let fences = Box::new(Fences::recover(fence, &settings, fresh, db.meta()));
         let workers = Box::new(Workers::new(settings.fence_after, fresh));
+        let values = settings.values.map(|limits| Box::new(Values::new(&settings, limits)));
         let mut engine = Self {
             settings,
             db,
@@ -133,6 +138,7 @@ impl Engine {
             cursor: EventCursor::default(),
             hook_slots: Box::default(),
             log_space: Box::default(),
+            values,
             reboots: Box::default(),
             archive_grace: Box::default(),
             effects: Vec::new(),
@@ -144,6 +150,7 @@ impl Engine {
         };
         engine.db.begin(engine.settings.token.epoch);
         engine.db.begin_holds(now.wall_ms);
+        _ = engine.large_values(now);
         engine.enable_archive();
         engine.db.set_hook_for_all(engine.settings.on_failure.command.is_some());
         engine.jobs = JobCatalog::recover(&engine.db);

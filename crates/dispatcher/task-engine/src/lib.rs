@@ -11,7 +11,7 @@
 //!
 //! # Parts
 //!
-//! [`Engine`] owns the database, the queue, the fleet and the open attempts, and changes them. Four parts
+//! [`Engine`] owns the database, the queue, the fleet and the open attempts, and changes them. Five parts
 //! have state of their own. Each takes events and read-only inputs, and returns decisions that the engine
 //! applies. Their fields are private, and their modules do not import the engine.
 //!
@@ -21,6 +21,7 @@
 //! | [`Workers`] | Sessions and their open requests | What is admitted, and what a response contains |
 //! | [`Fences`] | Rights to run, revocations, the use of the ledger | When attempts may be abandoned |
 //! | [`StartConditions`] | Holders of locks, rates, reserved quotas | Whether a queued task may start |
+//! | [`Values`] | Uploads, and the catalog of large values | Which references are accepted, and what is deleted |
 //!
 //! [`JobCatalog`] has the definitions of jobs, and `dependencies` has the queries that need only the
 //! database. `cargo xtask check graph` limits the number of the engine's methods.
@@ -92,6 +93,7 @@ mod settings;
 mod start_conditions;
 #[cfg(test)]
 mod tests;
+mod values;
 mod workers;
 
 pub use placement::Now;
@@ -128,5 +130,7 @@ pub use self::log_space::{LogSpace, LogState};
 pub use self::settings::{OnFailure, Settings, ValueLimits};
 pub use self::start_conditions::StartConditions;
 pub use self::start_conditions::locks::lock_key;
+pub use self::values::starts::need_of;
+pub use self::values::{Values, reject_reference};
 pub use self::workers::outcomes::error_summary;
 pub use self::workers::{WorkerSync, Workers};

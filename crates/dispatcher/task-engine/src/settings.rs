@@ -6,8 +6,10 @@ use std::time::Duration;
 use failpoints::Failpoints;
 use promises::SharedLedger;
 use proto::FencingToken;
-use proto::level::Levels;
+use proto::level::{Feature, Levels};
 use proto::status::AbsentNode;
+use proto::task::TaskSpec;
+use proto::value::{REFERENCE_BYTES_MAX, Reference};
 use task_store::Retention;
 use tokio::sync::watch;
 
@@ -46,6 +48,39 @@ pub struct Settings {
     pub verified_clock: clock::VerifiedSetting,
     /// The injected faults.
     pub failpoints: Failpoints,
+}
+
+/// The bytes by which a history and the inputs of a task may exceed their limits if the cluster stores large
+/// values. This reserve is for references, names, errors and small results.
+const RESERVE_BYTES: usize = 1024 * 1024;
+
+impl Settings {
+    /// Returns true if the leader has storage for large values, and all members support them.
+    pub fn stores_values(&self) -> bool {
+        self.values.is_some() && Feature::LargeValues.is_available_at(self.levels.borrow().cluster)
+    }
+
+    /// Returns the bytes by which a history and the inputs of a task may exceed their limits.
+    pub fn reserve_bytes(&self) -> usize {
+        if self.stores_values() { RESERVE_BYTES } else { 0 }
+    }
+
+    /// Returns true if a payload or result is stored in its task's record. A reference always is, because the
+    /// leader does not read bodies to find the values that tasks name.
+    pub fn is_inline(&self, text: &[u8]) -> bool {
+        text.len() <= self.payload_inline_max || Reference::parse(text).is_some()
+    }
+
+    /// Returns the size of the largest payload that the record of a submitted task contains, in bytes.
+    pub(crate) fn inline_bytes_max(&self, spec: &TaskSpec) -> usize {
+        if proto::job::is_run(spec) {
+            proto::job::PAYLOAD_BYTES_MAX
+        } else if self.is_inline(&spec.payload) {
+            self.payload_inline_max.max(REFERENCE_BYTES_MAX)
+        } else {
+            self.payload_inline_max
+        }
+    }
 }
 
 /// The settings of failure hooks: the default command and the number of retries.

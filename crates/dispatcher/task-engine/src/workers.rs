@@ -23,6 +23,7 @@ pub(crate) mod requests;
 pub(crate) mod responses;
 #[cfg(test)]
 mod tests;
+mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,6 +54,8 @@ pub struct WorkerSync {
     pub bodies: BTreeMap<AttemptId, BodyRef>,
     /// The attempts whose large results the log has rejected.
     pub rejected: BTreeSet<AttemptId>,
+    /// The attempts whose outcomes are accepted only after the worker has uploaded their values.
+    pub uploads: BTreeSet<AttemptId>,
 }
 
 /// The sessions of one term, and their open requests.

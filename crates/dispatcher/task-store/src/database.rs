@@ -10,6 +10,7 @@ mod failures;
 mod finished;
 mod holds;
 mod horizon;
+mod input_sizes;
 mod last_results;
 mod learn;
 mod leftovers;
@@ -19,6 +20,7 @@ mod meta;
 mod packing;
 mod purged;
 mod queries;
+mod references;
 mod retention;
 mod runs;
 mod schedules;
@@ -33,6 +35,7 @@ mod unarchived;
 mod unique;
 mod unused_payloads;
 mod usage;
+mod value_pressure;
 mod versions;
 mod worker_tasks;
 mod workflows;
@@ -52,8 +55,10 @@ use self::aliases::Aliases;
 use self::entries::Entries;
 use self::failures::Failures;
 use self::finished::Finished;
+use self::input_sizes::InputSizes;
 use self::last_results::LastResults;
 use self::purged::Purged;
+use self::references::References;
 use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
 use self::table::Table;
@@ -72,12 +77,14 @@ pub use self::accounts::Balance;
 pub use self::aliases::Aliased;
 pub use self::events::{EventCursor, MissedTicks, TaskEvent};
 pub use self::holds::{FRESH, READER, WAITER};
+pub use self::input_sizes::INPUT_BYTES;
 pub use self::listing::Cursor;
 pub use self::messages::Envelope;
 pub use self::settings::Settings;
 pub use self::slices::Slice;
 pub use self::unarchived::Selection;
 pub use self::usage::Used;
+pub use self::value_pressure::PurgeTargets;
 pub use self::worker_tasks::{Backlog, INPUTS_MAX};
 
 /// Number of tasks from which a database is dropped on a separate thread, because freeing them is slow.
@@ -132,6 +139,9 @@ pub struct Database {
     /// For each kind of task with a quota, the number of waiting tasks and the payload bytes of all unfinished tasks.
     usage: Usage,
     worker_tasks: WorkerTasks,
+    input_sizes: InputSizes,
+    references: Box<References>,
+    value_scan: Box<value_pressure::Scan>,
     unique_tasks: UniqueTasks,
     tolerances: Tolerances,
     ages: Ages,
@@ -183,6 +193,7 @@ impl Database {
         self.settings.begin(term);
         self.purged.begin(term);
         self.begin_entries(term);
+        self.references.begin();
         self.begin_aliases();
         self.begin_last_results();
     }

@@ -22,6 +22,7 @@
 //! - Retention never purges a task with an attempt that may still run, a cancelled dependent before its prerequisites, or the
 //!   task of a step before its run.
 //! - With an archive, a finished task is purged only after it is archived, or else counted in a gap that precedes its tombstone.
+//! - The index of large values has every reference in a record or an entry, including changes that are not yet written.
 //! - Every record of an earlier release is read without loss, and derived keys never change. A record of an unknown format or
 //!   kind is rejected as [`Unreadable`].
 //!
@@ -33,21 +34,23 @@
 //! | `database` | indices, queries, purging, replay, and the order of writes |
 //! | `retention` | the limits that purging applies |
 //! | `shares` | the division of shared limits among kinds |
+//! | `volume` | the number and size of large values |
 //! | `moved`, `tally` | summaries of changes, for the change feed and the metrics |
 //! | `inspect` | single records in readable form |
 
 mod record;
 pub use record::{
-    Account, BackfillRecord, EndCause, Fingerprint, Meta, NodeRecord, Owner, Restarted, Returned, Revocation,
-    RunRecord, Schedule, ScheduleProgress, Spared, Task, Transition, Unreadable, backfill_task, boot_task,
-    has_own_hook, hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task,
-    unique_key,
+    Account, BackfillRecord, DECISION_ENTRY, EndCause, Fingerprint, INHERITED_ENTRY, Meta, NodeRecord, Owner,
+    PAYLOAD_ENTRIES, REGISTERED_ENTRIES, Restarted, Returned, Revocation, RunRecord, Schedule,
+    ScheduleProgress, Spared, Task, Transition, Unreadable, backfill_task, boot_task, has_own_hook, hook_key,
+    hook_of, hook_task, node_key, quota_bytes, record_bytes, references_in, rules_bytes, schedule_key,
+    tick_task, unique_key,
 };
 
 mod database;
 pub use database::{
-    Aliased, Backlog, Balance, Cursor, Database, Envelope, EventCursor, FRESH, INPUTS_MAX, MissedTicks,
-    READER, Selection, Settings, Slice, TaskEvent, Used, WAITER,
+    Aliased, Backlog, Balance, Cursor, Database, Envelope, EventCursor, FRESH, INPUT_BYTES, INPUTS_MAX,
+    MissedTicks, PurgeTargets, READER, Selection, Settings, Slice, TaskEvent, Used, WAITER,
 };
 
 mod retention;
@@ -58,6 +61,9 @@ pub use archive_grace::ArchiveGrace;
 
 mod shares;
 pub use shares::Shares;
+
+mod volume;
+pub use volume::Volume;
 
 mod moved;
 pub use moved::Moved;

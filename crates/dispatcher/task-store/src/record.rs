@@ -14,6 +14,7 @@ mod keys;
 mod meta;
 mod page;
 mod queries;
+mod references;
 #[cfg(test)]
 mod released;
 mod returned;
@@ -45,6 +46,10 @@ pub(crate) use self::keys::{configured_key, key_alias, key_key, pause_key, quota
 pub use self::meta::{Meta, Revocation};
 pub(crate) use self::page::Page;
 pub use self::page::{record_bytes, rules_bytes};
+pub use self::references::{
+    DECISION_ENTRY, INHERITED_ENTRY, PAYLOAD_ENTRIES, REGISTERED_ENTRIES, quota_bytes, references_in,
+};
+pub(crate) use self::references::{may_have_references, references_in_entry};
 pub use self::returned::Returned;
 pub use self::run::{Restarted, RunRecord};
 pub use self::run_nodes::NodeRecord;

@@ -80,6 +80,10 @@ bugs! {
     HideStall = "hide-stall",
     /// In failsafe mode, a holder accepts the promises of a majority of the roster instead of all nodes.
     MajorityPromise = "majority-promise",
+    /// A deposed leader deletes large values that were uploaded in a later term.
+    SweepLaterEpochs = "sweep-later-epochs",
+    /// A leader accepts a reference to a large value that no task names any longer.
+    AcceptReleasedValue = "accept-released-value",
 }
 
 impl Bug {

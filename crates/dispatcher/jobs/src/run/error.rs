@@ -1,23 +1,35 @@
 //! Errors in the values that a step receives.
 
 use proto::job::{ITEMS_MAX, PAYLOAD_BYTES_MAX};
-use proto::worker::INPUTS_BYTES_MAX;
+use proto::worker::{INPUTS_BYTES_MAX, RESULT_BYTES_MAX};
 
-/// The error for a successful task whose result was not stored.
+/// The reason why the result of a successful task cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the task log had no room for it; a retry of the run repeats that step")]
-pub struct DiscardedResult;
+pub enum UnusableResult {
+    /// The result was not stored.
+    #[error("the task log had no room for it; a retry of the run repeats that step")]
+    Discarded,
+    /// The result is a large value.
+    #[error(
+        "it is a large value ({bytes} bytes), and jobs pass on at most {RESULT_BYTES_MAX} bytes: put the data on \
+         shared storage and return its location, or use a workflow"
+    )]
+    TooLarge {
+        /// The size of the value.
+        bytes: u64,
+    },
+}
 
 /// The reason why the results of steps cannot be collected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InputError {
-    /// The result of a step was not stored.
+    /// The result of a step cannot be used.
     #[error("the result of step {step} is not available: {reason}")]
     Unavailable {
         /// The name of the step.
         step: String,
         /// The reason why the result is missing.
-        reason: DiscardedResult,
+        reason: UnusableResult,
     },
     /// The results together exceed [`INPUTS_BYTES_MAX`].
     #[error(

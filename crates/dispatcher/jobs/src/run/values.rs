@@ -10,12 +10,12 @@ use proto::{NodeId, TaskId};
 use serde_json::Number;
 use serde_json::value::RawValue;
 
-use super::{DiscardedResult, InputError, Items, Phase, Run, Step, StepError, StepId};
+use super::{InputError, Items, Phase, Run, Step, StepError, StepId, UnusableResult};
 use crate::json::{self, object};
 use crate::{Placeholder, Source, params, selectors};
 
 /// Returns the result of a successful task, or the reason why it is not available.
-pub type Results<'a> = &'a dyn Fn(TaskId) -> Result<Option<String>, DiscardedResult>;
+pub type Results<'a> = &'a dyn Fn(TaskId) -> Result<Option<String>, UnusableResult>;
 
 /// The outcome of a step, as a dependent step receives it.
 #[derive(Clone, Debug, PartialEq, Eq)]

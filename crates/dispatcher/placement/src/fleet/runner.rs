@@ -20,6 +20,8 @@ pub struct Runner {
     pub(super) seat: Option<Seat>,
     /// The versions of the workflows that a worker's code defines, by kind.
     pub(super) versions: BTreeMap<String, u32>,
+    /// Whether a worker currently accepts starts with references to large values.
+    pub(super) accepts_references: bool,
     /// The runner's address, according to its last heartbeat.
     pub address: String,
     /// Incarnation of the node that is a member of the cluster according to ZooKeeper. An incarnation is one run of the node's
@@ -88,6 +90,7 @@ impl Runner {
             && need.slots <= self.capacity.slots.max(1)
             && self.allows_user(need.user.as_deref())
             && need.capabilities.iter().all(|capability| self.lacks(capability).is_none())
+            && (self.accepts_references || !need.has_references)
             && (need.accepts_older || self.missing_version(need).is_none())
     }
 

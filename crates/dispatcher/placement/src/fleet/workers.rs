@@ -39,6 +39,22 @@ impl Fleet {
         }
     }
 
+    /// Sets whether a worker can be assigned tasks whose starts contain references to large values.
+    pub fn set_accepts_references(&mut self, worker: &NodeId, accepts: bool) {
+        if let Some(runner) = self.list.get_mut(worker).filter(|runner| runner.accepts_references != accepts)
+        {
+            runner.accepts_references = accepts;
+            self.renewed.insert(worker.clone());
+            self.opened.insert(worker.clone());
+        }
+    }
+
+    /// Returns true if the task has references to large values, and none of its workers accepts them.
+    pub fn lacks_references(&self, need: &Need) -> bool {
+        need.has_references
+            && !self.workers_for(need).any(|runner| runner.accepts_references && !runner.drained)
+    }
+
     /// Sets whether a worker can be assigned attempts.
     pub fn set_seat(&mut self, worker: &NodeId, seat: Seat, now: Instant) {
         if self.get(worker).and_then(|runner| runner.seat).is_some_and(|known| known != seat) {

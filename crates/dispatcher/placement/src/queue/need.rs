@@ -40,6 +40,8 @@ pub struct Need {
     pub accepts_older: bool,
     /// Whether the task is the decision of a workflow, for which a worker may have separate slots.
     pub is_decision: bool,
+    /// Whether the start contains references to large values, so that the worker has to transfer them.
+    pub has_references: bool,
 }
 
 impl Need {
@@ -56,6 +58,7 @@ impl Need {
             versions: BTreeMap::new(),
             accepts_older: false,
             is_decision: false,
+            has_references: false,
         }
     }
 
@@ -92,6 +95,7 @@ impl Need {
             versions,
             accepts_older,
             is_decision: proto::workflow::is_decision(spec),
+            has_references: proto::value::of_payload(spec, &spec.payload).is_some(),
         }
     }
 }

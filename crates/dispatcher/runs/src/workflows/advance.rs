@@ -5,7 +5,7 @@ use proto::level::Feature;
 use proto::progress::Progress;
 use proto::task::{AttemptEnd, TaskSpec, TaskState};
 use task_engine::{Annotation, Applicant, Control, Engine, Now, Shortage};
-use task_store::{Account, Owner, RunRecord, Task, record_bytes};
+use task_store::{Account, Owner, RunRecord, Task, quota_bytes, record_bytes};
 
 use super::ending::Conclusion;
 use super::history::History;
@@ -80,6 +80,7 @@ impl Runs {
         let mut entered = None;
         if let Action::Finish(conclusion) = action {
             self.workflows.cache.remove(id);
+            self.workflows.reservations.release(id);
             standing
                 .decider
                 .filter(|_| conclusion.revokes_restart)
@@ -119,6 +120,9 @@ impl Runs {
                 registration.iter().for_each(|(name, new)| engine.put_entry(Owner::Task(id), name, new));
                 history = self.workflows.cache.history(engine, id)?;
             }
+        }
+        if engine.settings().stores_values() {
+            self.workflows.reservations.keep_result(history.db, history.run, history.decision.as_deref());
         }
         let (action, standing) = (plan(engine, &history), Standing::of(&history));
         let (progress, causes) = (views::progress(&history), unwritten_outcomes(&history));
@@ -289,7 +293,7 @@ fn unwritten_outcomes(history: &History<'_>) -> Vec<TaskId> {
 }
 
 fn check_quota(engine: &Engine, spec: &TaskSpec) -> Result<(), Obstacle> {
-    let bytes = spec.payload.len() as u64;
+    let bytes = quota_bytes(spec);
     let is_gate = spec.rules().step.as_ref().is_some_and(|of| of.gate.is_some());
     if is_gate || engine.check_quota(&spec.kind, bytes).is_ok() {
         return Ok(());

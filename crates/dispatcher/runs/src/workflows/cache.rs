@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use proto::{Incarnation, TaskId};
 use task_engine::Engine;
+use task_store::Task;
 
 use super::history::History;
 use super::ledger::Ledger;
@@ -37,17 +38,23 @@ impl Cache {
     pub(super) fn history<'a>(&'a mut self, engine: &'a Engine, id: TaskId) -> Option<History<'a>> {
         let run = engine.db().get(id)?;
         let record = run.run.as_deref()?;
+        Some(History::new(engine, run, record, self.ledger(engine, run)?))
+    }
+
+    /// Returns the current ledger of a workflow, without decoding its latest decision.
+    pub(super) fn ledger(&mut self, engine: &Engine, run: &Task) -> Option<Cow<'_, Ledger>> {
+        let (id, record) = (run.id(), run.run.as_deref()?);
         let mut entry = self.take(id).unwrap_or_default();
         entry.ledger.update(engine, run, record);
         if entry.ledger.bytes < HISTORY_BYTES_MIN {
-            return Some(History::new(engine, run, record, Cow::Owned(entry.ledger)));
+            return Some(Cow::Owned(entry.ledger));
         }
         self.evict();
         self.uses += 1;
         self.memory_bytes += entry.ledger.memory_bytes();
         entry.last_use = self.uses;
         let entry = self.entries.entry(id).or_insert(entry);
-        Some(History::new(engine, run, record, Cow::Borrowed(&entry.ledger)))
+        Some(Cow::Borrowed(&entry.ledger))
     }
 
     /// Returns true if a history is so long that workers should retain it.

@@ -66,6 +66,8 @@ pub(super) struct History<'a> {
     pub(super) superseded: Vec<TaskId>,
     /// The predecessor's cleanups for failures, until the first decision after a restart is stored.
     inherited: Vec<Cleanup>,
+    /// The bytes by which the history may exceed [`HISTORY_BYTES_MAX`].
+    reserve_bytes: usize,
 }
 
 impl<'a> History<'a> {
@@ -103,7 +105,8 @@ impl<'a> History<'a> {
             .filter(|_| is_undecided)
             .and_then(|it| db.entry(Owner::Task(run.id()), &restart::inherited_entry(it.count)))
             .unwrap_or_default();
-        Self { db, run, record, ledger, cleanups, decider, decision, superseded, inherited }
+        let reserve_bytes = engine.settings().reserve_bytes();
+        Self { db, run, record, ledger, cleanups, decider, decision, superseded, inherited, reserve_bytes }
     }
 
     /// Returns the end of the latest decision, if that has succeeded.
@@ -226,6 +229,11 @@ impl<'a> History<'a> {
         if self.count() > STEPS_MAX / 2 {
             return Some(format!("over half of the limit of {STEPS_MAX} steps"));
         }
+        if self.reserve_bytes > 0 {
+            // Large results are uploaded instead, so only the reserve can run out.
+            let is_near = self.ledger.bytes > HISTORY_BYTES_MAX + self.reserve_bytes / 2;
+            return is_near.then(|| "over 2.5 MiB of the limit of 3 MiB of history".to_owned());
+        }
         (self.ledger.bytes > HISTORY_BYTES_MAX / 2)
             .then(|| "over half of the limit of 2 MiB of history".to_owned())
     }
@@ -236,7 +244,11 @@ impl<'a> History<'a> {
             return Some(ExceededLimit::Steps);
         }
         let bytes = self.ledger.bytes;
-        (bytes > HISTORY_BYTES_MAX).then_some(ExceededLimit::History { bytes })
+        match HISTORY_BYTES_MAX + self.reserve_bytes {
+            bytes_max if bytes <= bytes_max => None,
+            HISTORY_BYTES_MAX => Some(ExceededLimit::History { bytes }),
+            bytes_max => Some(ExceededLimit::Reserve { bytes, bytes_max }),
+        }
     }
 }
 
@@ -249,10 +261,21 @@ pub enum ExceededLimit {
     /// The history is larger than [`HISTORY_BYTES_MAX`].
     #[error(
         "the workflow's history is too large ({bytes} bytes, maximum {HISTORY_BYTES_MAX}): let its steps \
-         return references to large data"
+         return references to large data, or set archive.url"
     )]
     History {
         /// The size of the history.
         bytes: usize,
+    },
+    /// The history has also used the reserve that it has if the cluster stores large values.
+    #[error(
+        "the workflow's history is too large ({bytes} bytes, maximum {bytes_max}): record fewer values or \
+         restart the workflow, and run its steps on workers that transfer large values"
+    )]
+    Reserve {
+        /// The size of the history.
+        bytes: usize,
+        /// The limit, including the reserve.
+        bytes_max: usize,
     },
 }

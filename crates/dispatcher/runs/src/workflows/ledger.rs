@@ -9,13 +9,10 @@ use proto::TaskId;
 use proto::task::TaskState;
 use proto::workflow::Registration;
 use task_engine::Engine;
-use task_store::{Owner, Returned, RunRecord, Task};
-
-/// The name prefix of a workflow's entries that each contain the [`Registration`] of one decision.
-pub(super) const REGISTERED: &str = "registered/";
+use task_store::{Owner, REGISTERED_ENTRIES, Returned, RunRecord, Task};
 
 /// Size of a step, value or cleanup in the history without its name and content, in bytes.
-const ITEM_BYTES: usize = 100;
+pub(super) const ITEM_BYTES: usize = 100;
 
 /// Size of an error in the history, in bytes. It is fixed, so that a late success cannot shrink the history.
 const ERROR_BYTES: usize = 750;
@@ -148,8 +145,8 @@ impl Ledger {
 /// Returns the name of the entry for the registration with this number. A new leader may find the entries from before a restart.
 pub(super) fn entry_name(record: &RunRecord, number: usize) -> String {
     match record.restarts() {
-        0 => format!("{REGISTERED}{number:06}"),
-        restarts => format!("{REGISTERED}{restarts}/{number:06}"),
+        0 => format!("{REGISTERED_ENTRIES}{number:06}"),
+        restarts => format!("{REGISTERED_ENTRIES}{restarts}/{number:06}"),
     }
 }
 

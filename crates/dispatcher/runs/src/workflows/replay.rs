@@ -152,7 +152,7 @@ fn changes(engine: &Engine, history: &History<'_>, seen: Option<u32>, retained: 
         forced: record.forced_round.is_some(),
         cursor: is_incremental.then(|| Cursor::format(ledger)),
         base,
-        has_storage: false,
+        has_storage: engine.settings().stores_values(),
     }
 }
 
@@ -169,7 +169,11 @@ fn replayed(engine: &Engine, step: &Step<'_>) -> ReplayedStep {
         kind: step.task.spec.kind.clone(),
         id,
         state: step.outcome,
-        result: has_succeeded.then(|| engine.step_result(id).ok()).flatten().flatten(),
+        result: has_succeeded
+            .then(|| engine.step_result(id).ok())
+            .flatten()
+            .flatten()
+            .map(|text| step.task.text_for_sdk(text)),
         error,
         unavailable: step.has_lost_result().then_some(Unavailable::Expired),
         sequence: step.outcome.map(|_| sequence(step.task)),

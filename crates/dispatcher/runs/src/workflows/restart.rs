@@ -4,10 +4,9 @@ use proto::TaskId;
 use proto::level::Feature;
 use proto::workflow::{Cleanup, Successor};
 use task_engine::Control;
-use task_store::Owner;
+use task_store::{INHERITED_ENTRY, Owner, REGISTERED_ENTRIES};
 
 use super::history::History;
-use super::ledger::REGISTERED;
 use super::signals;
 
 /// A restart whose steps and cleanups have finished.
@@ -34,8 +33,8 @@ impl Restart {
     /// Replaces the history of a workflow with that of its successor.
     pub(super) fn apply(self, engine: &mut Control<'_>, id: TaskId) {
         signals::carry_over(engine, id, &self.successor.read_signals);
-        let names = engine.db().entry_suffixes(Owner::Task(id), REGISTERED);
-        for name in Vec::from_iter(names.map(|suffix| format!("{REGISTERED}{suffix}"))) {
+        let names = engine.db().entry_suffixes(Owner::Task(id), REGISTERED_ENTRIES);
+        for name in Vec::from_iter(names.map(|suffix| format!("{REGISTERED_ENTRIES}{suffix}"))) {
             engine.remove_entry(Owner::Task(id), &name);
         }
         if !self.cleanups.is_empty() && engine.has_feature(Feature::InheritedCleanups) {
@@ -47,5 +46,5 @@ impl Restart {
 
 /// Returns the name of the entry with the predecessor's cleanups, after this number of restarts.
 pub(super) fn inherited_entry(restarts: u32) -> String {
-    format!("{REGISTERED}{restarts}/inherited")
+    format!("{REGISTERED_ENTRIES}{restarts}{INHERITED_ENTRY}")
 }

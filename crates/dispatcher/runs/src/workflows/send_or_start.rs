@@ -96,6 +96,7 @@ fn check_workflow(engine: &Engine, spec: &TaskSpec) -> Result<(), ApiError> {
     if let Some((_, option)) = options.iter().find(|(is_set, _)| *is_set) {
         return Err(invalid(format!("cannot use {option} in a workflow that a message starts")));
     }
+    task_engine::reject_reference(spec, "a workflow that a message starts")?;
     let bytes = spec.payload.len();
     if bytes > PAYLOAD_BYTES_MAX {
         return Err(invalid(format!(

@@ -57,7 +57,8 @@ pub(super) fn step(history: &History<'_>, NewStep { name, work, digest }: &NewSt
             (gate::task(&gate), Some(Box::new(gate)))
         }
     };
-    let is_large = spec.payload.len() > RETAINED_PAYLOAD_BYTES_MAX;
+    let is_large = spec.payload.len() > RETAINED_PAYLOAD_BYTES_MAX
+        || proto::value::of_payload(&spec, &spec.payload).is_some();
     let of = adopt(history, &mut spec, name);
     of.discards_payload = is_large && history.decision.as_ref().is_some_and(|it| it.discards_payloads);
     (of.gate, of.digest) = (gate, *digest);

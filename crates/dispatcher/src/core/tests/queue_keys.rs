@@ -25,8 +25,14 @@ fn worker_tasks_without_a_key_share_one() {
     let session = Session { id: Incarnation::from_u128(1), principal: None };
     let id = WorkerId::new(&session, "w").expect("valid");
     let request = SyncRequest { seq: 1, kinds: vec!["noop".to_owned()], slots: 2, ..SyncRequest::default() };
-    let sync =
-        WorkerSync { id, principal: None, request, bodies: BTreeMap::new(), rejected: Default::default() };
+    let sync = WorkerSync {
+        id,
+        principal: None,
+        request,
+        bodies: BTreeMap::new(),
+        rejected: Default::default(),
+        uploads: Default::default(),
+    };
     cluster.core.engine.begin_sync(cluster.now(), sync, LogState::Writable).expect("accepted");
     assert_in_next_round(&mut cluster, small);
 }

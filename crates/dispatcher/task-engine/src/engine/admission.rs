@@ -9,13 +9,14 @@ use proto::level::{self, Feature};
 use proto::schedule::Origin;
 use proto::task::{TaskSpec, TaskState, check_keys, check_run_options};
 use proto::{TaskId, job};
-use task_store::{Task, Transition, hook_task, record_bytes, rules_bytes};
+use task_store::{Task, Transition, hook_task, quota_bytes, record_bytes, rules_bytes};
 
 use super::Engine;
 use crate::dependencies::{pending_dependencies, unknown_dependency};
 use crate::effect::Effect;
 use crate::errors::{Rejection, UnsupportedKind};
 use crate::start_conditions::unique::{check_merge, record_growth};
+use crate::values::{check_payload, reject_reference};
 use crate::workers::admission::check_worker_task;
 
 /// Upper bound on the options and the inline payload of a task, in bytes. With its attempts, the record must fit into a log segment of
@@ -25,13 +26,8 @@ const SPEC_BYTES_MAX: usize = 40 * 1024;
 impl Engine {
     /// Returns true if the payload is so large that it has to be stored separately before [`submit`](Self::submit).
     pub fn needs_body(&self, submission: &Submission) -> bool {
-        submission.spec.payload.len() > self.inline_bytes_max(&submission.spec)
+        submission.spec.payload.len() > self.settings.inline_bytes_max(&submission.spec)
             && self.examine(submission).is_none()
-    }
-
-    /// Returns the size of the largest payload that the record of a submitted task contains, in bytes.
-    fn inline_bytes_max(&self, spec: &TaskSpec) -> usize {
-        if job::is_run(spec) { job::PAYLOAD_BYTES_MAX } else { self.settings.payload_inline_max }
     }
 
     /// Returns the response to a submission that cannot be accepted or was accepted before. Returns `None` if a new task must be
@@ -64,6 +60,7 @@ impl Engine {
         };
         self.check_hook(spec)
             .and_then(|()| self.check_capabilities(spec))
+            .and_then(|()| check_payload(self.values.as_deref(), &self.db, spec))
             .and_then(|()| room())
             .err()
             .map(Submitted::Refused)
@@ -96,11 +93,12 @@ impl Engine {
     /// # Errors
     /// The queue keys or the options of runs are invalid, or no node or worker can run such a task.
     pub fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ApiError> {
-        self.check_level(spec)?;
+        // A member that may become leader must not drop an option of the task.
+        level::of_task(spec).map_or(Ok(()), |feature| self.require(feature))?;
         if spec.rules().limits.iter().any(|limit| limit.key.starts_with('\u{1}')) {
             return Err(crate::invalid("keys that begin with U+0001 are reserved for implicit locks"));
         }
-        check_record_size(spec, spec.payload.len().min(self.inline_bytes_max(spec)))?;
+        check_record_size(spec, spec.payload.len().min(self.settings.inline_bytes_max(spec)))?;
         check_keys(spec.rules()).map_err(crate::invalid)?;
         check_run_options(spec, false).map_err(crate::invalid)?;
         self.check_tolerance(spec)?;
@@ -112,6 +110,7 @@ impl Engine {
     /// # Errors
     /// The options are too large, or the cluster does not accept the kind, the failure hook or the disconnect tolerance.
     pub fn check_step(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        reject_reference(spec, "a job's step")?;
         check_record_size(spec, job::PAYLOAD_BYTES_MAX)?;
         self.check_kind_of(spec)?;
         self.check_hook(spec)?;
@@ -125,14 +124,6 @@ impl Engine {
             return check_worker_task(&self.db, spec);
         }
         self.check_kind(&spec.kind).map_err(crate::invalid)
-    }
-
-    /// Checks that no member that may become leader would drop an option of the task.
-    ///
-    /// # Errors
-    /// The cluster's feature level is too low.
-    fn check_level(&self, spec: &TaskSpec) -> Result<(), ApiError> {
-        level::of_task(spec).map_or(Ok(()), |feature| self.require(feature))
     }
 
     /// Checks whether any node runs tasks of this kind. Accepts the kind if this cannot be determined.
@@ -154,7 +145,7 @@ impl Engine {
     /// The queue is full, or the quota is used up.
     pub(super) fn check_room(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_queue(spec, 1)?;
-        self.check_quota(&spec.kind, spec.payload.len() as u64)
+        self.check_quota(&spec.kind, quota_bytes(spec))
     }
 
     /// Creates a task for each submission, or rejects it. Large payloads have already been stored separately. `room` is the
@@ -188,10 +179,13 @@ impl Engine {
     fn rejection_reason(&self, error: &ApiError, spec: &TaskSpec) -> Rejection {
         match error.kind {
             ApiErrorKind::Full if self.check_queue(spec, 1).is_err() => Rejection::Queue,
-            ApiErrorKind::Full if self.check_quota(&spec.kind, spec.payload.len() as u64).is_err() => {
+            ApiErrorKind::Full if self.check_quota(&spec.kind, quota_bytes(spec)).is_err() => {
                 Rejection::Quota
             }
             ApiErrorKind::Full if self.start_conditions.check_unreserved(&spec.kind).is_err() => {
+                Rejection::Quota
+            }
+            ApiErrorKind::Full if check_payload(self.values.as_deref(), &self.db, spec).is_err() => {
                 Rejection::Quota
             }
             ApiErrorKind::Full => Rejection::Log,

@@ -7,7 +7,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use attempts::{Open, Sent, attempt_id};
-use placement::{Head, Need, Next, Now, Occupancy, queue_limit};
+use placement::{Head, Next, Now, Occupancy, queue_limit};
 use proto::level::Feature;
 use proto::task::Attempt;
 use proto::{AttemptId, NodeId, TaskId};
@@ -18,6 +18,7 @@ use super::Engine;
 use crate::dependencies::is_released_by_old_result;
 use crate::effect::Effect;
 use crate::start_conditions::quotas::kind_exhausted;
+use crate::values::starts::need_of;
 
 /// Number of steps after which an assignment pass yields, so that other requests are not delayed.
 const STEPS_MAX: usize = 4_096;
@@ -184,7 +185,7 @@ impl Engine {
         };
         let older = task.id();
         let place = self.place(task);
-        let Some(node) = self.fleet.best(&Need::of(&task.spec), None).cloned() else { return false };
+        let Some(node) = self.fleet.best(&need_of(&self.db, task), None).cloned() else { return false };
         let starts = self.log_space.hold(&self.db, older).is_none() && self.queue.remove(place).is_some();
         if starts {
             self.assign(now, older, node);

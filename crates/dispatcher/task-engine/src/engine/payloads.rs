@@ -3,7 +3,7 @@
 use coord::log::BodyRef;
 use proto::TaskId;
 use proto::job::PAYLOAD_BYTES_MAX;
-use task_store::{Owner, Task};
+use task_store::{Owner, PAYLOAD_ENTRIES, Task};
 
 use super::Engine;
 
@@ -71,5 +71,5 @@ fn restarts(task: &Task) -> u32 {
 
 /// Returns the name of a payload's entry. It changes with each restart, because an entry is written before the record.
 fn entry_name(restarts: u32) -> String {
-    format!("payload/{restarts}")
+    format!("{PAYLOAD_ENTRIES}{restarts}")
 }

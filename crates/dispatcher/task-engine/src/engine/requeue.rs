@@ -81,7 +81,7 @@ impl Engine {
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
         self.check_queue(&task.spec, 1)?;
-        self.check_quota(&task.spec.kind, task.payload_bytes())
+        self.check_quota(&task.spec.kind, task.quota_bytes())
     }
 
     /// Retries a task, and with `with_dependents` also the tasks that were cancelled because they depend on it, directly or through

@@ -13,6 +13,7 @@ use super::Engine;
 use super::requeue::Unmet;
 use crate::dependencies::{restorable_dependency, unfinished_dependencies};
 use crate::effect::Effect;
+use crate::values::check_payload;
 
 /// The options for a retry of archived tasks.
 #[derive(Clone, Debug, Default)]
@@ -26,11 +27,6 @@ pub struct RestoreOptions {
 }
 
 impl Engine {
-    /// Returns true if the payload of an archived task has to be stored separately before the task is restored.
-    pub fn has_large_payload(&self, task: &Task) -> bool {
-        task.spec.payload.len() > self.settings.payload_inline_max
-    }
-
     /// Applies the checks for a retry and for a new submission to an archived task, except for the space in the log.
     pub fn check_restore(
         &self,
@@ -59,6 +55,7 @@ impl Engine {
         spec.check().map_err(|error| ApiError::new(ApiErrorKind::Invalid, error.to_string()))?;
         self.check_runnable(spec)?;
         self.check_hook(spec)?;
+        check_payload(self.values.as_deref(), &self.db, spec)?;
         self.check_retry(task, unmet)
     }
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use coord::log::BodyRef;
-use jobs::DiscardedResult;
+use jobs::UnusableResult;
 use placement::Now;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
@@ -15,7 +15,7 @@ use proto::schedule::Origin;
 use proto::task::{AttemptEnd, TaskState, TaskView};
 use proto::worker::{RESULT_BYTES_MAX, ResultAccess, TaskError, TaskResult, Unavailable, WaitResponse};
 use proto::workflow::Decision;
-use task_store::{Database, Owner, Returned, Task, TaskEvent};
+use task_store::{DECISION_ENTRY, Database, INPUT_BYTES, Owner, Returned, Task, TaskEvent};
 
 use super::Engine;
 use super::operations::stamp;
@@ -25,15 +25,6 @@ use crate::incomplete::{InView, Incomplete};
 
 /// Size of a response from which no further result is added, in bytes.
 const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
-
-/// Size of a [`TaskResult`] without its result or error, in bytes.
-const RESULT_BYTES: usize = 100;
-
-/// The name of a task's entry that contains its result, if that is too large for the record.
-const RESULT: &str = "result";
-
-/// The name of a decision's entry that contains its result, if that is too large for the record.
-const DECISION: &str = "decision";
 
 /// The name of a failed task's entry that contains the end of its output.
 pub(crate) const TAIL: &str = "tail";
@@ -80,7 +71,7 @@ impl Engine {
             Some(task) => match task.returned.as_deref() {
                 _ if !state.is_final() => {}
                 _ if state != TaskState::Succeeded => result.error = Some(self.root_error(task, access)),
-                Some(Returned::Result(text)) => result.result = Some(text.to_string()),
+                Some(Returned::Result(text)) => result.result = Some(task.text_for_sdk(text.to_string())),
                 Some(Returned::Body(stored)) => body = Some(stored.clone()),
                 Some(Returned::Entry) => result.result = self.step_result(id).ok().flatten(),
                 Some(Returned::Discarded) => result.unavailable = Some(Unavailable::Expired),
@@ -137,11 +128,11 @@ impl Engine {
     ///
     /// # Errors
     /// The result was not stored.
-    pub fn step_result(&self, id: TaskId) -> Result<Option<String>, DiscardedResult> {
+    pub fn step_result(&self, id: TaskId) -> Result<Option<String>, UnusableResult> {
         match self.db.get(id).and_then(|task| task.returned.as_deref()) {
             Some(Returned::Result(text)) => Ok(Some(text.to_string())),
-            Some(Returned::Entry) => Ok(self.db.entry(Owner::Task(id), RESULT)),
-            Some(Returned::Discarded | Returned::Body(_)) => Err(DiscardedResult),
+            Some(Returned::Entry) => Ok(self.db.entry(Owner::Task(id), Returned::RESULT_ENTRY)),
+            Some(Returned::Discarded | Returned::Body(_)) => Err(UnusableResult::Discarded),
             Some(Returned::Error(_) | Returned::Decision(_)) | None => Ok(None),
         }
     }
@@ -152,9 +143,9 @@ impl Engine {
         let returned = match result.filter(|text| self.log_space.admit_result_bytes(&self.db, id, text.len()))
         {
             None => Returned::Discarded,
-            Some(text) if text.len() <= self.settings.payload_inline_max => Returned::Result(text.into()),
+            Some(text) if self.settings.is_inline(text.as_bytes()) => Returned::Result(text.into()),
             Some(text) => {
-                self.db.put_entry(Owner::Task(id), RESULT, &text);
+                self.db.put_entry(Owner::Task(id), Returned::RESULT_ENTRY, &text);
                 Returned::Entry
             }
         };
@@ -167,7 +158,7 @@ impl Engine {
         if Database::entry_bytes(&decision) <= self.settings.payload_inline_max as u64 {
             return Returned::Decision(Box::new(decision));
         }
-        self.db.put_entry(Owner::Task(id), DECISION, &decision);
+        self.db.put_entry(Owner::Task(id), DECISION_ENTRY, &decision);
         Returned::Entry
     }
 
@@ -175,7 +166,7 @@ impl Engine {
     pub fn decision_of<'a>(&self, task: &'a Task) -> Option<Cow<'a, Decision>> {
         match task.returned.as_deref()? {
             Returned::Decision(decision) => Some(Cow::Borrowed(decision)),
-            _ => self.db.entry(Owner::Task(task.id()), DECISION).map(Cow::Owned),
+            _ => self.db.entry(Owner::Task(task.id()), DECISION_ENTRY).map(Cow::Owned),
         }
     }
 
@@ -249,7 +240,7 @@ impl Engine {
 pub(crate) fn result_bytes(result: &TaskResult) -> usize {
     let error =
         result.error.as_ref().map_or(0, |it| it.message.len() + it.traceback.as_ref().map_or(0, String::len));
-    RESULT_BYTES + result.result.as_ref().map_or(0, String::len) + error
+    INPUT_BYTES + result.result.as_ref().map_or(0, String::len) + error
 }
 
 fn may_read(access: &ResultAccess, task: &Task) -> bool {

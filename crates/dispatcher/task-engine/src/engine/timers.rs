@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use attempts::{Sent, attempt_id};
+use attempts::{Sent, WorkerId, attempt_id};
 use clock::Instant;
-use placement::{Need, Now, Share, Timer};
+use placement::{Now, Share, Timer};
 use proto::level::Feature;
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId};
@@ -12,6 +12,8 @@ use task_store::{TaskEvent, Transition};
 
 use super::Engine;
 use crate::effect::Effect;
+use crate::values::Values;
+use crate::values::starts::need_of;
 
 /// Upper bound on the number of finished tasks that are purged in one turn.
 const EXPIRE_MAX: usize = 2_048;
@@ -49,7 +51,7 @@ impl Engine {
             }
             self.db.publish(TaskEvent::RunReady(id));
         } else if let Some(task) = self.db.get(id) {
-            let (need, place) = (Need::of(&task.spec), self.place(task));
+            let (need, place) = (need_of(&self.db, task), self.place(task));
             // An interrupted task has had its turn, and must not be overtaken by the tasks that wait for its locks.
             match Share::of(&task.spec, &need, self.settings.priority_ageing)
                 .filter(|_| !task.was_interrupted())
@@ -95,6 +97,25 @@ impl Engine {
         }
     }
 
+    /// Stops the run deadline of a worker's attempt while it only transfers values, or restarts it afterward.
+    pub(super) fn set_transferring(
+        &mut self,
+        now: Now,
+        id: &WorkerId,
+        attempt: AttemptId,
+        is_transferring: bool,
+    ) {
+        let open = self.attempts.get(attempt).filter(|it| it.incarnation == id.incarnation && !it.overdue);
+        let Some(overdue_at) = open.map(|open| open.overdue_at) else { return };
+        if let Some(at) = overdue_at {
+            self.waiting.clear_timer(at, Timer::Overdue(attempt));
+            self.attempts.set_overdue_at(attempt, None);
+        }
+        if !is_transferring {
+            self.set_run_deadline(now.at, attempt);
+        }
+    }
+
     fn overdue(&mut self, now: Now, attempt: AttemptId) {
         let Some(sent) = self.attempts.get(attempt).map(|open| open.sent) else { return };
         self.attempts.set_overdue_at(attempt, None);
@@ -117,6 +138,7 @@ impl Engine {
         self.fail_unplaceable(now);
         self.hook_slots.recheck();
         self.review_holds(now);
+        _ = self.large_values(now);
         self.db.pack_tasks();
     }
 
@@ -132,7 +154,9 @@ impl Engine {
         self.review_archive_grace(now);
         let retention = self.log_space.retention().unwrap_or(self.settings.retention);
         let mut outputs = Vec::new();
-        for task in self.db.expire(&retention, now.wall_ms, EXPIRE_MAX) {
+        let targets = self.values.as_deref().map(Values::purge_targets);
+        let early = targets.map(|targets| self.db.purge_for_values(&retention, now.wall_ms, targets));
+        for task in early.into_iter().flatten().chain(self.db.expire(&retention, now.wall_ms, EXPIRE_MAX)) {
             if task.spec.kind == task_spec::EXEC {
                 let attempts = task.attempts.iter();
                 outputs.extend(attempts.map(|it| (it.node.clone(), attempt_id(task.id(), it.number))));

@@ -51,7 +51,10 @@ impl Engine {
         let has_new_requirements = (&old.user, &old.capabilities) != (&new.user, &new.capabilities);
         let until_ms = Some(debounced_until_ms(now, task, spec)).filter(|ms| *ms > now.wall_ms);
         // Otherwise the task keeps its position, so that further submissions cannot delay it beyond the maximum.
-        let waits_anew = until_ms.is_some() || has_new_requirements || task.state() == TaskState::Scheduled;
+        let waits_anew = until_ms.is_some()
+            || has_new_requirements
+            || task.state() == TaskState::Scheduled
+            || old.has_references != new.has_references;
         let delay_ms = debounce_ms(spec);
         if waits_anew {
             self.stop_waiting(id);

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
-use placement::{Completion, Need, Now, Place};
+use placement::{Completion, Now, Place};
 use proto::TaskId;
 use proto::task::{Condition, Dependency, TaskState};
 use task_store::{Task, TaskEvent, Transition};
 
 use super::Engine;
 use crate::dependencies::{is_met, pending_dependencies, unmet};
+use crate::values::starts::need_of;
 
 /// Upper bound on the completions that are delivered to dependents in one turn, so that requests are not delayed.
 const COMPLETIONS_MAX: usize = 2_048;
@@ -179,7 +180,7 @@ impl Engine {
             "the kind is paused, and the task could not start"
         } else if task.run.is_some() {
             "the run could not start"
-        } else if self.fleet.available(&Need::of(&task.spec), now.at).next().is_none() {
+        } else if self.fleet.available(&need_of(&self.db, task), now.at).next().is_none() {
             "no node or worker that can run the task became available"
         } else {
             "no slot became available"

@@ -13,6 +13,7 @@ use super::Engine;
 use super::unplaceable::why_unsupported;
 use crate::describe::{Explanation, attribution, bounded};
 use crate::start_conditions::quotas::why_quota;
+use crate::values::starts::need_of;
 
 /// Upper bound on the number of tasks ahead in the queue that an explanation counts.
 const AHEAD_MAX: usize = 10_000;
@@ -20,7 +21,7 @@ const AHEAD_MAX: usize = 10_000;
 impl Engine {
     /// Explains why a task with this specification gets no node. `task` is the queued task, if there is one.
     pub fn why_unassigned(&self, now: Now, spec: &TaskSpec, task: Option<&Task>) -> Explanation {
-        let need = Need::of(spec);
+        let need = task.map_or_else(|| Need::of(spec), |task| need_of(&self.db, task));
         if let Some(annotation) = self.db.settings().paused() {
             return Explanation::new(
                 format!("the cluster was paused {}; no new tasks start", attribution(now, annotation)),
@@ -152,6 +153,9 @@ impl Engine {
         let kind = &need.kind;
         if self.fleet.workers_for(need).next().is_none() {
             return Explanation::new(format!("no worker for kind {kind:?} is connected"), Hint::StartWorker);
+        }
+        if self.fleet.lacks_references(need) {
+            return self.workers.why_no_transfers(&self.fleet, need);
         }
         let eligible = || self.fleet.available(need, now.at).map(|(_, runner)| runner);
         if eligible().next().is_none() {

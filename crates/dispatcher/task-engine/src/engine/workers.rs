@@ -89,8 +89,17 @@ impl Engine {
             }
         }
         let Some(accepted) = self.workers.accept(now, sync, admission) else { return Ok(()) };
-        let Accepted { capacity, decision_slots, versions, holding, reports, ends, is_leaving, until } =
-            accepted;
+        let Accepted {
+            capacity,
+            decision_slots,
+            versions,
+            holding,
+            transferring,
+            reports,
+            ends,
+            is_leaving,
+            until,
+        } = accepted;
         let withdrawals = self.fences.renew_lease(now, id);
         self.write_withdrawals(now, &id.name, withdrawals);
         self.fleet.offer_worker(&id.name, now.at, capacity);
@@ -100,17 +109,22 @@ impl Engine {
             self.share_drain(now, &host, &id.name);
         }
         self.reports(now, &id.name, id.incarnation, &holding, reports);
+        for (attempt, is_transferring) in self.workers.set_transferring(&id.name, transferring) {
+            self.set_transferring(now, id, attempt, is_transferring);
+        }
 
-        let mut open = OpenSync { holding: holding.into_iter().collect(), acknowledged: Vec::new(), until };
+        let mut open = OpenSync { holding: holding.into_iter().collect(), until, ..OpenSync::default() };
         for end in ends {
             let attempt = end.attempt;
             if log != LogState::Stalled && self.worker_end(now, sync, end) {
                 open.acknowledged.push(attempt);
             } else {
                 open.holding.insert(attempt);
+                open.upload.extend(sync.uploads.take(&attempt));
                 open.until = now.at;
             }
         }
+        self.fleet.set_accepts_references(&id.name, self.workers.accepts_references(now, &id.name));
         let has_updates =
             log != LogState::Stalled && self.reconcile_worker(now, id, &open.holding, is_leaving);
         self.fences.reconciled(&id.name);

@@ -5,7 +5,7 @@ use placement::Now;
 use proto::api::ApiError;
 use proto::hint::Hint;
 use proto::task::{Limit, TaskSpec, TaskState};
-use task_store::{Database, Task, unique_key};
+use task_store::{Database, Task, quota_bytes, unique_key};
 
 use super::StartConditions;
 use super::quotas::check_payload_quota;
@@ -34,8 +34,8 @@ impl StartConditions {
 /// # Errors
 /// The quota of payload bytes is used up.
 pub(crate) fn check_merge(db: &Database, waiting: &Task, spec: &TaskSpec) -> Result<(), ApiError> {
-    let before = waiting.payload_bytes();
-    match (spec.payload.len() as u64).saturating_sub(before) {
+    let before = waiting.quota_bytes();
+    match quota_bytes(spec).saturating_sub(before) {
         growth @ 1.. if is_debounced(spec) => check_payload_quota(db, &spec.kind, growth),
         _ => Ok(()),
     }

@@ -54,6 +54,7 @@ fn sync(cluster: &mut Cluster, worker: &mut Worker) {
         request: worker.request.clone(),
         bodies: BTreeMap::new(),
         rejected: Default::default(),
+        uploads: Default::default(),
     };
     cluster.core.begin_sync(now, sync, LogState::Writable).unwrap();
     cluster.core.dispatch(now);

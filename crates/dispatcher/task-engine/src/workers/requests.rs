@@ -22,6 +22,7 @@ pub(crate) struct Accepted {
     /// The version of each workflow that the worker runs.
     pub(crate) versions: BTreeMap<String, u32>,
     pub(crate) holding: Vec<AttemptId>,
+    pub(crate) transferring: Vec<AttemptId>,
     pub(crate) reports: Vec<AttemptReport>,
     pub(crate) ends: Vec<WorkerEnd>,
     /// True if this request or an earlier one has announced the worker's shutdown.
@@ -90,6 +91,7 @@ impl Workers {
         worker.problems = request.problems.iter().take(PROBLEMS_MAX).map(|text| one_line(text)).collect();
         worker.relay = request.relay;
         worker.runs_workflows = request.workflows;
+        worker.has_references = request.references;
         worker.schedules = request.schedules;
         worker.is_leaving |= request.leaving;
         Some(Accepted {
@@ -102,6 +104,7 @@ impl Workers {
             decision_slots: request.decision_slots,
             versions: request.versions,
             holding: request.holding,
+            transferring: request.transferring,
             reports: request.reports.into_iter().map(attempt_report).collect(),
             ends: request.ends,
             is_leaving: worker.is_leaving,

@@ -9,6 +9,7 @@ use proto::{AttemptId, NodeId};
 use task_store::{Database, Task};
 
 use super::Workers;
+use crate::values::starts::has_references;
 
 /// The treatment of an attempt that is assigned to a worker, and that the worker does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub(crate) enum Delivery {
     Start,
     /// The worker cannot run decisions, so the task is queued again after this delay.
     Decline { delay_ms: u64 },
+    /// The start contains references, which the worker does not understand, so the task is queued again.
+    DeclineReferences,
     /// The attempt is no longer needed, and no response has contained it.
     Withdraw,
     /// The attempt is no longer needed, but an earlier response may have started it.
@@ -30,6 +33,7 @@ impl Workers {
         id: &WorkerId,
         attempt: AttemptId,
         task: &Task,
+        db: &Database,
         attempts: &Attempts,
         fleet: &Fleet,
     ) -> Delivery {
@@ -39,7 +43,9 @@ impl Workers {
         if task.is_decision() && !self.sessions.get(&id.name).is_some_and(|it| it.runs_workflows) {
             Delivery::Decline { delay_ms: 1_000 * u64::from(1 + attempt.number / 5).min(60) }
         } else if runs_kind && may_continue(id, attempt, attempts) && task.state() == TaskState::Running {
-            Delivery::Start
+            // A step can finish after the next decision was queued.
+            let is_understood = self.has_references(&id.name) || !has_references(db, task);
+            if is_understood { Delivery::Start } else { Delivery::DeclineReferences }
         } else if attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent) {
             Delivery::Withdraw
         } else {

@@ -21,7 +21,14 @@ fn workers() -> Workers {
 fn request(name: &str, seq: u64) -> WorkerSync {
     let Client { id, request } = Client::new(name, 1);
     let request = SyncRequest { seq, ..request };
-    WorkerSync { id, principal: None, request, bodies: BTreeMap::new(), rejected: BTreeSet::new() }
+    WorkerSync {
+        id,
+        principal: None,
+        request,
+        bodies: BTreeMap::new(),
+        rejected: BTreeSet::new(),
+        uploads: BTreeSet::new(),
+    }
 }
 
 /// Admits a request at the time zero, and leaves it open. Returns the worker's name.

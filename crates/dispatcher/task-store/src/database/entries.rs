@@ -67,6 +67,17 @@ impl Entries {
         self.sizes.get(&owner).copied().unwrap_or(0)
     }
 
+    /// Returns the size of an entry's encoded value in bytes, or zero if it does not exist.
+    pub(super) fn data_bytes(&self, owner: Owner, name: &str) -> usize {
+        let numbers = self.index.get(&owner).and_then(|names| names.get(name));
+        numbers.map_or(0, |numbers| self.parts.range(numbers.clone()).map(|(_, part)| part.data.len()).sum())
+    }
+
+    /// Returns the encoded value that consists of these parts.
+    fn joined(&self, numbers: Range<u64>) -> Vec<u8> {
+        self.parts.range(numbers).map(|(_, part)| &part.data[..]).collect::<Vec<_>>().concat()
+    }
+
     fn bytes_of(&self, numbers: Range<u64>) -> u64 {
         self.parts
             .range(numbers)
@@ -129,6 +140,14 @@ impl Database {
                 self.finished.add_bytes((at, id), self.entries.bytes(*owner));
             }
         }
+        let index = std::mem::take(&mut self.entries.index);
+        for (owner, names) in &index {
+            for (name, numbers) in names.iter().filter(|(name, _)| record::may_have_references(name)) {
+                let encoded = self.entries.joined(numbers.clone());
+                self.index_entry(*owner, name, Some(&encoded));
+            }
+        }
+        self.entries.index = index;
     }
 
     /// Returns a number that is higher than any that this or an earlier leader has returned.
@@ -141,6 +160,7 @@ impl Database {
     pub fn put_entry<T: Serialize + ?Sized>(&mut self, owner: Owner, name: &str, value: &T) {
         self.remove_entry(owner, name);
         let (bytes, revision) = (record::encode_value(value), self.revision_first.max(1));
+        self.index_entry(owner, name, Some(&bytes));
         let (first, count) = (self.entries.next, bytes.len().div_ceil(PART_BYTES) as u64);
         for data in bytes.chunks(PART_BYTES) {
             let number = self.next_number();
@@ -163,8 +183,7 @@ impl Database {
     /// Returns the value of an entry. Returns `None` if it does not exist or has another type.
     pub fn entry<T: DeserializeOwned>(&self, owner: Owner, name: &str) -> Option<T> {
         let numbers = self.entries.index.get(&owner)?.get(name)?.clone();
-        let parts: Vec<&[u8]> = self.entries.parts.range(numbers).map(|(_, part)| &part.data[..]).collect();
-        msgpack::from_slice(&parts.concat()).ok()
+        msgpack::from_slice(&self.entries.joined(numbers)).ok()
     }
 
     /// Returns the names of an owner's entries, in order.
@@ -203,6 +222,7 @@ impl Database {
         let bytes = self.entries.bytes_of(numbers.clone());
         self.entries.sizes.entry(owner).and_modify(|size| *size = size.saturating_sub(bytes));
         self.entries.delete(numbers);
+        self.index_entry(owner, name, None);
         true
     }
 }

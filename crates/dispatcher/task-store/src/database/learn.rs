@@ -146,6 +146,8 @@ impl Database {
         self.failures.remove(&task);
         self.suspended.remove(&task);
         self.unused_payloads.remove(&task);
+        self.references.remove(id);
+        self.input_sizes.remove(id);
         if let Some(ids) = self.by_state.get_mut(&task.state()) {
             ids.remove(&task.order);
         }

@@ -175,7 +175,7 @@ impl Database {
         purged
     }
 
-    fn awaits_archive(&mut self, id: TaskId) -> bool {
+    pub(super) fn awaits_archive(&mut self, id: TaskId) -> bool {
         let held = self.finished.unarchived_bytes();
         self.unarchived
             .as_mut()
@@ -184,7 +184,7 @@ impl Database {
     }
 
     /// Replaces the record of a finished task with its final state and its idempotency key, unless these have expired.
-    fn purge(&mut self, (at, id): End, retention: &Retention, now_ms: u64) -> Option<Task> {
+    pub(super) fn purge(&mut self, (at, id): End, retention: &Retention, now_ms: u64) -> Option<Task> {
         let task = self.bury(id)?;
         self.summarize(&task);
         self.unarchived.iter_mut().for_each(|backlog| backlog.purged(&task, at));

@@ -74,6 +74,7 @@ impl Database {
         self.failures.update(&task);
         self.suspended.update(&task);
         self.unused_payloads.update(&task);
+        self.references.update(&task);
         self.tasks.insert(task.id.as_u128(), task);
     }
 
@@ -150,6 +151,7 @@ impl Database {
         self.failures.update(task);
         self.suspended.update(task);
         self.unused_payloads.update(task);
+        self.references.update(task);
         if task.unsuccessful_attempts() > unsuccessful {
             *self.tally.failed_attempts.entry(task.spec.kind.clone()).or_default() += 1;
         }
@@ -172,7 +174,12 @@ impl Database {
         }
         self.unarchived.iter_mut().for_each(|backlog| backlog.add(task));
         self.dirty.insert(id);
-        if state.is_final() != task.state().is_final() {
+        let is_final = task.state().is_final();
+        if task.state() != state && (is_final || state.is_final()) {
+            self.measure_outcome(id);
+        }
+        if state.is_final() != is_final {
+            self.input_sizes.remove(id);
             if state.is_final() {
                 self.retain_inputs(id);
                 self.charge(id);
@@ -209,6 +216,7 @@ impl Database {
     pub fn note_returned(&mut self, id: TaskId, returned: Option<Returned>) {
         if let Some(task) = self.tasks.get_mut(id.as_u128()) {
             task.returned = returned.map(Box::new);
+            self.references.update(task);
         }
     }
 

@@ -67,5 +67,5 @@ pub(super) fn weigh(task: &Task) -> Used {
         return Used::default();
     }
     let runs = matches!(task.state(), TaskState::Running | TaskState::Cancelling);
-    Used { queued: u64::from(!runs), bytes: task.payload_bytes() }
+    Used { queued: u64::from(!runs), bytes: task.quota_bytes() }
 }

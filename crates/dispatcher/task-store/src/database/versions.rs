@@ -2,8 +2,9 @@
 //!
 //! The SDKs put it at the beginning of the payload, which older nodes, relays and workers accept unchanged.
 
-use proto::TaskId;
 use proto::task::TaskSpec;
+use proto::value::Reference;
+use proto::{TaskId, arguments};
 
 use super::Database;
 use crate::{Owner, Task};
@@ -30,8 +31,8 @@ fn version_of(spec: &TaskSpec) -> Option<u32> {
     stated_version(&spec.payload).filter(|_| spec.rules().workflow)
 }
 
+/// Returns the version that the payload of a workflow states, or that its reference repeats.
 pub(super) fn stated_version(payload: &[u8]) -> Option<u32> {
-    let rest = payload.strip_prefix(br#"{"version":"#)?;
-    let (digits, rest) = rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit())?);
-    str::from_utf8(digits).ok().filter(|_| rest.starts_with(br#","args":"#))?.parse().ok()
+    Reference::parse(payload)
+        .map_or_else(|| arguments::stated_version(payload), |reference| reference.version)
 }

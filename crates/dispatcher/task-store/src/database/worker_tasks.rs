@@ -85,6 +85,12 @@ impl WorkerTasks {
         }
     }
 
+    /// Returns the unfinished tasks that need the result of `input`.
+    pub(super) fn consumers_of(&self, input: TaskId) -> impl Iterator<Item = TaskId> {
+        let all = self.consumers.range((input, TaskId::from_u128(0))..=(input, TaskId::from_u128(u128::MAX)));
+        all.map(|(_, consumer)| *consumer)
+    }
+
     /// Returns an unfinished task that needs the result of `input`.
     pub(super) fn consumer(&self, input: TaskId) -> Option<TaskId> {
         let (found, consumer) = self.consumers.range((input, TaskId::from_u128(0))..).next()?;
@@ -116,11 +122,7 @@ impl Database {
 
     /// Returns the unfinished worker tasks that will receive this task's result.
     pub fn consumers(&self, id: TaskId) -> impl Iterator<Item = &Task> {
-        let all = self
-            .worker_tasks
-            .consumers
-            .range((id, TaskId::from_u128(0))..=(id, TaskId::from_u128(u128::MAX)));
-        all.filter_map(|(_, consumer)| self.get(*consumer))
+        self.worker_tasks.consumers_of(id).filter_map(|consumer| self.get(consumer))
     }
 
     /// Returns the tasks whose results a task receives: its dependencies in order, with each join replaced by the join's
@@ -150,6 +152,7 @@ impl Database {
             return;
         };
         let account = task.map(|task| Account::named(&task.spec.kind)).unwrap_or_default();
+        self.measure_inputs(id, &inputs);
         self.worker_tasks.consumers.extend(inputs.iter().map(|input| (*input, id)));
         self.worker_tasks.retained.add(account, inputs.len());
         let replaced = self.worker_tasks.inputs.insert(id, inputs).map_or(0, |old| old.len());

@@ -34,7 +34,12 @@ impl OwnerDigest {
 impl Fingerprint {
     /// Returns the fingerprint of a submitted task.
     pub fn of(spec: &TaskSpec) -> Self {
-        Self(options(spec), crc32fast::hash(&spec.payload), OwnerDigest::of(spec).0)
+        // Each upload of the same content has another ID.
+        let payload = match proto::value::of_payload(spec, &spec.payload) {
+            Some(reference) => crc32fast::hash(&reference.digest),
+            None => crc32fast::hash(&spec.payload),
+        };
+        Self(options(spec), payload, OwnerDigest::of(spec).0)
     }
 
     /// Returns the fingerprint of a stored task, whose payload may be stored separately or already deleted.

@@ -41,6 +41,9 @@ pub enum Returned {
 }
 
 impl Returned {
+    /// The name of a task's entry that contains its result, if that is too large for the record.
+    pub const RESULT_ENTRY: &str = "result";
+
     /// Creates the record of an error, truncated to the limits.
     pub fn error(mut error: TaskError) -> Self {
         error.type_name = text::shorten(&error.type_name, TYPE_BYTES_MAX);

@@ -157,6 +157,7 @@ impl WorkerProcess {
             request: self.session.request.clone(),
             bodies: BTreeMap::new(),
             rejected: BTreeSet::new(),
+            uploads: BTreeSet::new(),
         };
         cluster.core.begin_sync(now, sync, LogState::Writable).unwrap();
         cluster.settle();

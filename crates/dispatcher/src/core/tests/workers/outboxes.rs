@@ -178,7 +178,8 @@ fn a_namesake_does_not_hide_an_outbox_without_a_relay() {
     run_for(&mut leader, 65, &mut [&mut relay("b", "db", Some("2"))]);
     let Worker { id, request } = relay("c", "db", None);
     let principal = Some("token:other".into());
-    let foreign = WorkerSync { id, principal, request, bodies: [].into(), rejected: [].into() };
+    let foreign =
+        WorkerSync { id, principal, request, bodies: [].into(), rejected: [].into(), uploads: [].into() };
     leader.core.begin_sync(leader.now(), foreign, LogState::Writable).unwrap();
     assert_eq!(problems(&leader), ["outbox db is stalled: no relay is connected"]);
     leader.core.remove_outbox(leader.now(), "db").unwrap();

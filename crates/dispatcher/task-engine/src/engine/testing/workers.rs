@@ -157,6 +157,7 @@ impl<C: LeaderCore> Leader<C> {
             request,
             bodies: BTreeMap::new(),
             rejected: Default::default(),
+            uploads: Default::default(),
         };
         self.core.begin_sync(self.now(), sync, self.log_state)
     }

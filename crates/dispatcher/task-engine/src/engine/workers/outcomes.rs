@@ -9,6 +9,8 @@ use proto::worker::{RESULT_BYTES_MAX, WorkerEnd, WorkerOutcome};
 use task_store::{Returned, Task};
 
 use crate::engine::Engine;
+use crate::values::ends;
+use crate::values::starts::has_references;
 use crate::workers::WorkerSync;
 use crate::workers::outcomes::{Verdict, fail_if_too_large, stored_error, task_of_end};
 
@@ -16,7 +18,8 @@ impl Engine {
     /// Returns true if the outcome has a result that must be stored separately before [`begin_sync`](Self::begin_sync).
     pub fn needs_result_body(&self, id: &WorkerId, end: &WorkerEnd) -> bool {
         let bytes = end.result.as_ref().map_or(0, String::len);
-        (self.settings.payload_inline_max + 1..=RESULT_BYTES_MAX).contains(&bytes)
+        end.result.as_ref().is_some_and(|text| !self.settings.is_inline(text.as_bytes()))
+            && bytes <= RESULT_BYTES_MAX
             && end.outcome == WorkerOutcome::Succeeded
             && self.task_of_end(id, end).is_some_and(|task| {
                 !task.has_succeeded()
@@ -30,10 +33,24 @@ impl Engine {
         task_of_end(id, end, &self.db, &self.attempts)
     }
 
-    /// Handles the outcome of an attempt. Returns false if its result has to wait for room in the log.
+    /// Handles the outcome of an attempt. Returns false if it has to wait for room in the log, or for an upload.
     pub(crate) fn worker_end(&mut self, now: Now, sync: &mut WorkerSync, mut end: WorkerEnd) -> bool {
         let id = &sync.id.clone();
         let Some(task) = self.task_of_end(id, &end) else { return true };
+        if ends::is_stale(self.values.as_deref(), &self.db, task, &end) {
+            if self.workers.has_references(&id.name) {
+                sync.uploads.insert(end.attempt);
+            } else {
+                ends::fail(task, &mut end);
+            }
+            // Only the success of an abandoned attempt counts.
+            if self.task_of_end(id, &end).is_none() {
+                return true;
+            }
+        }
+        if sync.uploads.contains(&end.attempt) {
+            return false;
+        }
         let (attempt, is_decided) = (end.attempt, task.has_succeeded());
         let progress_timeout_ms = task.spec.rules().progress_timeout_ms.unwrap_or(0);
         fail_if_too_large(&mut end);
@@ -80,7 +97,12 @@ impl Engine {
         self.attempts.set_retry_after(attempt, delay_ms);
         match Verdict::of(&end, progress_timeout_ms) {
             Verdict::Finished { outcome, budget } => self.finish_attempt(now, attempt, outcome, budget),
-            Verdict::Declined { reason } => self.decline(now, id, attempt, delay_ms, &reason),
+            Verdict::Declined { reason } => {
+                if self.db.get(attempt.task).is_some_and(|task| has_references(&self.db, task)) {
+                    self.workers.pause_references(now, &id.name, delay_ms.unwrap_or(0));
+                }
+                self.decline(now, id, attempt, delay_ms, &reason);
+            }
         }
         true
     }
@@ -107,7 +129,7 @@ impl Engine {
         let Some(task) = self.db.get(attempt.task) else { return true };
         let fits = self.log_space.has_room_for_result(&self.db, task, text.len())
             && !sync.rejected.contains(&attempt);
-        if fits && (task.step_of().is_some() || text.len() <= self.settings.payload_inline_max) {
+        if fits && (task.step_of().is_some() || self.settings.is_inline(text.as_bytes())) {
             self.store_result(attempt.task, Some(text));
         } else if fits {
             // Any other failure to store the result is temporary.

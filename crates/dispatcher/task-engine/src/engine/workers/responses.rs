@@ -67,7 +67,8 @@ impl Engine {
         open: OpenSync,
         response: &mut SyncResponse,
     ) -> Vec<AttemptId> {
-        let OpenSync { holding, acknowledged, .. } = open;
+        let OpenSync { holding, acknowledged, upload, .. } = open;
+        response.upload = upload;
         response.acknowledged = acknowledged;
         let is_unwanted = |attempt: &AttemptId| !is_wanted(id, *attempt, &self.db, &self.attempts);
         response.cancel = holding.iter().copied().filter(is_unwanted).collect();
@@ -82,11 +83,14 @@ impl Engine {
             let Some(task) = self.db.get(attempt.task).filter(|_| !holding.contains(&attempt)) else {
                 continue;
             };
-            match self.workers.delivery(id, attempt, task, &self.attempts, &self.fleet) {
+            match self.workers.delivery(id, attempt, task, &self.db, &self.attempts, &self.fleet) {
                 Delivery::Start => starts.push(attempt),
                 Delivery::Decline { delay_ms } => {
                     let reason = "the worker's SDK does not support workflows";
                     self.decline(now, id, attempt, Some(delay_ms), reason);
+                }
+                Delivery::DeclineReferences => {
+                    self.never_started(now, attempt, "the worker's SDK does not support large values");
                 }
                 Delivery::Withdraw => self.never_started(now, attempt, "the attempt was no longer needed"),
                 Delivery::Cancel => response.cancel.push(attempt),
@@ -152,6 +156,7 @@ impl Engine {
             if task.is_decision() { self.db.run_of(task) } else { task.run.as_ref().map(|_| task) };
         let source = failed.or(workflow).unwrap_or(task);
         let (payload, body) = self.payload_of(source);
+        let payload = source.text_for_sdk(payload);
         let mut bodies: Vec<_> = body.iter().map(|body| (None, BodyRef::clone(body))).collect();
         let mut bytes = inputs.iter().map(result_bytes).sum();
         let dependencies = match workflow {
@@ -163,10 +168,10 @@ impl Engine {
             let is_own = self.db.get(input).is_some_and(|input| input.spec.owner == task.spec.owner);
             self.result_of(input, if is_own { &ResultAccess::All } else { &ResultAccess::None })
         };
+        let bytes_max = INPUTS_BYTES_MAX + self.settings.reserve_bytes();
         // Releases before 0.6 stored no results of services, so these never make a dependent fail.
         let is_service = |input: &TaskId| self.db.get(*input).is_some_and(Task::is_for_service);
-        let add =
-            |sum: usize, input: &TaskId| Some(sum + read(*input).bytes).filter(|it| *it <= INPUTS_BYTES_MAX);
+        let add = |sum: usize, input: &TaskId| Some(sum + read(*input).bytes).filter(|it| *it <= bytes_max);
         let omits_services =
             dependencies.iter().any(is_service) && dependencies.iter().try_fold(bytes, add).is_none();
         for (index, input) in dependencies.into_iter().enumerate() {
@@ -177,10 +182,11 @@ impl Engine {
                 found.bytes = result_bytes(&found.result);
             }
             bytes += found.bytes;
-            if bytes > INPUTS_BYTES_MAX {
+            if bytes > bytes_max {
+                let other = if bytes_max == INPUTS_BYTES_MAX { ", or set archive.url" } else { "" };
                 return Err(format!(
-                    "the results of the task's dependencies exceed {INPUTS_BYTES_MAX} bytes: put the data on \
-                     shared storage and return its location"
+                    "the results of the task's dependencies exceed {bytes_max} bytes: put the data on \
+                     shared storage and return its location{other}"
                 ));
             }
             bodies.extend(found.body.map(|body| (Some(index), body)));

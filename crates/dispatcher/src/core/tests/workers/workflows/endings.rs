@@ -181,6 +181,7 @@ fn a_discarded_result_fails_the_workflow_and_a_retry_repeats_its_step() {
             request: shop.worker.request.clone(),
             bodies: Default::default(),
             rejected: [attempt].into(),
+            uploads: Default::default(),
         };
         shop.leader.core.begin_sync(shop.leader.now(), sync, task_engine::LogState::Writable).unwrap();
         shop.leader.ms += 30_000;
