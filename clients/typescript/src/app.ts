@@ -243,6 +243,7 @@ export class App {
         captureLogs: this.#options.captureLogs ?? this.#defaults.captureLogs,
         hasSpans: this.#defaults.spans && hasTracer(),
         hasOutbox: this.#outbox !== undefined,
+        hasLargeValues: true,
         parks: this.#defaults.parks,
         hasDecisionSlots: this.#defaults.decisionSlots,
         schedules: Array.from(this.#schedules, ([name, body]) => [name, body()]),
@@ -276,10 +277,10 @@ export class App {
         if (problem) return decline(problem, OLD_VERSION_DELAY_MS);
         return execute(definition, environment, start, controls, parking);
       },
-      check: async (start) => {
+      check: async (start, storage) => {
         const message = versionProblem(start, this.#definitions);
         if (message) return { message };
-        return checkReplay(this.#definitions.get(start.kind) as Definition, environment, start);
+        return checkReplay(this.#definitions.get(start.kind) as Definition, environment, start, storage);
       },
     };
   }

@@ -4,8 +4,8 @@
 import { types } from "node:util";
 
 import { describeError, TaskdError } from "./errors.js";
-import { encode, TooLarge } from "./json.js";
-import { PAYLOAD_BYTES_MAX, RESULT_BYTES_MAX } from "./protocol.js";
+import { encode, NoStorage, TooLarge } from "./json.js";
+import { isLarge, LARGE_BYTES_MAX } from "./reference.js";
 
 /** Converts values to JSON values and back. The default export of superjson has this interface. */
 export interface Codec {
@@ -21,7 +21,7 @@ export const UNSERIALIZABLE = "$unserializable";
 /** @internal */
 export function encodeArguments(args: unknown[], name: string, codec: Codec | undefined): string {
   const values = codec ? Array.from(args, (value) => wrap(value, codec)) : args;
-  return encode(values, name, PAYLOAD_BYTES_MAX);
+  return encode(values, name, LARGE_BYTES_MAX);
 }
 
 /**
@@ -44,17 +44,27 @@ export function encodeValue(
  * @throws RangeError if the result is too large.
  * @internal
  */
-export function encodeResult(result: unknown, codec: Codec | undefined): string | undefined {
+export function encodeResult(
+  result: unknown,
+  codec: Codec | undefined,
+  mayBeLarge: boolean,
+): string | undefined {
   if (result === undefined) return undefined;
+  const text = serializeResult(result, codec);
+  if (!mayBeLarge && isLarge(text)) throw new NoStorage("result");
+  return text;
+}
+
+function serializeResult(result: unknown, codec: Codec | undefined): string {
   let value: unknown = result;
   try {
     if (codec) value = wrap(result, codec);
-    return encode(value, "result", RESULT_BYTES_MAX);
-  } catch {
-    // The conversion below also detects a result that is too large.
+    return encode(value, "result", LARGE_BYTES_MAX);
+  } catch (error) {
+    if (error instanceof TooLarge) throw error;
   }
   try {
-    return encode(approximate(value), "result", RESULT_BYTES_MAX);
+    return encode(approximate(value), "result", LARGE_BYTES_MAX);
   } catch (error) {
     if (error instanceof TooLarge) throw error;
     return JSON.stringify({ [UNSERIALIZABLE]: describeError(error).message });
@@ -96,7 +106,7 @@ export function decode(json: unknown, codec: Codec | undefined): unknown {
 function wrap(value: unknown, codec: Codec): unknown {
   try {
     // Data that contains the tag must not be mistaken for the output of the codec.
-    if (!encode(value, "value", PAYLOAD_BYTES_MAX).includes(`"${TAG}":`)) return value;
+    if (!encode(value, "value", LARGE_BYTES_MAX).includes(`"${TAG}":`)) return value;
   } catch (error) {
     if (error instanceof TooLarge) return value;
   }
@@ -107,7 +117,8 @@ function wrap(value: unknown, codec: Codec): unknown {
 function approximate(value: unknown): unknown {
   let count = 0;
   const text = JSON.stringify(value, (_, item: unknown) => {
-    if (++count > RESULT_BYTES_MAX) throw new TooLarge("result", RESULT_BYTES_MAX);
+    // Each value and its separator take at least two bytes.
+    if (++count > LARGE_BYTES_MAX / 2) throw new TooLarge("result", LARGE_BYTES_MAX);
     if (typeof item === "bigint") return String(item);
     if (typeof item === "string") return item.replace(/\p{Surrogate}/gu, "\ufffd");
     return types.isMap(item) || types.isSet(item) ? [...item] : item;

@@ -75,8 +75,8 @@ export interface RunningReplay {
   abort(error: unknown): void;
   /** Reports that the function calls a task directly. */
   checkDirectCall(kind: string): void;
-  /** Calls `encode` for `task.step()`, unless the replay can defer that. */
-  encodeArguments(encode: () => string): EncodedArguments;
+  /** Calls `encode` for `task.step()`, unless the replay can defer that. `subject` names the arguments. */
+  encodeArguments(encode: () => string, subject: string): EncodedArguments;
   /** Returns the error that `task.step()` throws. With an edition, an exceeded limit is `LimitExceeded`. */
   rejectStep(error: unknown): unknown;
   /** Replaces a combinator of `Promise`, such as `race`. */

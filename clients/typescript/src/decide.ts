@@ -10,6 +10,7 @@ import type { Decision, History, Start } from "./protocol.js";
 import { Replay } from "./replay/replay.js";
 import { decodingProblem } from "./replay/results.js";
 import type { Parking } from "./runtime.js";
+import type { Storage } from "./storage.js";
 
 /**
  * A decision, with the code that makes it.
@@ -22,6 +23,7 @@ export interface DecisionRequest {
   readonly defaults: Defaults;
   readonly start: Start;
   readonly args: unknown[];
+  readonly storage: Storage | undefined;
   readonly isCheck?: boolean;
   /** Set if the worker can retain the function. */
   readonly parking?: Parking | undefined;
@@ -40,39 +42,51 @@ interface Parked {
  * @internal
  */
 export async function decide(request: DecisionRequest): Promise<Decision> {
-  const { definition, client, defaults, start, isCheck = false } = request;
+  const { definition, client, defaults, start, storage, isCheck = false } = request;
   const { kind, handler, version = 1 } = definition;
   const parking = defaults.parks ? request.parking : undefined;
   const parked = parking?.parked as Parked | undefined;
-  const received = start.workflow as History;
+  // An older worker cannot upload values.
+  const supported = (history: History): History =>
+    history.has_storage && !storage ? { ...history, has_storage: false } : history;
+  const received = supported(start.workflow as History);
   const createReplay = (abandoned?: Replay): Replay => {
-    const history = parking && parked ? parking.whole() : received;
+    const history = parking && parked ? supported(parking.whole()) : received;
     return new Replay(kind, history, version, defaults, { isCheck, mayPark: Boolean(parking), abandoned });
   };
   const run = (replay: Replay, args: unknown[]): Promise<Decision> =>
     replay.decide(
       () => handler(new Flow(replay, client, definition), ...args),
-      (result) => encodeOwnResult(request, result),
+      (result) => encodeOwnResult(request, result, received.has_storage ?? false),
+      storage,
     );
 
   const isResumed = parked?.payload === start.payload && start.attempt.number === 1;
   let replay = isResumed && parked.replay.extend(received) ? parked.replay : createReplay();
-  let decision: Decision;
-  try {
-    decision = await run(replay, request.args);
-  } catch (error) {
-    if (!replay.deferral.isAbandoned) throw error;
-    replay = createReplay(replay);
-    // The abandoned call may have modified its arguments.
-    decision = await run(replay, argumentsOf(parsePayload(start.payload, client.codec), start, client.codec));
+  let { args } = request;
+  let decision: Decision | undefined;
+  // Each reason to abandon a replay applies only once to a call or a step.
+  while (!decision) {
+    try {
+      decision = await run(replay, args);
+    } catch (error) {
+      if (!replay.isAbandoned && !replay.sizes.refute(error)) throw error;
+      replay = createReplay(replay);
+      // The abandoned call may have modified its arguments.
+      args = argumentsOf(parsePayload(start.payload, client.codec), start, client.codec);
+    }
   }
   if (parking)
     parking.parked = replay.isResumable ? ({ replay, payload: start.payload } satisfies Parked) : undefined;
   return decision;
 }
 
-function encodeOwnResult({ definition, client, defaults }: DecisionRequest, result: unknown): string {
-  const text = encodeResult(result, client.codec);
+function encodeOwnResult(
+  { definition, client, defaults }: DecisionRequest,
+  result: unknown,
+  hasStorage: boolean,
+): string {
+  const text = encodeResult(result, client.codec, hasStorage);
   const problem = defaults.validatesResults ? decodingProblem(text, client.codec) : undefined;
   if (problem) throw new TypeError(`the workflow ${definition.kind} returned an invalid result: ${problem}`);
   return text ?? "null";

@@ -101,8 +101,12 @@ export class ResultExpired extends TaskdError {
   readonly id: string;
 
   /** @internal */
-  constructor(id: string) {
-    super(`task ${id} is unknown, belongs to another owner, or its result is no longer retained`);
+  constructor(id: string, cause?: Error) {
+    super(
+      cause
+        ? `the result of task ${id} is no longer available: ${cause.message}`
+        : `task ${id} is unknown, belongs to another owner, or its result is no longer retained`,
+    );
     this.id = id;
   }
 }
@@ -121,6 +125,20 @@ export class RequestError extends TaskdError {
     this.status = status;
     this.handles = handles;
   }
+}
+
+/** The `code` of the problems that nodes have reported. It is not part of the public error. */
+const codes = new WeakMap<RequestError, string>();
+
+/** @internal */
+export function withCode(error: RequestError, code: unknown): RequestError {
+  if (typeof code === "string") codes.set(error, code);
+  return error;
+}
+
+/** @internal */
+export function codeOf(error: unknown): string | undefined {
+  return error instanceof RequestError ? codes.get(error) : undefined;
 }
 
 /** @internal */

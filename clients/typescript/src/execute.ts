@@ -24,6 +24,7 @@ import { decodingProblem } from "./replay/results.js";
 import type { Parking } from "./runtime.js";
 import { captureError, hasSentry, withScope } from "./sentry.js";
 import { AttemptSpan, hasTracer, recordLostSpan } from "./span.js";
+import { DownloadFailed, type Storage } from "./storage.js";
 import { withTraceparent } from "./trace.js";
 
 export type AroundHook = (context: Context, run: () => Promise<unknown>) => unknown;
@@ -36,6 +37,8 @@ export interface Controls {
   report(report: Report): void;
   /** Registers the function that is called before the signal is aborted. */
   onStop?(listener: (reason: StopReason) => void): void;
+  /** Set if the outcome can contain large values. An older worker does not set it. */
+  readonly storage?: Storage | undefined;
 }
 
 /**
@@ -88,7 +91,7 @@ export function execute(
   let created: Context | undefined;
   const context = (): Context => (created ??= createContext(start, payload, codec, checkpoint, controls));
   const invoke = version
-    ? () => decide({ definition, client, defaults, start, args, parking })
+    ? () => decide({ definition, client, defaults, start, args, parking, storage: controls.storage })
     : () => handler(...args);
   const call = hooks.length === 0 ? invoke : () => callHooks(hooks, context(), invoke);
   const callInSpan = (): Promise<unknown> => {
@@ -103,10 +106,11 @@ export function execute(
       const result = await (defaults.spans && hasTracer() ? callInSpan() : call());
       if (version) return { outcome: "succeeded", decision: result as Decision };
       hasReturned = true;
-      const text = encodeResult(result, codec);
+      const text = encodeResult(result, codec, controls.storage !== undefined);
       if (defaults.validatesResults) checkStepResult(start, text, codec);
       return { outcome: "succeeded", result: text };
     } catch (error) {
+      if (error instanceof DownloadFailed && error.isTemporary) return error.outcomeFor(start);
       const failed = { outcome: "failed", error: describeError(error) } as const;
       if (error instanceof Snooze) return { ...failed, snoozed: true, retry_after_ms: error.afterMs };
       const isRetry = error instanceof Retry;
@@ -136,6 +140,7 @@ export async function checkReplay(
   definition: Definition,
   { client, defaults }: Environment,
   start: Start,
+  storage: Storage | undefined,
 ): Promise<RemoteError | undefined> {
   if (!start.workflow) throw new Error(`the response for ${definition.kind} has no history`);
   try {
@@ -146,7 +151,8 @@ export async function checkReplay(
     const controls = { signal: new AbortController().signal, report: () => undefined };
     const context = createContext(start, payload, client.codec, undefined, controls);
     const attempt = { start, traceparent: payload.traceparent, context: () => context };
-    await currentAttempt.run(attempt, decide, { definition, client, defaults, start, args, isCheck: true });
+    const request = { definition, client, defaults, start, args, storage, isCheck: true };
+    await currentAttempt.run(attempt, decide, request);
     return undefined;
   } catch (error) {
     return error instanceof CheckComplete ? undefined : describeError(error);

@@ -12,11 +12,13 @@ import {
   type NewStep,
   OLD_STEP_PAYLOAD_BYTES_MAX,
   PUBLISHED_BYTES_MAX,
+  type StepRecord,
   type TaskDocument,
   VALUE_BYTES_MAX,
 } from "./protocol.js";
 import { digestOf } from "./replay/digest.js";
 import type { Replay } from "./replay/replay.js";
+import { applyCodec, parseResult } from "./replay/results.js";
 import { UPGRADE_HINT } from "./replay/timeline.js";
 import type { Selection } from "./replay/waits.js";
 import { type Call, documentOf, serializeArguments, singleTask, type Step } from "./steps.js";
@@ -214,7 +216,9 @@ export class Flow {
       replay.timeline.requireUpgrade("flow.restart()");
       const serialized = serializeArguments(definition.kind, args, client.codec);
       const call = { ...serialized, client, definition, fields: {}, traceparent: undefined, piped: false };
-      return this.#document(call).payload;
+      const { payload } = this.#document(call);
+      replay.sizes.checkArguments(payload, `${definition.kind}: the payload`);
+      return payload;
     });
   }
 
@@ -265,8 +269,10 @@ export class Flow {
       replay.branches.internal(async (branch) => {
         branch.source = name;
         await replay.wait({ mode: "all", names: [name], branch, hasTimeout });
-        const json = replay.result(name);
-        return replay.read(() => replay.decodeResult(name, json, codec) as R);
+        const step = replay.timeline.step(name) as StepRecord;
+        const download = replay.downloads.read(step);
+        const json = parseResult(replay, step, download && (await download));
+        return replay.read(() => applyCodec(replay.id, step, json, codec) as R);
       });
     const pending = { name, result };
     this.#started.add(pending);

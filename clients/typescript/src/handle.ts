@@ -66,6 +66,11 @@ export class Handle<R = unknown> {
     const { id, state, result, error, unavailable } = this.#outcome as TaskResult;
     if (unavailable === "forbidden")
       throw new RequestError(`cannot read the result of task ${id}: it belongs to another owner`, 403);
+    if (unavailable === "too_large")
+      throw new RequestError(
+        `cannot read the large result of task ${id}: upgrade all nodes to taskd 0.7`,
+        409,
+      );
     if (unavailable && (state === "succeeded" || state === "unknown")) throw new ResultExpired(id);
     if (state !== "succeeded") throw new TaskFailed(id, state, error);
     return decodeResult(id, result, this.#codec) as R;

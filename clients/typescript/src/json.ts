@@ -6,6 +6,14 @@ export type Json = null | boolean | number | string | Json[] | { [key: string]: 
 /** Keeps values within the recursion limits of JSON parsers in other languages. */
 const DEPTH_MAX = 100;
 
+/**
+ * A text is flattened in pieces of this length, because each concatenation costs far more memory than a
+ * number.
+ */
+const PIECE_LENGTH = 64 * 1024;
+
+export const STORAGE_HINT = "larger values require shared storage: set archive.url on every node";
+
 const LONE_SURROGATE = /\p{Surrogate}/u;
 const IDENTIFIER = /^[A-Za-z_$][\w$]*$/;
 
@@ -13,13 +21,23 @@ const IDENTIFIER = /^[A-Za-z_$][\w$]*$/;
 export class OverLimit extends RangeError {}
 
 export class TooLarge extends OverLimit {
-  constructor(name: string, bytesMax: number) {
-    const hint =
-      bytesMax === PAYLOAD_BYTES_MAX
-        ? "store the data elsewhere and pass a reference, " +
-          'as the example "documents" in examples/workflows does'
-        : "store large data elsewhere and pass a reference";
-    super(`${name} exceeds the limit of ${bytesMax} bytes: ${hint}`);
+  constructor(
+    name: string,
+    bytesMax: number,
+    hint = "store large data elsewhere and pass a reference",
+    options?: ErrorOptions,
+  ) {
+    super(`${name} exceeds the limit of ${bytesMax} bytes: ${hint}`, options);
+  }
+}
+
+/** A payload or a result that only a cluster with storage accepts. `cause` is the error of its upload. */
+export class NoStorage extends TooLarge {
+  constructor(name: string, options?: { cause: unknown }) {
+    const { status = 400, message } = (options?.cause ?? {}) as { status?: number; message?: string };
+    // Any other response has more to report, such as a pending upgrade.
+    const response = status === 400 ? "" : `; ${message}`;
+    super(name, PAYLOAD_BYTES_MAX, STORAGE_HINT + response, options);
   }
 }
 
@@ -33,6 +51,9 @@ export function encode(value: unknown, name: string, bytesMax: number): string {
   const path: (string | number)[] = [];
   const parents: object[] = [];
   let text = "";
+  /** The pieces that precede `text`. */
+  let head = "";
+  let headBytes = 0;
 
   function reject(problem: string): never {
     const place = path.map((key) => (IDENTIFIER.test(`${key}`) ? `.${key}` : `[${JSON.stringify(key)}]`));
@@ -46,7 +67,13 @@ export function encode(value: unknown, name: string, bytesMax: number): string {
   }
 
   function write(value: unknown): void {
-    if (text.length > bytesMax) throw new TooLarge(name, bytesMax);
+    if (text.length > PIECE_LENGTH) {
+      // Measuring a string flattens it.
+      headBytes += Buffer.byteLength(text);
+      head += text;
+      text = "";
+    }
+    if (headBytes + text.length > bytesMax) throw new TooLarge(name, bytesMax);
     if (typeof value === "string") writeString(value);
     else if (value === null || typeof value === "boolean" || Number.isFinite(value)) text += String(value);
     else if (typeof value === "object" && (Array.isArray(value) || isPlain(value))) writeContainer(value);
@@ -77,8 +104,8 @@ export function encode(value: unknown, name: string, bytesMax: number): string {
   }
 
   write(value);
-  if (Buffer.byteLength(text) > bytesMax) throw new TooLarge(name, bytesMax);
-  return text;
+  if (headBytes + Buffer.byteLength(text) > bytesMax) throw new TooLarge(name, bytesMax);
+  return head + text;
 }
 
 /** Also accepts objects from other realms, which test runners such as Jest create. */

@@ -54,6 +54,8 @@ export function inputOf(
   { id, state, result, error, unavailable }: TaskResult,
   codec: Codec | undefined,
 ): Input {
+  if (unavailable === "too_large")
+    throw new Fail(`the result of task ${id} is not available: the inputs of a task are limited to 1 GiB`);
   if (unavailable) throw new Fail(`the result of task ${id} is not available (${unavailable})`);
   if (state !== "succeeded") return { state, result: null, error: new TaskFailed(id, state, error) };
   try {

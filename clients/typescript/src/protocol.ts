@@ -2,6 +2,7 @@
 
 import type { Json } from "./json.js";
 
+/** The limit for an inline payload or result. */
 export const PAYLOAD_BYTES_MAX = 256 * 1024;
 /** The feature level that has messages, published values, children, restarts and large payloads of steps. */
 export const MESSAGES_LEVEL = 5;
@@ -16,7 +17,6 @@ export const STEPS_MAX = 1000;
 export const HISTORY_BYTES_MAX = 2 * 1024 * 1024;
 export const PUBLISHED_NAMES_MAX = 32;
 export const PUBLISHED_BYTES_MAX = 64 * 1024;
-export const RESULT_BYTES_MAX = 256 * 1024;
 export const CHECKPOINT_BYTES_MAX = 4096;
 /** The limit for a signal and for a value of a workflow. */
 export const VALUE_BYTES_MAX = 4096;
@@ -40,7 +40,7 @@ export interface TaskResult {
   state: string;
   result?: string;
   error?: RemoteError;
-  unavailable?: "expired" | "forbidden";
+  unavailable?: "expired" | "forbidden" | "too_large";
 }
 
 /** The version of each kind of workflow. */
@@ -100,6 +100,8 @@ export interface History {
   cursor?: string;
   /** Set if `values`, `cleanups` and `steps` have only the changes since this cursor. */
   base?: string;
+  /** True if the cluster stores large values. */
+  has_storage?: boolean;
   /** True if the handler process has also made the previous decision. The process sets this field. */
   isRevisited?: boolean;
 }
@@ -204,6 +206,8 @@ export interface SyncResponse {
   starts: Start[];
   cancel: AttemptId[];
   acknowledged: AttemptId[];
+  /** The ends that are accepted only after their values have been uploaded, possibly again. */
+  upload?: AttemptId[];
 }
 
 /** The content of a task's payload. */

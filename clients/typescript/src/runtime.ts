@@ -4,6 +4,7 @@ import type { Settings } from "./client/settings.js";
 import type { Controls } from "./execute.js";
 import type { Outbox } from "./outbox/outbox.js";
 import type { History, Outcome, RemoteError, Start, Versions } from "./protocol.js";
+import type { Storage } from "./storage.js";
 import type { Implementation } from "./task.js";
 
 /** A registered symbol, because the application and the command can load separate copies of this package. */
@@ -22,6 +23,12 @@ export interface Description {
   /** True if each attempt has a span. */
   hasSpans?: boolean;
   hasOutbox?: boolean;
+  /** True if the app accepts references, and can return large values. */
+  hasLargeValues?: boolean;
+  /**
+   * True if the process that has loaded the app downloads values, and passes large ones to the supervisor.
+   */
+  hasTransfers?: boolean;
   /** True if the app parks its workflow functions. */
   parks?: boolean;
   /** True if decisions do not occupy the slots of tasks. */
@@ -56,5 +63,5 @@ export interface Runtime {
   /** Runs an attempt. Never rejects. Only the test mode passes `stub`. */
   execute(start: Start, controls: Controls, stub?: Implementation, parking?: Parking): Promise<Outcome>;
   /** Replays one of the app's workflows without effects. Resolves to the reason why it could not continue. */
-  check?(start: Start): Promise<RemoteError | undefined>;
+  check?(start: Start, storage?: Storage): Promise<RemoteError | undefined>;
 }

@@ -17,6 +17,7 @@ import {
   type Submission,
   type TaskDocument,
 } from "./protocol.js";
+import { isLarge, LARGE_BYTES_MAX } from "./reference.js";
 import type { EncodedArguments } from "./replay/deferral.js";
 import { currentTraceparent } from "./trace.js";
 
@@ -160,8 +161,9 @@ export function serializeArguments(
 ): Pick<Call, "args" | "values"> {
   // An optional parameter can be passed as undefined.
   const values = given.slice(0, given.findLastIndex((value) => value !== undefined) + 1);
-  const serialize = (): string => encodeArguments(values, `${kind}: args`, codec);
-  return { args: replay ? replay.encodeArguments(serialize) : serialize(), values };
+  const subject = `${kind}: args`;
+  const serialize = (): string => encodeArguments(values, subject, codec);
+  return { args: replay ? replay.encodeArguments(serialize, subject) : serialize(), values };
 }
 
 /**
@@ -250,7 +252,7 @@ export function documentOf(
   // The leader reads exactly this prefix.
   const prefix = version > 1 ? `{"version":${version},` : "{";
   const payload = `${prefix}"args":${args}${rest}}`;
-  if (Buffer.byteLength(payload) > PAYLOAD_BYTES_MAX)
-    throw new TooLarge(`${kind}: the payload`, PAYLOAD_BYTES_MAX);
+  if (isLarge(payload) && Buffer.byteLength(payload) > LARGE_BYTES_MAX)
+    throw new TooLarge(`${kind}: the payload`, LARGE_BYTES_MAX);
   return { kind, worker: true, payload, on_failure_kind: failureKind, ...call.fields };
 }

@@ -16,6 +16,8 @@ import {
   type Testing,
 } from "taskd-worker";
 
+import { CONTROLS, interceptDecisions } from "./leader.js";
+
 let app: App;
 let tasks: Testing;
 let calls: unknown[];
@@ -255,6 +257,13 @@ describe("the time of a workflow", () => {
 });
 
 describe("an exceeded limit", () => {
+  // These decisions have no storage.
+  beforeEach(async () => {
+    await tasks.close();
+    interceptDecisions(app, (start, runtime) => runtime.execute(start, CONTROLS));
+    tasks = app.testing();
+  });
+
   const large = (bytes: number): string => "x".repeat(bytes);
   const excesses: Record<string, (flow: Flow) => unknown> = {
     "args exceeds": (flow) => flow.run("a", echo.step(large(300_000))),

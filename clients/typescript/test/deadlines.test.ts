@@ -33,6 +33,7 @@ async function startPool(
   pool.listener = {
     end: (_, end) => ends.set(end.attempt.task, end),
     report: (key) => reporters.add(key),
+    transfer() {},
     resize() {},
   };
   pool.setDeadline(Number.MAX_SAFE_INTEGER);

@@ -84,12 +84,12 @@ describe("the arguments of steps", () => {
     }
   });
 
-  it("lead to an example if they are too large", async () => {
+  it("name the missing storage if they are too large", async () => {
     for (const bytes of [262_136, 300_000]) {
       const { error } = await execute((flow, act) => flow.run("a", act.step("x".repeat(bytes))), {
         level: 6,
       });
-      assert.match(`${error?.message}`, /pass a reference.*examples\/workflows/);
+      assert.match(`${error?.message}`, /limit of 262144 bytes.*archive\.url/);
     }
   });
 });

@@ -64,7 +64,7 @@ describe("test mode", () => {
         error instanceof TypeError && error.message.startsWith(`shop.echo: args[1]${expected}`);
       await assert.rejects(echo.submitMany([[1], [0, value]]), isExpected);
     }
-    await assert.rejects(echo.submit("é".repeat(140_000)), RangeError);
+    await assert.rejects(echo.submit("é".repeat(2 ** 24)), RangeError);
     await assert.rejects(
       echo.submit(Array.from({ length: 60 }).reduce((half) => [half, half], 0)),
       RangeError,

@@ -5,6 +5,7 @@ import { it, type TestContext } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
 import type { Connection, Request } from "../dist/client/connection.js";
+import type { Transfers } from "../dist/client/transfers.js";
 import { RequestError } from "../dist/errors.js";
 import type { AttemptId, End, SyncResponse } from "../dist/protocol.js";
 import type { Pool } from "../dist/worker/pool.js";
@@ -47,7 +48,12 @@ async function startSession(t: TestContext, ...tasks: string[]) {
     });
   const pool = { offer: { slots: 8 }, run: () => true, setDeadline() {}, expire: () => Infinity };
   const identity = { name: "test", kinds: ["a.b"], labels: {} };
-  const session = new Session({ send } as unknown as Connection, pool as unknown as Pool, identity);
+  const session = new Session(
+    { send } as unknown as Connection,
+    {} as Transfers,
+    pool as unknown as Pool,
+    identity,
+  );
   t.after(() => session.close());
 
   async function expectSync(...summary: Sync["summary"]): Promise<Sync> {

@@ -59,6 +59,12 @@ export function itRunsTasks(): void {
     assert.deepEqual(await (await echo.submit(value, large, undefined)).result(), [value, large]);
   });
 
+  it("passes large values through a chain", async () => {
+    const document = 'é"'.repeat(750_000);
+    const handle = await chain(echo.step(document), echo.pipe(1)).submit();
+    assert.deepEqual(await handle.result(), [[document], 1]);
+  });
+
   it("retries with the checkpoint and the requested delay", async () => {
     const { startups, ...rest } = await (await resume.submit()).result();
     assert.deepEqual(rest, { attempt: 2, retriesLeft: 1, checkpoint: { page: 7 } });

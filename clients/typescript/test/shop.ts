@@ -33,7 +33,7 @@ export const resume = app.task("resume", { retries: 2, retryBackoff: "1h" }, () 
 export const fail = app.task("fail", { retries: 1, retryBackoff: 1 }, function decline(how: string) {
   if (how === "permanently") throw new Fail("no such card");
   if (how === "aggregate") throw new AggregateError([new Error("refused")]);
-  if (how === "result") return "x".repeat(300_000);
+  if (how === "result") return "x".repeat(32 * 2 ** 20);
   if (how === "surrogate") throw new Error(`\ud83d${"😀".repeat(5000)}`);
   throw new CardDeclined("insufficient funds", { cause: new RangeError("balance") });
 });

@@ -264,11 +264,7 @@ describe("workflows in test mode", () => {
     [/uses the flow/, (flow) => flow.value("a", () => flow.sleep("b", 1))],
     [/no clock/, (flow) => flow.value("a", () => Promise.reject(new Error("no clock")))],
     [/4096 bytes/, (flow) => flow.value("a", () => "x".repeat(4096))],
-    [/262144 bytes/, (flow) => flow.run("a", echo.step("x".repeat(262_136)))],
-    [
-      /700 KiB/,
-      (flow) => Array.from({ length: 50 }, (_, n) => flow.start(`${n}`, echo.step("x".repeat(16000)))),
-    ],
+    [/33554432 bytes/, (flow) => flow.run("a", echo.step("x".repeat(2 ** 25 - 8)))],
     [/single task/, (flow) => flow.run("a", chain(echo.step(1), echo.step(2)))],
     [/option key/, (flow) => flow.run("a", echo.using({ key: 1 }).step(1))],
     [/results of flow.start/, (flow) => flow.all([flow.run("a", echo.step(1)) as never])],
@@ -309,7 +305,6 @@ describe("workflows in test mode", () => {
   });
 
   it("fails at the limits of steps and history, after its cleanups", async () => {
-    const large = app.task("large", () => "x".repeat(250_000));
     const many = resultOf(async (flow) => {
       flow.cleanup("cleanup", echo.step("many"));
       for (let n = 0; n < 1000; n++) flow.startSleep(`${n}`, 1);
@@ -317,7 +312,10 @@ describe("workflows in test mode", () => {
     await assert.rejects(many, { state: "failed", message: /limit of 1000 steps/ });
     const big = resultOf(async (flow) => {
       flow.cleanup("cleanup", echo.step("big"));
-      for (let n = 0; ; n++) await flow.run(`${n}`, large.step());
+      for (let n = 0; ; n++) {
+        await flow.value(`${n}`, () => "x".repeat(4000));
+        if (n % 100 === 99) await flow.sleep(`pause ${n}`, 1);
+      }
     });
     await assert.rejects(big, { state: "failed", message: /2 MiB of history/ });
     assert.deepEqual(calls, ["many", "big"]);
@@ -335,7 +333,7 @@ describe("workflows in test mode", () => {
     await tasks.run();
     assert.deepEqual(calls, [2, 4, [-1]]);
     assert.throws(() => twice.using({ retries: 1 }), /set it on a step/);
-    await assert.rejects(twice.submit("x".repeat(262_144) as never), /limit of 262144 bytes/);
+    await assert.rejects(twice.submit("x".repeat(2 ** 25) as never), /limit of 33554432 bytes/);
     assert.throws(() => twice(1), /cannot be called/);
     // @ts-expect-error The flow is not an argument.
     assert.ok(twice.step("1"));

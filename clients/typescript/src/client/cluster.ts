@@ -6,10 +6,12 @@ import type { Status } from "../handle.js";
 import { randomId } from "../id.js";
 import type { Message } from "../message.js";
 import type { NewRun, Published, Submission, TaskDocument, TaskResult } from "../protocol.js";
+import { isReference } from "../reference.js";
 import { backoffMs } from "../time.js";
 import { type Caller, Connection, type Request } from "./connection.js";
 import type { Settings } from "./settings.js";
 import { Submitter } from "./submitter.js";
+import { isLost, Transfers } from "./transfers.js";
 import { Waiter } from "./waiter.js";
 
 /** The bounds of the interval at which a published value is polled. */
@@ -28,11 +30,14 @@ export class Cluster implements Backend {
   readonly #connection: Caller;
   readonly #submitter: Submitter;
   readonly #waiter: Waiter;
+  readonly #settings: Settings;
+  #transfers: Transfers | undefined;
 
   constructor(settings: Settings, router?: Caller) {
     this.hasOutbox = router !== undefined;
     this.#connection = router ?? new Connection(settings);
-    this.#submitter = new Submitter(this.#connection, settings.requestTimeoutMs);
+    this.#settings = settings;
+    this.#submitter = new Submitter(this.#connection, () => this.#useTransfers(), settings.requestTimeoutMs);
     this.#waiter = new Waiter(this.#connection);
   }
 
@@ -52,11 +57,24 @@ export class Cluster implements Backend {
   }
 
   watch(id: string, listener: (outcome: TaskResult | Error) => void): () => void {
-    return this.#waiter.watch(id, listener);
+    let download: AbortController | undefined;
+    const stop = this.#waiter.watch(id, (outcome) => {
+      if (outcome instanceof Error || !isReference(outcome.result)) return listener(outcome);
+      const { signal } = (download = new AbortController());
+      const notify = (downloaded: TaskResult | Error): void => {
+        if (!signal.aborted) listener(downloaded);
+      };
+      this.#download(outcome, signal).then(notify, notify);
+    });
+    return () => {
+      stop();
+      download?.abort();
+    };
   }
 
   async peek(id: string): Promise<TaskResult | undefined> {
-    return (await this.#waiter.fetch([id], 0))[0];
+    const [outcome] = await this.#waiter.fetch([id], 0);
+    return outcome && isReference(outcome.result) ? this.#download(outcome) : outcome;
   }
 
   async status(id: string): Promise<Status> {
@@ -127,7 +145,24 @@ export class Cluster implements Backend {
       if (!(error instanceof RequestError && (error.status === 409 || error.status === 404))) throw error;
       if (error.status === 409 || !this.hasOutbox || isStep) return;
       // An uncommitted row is also unknown, and its task would still run.
-      if (((await this.peek(id))?.state ?? "unknown") === "unknown") throw new ResultExpired(id);
+      const [outcome] = await this.#waiter.fetch([id], 0);
+      if ((outcome?.state ?? "unknown") === "unknown") throw new ResultExpired(id);
+    }
+  }
+
+  #useTransfers(): Transfers {
+    return (this.#transfers ??= new Transfers(this.#settings));
+  }
+
+  /** Replaces the reference in an outcome by the result. */
+  async #download(outcome: TaskResult, signal?: AbortSignal): Promise<TaskResult> {
+    const { id, result = "" } = outcome;
+    try {
+      return { ...outcome, result: await this.#useTransfers().download(result, { signal }) };
+    } catch (error) {
+      if (isLost(error)) throw new ResultExpired(id, error as RequestError);
+      if (!(error instanceof RequestError)) throw error;
+      throw new RequestError(`cannot download the result of task ${id}: ${error.message}`, error.status);
     }
   }
 

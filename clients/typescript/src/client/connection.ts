@@ -1,14 +1,10 @@
 // HTTP requests to the nodes of a cluster.
 
-import { openSync, readFileSync } from "node:fs";
-import http from "node:http";
-import https from "node:https";
-import { basename, dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { urlToHttpOptions } from "node:url";
 
-import { messageOf, RequestError } from "../errors.js";
+import { messageOf, RequestError, withCode } from "../errors.js";
 import { backoffMs, startTimer } from "../time.js";
+import { authorizationOf, closeIdle, type Endpoint, endpointsOf } from "./endpoint.js";
 import type { Settings } from "./settings.js";
 
 /** The time that a node has to respond, in addition to a requested wait, before the next node is tried. */
@@ -20,21 +16,8 @@ export const NOT_FROM_NODE = "the response is not from a taskd node";
 /** A request is not repeated if less time remains. */
 const TRY_MS_MIN = 100;
 
-/** Below the 75 s after which a node closes an idle connection, and the 60 s of common proxies. */
-const IDLE_TIMEOUT_MS = 50_000;
-
-/** Bounds the connections to one node, so that a burst of `status` or `cancel` calls cannot exhaust the node's limit. */
-const SOCKETS_MAX = 32;
-
 /** Far above the largest response, which contains the payloads and inputs of many attempts. */
 const RESPONSE_BYTES_MAX = 256 * 1024 * 1024;
-
-interface Endpoint {
-  url: string;
-  prefix: string;
-  request: typeof http.request;
-  options: https.RequestOptions & { agent: http.Agent };
-}
 
 export interface Request {
   method: "GET" | "POST" | "PUT";
@@ -78,15 +61,13 @@ export function isTransient({ status }: RequestError): boolean {
 export class Connection {
   readonly #endpoints: Endpoint[];
   readonly #timeoutMs: number;
-  readonly #headers: Record<string, string> = {};
+  readonly #headers: Record<string, string>;
   #current = 0;
 
-  constructor({ urls, token, caFile, requestTimeoutMs }: Settings) {
-    if (token && !/^[\x21-\x7e]+$/.test(token))
-      throw new TypeError("the bearer token contains invalid characters");
-    if (token) this.#headers.authorization = `Bearer ${token}`;
-    this.#endpoints = (urls.length > 0 ? urls : [""]).map((url) => endpointOf(url, caFile));
-    this.#timeoutMs = requestTimeoutMs;
+  constructor(settings: Settings) {
+    this.#headers = authorizationOf(settings);
+    this.#endpoints = endpointsOf(settings);
+    this.#timeoutMs = settings.requestTimeoutMs;
   }
 
   /** Sends a request that is safe to repeat, and retries it on all nodes in turn until the request timeout expires. */
@@ -134,25 +115,30 @@ export class Connection {
       const { status, text } = await exchange(endpoint, request, this.#headers, timeouts);
       const body = parseObject(text);
       if (status < 300 && body) return body as T;
-      const fallback = status === 413 ? "the request exceeds the size limit of a proxy" : NOT_FROM_NODE;
-      const detail = typeof body?.detail === "string" ? body.detail : fallback;
-      error = new RequestError(`${endpoint.url} responded with ${status}: ${detail}`, status);
+      error = responseError(endpoint, status, body);
     } catch (cause) {
       const message = `cannot reach taskd at ${endpoint.url}: ${messageOf(cause)}`;
-      error = cause instanceof NoResponse ? new NoResponse(message, cause.isEarly) : new RequestError(message);
+      error =
+        cause instanceof NoResponse ? new NoResponse(message, cause.isEarly) : new RequestError(message);
       // Whatever has dropped this connection, such as a NAT or a failed machine, has also hit the others.
-      if (!request.signal?.aborted) this.#closeIdle();
+      if (!request.signal?.aborted) closeIdle(this.#endpoints);
     }
     if (isTransient(error) && !request.signal?.aborted && this.#current === index) {
       this.#current = (index + 1) % this.#endpoints.length;
     }
     throw error;
   }
+}
 
-  #closeIdle(): void {
-    for (const { options } of this.#endpoints)
-      for (const socket of Object.values(options.agent.freeSockets).flat()) socket?.destroy();
-  }
+/** Returns the error for a response that is not a success. `body` is its JSON object, if any. */
+export function responseError(
+  { url }: Endpoint,
+  status: number,
+  body: Record<string, unknown> | undefined,
+): RequestError {
+  const fallback = status === 413 ? "the request exceeds the size limit of a proxy" : NOT_FROM_NODE;
+  const detail = typeof body?.detail === "string" ? body.detail : fallback;
+  return withCode(new RequestError(`${url} responded with ${status}: ${detail}`, status), body?.code);
 }
 
 /** Returns the error of a call that has run out of time. The deadline can cut the last try short, which must not hide the cause. */
@@ -168,48 +154,6 @@ function finalError(last: RequestError, previous: RequestError | undefined, elap
   // The last try may have taken effect, which a status below 500 would deny.
   const status = cause.status >= 500 ? cause.status : undefined;
   return new RequestError(`${cause.message} (a further try received no response)`, status);
-}
-
-function endpointOf(url: string, caFile: string | undefined): Endpoint {
-  const pool = { keepAlive: true, timeout: IDLE_TIMEOUT_MS, maxSockets: SOCKETS_MAX };
-  const socketPath = /^unix:(?:\/\/)?(.+)$/.exec(url)?.[1];
-  if (socketPath) {
-    return {
-      url,
-      prefix: "",
-      request: http.request,
-      options: { socketPath: shorten(socketPath), agent: new http.Agent(pool) },
-    };
-  }
-  const parsed = URL.canParse(url) ? new URL(url) : undefined;
-  if (parsed?.username || parsed?.password)
-    throw new TypeError("the URL must not contain credentials: set TASKD_BEARER instead");
-  if (parsed?.protocol !== "http:" && parsed?.protocol !== "https:") {
-    throw new TypeError(
-      `invalid URL ${JSON.stringify(url)}: expected http://HOST:PORT, https://HOST:PORT or unix:PATH`,
-    );
-  }
-  const { hostname, port } = urlToHttpOptions(parsed);
-  const secure = parsed.protocol === "https:";
-  const agent = secure ? new https.Agent({ ...pool, ca: caFile && readCa(caFile) }) : new http.Agent(pool);
-  const prefix = parsed.pathname.replace(/\/+$/, "");
-  return { url, prefix, request: secure ? https.request : http.request, options: { hostname, port, agent } };
-}
-
-function readCa(file: string): Buffer {
-  try {
-    return readFileSync(file);
-  } catch (error) {
-    // The error keeps its type and code.
-    (error as Error).message = `cannot load the CA file ${file}: ${messageOf(error)}`;
-    throw error;
-  }
-}
-
-/** Reaches a socket in a deep directory through a descriptor, which stays open, because socket paths are limited to 107 bytes. */
-function shorten(path: string): string {
-  if (Buffer.byteLength(path) <= 107 || process.platform !== "linux") return path;
-  return `/proc/self/fd/${openSync(dirname(path), "r")}/${basename(path)}`;
 }
 
 function exchange(
@@ -257,7 +201,7 @@ function exchange(
   });
 }
 
-function parseObject(text: string): Record<string, unknown> | undefined {
+export function parseObject(text: string): Record<string, unknown> | undefined {
   try {
     return text.startsWith("{") ? (JSON.parse(text) as Record<string, unknown>) : undefined;
   } catch {

@@ -2,14 +2,21 @@
 
 import { checkMembers } from "../backend.js";
 import { detached } from "../context.js";
-import { messageOf, RequestError } from "../errors.js";
-import type { Submission } from "../protocol.js";
+import { messageOf, RequestError, withCode } from "../errors.js";
+import { PAYLOAD_BYTES_MAX, type Submission } from "../protocol.js";
+import { isLarge, REFERENCE_BYTES_MAX } from "../reference.js";
 import { type Caller, isTransient } from "./connection.js";
+import { type Answer, LargePayloads } from "./large-batch.js";
+import type { Transfers } from "./transfers.js";
 
 /** The node's limit on the tasks in a request, including those that it adds for long lists of dependencies. */
 const BATCH_TASKS_MAX = 1000;
 /** Keeps a request well below the node's limit of 4 MiB of payloads, and quick enough to be retried. */
 const BATCH_BYTES_MAX = 2 * 1024 * 1024;
+/**
+ * Bounds the uploads that precede a request, because the cluster limits unsubmitted values in size and age.
+ */
+const BATCH_UPLOAD_BYTES_MAX = 64 * 1024 * 1024;
 /** While this many requests are in flight, further single submissions accumulate into one batch. */
 const REQUESTS_MAX = 4;
 
@@ -21,8 +28,6 @@ const STATUS_OF_KIND: Record<string, number> = {
   no_leader: 503,
   unknown: 504,
 };
-
-type Answer = string | RequestError;
 
 interface Accepted {
   id: string | null;
@@ -37,17 +42,21 @@ interface Queued {
 
 export class Submitter {
   readonly #connection: Caller;
+  readonly #transfers: () => Transfers;
   readonly #timeoutMs: number;
   #queue: Queued[] = [];
   #requests = 0;
 
-  constructor(connection: Caller, timeoutMs: number) {
+  constructor(connection: Caller, transfers: () => Transfers, timeoutMs: number) {
+    this.#transfers = transfers;
     this.#connection = connection;
     this.#timeoutMs = timeoutMs;
   }
 
   /** Submits a task without dependencies, together with others that are submitted concurrently. */
   one(task: Submission): Promise<Answer> {
+    // An upload must not delay the other tasks.
+    if (isLarge(task.payload)) return this.many([task]).then(([answer]) => answer as Answer);
     return new Promise((resolve) => {
       if (this.#queue.push({ task, queuedAt: performance.now(), resolve }) === 1)
         queueMicrotask(() => detached(() => this.#flush()));
@@ -56,6 +65,8 @@ export class Submitter {
 
   /** Submits tasks in order, and stops after a batch in which a task was rejected. */
   async many(tasks: Submission[]): Promise<Answer[]> {
+    const firstLarge = tasks.find(({ payload }) => isLarge(payload));
+    const large = firstLarge && (await LargePayloads.begin(this.#transfers(), firstLarge));
     const answers: Answer[] = [];
     // A task with `key` or `unique` can resolve to an existing task, which its dependents must then refer to.
     const replaced = new Map<string, string>();
@@ -70,7 +81,8 @@ export class Submitter {
         // The node rejects duplicate dependencies.
         batch.push(after ? { ...task, after: [...new Set(after)] } : task);
       }
-      const received = await this.#send(batch).catch((error: unknown) => [asRequestError(error)]);
+      const sent = large ? large.submit(batch, (each) => this.#send(each)) : this.#send(batch);
+      const received = await sent.catch((error: unknown) => [asRequestError(error)]);
       if (batch.length > 1 && received[0] instanceof RequestError && received[0].status === 413) {
         // A proxy limits the size of requests.
         tasksMax = batch.length >> 1;
@@ -134,7 +146,8 @@ export class Submitter {
     return response.tasks.map(({ id, error }, index) => {
       if (id) return id;
       const status = error?.code === "forbidden" ? 403 : (STATUS_OF_KIND[error?.kind ?? ""] ?? 500);
-      return new RequestError(`cannot submit ${tasks[index]?.kind}: ${error?.message}`, status);
+      const message = `cannot submit ${tasks[index]?.kind}: ${error?.message}`;
+      return withCode(new RequestError(message, status), error?.code);
     });
   }
 }
@@ -144,12 +157,17 @@ function batchLength(tasks: Submission[]): number {
   const replaceable = new Set<string>();
   let count = 0;
   let bytes = 0;
+  let uploadBytes = 0;
   for (const [index, { id, payload, after = [], idempotency_key: key, unique }] of tasks.entries()) {
     // The node adds one task for every 64 dependencies, and does so recursively.
     count += 1 + (after.length > 64 ? Math.ceil(after.length / 63) + 1 : 0);
-    bytes += Buffer.byteLength(payload) + 35 * after.length;
+    const payloadBytes = Buffer.byteLength(payload);
+    const isUploaded = payloadBytes > PAYLOAD_BYTES_MAX;
+    if (isUploaded) uploadBytes += payloadBytes;
+    bytes += (isUploaded ? REFERENCE_BYTES_MAX : payloadBytes) + 35 * after.length;
+    const isFull = count > BATCH_TASKS_MAX || bytes > BATCH_BYTES_MAX || uploadBytes > BATCH_UPLOAD_BYTES_MAX;
     const needsAnswer = replaceable.size > 0 && after.some((other) => replaceable.has(other));
-    if (index > 0 && (count > BATCH_TASKS_MAX || bytes > BATCH_BYTES_MAX || needsAnswer)) return index;
+    if (index > 0 && (isFull || needsAnswer)) return index;
     if (key !== undefined || unique !== undefined) replaceable.add(id);
   }
   return tasks.length;

@@ -59,7 +59,7 @@ export class Waiter {
 
   /** Returns the outcomes of the tasks that have finished, as soon as there is one or `waitMs` has passed. */
   async fetch(ids: string[], waitMs: number, signal?: AbortSignal): Promise<TaskResult[]> {
-    const body = JSON.stringify({ ids, wait_ms: waitMs });
+    const body = JSON.stringify({ ids, wait_ms: waitMs, references: true });
     const request = { method: "POST", path: "/v1/tasks/wait", body, waitMs, signal } as const;
     const { tasks, unknown } = await this.#connection.call<{ tasks: TaskResult[]; unknown: string[] }>(
       request,

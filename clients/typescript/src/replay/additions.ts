@@ -1,19 +1,24 @@
 // Collects what one replay adds to a workflow, within the cluster's limits.
 
 import { Fail } from "../errors.js";
-import { OverLimit } from "../json.js";
+import { NoStorage, OverLimit, STORAGE_HINT } from "../json.js";
 import {
   type Cleanup,
   type Decision,
   type History,
   type NewStep,
+  PAYLOAD_BYTES_MAX,
   PUBLISHED_BYTES_MAX,
   PUBLISHED_NAMES_MAX,
   STEPS_MAX,
 } from "../protocol.js";
 
 /** The cluster's limit of 1 MiB, less the room for published values and for the awaited names or the outcome. */
-const ADDITIONS_BYTES_MAX = 700 * 1024;
+export const ADDITIONS_BYTES_MAX = 700 * 1024;
+/** The size of the longest reference that a node creates, as JSON. */
+export const REFERENCE_JSON_BYTES = 432;
+/** The limit for the payloads of a decision in a cluster with storage. */
+const PAYLOADS_BYTES_MAX = 1024 * 1024 * 1024;
 
 /** The only exceeded limit that fails a workflow instead of suspending it. */
 export class TooManySteps extends Fail {}
@@ -29,11 +34,15 @@ export class Additions {
   #requested: { names: string[]; values: [string, string][] } = { names: [], values: [] };
   /** Each decision has all published values, because the cluster may have rejected the previous one. */
   readonly #published = new Map<string, { text: string; bytes: number }>();
+  /** The size of the additions after the worker has replaced as many payloads as it can by references. */
   #bytes = 0;
+  #payloadBytes = 0;
   #stepCount = 0;
+  #hasStorage = false;
 
   /** Adds recorded values. `stepCount` is the number of all recorded steps and cleanups. */
-  extend({ values = {} }: History, stepCount: number): void {
+  extend({ values = {}, has_storage = false }: History, stepCount: number): void {
+    this.#hasStorage = has_storage;
     for (const [name, text] of Object.entries(values)) this.values.set(name, text);
     this.#stepCount = stepCount;
   }
@@ -52,7 +61,7 @@ export class Additions {
     this.#newValues = [];
     this.#cleanups = [];
     this.#steps = [];
-    this.#bytes = 0;
+    this.#bytes = this.#payloadBytes = 0;
     return fields;
   }
 
@@ -73,7 +82,7 @@ export class Additions {
   }
 
   addValue(name: string, text: string): void {
-    this.#charge([name, text]);
+    this.#charge(jsonBytes([name, text]));
     this.addInternalValue(name, text);
   }
 
@@ -91,25 +100,42 @@ export class Additions {
     this.#published.set(name, { text, bytes });
   }
 
-  #chargeStep(entry: object): void {
+  #chargeStep(entry: NewStep | Cleanup): void {
+    const { task } = entry;
+    const bytes = task ? Buffer.byteLength(task.payload) : 0;
+    if (bytes > PAYLOAD_BYTES_MAX && !this.#hasStorage) throw new NoStorage(`${task?.kind}: the payload`);
     if (this.#stepCount >= STEPS_MAX)
       throw new TooManySteps(
         `the workflow exceeds the limit of ${STEPS_MAX} steps: use flow.restart() or children`,
       );
-    this.#charge(entry);
+    if (this.#payloadBytes + bytes > PAYLOADS_BYTES_MAX)
+      throw new OverLimit(
+        "the workflow adds more than 1 GiB of payloads without waiting: start the steps in batches",
+      );
+    if (task && this.#hasStorage) {
+      const inlineBytes = bytes > REFERENCE_JSON_BYTES ? Infinity : jsonBytes(task.payload);
+      const otherBytes = jsonBytes({ ...entry, task: { ...task, payload: "" } }) - '""'.length;
+      this.#charge(otherBytes + Math.min(inlineBytes, REFERENCE_JSON_BYTES));
+    } else {
+      this.#charge(jsonBytes(entry));
+    }
+    this.#payloadBytes += bytes;
     this.#stepCount++;
   }
 
-  #charge(entry: object): void {
-    const bytes = this.#bytes + Buffer.byteLength(JSON.stringify(entry));
-    if (bytes > ADDITIONS_BYTES_MAX) {
+  #charge(bytes: number): void {
+    if (this.#bytes + bytes > ADDITIONS_BYTES_MAX) {
       throw new OverLimit(
         `the workflow adds more than ${ADDITIONS_BYTES_MAX / 1024} KiB of steps and values without waiting: ` +
-          "start the steps in batches, or pass references to large data",
+          `start the steps in batches${this.#hasStorage ? "" : `; ${STORAGE_HINT}`}`,
       );
     }
-    this.#bytes = bytes;
+    this.#bytes += bytes;
   }
+}
+
+export function jsonBytes(value: object | string): number {
+  return Buffer.byteLength(JSON.stringify(value));
 }
 
 /** Describes the limit that published values with these sizes in bytes exceed. */

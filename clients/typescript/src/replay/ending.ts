@@ -6,6 +6,7 @@ import type { Audit } from "./audit.js";
 import type { Branch } from "./branch.js";
 import type { Branches } from "./branches.js";
 import type { Failures } from "./failures.js";
+import type { Unwinding } from "./restart.js";
 import type { Timeline } from "./timeline.js";
 import type { Waits } from "./waits.js";
 
@@ -54,6 +55,13 @@ export function auditSuccess(state: State, restarts: boolean): void {
   audit.checkMessages(readersOfMessages(state), handlers, restarts);
   audit.checkHandlers(handlers, restarts);
   reportIgnoredFailures(state);
+}
+
+/** Warns about the `finally` blocks that a restart may skip, because the function has not exited. */
+export function reportSkippedBlocks({ audit }: State, unwinding: Unwinding, unwinds: boolean): void {
+  if (unwinds) audit.reportNotUnwound("return the restart from the workflow function");
+  else if (unwinding.isAwaited || unwinding.activeCode().length > 0)
+    audit.reportNotUnwound('write `return flow.restart(...)`, and use the edition "0.6"');
 }
 
 /** Returns the signals that code has received, other than as the loser of a race that has started no task since. */

@@ -9,6 +9,9 @@ import { type Additions, TooManySteps } from "./additions.js";
 
 const PREFIX = "taskd:limit:";
 
+/** The errors that the catchable ones stand for. */
+const origins = new WeakMap<LimitExceeded, OverLimit>();
+
 type Entry = [name: string, message: string];
 
 /** The exceeded limits of one replay. */
@@ -50,8 +53,15 @@ export class Limits {
         PREFIX + this.#count++,
         JSON.stringify([name, message] satisfies Entry),
       );
-    return new LimitExceeded(message);
+    const converted = new LimitExceeded(message);
+    origins.set(converted, error);
+    return converted;
   }
+}
+
+/** Returns the error from which a `LimitExceeded` was converted, and any other error unchanged. */
+export function originOf(error: unknown): unknown {
+  return (error instanceof LimitExceeded && origins.get(error)) || error;
 }
 
 /** Returns the `Fail` that an uncaught `LimitExceeded` stands for, and any other error unchanged. */

@@ -49,7 +49,7 @@ export class Lines {
   readonly #writtenCount: number;
 
   constructor(abandoned?: Lines) {
-    this.#writtenCount = abandoned ? abandoned.#newCount : 0;
+    this.#writtenCount = abandoned ? Math.max(abandoned.#newCount, abandoned.#writtenCount) : 0;
   }
 
   /** Returns true if the line must not be written now. */

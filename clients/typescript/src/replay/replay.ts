@@ -8,21 +8,12 @@
 // A replay knows the whole history in advance, however, and a parked function does not. If that knowledge
 // could have changed the course of the function, it is not resumed.
 
-import { type Codec, decode, decodeResult } from "../codec.js";
 import type { RunningReplay } from "../context.js";
 import type { Defaults } from "../edition.js";
-import { describeError, Fail, type LimitExceeded } from "../errors.js";
+import { describeError, type LimitExceeded } from "../errors.js";
 import { TooLarge } from "../json.js";
-import {
-  type Cleanup,
-  type Decision,
-  DEPLOYMENTS_LEVEL,
-  type History,
-  HISTORY_BYTES_MAX,
-  type NewStep,
-  type StepRecord,
-  STEPS_MAX,
-} from "../protocol.js";
+import { type Cleanup, type Decision, DEPLOYMENTS_LEVEL, type History, type NewStep } from "../protocol.js";
+import type { Storage } from "../storage.js";
 import { Additions } from "./additions.js";
 import { Audit } from "./audit.js";
 import type { Branch } from "./branch.js";
@@ -30,14 +21,15 @@ import { Branches } from "./branches.js";
 import { Combinators, interceptCombinators } from "./combinators.js";
 import { Deferral, type EncodedArguments } from "./deferral.js";
 import { differs } from "./digest.js";
-import { auditSuccess, failedOutcome, findBranchError, readSignals } from "./ending.js";
+import { Downloads } from "./downloads.js";
+import { auditSuccess, failedOutcome, findBranchError, readSignals, reportSkippedBlocks } from "./ending.js";
 import { Failures } from "./failures.js";
 import { Limits } from "./limits.js";
 import { Names } from "./names.js";
 import { interceptConsole, Lines, warnOnce } from "./output.js";
 import { AWAITED_RESTART, isRestart, Unwinding } from "./restart.js";
-import { undecodableResult } from "./results.js";
 import { Scope } from "./scope.js";
+import { Sizes } from "./sizes.js";
 import { Timeline } from "./timeline.js";
 import { FOREIGN, type Value, Values } from "./values.js";
 import { type Wait, Waits } from "./waits.js";
@@ -58,7 +50,7 @@ interface Options {
   /** True for `taskd-worker check`. The replay is then strict, and calls no hook or function of a value. */
   readonly isCheck: boolean;
   readonly mayPark: boolean;
-  /** A replay of the same decision that has deferred arguments which it then needed. */
+  /** A replay of the same decision whose result is void. */
   readonly abandoned: Replay | undefined;
 }
 
@@ -77,6 +69,8 @@ export class Replay implements RunningReplay {
   readonly waits: Waits;
   readonly failures = new Failures();
   readonly deferral: Deferral;
+  readonly downloads: Downloads;
+  readonly sizes: Sizes;
   /** The started tasks that are not part of a race. A success waits for them. */
   readonly required = new Set<string>();
   readonly #kind: string;
@@ -94,7 +88,6 @@ export class Replay implements RunningReplay {
   readonly #withheld = new Set<string>();
   /** The number of finished steps from which the function is replayed again, which reveals non-determinism. */
   readonly #replayAt: number;
-  #historyBytes = 0;
   /** False once the function may differ from a replay of a longer history. */
   #isResumable: boolean;
   #hasStarted = false;
@@ -125,6 +118,8 @@ export class Replay implements RunningReplay {
     this.timeline = new Timeline(history);
     this.waits = new Waits(this.timeline);
     this.deferral = new Deferral(additions, !isCheck && !abandoned, (error) => this.abort(error));
+    this.downloads = new Downloads((error) => this.abort(error), abandoned?.downloads);
+    this.sizes = new Sizes(additions, this.timeline, abandoned?.sizes);
     this.#limits = new Limits(additions, defaults.strictReplay);
     this.#lines = new Lines(abandoned && abandoned.#lines);
     this.#values = new Values(
@@ -148,6 +143,11 @@ export class Replay implements RunningReplay {
     return this.#isResumable && !this.waits.hasProvisionalDelay;
   }
 
+  /** True if the decision is void, and needs another replay. */
+  get isAbandoned(): boolean {
+    return this.deferral.isAbandoned || this.downloads.isAbandoned;
+  }
+
   /** Adds the changes to the history of a parked function. Returns false if the function must be discarded. */
   extend(changes: History): boolean {
     const { timeline } = this;
@@ -168,11 +168,17 @@ export class Replay implements RunningReplay {
    * Calls or resumes the function, and returns the decision. Rejects with the error of a bug in the function,
    * and if the replay is abandoned.
    */
-  async decide(call: () => unknown, encode: (result: unknown) => string): Promise<Decision> {
+  async decide(
+    call: () => unknown,
+    encode: (result: unknown) => string,
+    storage?: Storage,
+  ): Promise<Decision> {
     interceptCombinators();
     if (this.#defaults.strictReplay) interceptConsole();
+    this.downloads.storage = storage;
     await this.#drive(call);
-    if (this.deferral.isAbandoned) throw new Error("the replay was abandoned");
+    this.downloads.storage = undefined;
+    if (this.isAbandoned) throw new Error("the replay was abandoned");
     this.#checkBranches();
     const end = this.#end;
     if (end ?? this.#success) this.#isResumable = false;
@@ -199,7 +205,7 @@ export class Replay implements RunningReplay {
 
   /** Runs a part of a flow method, unless the decision is final. The function cannot mistake its errors for those of a step. */
   attempt<T>(operation: () => T): T | undefined {
-    this.#values.interrupt();
+    this.#interrupt();
     if (this.#isIdle) this.#isResumable = false;
     if (this.#unwinding?.isRejected) this.abort(new Error(AWAITED_RESTART));
     try {
@@ -247,8 +253,10 @@ export class Replay implements RunningReplay {
     }
   }
 
-  encodeArguments(encode: () => string): EncodedArguments {
-    return this.deferral.encode(encode, this.timeline.isRepeating);
+  encodeArguments(encode: () => string, subject: string): EncodedArguments {
+    const args = this.deferral.encode(encode, this.timeline.isRepeating);
+    if (typeof args === "string") this.sizes.checkArguments(args, subject);
+    return args;
   }
 
   rejectStep(error: unknown): unknown {
@@ -343,46 +351,14 @@ export class Replay implements RunningReplay {
     return new Promise((resolve) => this.attempt(() => this.waits.add(wait, resolve)));
   }
 
-  /** Returns the JSON result of a delivered step, or throws its error. */
-  result(name: string): unknown {
-    const step = this.timeline.step(name) as StepRecord;
-    const { id, state, result, unavailable } = step;
-    if (state !== "succeeded") throw this.failures.create(step, this.timeline.topicOf(name));
-    if (unavailable)
-      this.abort(
-        new Fail(`the result of the step ${JSON.stringify(name)} is not available (${unavailable})`),
-      );
-    try {
-      return decodeResult(id, result, undefined);
-    } catch (error) {
-      // Released programs can catch this error.
-      this.failures.explain(error, undecodableResult(step, this.id, error));
-      throw error;
-    }
-  }
-
-  /** Applies the codec to the JSON result of a step. */
-  decodeResult(name: string, json: unknown, codec: Codec | undefined): unknown {
-    try {
-      return decode(json, codec);
-    } catch (error) {
-      if (error instanceof Fail) throw error;
-      throw undecodableResult(this.timeline.step(name) as StepRecord, this.id, error);
-    }
-  }
-
   /** Adds the names and the values of a history, or of the changes to it. */
   #learn(history: History): void {
-    const { values = {}, steps = [], forced } = history;
     const unreached = this.#names.record(history);
     const { stepCount } = this.#names;
-    this.audit.expect(forced ? [] : unreached);
+    this.audit.expect(history.forced ? [] : unreached);
     this.additions.extend(history, stepCount);
     this.#limits.extend();
-    for (const text of Object.values(values)) this.#historyBytes += text.length;
-    for (const { result = "" } of steps) this.#historyBytes += result.length;
-    if (2 * stepCount > STEPS_MAX || 2 * this.#historyBytes > HISTORY_BYTES_MAX)
-      warnOnce(`a workflow ${this.#kind} has used half of its 1,000 steps or its 2 MiB of history`);
+    this.sizes.learn(this.#kind, history, stepCount);
   }
 
   async #drive(call: () => unknown): Promise<void> {
@@ -400,7 +376,7 @@ export class Replay implements RunningReplay {
         this.branches.watch(this.#onSettled);
         // The promises that have already settled report that now.
         await Promise.resolve();
-      } while (!this.#end && ((await this.#values.deliverNext()) || this.#advance()));
+      } while (!this.#end && ((await this.#deliverNext()) || this.#advance()));
     } finally {
       stopObserving();
       this.deferral.isDeciding = false;
@@ -408,9 +384,19 @@ export class Replay implements RunningReplay {
     }
   }
 
-  /** Only foreign work can settle a promise of the function during a value's function, or between decisions. */
+  /** Completes the oldest read of a large result, or else the oldest request for a value. */
+  #deliverNext(): Promise<boolean> {
+    return this.downloads.hasNext ? this.downloads.deliverNext() : this.#values.deliverNext();
+  }
+
+  #interrupt(): void {
+    this.downloads.interrupt();
+    this.#values.interrupt();
+  }
+
+  /** Only foreign work can settle a promise during a download or a value's function, or between decisions. */
   readonly #onSettled = (): void => {
-    if (!this.#isIdle) return this.#values.interrupt();
+    if (!this.#isIdle) return this.#interrupt();
     this.#isResumable = false;
     warnOnce(`the workflow ${this.#kind} ${FOREIGN}`);
   };
@@ -532,10 +518,6 @@ export class Replay implements RunningReplay {
     this.audit.reportCancelled(
       [...this.#tasks].filter((name) => !this.timeline.step(name)?.state && !this.#withheld.has(name)),
     );
-    if (this.#hasExited) return;
-    if (this.#defaults.unwindOnRestart)
-      this.audit.reportNotUnwound("return the restart from the workflow function");
-    else if (unwinding.isAwaited || unwinding.activeCode().length > 0)
-      this.audit.reportNotUnwound('write `return flow.restart(...)`, and use the edition "0.6"');
+    if (!this.#hasExited) reportSkippedBlocks(this, unwinding, this.#defaults.unwindOnRestart);
   }
 }

@@ -41,6 +41,11 @@ export class Timeline {
     return this.#finished;
   }
 
+  /** True if the cluster stores large values. */
+  get hasStorage(): boolean {
+    return this.#history.has_storage ?? false;
+  }
+
   /** The number of waits for messages that the function has declared. */
   get receiveCount(): number {
     return this.#receives.size;

@@ -47,7 +47,7 @@ export class Values {
 
   constructor(host: Host, abandoned: Values | undefined) {
     this.#host = host;
-    this.#inherited = abandoned ? abandoned.#calls : [];
+    this.#inherited = abandoned ? [...abandoned.#calls, ...abandoned.#inherited] : [];
   }
 
   request(value: Value): void {

@@ -21,6 +21,7 @@ import type {
   TaskResult,
 } from "../protocol.js";
 import type { Runtime } from "../runtime.js";
+import type { Storage } from "../storage.js";
 import { createStub, type Implementation, type Task } from "../task.js";
 import { type Final, type Role, Run } from "./workflow.js";
 import { type Duration, milliseconds } from "../time.js";
@@ -29,6 +30,9 @@ import { type Duration, milliseconds } from "../time.js";
 const SNOOZES_MAX = 100;
 /** Bounds the wait for a result while other workflows keep sleeping. */
 const TIMERS_MAX = 100_000;
+
+/** Large values stay inline, so nothing is downloaded. */
+const STORAGE: Storage = { download: () => Promise.reject(new RequestError("test mode has no values", 404)) };
 
 /** A task that was submitted in test mode. */
 export interface SubmittedTask {
@@ -444,7 +448,7 @@ export class TestBackend implements Backend, Testing {
     };
     const stub = entry.history ? undefined : this.#stubs.get(kind);
     const { outcome, result, decision, error, permanent, snoozed, retry_after_ms } =
-      await this.#runtime.execute(start, { signal, report }, stub);
+      await this.#runtime.execute(start, { signal, report, storage: STORAGE }, stub);
     entry.running = undefined;
     entry.progress = {};
     if (signal.aborted) this.#finish(entry, { state: "cancelled" });

@@ -5,11 +5,14 @@ import {
   type Cleanup,
   type Decision,
   type History,
+  HISTORY_BYTES_MAX,
   INSTANTS_LEVEL,
   type NewStep,
+  PAYLOAD_BYTES_MAX,
   type StepRecord,
   type TaskResult,
 } from "../protocol.js";
+import { REFERENCE_BYTES_MAX } from "../reference.js";
 import type { Arrival, Inbox } from "./inbox.js";
 
 // The cluster's charges for an entry of the history, and for an error.
@@ -47,6 +50,7 @@ export class Journal {
     return {
       run,
       level: INSTANTS_LEVEL,
+      has_storage: true,
       version: this.#version,
       seen: this.#seen,
       started_ms: this.#startedMs,
@@ -67,7 +71,8 @@ export class Journal {
       this.bytes += entryBytes(name, text);
     }
     this.cleanups.push(...cleanups);
-    for (const { name, task } of cleanups) this.bytes += entryBytes(name, task.payload);
+    for (const { name, task } of cleanups)
+      this.bytes += entryBytes(name, "") + this.#storedBytes(task.payload);
   }
 
   add(step: NewStep): StepRecord {
@@ -93,7 +98,11 @@ export class Journal {
     });
     this.unfinished.delete(name);
     if (state === "timed_out" && this.#topics.has(name)) this.#timeouts.push(name);
-    this.bytes += state === "succeeded" ? Buffer.byteLength(result ?? "") : ERROR_BYTES;
+    if (state !== "succeeded") this.bytes += ERROR_BYTES;
+    // Only signals and messages have their own sequence, and they are always inline.
+    else
+      this.bytes +=
+        sequence === undefined ? this.#storedBytes(result ?? "") : Buffer.byteLength(result ?? "");
   }
 
   /** Ends a wait whose time has passed, as soon as its topic has no unread message. */
@@ -145,6 +154,13 @@ export class Journal {
     this.finished.delete(name);
     this.bytes -= ERROR_BYTES + entryBytes(name, "message");
     return true;
+  }
+
+  /** Returns the size of a payload or a result in the history, where a reference can replace it. */
+  #storedBytes(text: string): number {
+    const bytes = Buffer.byteLength(text);
+    const isUploaded = bytes > PAYLOAD_BYTES_MAX || this.bytes + bytes > HISTORY_BYTES_MAX;
+    return isUploaded ? Math.min(bytes, REFERENCE_BYTES_MAX) : bytes;
   }
 
   #finishOverdue(): void {

@@ -20,6 +20,10 @@ import { milliseconds } from "../time.js";
 
 /** The cluster's limit for the number of a workflow's ancestors. */
 const DEPTH_MAX = 8;
+/**
+ * The room that a cluster with storage adds to a full history, for references, errors, values and messages.
+ */
+const HISTORY_RESERVE_BYTES = 1024 * 1024;
 
 /**
  * The final state of a task, a gate or a workflow.
@@ -189,8 +193,8 @@ export class Run {
   #resume(): void {
     if (!this.#wait) return;
     const isReady = this.#journal.satisfy(this.#wait);
-    if (this.#journal.bytes > HISTORY_BYTES_MAX) {
-      const message = "the workflow exceeds the limit of 2 MiB of history: return references to large data";
+    if (this.#journal.bytes > HISTORY_BYTES_MAX + HISTORY_RESERVE_BYTES) {
+      const message = "the workflow exceeds the limit of 2 MiB of history: use flow.restart() or children";
       this.stop({ state: "failed", error: { message } });
     } else if (isReady) {
       this.#decide();

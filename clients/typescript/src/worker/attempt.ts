@@ -4,6 +4,9 @@ import { clip, tail } from "../json.js";
 import { traceparentOf } from "../payload.js";
 import { type End, LOG_BYTES_MAX, type Outcome, type Start, type StopReason } from "../protocol.js";
 import type { LostSpan } from "../span.js";
+import type { Timeouts } from "./timeouts.js";
+
+const OLD_PROCESS_DELAY_MS = 1000;
 
 export interface Attempt {
   start: Start;
@@ -25,8 +28,15 @@ export interface Attempt {
   awaitsExit?: boolean;
   /** The end of the grace period, according to `performance.now`. */
   killAt?: number;
+  timeouts?: Timeouts | undefined;
   /** Functions that cancel the attempt's timers. */
-  timers: Partial<Record<"run" | "progress" | "probe" | "kill" | "hold", () => void>>;
+  timers: Partial<Record<"probe" | "kill" | "hold", () => void>>;
+}
+
+/** Returns the end of an attempt that needs a process with a newer version of the SDK. */
+export function declineReferences({ attempt }: Start): End {
+  const error = { message: "the task has large values, which require the app to use taskd-worker 0.7" };
+  return { attempt, outcome: "declined", retry_after_ms: OLD_PROCESS_DELAY_MS, error };
 }
 
 export function isTimeout(outcome: Outcome["outcome"]): boolean {
@@ -92,7 +102,11 @@ export function lostSpanOf(record: Attempt, natural: Outcome): LostSpan | undefi
 
 export function outcomeOf({ startedMs, stop, blocked, held }: Attempt, natural: Outcome): Outcome {
   if (held) return held;
-  if (startedMs === undefined) return { outcome: "declined" };
+  if (startedMs === undefined) {
+    // Before the start, only a failed download has one of these outcomes.
+    const isDownloadFailure = !stop && (natural.outcome === "failed" || natural.outcome === "declined");
+    return isDownloadFailure ? natural : { outcome: "declined" };
+  }
   if (!stop) return natural;
   // A handler that was told to stop may have returned early, so its result does not count.
   if (!blocked) return { outcome: stop, isolate: natural.isolate };

@@ -4,10 +4,16 @@ import { dirname, sep } from "node:path";
 import { fileURLToPath } from "node:url";
 
 import { Connection, NOT_FROM_NODE } from "../client/connection.js";
+import { Transfers } from "../client/transfers.js";
 import { messageOf, RequestError } from "../errors.js";
 import type { RemoteError, Start } from "../protocol.js";
+import { hasReference } from "../reference.js";
+import { DOWNLOAD_FAILED, downloadInputs } from "../storage.js";
+import { Downloader } from "./downloader.js";
+import { cacheBytesMax } from "./histories.js";
 import { loadApp } from "./load.js";
 import { exitAfter } from "./time-limit.js";
+import { ValueCache } from "./value-cache.js";
 
 /** The exit code if a workflow may have been missed. */
 export const UNCHECKED = 2;
@@ -36,9 +42,10 @@ interface Page {
 export async function check(target: string): Promise<number> {
   const print = takeOver(process.stdout);
   const runtime = await loadApp(target);
-  const { name, versions = {}, settings } = runtime.describe();
+  const { name, versions = {}, settings, hasLargeValues } = runtime.describe();
   if (!runtime.check) throw new Error("check requires the app to use taskd-worker 0.6");
   const connection = new Connection(settings);
+  const transfers = new Transfers(settings);
   const printError = takeOver(process.stderr);
   const counts = { compatible: 0, incompatible: 0, skipped: 0, unreadable: 0 };
   let isComplete = true;
@@ -46,6 +53,23 @@ export async function check(target: string): Promise<number> {
   async function reportGap(message: string): Promise<void> {
     isComplete = false;
     await printError(`taskd-worker: ${message}`);
+  }
+
+  /** Resolves to the problem of a workflow. Rejects if one of its values cannot be downloaded. */
+  async function replay(id: string, start: Start): Promise<RemoteError | undefined> {
+    const downloader = new Downloader(
+      () => transfers,
+      new ValueCache(cacheBytesMax()),
+      () => undefined,
+    );
+    await downloadInputs(start, downloader);
+    const message = `taskd-worker: the replay of ${id} ${start.kind} did not finish within one minute`;
+    const limit = { ms: REPLAY_MS, message, code: UNCHECKED };
+    const problem = await exitAfter(limit, (exempt) =>
+      runtime.check?.(start, { download: (reference) => exempt(() => downloader.download(reference)) }),
+    );
+    if (problem?.type === DOWNLOAD_FAILED) throw new Error(problem.message);
+    return problem;
   }
 
   async function classify({ id, spec: { kind }, state }: Listed): Promise<keyof typeof counts> {
@@ -56,13 +80,19 @@ export async function check(target: string): Promise<number> {
     }
     const start = await fetchReplay(connection, id);
     if (!start) return "skipped";
-    if (start instanceof RequestError) {
-      await reportGap(`cannot read ${id} ${kind}${counts.unreadable > 0 ? "" : `: ${start.message}`}`);
+    const reportUnreadable = async (error: unknown): Promise<"unreadable"> => {
+      await reportGap(`cannot read ${id} ${kind}${counts.unreadable > 0 ? "" : `: ${messageOf(error)}`}`);
       return "unreadable";
+    };
+    if (start instanceof RequestError) return reportUnreadable(start);
+    if (!hasLargeValues && hasReference(start))
+      return reportUnreadable("it has large values, which require the app to use taskd-worker 0.7");
+    let problem: RemoteError | undefined;
+    try {
+      problem = await replay(id, start);
+    } catch (error) {
+      return reportUnreadable(error);
     }
-    const message = `taskd-worker: the replay of ${id} ${kind} did not finish within one minute`;
-    const limit = { ms: REPLAY_MS, message, code: UNCHECKED };
-    const problem = await exitAfter(limit, () => runtime.check?.(start));
     if (!problem) return "compatible";
     await print(`${id} ${kind}: ${summarize(problem)}`);
     return "incompatible";

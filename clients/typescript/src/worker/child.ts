@@ -7,28 +7,43 @@ import { Socket } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
 
+import { Transfers } from "../client/transfers.js";
 import { describeError } from "../errors.js";
 import type { Controls } from "../execute.js";
 import { attemptKey, type Outcome, type Report, type StopReason } from "../protocol.js";
+import { hasLargeInput } from "../reference.js";
 import type { Runtime } from "../runtime.js";
 import { captureError, captureIncident } from "../sentry.js";
 import { recordLostSpan } from "../span.js";
+import { type DownloadFailed, downloadInputs } from "../storage.js";
 import { Activity } from "./activity.js";
 import { Addons } from "./addons.js";
 import { mayOverlap } from "./attempt.js";
 import { captureOutput } from "./capture.js";
 import { Decisions } from "./decisions.js";
+import { Downloader } from "./downloader.js";
 import { cacheBytesMax } from "./histories.js";
 import { LoadError, loadApp } from "./load.js";
 import { renewed } from "./maps.js";
-import { type Command, type Event, FD, formatEvent, HEARTBEAT_MS, PROBE, readMessages } from "./messages.js";
+import {
+  type Command,
+  type Event,
+  FD,
+  formatEvent,
+  HEARTBEAT_MS,
+  PROBE,
+  readMessages,
+  UPLOADS,
+} from "./messages.js";
 import { collectPromises, promisesOf, releasePromises, trackCombinators, trackPromises } from "./promises.js";
 import { disableUnusedHook, OWN_RESOURCE, releaseRequests, requestsOf, trackRequests } from "./requests.js";
 import { hasSubprocesses, SUBPROCESS_CHECK_MS } from "./subprocesses.js";
 import { killGroup } from "./system.js";
 import { flushTelemetry, flushTelemetrySoon } from "./telemetry.js";
 import { watchTerminal } from "./terminal.js";
+import { extractLarge } from "./texts.js";
 import { Threads } from "./threads.js";
+import { ValueCache } from "./value-cache.js";
 import { currentWork, type Finish, followContext, type Work } from "./work.js";
 
 /** An unchanged progress report is repeated at most this often, so that a handler can report from a tight loop. */
@@ -47,13 +62,18 @@ const ABORT_REASONS: Record<StopReason, [message: string, name: string]> = {
   no_progress: ["the attempt exceeded its progress timeout", "TimeoutError"],
 };
 
-const [, , target = "", devUrl, memoryLimit] = process.argv;
+const [, , target = "", devUrl, memoryLimit, supervisorFeature] = process.argv;
 const memoryBytesMax = Number(memoryLimit);
 /** Set by the end of the first attempt, so that a limit below the size of the app cannot prevent all work. */
 let checksMemory = false;
 let lingers = false;
 
 const decisions = new Decisions(cacheBytesMax());
+const values = new ValueCache(cacheBytesMax());
+/**
+ * Set if both the supervisor and the app support large values. A reload can change the version of either SDK.
+ */
+let useTransfers: (() => Transfers) | undefined;
 
 let attempts = new Map<string, Attempt>();
 /** Keeps the controller of a settled handler alive for as long as its signal. */
@@ -69,6 +89,7 @@ let isWriting = false;
 class Attempt implements Controls {
   readonly key: string;
   readonly start: Work;
+  readonly storage: Downloader | undefined;
   readonly #olderThreads: string[] | undefined;
   /** The context for abort listeners, which can start further work, such as deleting a file. */
   #scope: AsyncResource | undefined;
@@ -84,6 +105,11 @@ class Attempt implements Controls {
     this.#olderThreads = olderThreads;
     this.key = attemptKey(start.attempt);
     this.start = start;
+    this.storage =
+      useTransfers &&
+      new Downloader(useTransfers, start.workflow && values, (isRunning) =>
+        emit({ type: "download", key: this.key, isRunning }),
+      );
     trackPromises(start);
   }
 
@@ -109,6 +135,7 @@ class Attempt implements Controls {
     const abort = (): void => controller.abort(new DOMException(...ABORT_REASONS[reason]));
     if (this.#scope) this.#scope.runInAsyncScope(abort);
     else abort();
+    this.storage?.abort();
   }
 
   #useController(): AbortController {
@@ -131,6 +158,7 @@ class Attempt implements Controls {
   settle(outcome: Outcome): void {
     const { start, isAborted } = this;
     this.#stopListener = undefined;
+    if (this.storage && (!start.workflow || start.workflow.has_storage)) this.#sendLarge(outcome);
     if (!isAborted && !mayOverlap(start, outcome)) return this.end(outcome);
     const finish = isAborted ? "stopped" : outcome.outcome === "succeeded" ? "returned" : "threw";
     if (this.#spawnedAt(finish) === undefined && !this.#mayRun(finish)) return this.end(outcome);
@@ -141,6 +169,12 @@ class Attempt implements Controls {
       this.#controller = undefined;
     }
     void this.#awaitLeftovers(finish).then(() => this.end(outcome));
+  }
+
+  /** Moves the large texts out of the outcome. The supervisor discards the outcome of a stopped attempt. */
+  #sendLarge(outcome: Outcome): void {
+    for (const { position, value } of extractLarge(outcome))
+      if (!this.isAborted) emit({ type: "value", key: this.key, position, text: value });
   }
 
   /** The supervisor terminates the process if this takes too long. */
@@ -211,7 +245,7 @@ function emit(event?: Event): void {
   try {
     const length = Buffer.byteLength(text);
     let offset = writeSync(FD.events, text);
-    while (offset < length) offset += writeSync(FD.events, Buffer.from(text), offset);
+    for (let bytes; offset < length;) offset += writeSync(FD.events, (bytes ??= Buffer.from(text)), offset);
   } catch {
     die();
   }
@@ -256,6 +290,17 @@ function run(runtime: Runtime, attempt: Attempt, isLast: boolean): void {
   activity.running = 0;
 }
 
+/** Downloads the payload and the inputs, and then runs the attempt. Its timeouts begin with its handler. */
+async function prepare(runtime: Runtime, attempt: Attempt, storage: Downloader): Promise<void> {
+  try {
+    await downloadInputs(attempt.start, storage);
+  } catch (error) {
+    storage.abort();
+    return attempt.end((error as DownloadFailed).outcomeFor(attempt.start));
+  }
+  setImmediate(run, runtime, attempt, true);
+}
+
 /** Waits until only the worker's own handles keep the process alive, for at most `LINGER_MS`. */
 async function linger(commands: Socket): Promise<void> {
   commands.unref();
@@ -282,11 +327,13 @@ async function exit(runtime: Runtime, commands: Socket): Promise<void> {
 function obey(runtime: Runtime, commands: Socket, command: Command): void {
   if (command.type === "start") {
     const olderThreads = addons.snapshot();
+    const last = command.starts.findLast((start) => !hasLargeInput(start));
     for (const start of command.starts) {
       const attempt = new Attempt(start, olderThreads);
       attempts.set(attempt.key, attempt);
+      if (attempt.storage && hasLargeInput(start)) void prepare(runtime, attempt, attempt.storage);
       // In its own callback, a quick handler ends before the next one can block the loop.
-      setImmediate(run, runtime, attempt, start === command.starts.at(-1));
+      else setImmediate(run, runtime, attempt, start === last);
     }
   } else if (command.type === "abort") {
     attempts.get(command.key)?.abort(command.reason);
@@ -325,6 +372,9 @@ try {
   await runtime.startUp();
   const description = runtime.describe();
   if (description.kinds.length === 0) throw new LoadError("the app defines no tasks");
+  description.hasTransfers = description.hasLargeValues && supervisorFeature === UPLOADS;
+  let transfers: Transfers | undefined;
+  if (description.hasTransfers) useTransfers = () => (transfers ??= new Transfers(description.settings));
   if (description.captureLogs)
     captureOutput((text) => {
       const key = currentKey();
@@ -343,6 +393,7 @@ try {
     activity.running = 0;
     disableUnusedHook();
     decisions.expire(performance.now());
+    values.expire(performance.now());
     attempts = renewed(attempts);
   }, HEARTBEAT_MS).unref();
   watchdog.unref();

@@ -14,12 +14,18 @@ const STEP_BYTES = 2000;
 export class Decisions {
   readonly #histories: Histories;
   readonly #isEnabled: boolean;
+  /**
+   * The most that a function is charged for large results. It may have discarded them, and a replay downloads
+   * them again.
+   */
+  readonly #resultBytesMax: number;
   /** By the ID of the workflow, oldest first. */
   readonly #functions = new Map<string, { parked: object; parkedAt: number }>();
 
   constructor(bytesMax: number) {
     this.#histories = new Histories(bytesMax, (run) => this.#functions.delete(run));
     this.#isEnabled = bytesMax > 0;
+    this.#resultBytesMax = bytesMax / 4;
   }
 
   /** Runs a decision. The supervisor sends only the changes to a history that this process retains. */
@@ -36,7 +42,8 @@ export class Decisions {
     const outcome = await runtime.execute(start, controls, undefined, this.#isEnabled ? parking : undefined);
     if (!isWaiting(outcome)) return outcome;
     if (parking.parked && !controls.isAborted) {
-      const functionBytes = inputBytes(start) + STEP_BYTES * history.finishedCount;
+      const resultBytes = Math.min(history.referencedBytes, this.#resultBytesMax);
+      const functionBytes = inputBytes(start) + resultBytes + STEP_BYTES * history.finishedCount;
       if (this.#histories.retain(history, functionBytes)) this.#park(history.run, parking.parked);
     } else if (history.cursor !== undefined) {
       this.#histories.retain(history);

@@ -2,6 +2,7 @@
 
 import type { End, Start } from "../protocol.js";
 import type { Incident } from "../sentry.js";
+import { DOWNLOAD_FAILED } from "../storage.js";
 import { isFailure } from "./attempt.js";
 import { isLogged, log } from "./log.js";
 
@@ -26,6 +27,8 @@ export class Failures {
     if (isLogged("debug")) log("debug", `${kind} ${key}: ${end.snoozed ? "snoozed" : outcome}`);
     if (end.isolate && this.#suspects.add(attempt.task).size > SUSPECTS_MAX)
       this.#suspects.delete(this.#suspects.keys().next().value as string);
+    if (outcome === "declined" && error?.type === DOWNLOAD_FAILED)
+      log("warning", `${kind} ${key} is postponed: ${error.message}`);
     if (!isFailure(end)) return;
     const details =
       error?.type === "Retry" ? `Retry: ${error.message}` : (error?.traceback ?? error?.message);

@@ -23,6 +23,8 @@ interface Running {
 /** The part of a request that describes attempts. */
 export interface Statement {
   holding: AttemptId[];
+  /** The attempts in `holding` that only transfer values. */
+  transferring: AttemptId[];
   reports: [key: string, running: Running][];
   /** The ends, as JSON. */
   ends: [key: string, json: string][];
@@ -33,6 +35,7 @@ export class Ledger {
   /** An entry is replaced on every change, so that its identity shows whether the leader has the latest report. */
   #running = new Map<string, Running>();
   readonly #unreported = new Set<string>();
+  readonly #transferring = new Set<string>();
   #ends = new Map<string, { attempt: AttemptId; json: string; size: number }>();
   /** The number of times in a row that a request has proved too large. Each divides the limits by 4. */
   #shrinks = 0;
@@ -76,8 +79,24 @@ export class Ledger {
     this.#unreported.add(key);
   }
 
+  setTransferring(key: string, isTransferring: boolean): void {
+    if (isTransferring && this.#running.has(key)) this.#transferring.add(key);
+    else this.#transferring.delete(key);
+  }
+
+  /** Takes back an unacknowledged end, whose attempt then counts as transferring. */
+  reopen(key: string): End | undefined {
+    const end = this.#ends.get(key);
+    if (!end) return undefined;
+    this.#ends.delete(key);
+    this.accept(key, end.attempt);
+    this.#transferring.add(key);
+    return JSON.parse(end.json) as End;
+  }
+
   end(key: string, end: End): void {
     this.#running.delete(key);
+    this.#transferring.delete(key);
     this.#unreported.delete(key);
     const json = serialize(end);
     this.#ends.set(key, { attempt: end.attempt, json, size: Buffer.byteLength(json) });
@@ -115,6 +134,7 @@ export class Ledger {
     this.#withholdsEnds = false;
     const statement: Statement = {
       holding: Array.from(this.#running.values(), ({ attempt }) => attempt),
+      transferring: Array.from(this.#transferring, (key) => (this.#running.get(key) as Running).attempt),
       reports: [],
       ends: [],
       endsBytes: 0,

@@ -3,6 +3,7 @@
 import { isDeepStrictEqual } from "node:util";
 
 import type { History, StepRecord } from "../protocol.js";
+import { parseReference } from "../reference.js";
 
 /** The estimated size of a step, a value or a cleanup, without its name and its content. */
 const ITEM_BYTES = 250;
@@ -11,6 +12,8 @@ const ITEM_BYTES = 250;
 export class MergedHistory {
   /** The estimated size in memory. */
   bytes = ITEM_BYTES;
+  /** The size of the results that references replace. */
+  referencedBytes = 0;
   /** The fields that each decision receives in full. */
   #latest: History;
   readonly #values = new Map<string, string>();
@@ -47,6 +50,7 @@ export class MergedHistory {
       const { name, state, result = "", error } = step;
       if (!this.#unfinished.delete(name)) this.bytes += ITEM_BYTES + name.length;
       this.bytes += result.length + (error?.message.length ?? 0);
+      this.referencedBytes += parseReference(result)?.bytes ?? 0;
       if (state) this.#finished.push(step);
       else this.#unfinished.set(name, step);
     }

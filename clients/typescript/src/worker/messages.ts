@@ -34,7 +34,16 @@ export type Probe = "sample" | "identify" | "close";
 /** The name of the registered symbol under which the main thread provides the function that responds to a probe. */
 export const PROBE = "taskd-worker.probe";
 
+/** The argument with which a supervisor that uploads values starts a handler process. */
+export const UPLOADS = "uploads";
+
+export type TransferEvent =
+  | { type: "download"; key: string; isRunning: boolean }
+  /** A large text of the outcome that follows, with its position in `textsOf`. */
+  | { type: "value"; key: string; position: number; text: string };
+
 export type Event =
+  | TransferEvent
   | { type: "ready"; description: Description }
   | { type: "crash"; message: string; details: string }
   | { type: "retire"; reason: string }
@@ -48,9 +57,13 @@ export type Event =
   | { type: "held"; key: string; outcome: Outcome }
   | { type: "end"; key: string; outcome: Outcome };
 
-/** Returns `+KEY` for a start, `=KEY RESULT` for a success, and otherwise JSON. A result is JSON text without line breaks. */
+/**
+ * Returns `+KEY` for a start, `=KEY RESULT` for a success, `*KEY POSITION TEXT` for a value, and otherwise
+ * JSON. A result and a value are JSON text without line breaks.
+ */
 export function formatEvent(event: Event): string {
   if (event.type === "started") return `+${event.key}\n`;
+  if (event.type === "value") return `*${event.key} ${event.position} ${event.text}\n`;
   if (event.type === "end" && event.outcome.outcome === "succeeded" && !event.outcome.decision)
     return `=${event.key} ${event.outcome.result ?? ""}\n`;
   return `${JSON.stringify(event)}\n`;
@@ -58,6 +71,10 @@ export function formatEvent(event: Event): string {
 
 export function parseEvent(line: string): Event {
   if (line[0] === "+") return { type: "started", key: line.slice(1) };
+  if (line[0] === "*") {
+    const [head = "", key = "", position] = /^\*(\S+) (\d+) /.exec(line.slice(0, 100)) ?? [];
+    return { type: "value", key, position: Number(position), text: line.slice(head.length) };
+  }
   if (line[0] !== "=") return JSON.parse(line) as Event;
   const space = line.indexOf(" ");
   const result = line.slice(space + 1) || undefined;

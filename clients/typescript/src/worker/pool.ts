@@ -14,6 +14,7 @@ import { Histories, historyMissing, isWaiting, merge } from "./histories.js";
 import { Isolation } from "./isolation.js";
 import { log } from "./log.js";
 import type { MergedHistory } from "./merged-history.js";
+import type { TransferEvent } from "./messages.js";
 import type { HandlerProcess } from "./process.js";
 import { type PoolOptions, Processes } from "./processes.js";
 import { type Offer, Slots } from "./slots.js";
@@ -25,13 +26,17 @@ const CHECK_MS = 100;
 
 export interface PoolListener {
   report(key: string, report: Report): void;
-  end(key: string, end: End): void;
+  transfer(event: TransferEvent): void;
+  /** `start` is set if the attempt was assigned to a process. */
+  end(key: string, end: End, start?: Start): void;
   /** The number of slots or the versions may have changed. */
   resize(): void;
 }
 
 export class Pool {
   listener: PoolListener | undefined;
+  /** True if all processes that accept attempts transfer large values. */
+  hasTransfers = false;
   readonly #options: PoolOptions;
   readonly #processes: Processes;
   readonly #isolation: Isolation;
@@ -55,10 +60,11 @@ export class Pool {
     this.#slots = new Slots(options.processes, options.concurrency);
     this.#processes = new Processes(options, {
       report: (key, report) => this.listener?.report(key, report),
+      transfer: (event) => this.listener?.transfer(event),
       end: (key, end, start) => {
         this.#failures.record(key, end, start);
         if (start.workflow && isWaiting(end)) this.#retain(start, end.decision as Decision);
-        this.listener?.end(key, end);
+        this.listener?.end(key, end, start);
       },
       change: () => this.#reconcile(),
     });
@@ -243,6 +249,7 @@ export class Pool {
   #updateVersions(): void {
     const active = [...this.#processes.active("shared"), ...this.#processes.active("isolated")];
     const loaded = active.flatMap(({ versions }) => (versions ? [versions] : []));
+    if (loaded.length > 0) this.hasTransfers = active.every((each) => each.hasTransfers || !each.versions);
     const versions = lowestVersions(loaded);
     if (loaded.length > 0 && !isDeepStrictEqual(versions, this.#versions)) this.#versions = versions;
   }

@@ -1,9 +1,8 @@
 // The supervisor's side of one handler process.
 
-import { type ChildProcess, spawn } from "node:child_process";
+import type { ChildProcess } from "node:child_process";
 import type { Duplex } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 
 import {
   type End,
@@ -13,6 +12,7 @@ import {
   type Start,
   type StopReason,
 } from "../protocol.js";
+import { hasReference } from "../reference.js";
 import type { Description } from "../runtime.js";
 import type { Incident } from "../sentry.js";
 import type { LostSpan } from "../span.js";
@@ -20,6 +20,7 @@ import { startTimer } from "../time.js";
 import { type Snapshot, ticketOf } from "./activity.js";
 import {
   type Attempt,
+  declineReferences,
   endOf,
   isTimeout,
   lostSpanOf,
@@ -36,10 +37,13 @@ import {
   HEARTBEAT_MS,
   parseEvent,
   readMessages,
+  type TransferEvent,
   type WatchdogCommand,
 } from "./messages.js";
+import { type ProcessOptions, spawnHandler } from "./spawn.js";
 import { hasSubprocesses, SUBPROCESS_CHECK_MS } from "./subprocesses.js";
 import { killGroup, leaseClockMs } from "./system.js";
+import { Timeouts } from "./timeouts.js";
 
 /** An event loop that has not processed an abort after this time counts as blocked. */
 const BLOCKED_MS = 250;
@@ -56,21 +60,6 @@ const DRAIN_MS = 300_000;
 const LEFTOVERS_MS = 300_000;
 const LEFTOVERS_HINT = "await it, or start permanent helpers in onStartup";
 
-export interface ProcessOptions {
-  /** `FILE` or `FILE:EXPORT`. */
-  target: string;
-  /** Options for Node.js, such as loaders. */
-  execArgv: string[];
-  killGraceMs: number;
-  /** Also the time that the shutdown hooks of a retired process have. */
-  shutdownTimeoutMs: number;
-  /** The limits at which a process is replaced. */
-  tasksMax: number;
-  memoryBytesMax: number;
-  /** The URL of the development node, if the worker must use it. */
-  devUrl?: string;
-}
-
 export interface Exit {
   /** True if the supervisor ended the process. */
   intended: boolean;
@@ -84,6 +73,7 @@ export interface Exit {
 export interface ProcessListener {
   ready(description: Description): void;
   report(key: string, report: Report): void;
+  transfer(event: TransferEvent): void;
   /** No code of the attempt is running any more. */
   end(key: string, end: End, start: Start): void;
   /** The process has stopped or resumed accepting attempts, or responding. */
@@ -96,6 +86,8 @@ export class HandlerProcess {
   readonly closed: Promise<void>;
   /** The versions of the workflows that the process has loaded. Unset while it starts. */
   versions: Description["versions"];
+  /** True if the process has loaded an SDK that transfers large values. */
+  hasTransfers = false;
   /** The number of decisions among the attempts. */
   decisions = 0;
   readonly #child: ChildProcess;
@@ -129,28 +121,12 @@ export class HandlerProcess {
   #killed: Outcome | undefined;
   #crash: { message: string; details: string } | undefined;
 
-  constructor(
-    {
-      target,
-      execArgv,
-      killGraceMs,
-      shutdownTimeoutMs,
-      tasksMax,
-      memoryBytesMax,
-      devUrl = "",
-    }: ProcessOptions,
-    listener: ProcessListener,
-  ) {
+  constructor(options: ProcessOptions, listener: ProcessListener) {
     this.#listener = listener;
-    this.#killGraceMs = killGraceMs;
-    this.#shutdownTimeoutMs = shutdownTimeoutMs;
-    this.#tasksMax = tasksMax;
-    const script = fileURLToPath(new URL("./child.js", import.meta.url));
-    // `detached` creates a process group, which lets one signal reach the subprocesses of handlers.
-    const child = spawn(process.execPath, [...execArgv, script, target, devUrl, String(memoryBytesMax)], {
-      detached: true,
-      stdio: ["ignore", "inherit", "inherit", "pipe", "pipe", "pipe"],
-    });
+    this.#killGraceMs = options.killGraceMs;
+    this.#shutdownTimeoutMs = options.shutdownTimeoutMs;
+    this.#tasksMax = options.tasksMax;
+    const child = spawnHandler(options);
     this.#child = child;
     // A broken pipe means that the process has died, which `close` reports.
     for (const fd of Object.values(FD)) this.#pipe(fd)?.on("error", () => undefined);
@@ -224,6 +200,8 @@ export class HandlerProcess {
   }
 
   start(key: string, start: Start): void {
+    if (!this.hasTransfers && hasReference(start))
+      return this.#listener.end(key, declineReferences(start), start);
     this.#attempts.set(key, { start, timers: {} });
     if (start.workflow) this.decisions++;
     if (++this.#assigned >= this.#tasksMax) this.retire();
@@ -425,6 +403,7 @@ export class HandlerProcess {
       this.#state = "ready";
       this.#readyAt = leaseClockMs();
       this.versions = event.description.versions ?? {};
+      this.hasTransfers = event.description.hasTransfers ?? false;
       this.#hasSpans = event.description.hasSpans ?? false;
       return this.#listener.ready(event.description);
     }
@@ -434,7 +413,12 @@ export class HandlerProcess {
     }
     if (event.type === "retire") return this.#replace(event.reason);
     // A series of synchronous handlers delays the heartbeat, but makes progress.
-    if (event.type === "heartbeat" || event.type === "started" || event.type === "end") {
+    if (
+      event.type === "heartbeat" ||
+      event.type === "started" ||
+      event.type === "end" ||
+      event.type === "value"
+    ) {
       const { isResponsive } = this;
       this.#missedHeartbeats = 0;
       if (!isResponsive) this.#listener.change();
@@ -456,6 +440,8 @@ export class HandlerProcess {
     const attempt = this.#attempts.get(key);
     // A handler can leave a timer behind that reports progress after the end.
     if (!attempt) return;
+    if (event.type === "download") attempt.timeouts?.[event.isRunning ? "pause" : "resume"]();
+    if (event.type === "download" || event.type === "value") return this.#listener.transfer(event);
     if (event.type === "log") {
       attempt.log = ((attempt.log ?? "") + event.text).slice(-LOG_BYTES_MAX);
       return;
@@ -481,18 +467,15 @@ export class HandlerProcess {
       else this.#finish(key, attempt, event.outcome);
       return;
     }
-    const { run_timeout_ms: runMs, progress_timeout_ms: progressMs } = attempt.start;
     if (event.type === "started") {
       attempt.startedMs = Date.now();
       attempt.ticket = ticketOf(++this.#started);
-      if (runMs !== undefined) attempt.timers.run = startTimer(runMs, () => this.stop(key, "timed_out"));
+      attempt.timeouts = Timeouts.start(attempt.start, (reason) => this.stop(key, reason));
     } else {
       attempt.checkpoint = event.report.checkpoint ?? attempt.checkpoint;
+      attempt.timeouts?.noteProgress();
       this.#listener.report(key, event.report);
     }
-    attempt.timers.progress?.();
-    if (progressMs !== undefined && !attempt.held)
-      attempt.timers.progress = startTimer(progressMs, () => this.stop(key, "no_progress"));
   }
 
   /**
@@ -519,8 +502,7 @@ export class HandlerProcess {
 
   #hold(attempt: Attempt, outcome: Outcome): void {
     attempt.held = outcomeOf(attempt, outcome);
-    attempt.timers.run?.();
-    attempt.timers.progress?.();
+    attempt.timeouts?.cancel();
   }
 
   /** Gives leftovers the grace period to finish, and those of a success more time within the attempt's timeout. */
@@ -561,8 +543,7 @@ export class HandlerProcess {
     const { start, stop, timers } = attempt;
     this.#attempts.delete(key);
     if (start.workflow) this.decisions--;
-    timers.run?.();
-    timers.progress?.();
+    attempt.timeouts?.cancel();
     timers.probe?.();
     timers.kill?.();
     timers.hold?.();

@@ -5,7 +5,8 @@ import type { LostSpan } from "../span.js";
 import { backoffMs } from "../time.js";
 import { isCodeError } from "./load.js";
 import { log } from "./log.js";
-import { HandlerProcess, type ProcessListener, type ProcessOptions } from "./process.js";
+import { HandlerProcess, type ProcessListener } from "./process.js";
+import type { ProcessOptions } from "./spawn.js";
 
 const RESTART_FIRST_MS = 100;
 const RESTART_MS_MAX = 5000;
@@ -45,7 +46,7 @@ interface Member {
   isStuck?: boolean;
 }
 
-type Listener = Pick<ProcessListener, "report" | "end" | "change">;
+type Listener = Pick<ProcessListener, "report" | "transfer" | "end" | "change">;
 
 export class Processes {
   /** The deadline for the watchdogs of new processes. */
@@ -167,6 +168,7 @@ export class Processes {
         this.#listener.change();
       },
       report: this.#listener.report,
+      transfer: this.#listener.transfer,
       end: (key, end, start) => {
         const hasSettled = end.outcome === "succeeded" || end.outcome === "failed";
         if (hasSettled || role === "isolated") this.#restarts[role].failures = 0;

@@ -3,16 +3,27 @@
 import { randomBytes } from "node:crypto";
 
 import { type Connection, isTransient, RESPONSE_TIMEOUT_MS } from "../client/connection.js";
+import type { Transfers } from "../client/transfers.js";
 import { RequestError } from "../errors.js";
 import { shorten } from "../json.js";
-import { attemptKey, type End, type Report, type SyncResponse, type Versions } from "../protocol.js";
+import {
+  attemptKey,
+  type End,
+  type Report,
+  SLOTS_MAX,
+  type Start,
+  type SyncResponse,
+  type Versions,
+} from "../protocol.js";
 import { backoffMs } from "../time.js";
 import { Lease } from "./lease.js";
 import { Ledger, type Statement } from "./ledger.js";
 import { log } from "./log.js";
+import type { TransferEvent } from "./messages.js";
 import type { Pool, PoolListener } from "./pool.js";
 import type { Offer } from "./slots.js";
 import { leaseClockMs } from "./system.js";
+import { Uploads } from "./uploads.js";
 
 const WAIT_MS_MAX = 2000;
 /** Quick handlers end within this time, so their ends share a request and need not interrupt a waiting one. */
@@ -26,6 +37,8 @@ const WAITING_ENDS_BYTES_MAX = 16 * 1024;
 /** The pause after a response that did not acknowledge all ends, for example because the task log is full. */
 const PAUSE_MS = 100;
 const EARLY_PAUSE_MS = 20;
+/** A transfer that ends within this time does not interrupt a waiting request. */
+const TRANSFER_NOTICE_MS = 100;
 const RETRY_FIRST_MS = 25;
 const RETRY_MS_MAX = 1000;
 /** The protocol's limits. */
@@ -47,12 +60,14 @@ export class Session implements PoolListener {
   #kinds = new Set<string>();
   readonly #path = `/v1/workers/${randomBytes(16).toString("hex")}/sync`;
   readonly #ledger = new Ledger();
+  readonly #uploads: Uploads;
   readonly #lease: Lease;
   #settle: (error?: Error) => void = () => undefined;
   #seq = 0;
   #phase: "waiting" | "requesting" | "lingering" | "pausing" | "closed" = "pausing";
   #timer: NodeJS.Timeout | undefined;
   #endTimer: NodeJS.Timeout | undefined;
+  #transferTimer: NodeJS.Timeout | undefined;
   #immediate: NodeJS.Immediate | undefined;
   #offered: Offer = { slots: 0, decisionSlots: undefined };
   #offeredVersions: Versions | undefined;
@@ -64,11 +79,12 @@ export class Session implements PoolListener {
   #problems: string[] = [];
   #relayProblem: string | undefined;
 
-  constructor(connection: Connection, pool: Pool, identity: Identity) {
+  constructor(connection: Connection, transfers: Transfers, pool: Pool, identity: Identity) {
     this.#connection = connection;
     this.#pool = pool;
     this.identify(identity);
-    this.#lease = new Lease(pool);
+    this.#uploads = new Uploads(transfers, (key, end) => this.#report(key, end));
+    this.#lease = new Lease(pool, this.#uploads);
     this.finished = new Promise(
       (resolve, reject) => (this.#settle = (error) => (error ? reject(error) : resolve())),
     );
@@ -89,12 +105,20 @@ export class Session implements PoolListener {
     this.#ledger.report(key, report);
   }
 
-  end(key: string, end: End): void {
-    this.#ledger.end(key, end);
-    const { running, unacknowledged, endsMax } = this.#ledger;
-    // While other attempts are running, their ends may follow shortly.
-    if (running === 0 || unacknowledged >= endsMax) this.#interrupt();
-    else if (this.#isInterruptible) this.#endTimer ??= setTimeout(() => void this.#sync(), LINGER_MS);
+  transfer(event: TransferEvent): void {
+    if (event.type === "value") this.#uploads.attach(event.key, event.position, Buffer.from(event.text));
+    else this.#setTransferring(event.key, event.isRunning);
+  }
+
+  end(key: string, end: End, start?: Start): void {
+    if (!this.#uploads.begin(key, end, start?.disconnect_tolerance_ms ?? 0)) return this.#report(key, end);
+    this.#setTransferring(key, true);
+    this.resize();
+  }
+
+  /** Ends the attempts whose values are still being uploaded. */
+  releaseUploads(): void {
+    this.#uploads.stopAll("released");
   }
 
   resize(): void {
@@ -134,6 +158,7 @@ export class Session implements PoolListener {
     this.#seq++;
     this.#clearTimers();
     this.#lease.close();
+    this.#uploads.close();
     this.#settle(error);
   }
 
@@ -147,7 +172,25 @@ export class Session implements PoolListener {
       decisionSlots !== undefined &&
       Object.keys(this.#pool.versions ?? {}).some((kind) => this.#kinds.has(kind));
     if (this.#isLeaving) return { slots: 0, decisionSlots: hasDecisionSlots ? 0 : undefined };
-    return { slots, decisionSlots: hasDecisionSlots ? decisionSlots : undefined };
+    // Attempts that only wait for an upload must not starve the others.
+    const { tasks, decisions } = this.#uploads.spare;
+    if (!hasDecisionSlots)
+      return { slots: Math.min(slots + tasks + decisions, SLOTS_MAX), decisionSlots: undefined };
+    return { slots: Math.min(slots + tasks, SLOTS_MAX), decisionSlots: decisionSlots + decisions };
+  }
+
+  #report(key: string, end: End): void {
+    this.#ledger.end(key, end);
+    const { running, unacknowledged, endsMax } = this.#ledger;
+    // While other attempts are running, their ends may follow shortly.
+    if (running === 0 || unacknowledged >= endsMax) this.#interrupt();
+    else if (this.#isInterruptible) this.#endTimer ??= setTimeout(() => void this.#sync(), LINGER_MS);
+  }
+
+  #setTransferring(key: string, isTransferring: boolean): void {
+    this.#ledger.setTransferring(key, isTransferring);
+    if (isTransferring && this.#isInterruptible)
+      this.#transferTimer ??= setTimeout(() => void this.#sync(), TRANSFER_NOTICE_MS);
   }
 
   /** Sends a request as soon as rule 2 allows. Otherwise, the request that follows the current one carries the change. */
@@ -158,8 +201,9 @@ export class Session implements PoolListener {
   #clearTimers(): void {
     clearTimeout(this.#timer);
     clearTimeout(this.#endTimer);
+    clearTimeout(this.#transferTimer);
     clearImmediate(this.#immediate);
-    this.#timer = this.#endTimer = this.#immediate = undefined;
+    this.#timer = this.#endTimer = this.#transferTimer = this.#immediate = undefined;
   }
 
   #syncAfter(phase: "lingering" | "pausing", delayMs: number): void {
@@ -175,7 +219,7 @@ export class Session implements PoolListener {
     // A short lease must leave time for a failed request and its retry.
     const leaseMs = this.#leaseMs ?? Infinity;
     const isConnected = this.#leaseMs !== undefined && this.#failures === 0;
-    const { holding, reports, ends } = statement;
+    const { holding, transferring, reports, ends } = statement;
     // An idle worker waits with its last ends, so that it can receive work while the leader stores them.
     const isIdle = !leaving && holding.length === 0 && statement.endsBytes <= WAITING_ENDS_BYTES_MAX;
     const waits = isConnected && (ends.length > 0 ? isIdle : mayWait && !(leaving && this.unfinished === 0));
@@ -189,11 +233,13 @@ export class Session implements PoolListener {
       slots: this.#offered.slots,
       decision_slots: this.#offered.decisionSlots,
       holding,
+      transferring: transferring.length > 0 ? transferring : undefined,
       reports: reports.map(([, { attempt, report }]) => ({ attempt, ...report })),
       wait_ms: waitMs,
       leaving,
       problems: problems.length > 0 ? problems : undefined,
       workflows: true,
+      references: this.#pool.hasTransfers,
       versions: this.#offeredVersions,
     });
     const body = `{${this.#identity},"ends":[${ends.map(([, json]) => json).join(",")}],${fields.slice(1)}`;
@@ -240,9 +286,15 @@ export class Session implements PoolListener {
     // Rule 3.
     const isValid = this.#lease.renew(sentAt, response.lease_ms, response.from_leader === true);
     const mayStart = isValid && !this.#isLeaving;
+    for (const key of (response.upload ?? []).map(attemptKey)) {
+      const end = this.#ledger.reopen(key);
+      if (end) this.#uploads.repeat(key, end);
+    }
+    for (const attempt of response.acknowledged) this.#uploads.release(attemptKey(attempt));
     for (const attempt of response.cancel) {
       // Rule 6.
       const key = attemptKey(attempt);
+      this.#uploads.stop(key, "cancelled");
       if (this.#ledger.has(key)) this.#pool.stop(key, "cancelled");
       else this.#ledger.end(key, { attempt, outcome: "declined" });
     }

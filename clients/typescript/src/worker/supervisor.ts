@@ -3,6 +3,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Connection, isTransient } from "../client/connection.js";
+import { Transfers } from "../client/transfers.js";
 import { messageOf, RequestError } from "../errors.js";
 import type { Description } from "../runtime.js";
 import { startTimer } from "../time.js";
@@ -72,7 +73,11 @@ async function serve(
   const { name, labels, processes, concurrency, killGraceMs } = options;
   const { settings } = description;
   const kinds = selectKinds(description, options.queues);
-  const session = new Session(new Connection(settings), pool, { name, kinds, labels });
+  const session = new Session(new Connection(settings), new Transfers(settings), pool, {
+    name,
+    kinds,
+    labels,
+  });
   const shown = kinds.length > 8 ? `${kinds.length} kinds` : kinds.join(", ");
   log("info", `running ${shown} with ${processes} × ${concurrency} slots`);
 
@@ -90,6 +95,7 @@ async function serve(
   const timers: (() => void)[] = [];
   const release = (): void => {
     pool.stopAll("released");
+    timers.push(startTimer(killGraceMs, () => session.releaseUploads()));
     timers.push(startTimer(killGraceMs + FINAL_REPORT_MS, () => session.close()));
   };
   const leave = (): void => {

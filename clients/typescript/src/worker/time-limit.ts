@@ -11,14 +11,28 @@ export interface Limit {
 
 let thread: Worker | undefined;
 
-/** Limits the duration of `body`. Calls must not overlap. */
-export async function exitAfter<T>(limit: Limit, body: () => T): Promise<Awaited<T>> {
+/** Runs a part of the work, which does not count toward the limit. */
+export type Exempt = <T>(part: () => Promise<T>) => Promise<T>;
+
+/** Limits the duration of `body`. Calls must not overlap, and neither must its exempt parts. */
+export async function exitAfter<T>(limit: Limit, body: (exempt: Exempt) => T): Promise<Awaited<T>> {
   // The empty options keep the application's loaders out of the thread.
   thread ??= new Worker(new URL("./time-limit-thread.js", import.meta.url), { execArgv: [], env: {} });
   thread.ref();
   thread.postMessage(limit);
+  let deadline = performance.now() + limit.ms;
+  const exempt: Exempt = async (part) => {
+    const ms = Math.max(deadline - performance.now(), 0);
+    thread?.postMessage(null);
+    try {
+      return await part();
+    } finally {
+      deadline = performance.now() + ms;
+      thread?.postMessage({ ...limit, ms });
+    }
+  };
   try {
-    return await body();
+    return await body(exempt);
   } finally {
     thread.postMessage(null);
     thread.unref();

@@ -1,0 +1,194 @@
+// Uploads the large values of ends, and retains them until the leader has acknowledged those.
+//
+//   attach* ──► begin ──► uploading ──► sent ──► release
+//                            ▲            │
+//                            └── repeat ──┘
+//
+// The supervisor does this, so that a result outlives its handler process and leaves that free for other
+// attempts.
+
+import { setMaxListeners } from "node:events";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { isTransient } from "../client/connection.js";
+import { lacksStorage, REUPLOADS_MAX, type Transfers } from "../client/transfers.js";
+import { messageOf, RequestError } from "../errors.js";
+import { NoStorage, shorten } from "../json.js";
+import type { End, Outcome, RemoteError, StopReason } from "../protocol.js";
+import { REFERENCE_BYTES_MAX } from "../reference.js";
+import { backoffMs } from "../time.js";
+import { log } from "./log.js";
+import { textsOf } from "./texts.js";
+
+/** The time for which a temporarily failing upload is retried. */
+const RETRY_FOR_MS = 3_600_000;
+const RETRY_FIRST_MS = 100;
+const RETRY_MS_MAX = 10_000;
+/** Beyond these bounds, an attempt that waits for an upload occupies a slot. */
+const SPARE_BYTES_MAX = 256 * 1024 * 1024;
+const SPARE_SLOTS_MAX = 1024;
+/** The bound on the concurrent uploads of one end, which leaves connections for the others. */
+const LANES = 4;
+
+interface Entry {
+  /** By the position in `textsOf`. */
+  readonly values: Map<number, Buffer>;
+  bytes: number;
+  repetitions: number;
+  toleranceMs: number;
+  /** Set while the values are being uploaded. */
+  upload?: { end: End; controller: AbortController } | undefined;
+}
+
+export class Uploads {
+  readonly #transfers: Pick<Transfers, "upload">;
+  readonly #onEnd: (key: string, end: End) => void;
+  /** By the key of the attempt, oldest first. */
+  readonly #entries = new Map<string, Entry>();
+
+  /** `onEnd` receives the end that is to be sent. */
+  constructor(transfers: Pick<Transfers, "upload">, onEnd: (key: string, end: End) => void) {
+    this.#transfers = transfers;
+    this.#onEnd = onEnd;
+  }
+
+  /** The numbers of tasks and of decisions that only wait for an upload, and need not occupy a slot. */
+  get spare(): { tasks: number; decisions: number } {
+    const spare = { tasks: 0, decisions: 0 };
+    let bytes = 0;
+    for (const entry of this.#entries.values()) {
+      bytes += entry.bytes;
+      if (bytes > SPARE_BYTES_MAX || spare.tasks + spare.decisions === SPARE_SLOTS_MAX) break;
+      if (entry.upload) spare[entry.upload.end.decision ? "decisions" : "tasks"]++;
+    }
+    return spare;
+  }
+
+  /** Adds a value that belongs to the coming end of an attempt. */
+  attach(key: string, position: number, value: Buffer): void {
+    const entry = this.#open(key);
+    entry.values.set(position, value);
+    entry.bytes += value.length;
+  }
+
+  /** Starts the upload of the attached values. Returns false if the end can be sent as it is. */
+  begin(key: string, end: End, toleranceMs: number): boolean {
+    const entry = this.#entries.get(key);
+    if (!entry) return false;
+    if (end.outcome !== "succeeded") {
+      this.release(key);
+      return false;
+    }
+    entry.toleranceMs = toleranceMs;
+    void this.#run(key, entry, end);
+    return true;
+  }
+
+  /** Uploads the values of an end that the leader has not accepted, including those that were inline. */
+  repeat(key: string, end: End): void {
+    const entry = this.#open(key);
+    if (++entry.repetitions > REUPLOADS_MAX)
+      return this.#fail(key, end, {
+        message: `the leader did not accept the values after ${REUPLOADS_MAX} uploads`,
+      });
+    for (const [position, { value }] of textsOf(end).entries()) {
+      if (!entry.values.has(position) && Buffer.byteLength(value) > REFERENCE_BYTES_MAX)
+        this.attach(key, position, Buffer.from(value));
+    }
+    void this.#run(key, entry, end);
+  }
+
+  /** Discards the values of an attempt. */
+  release(key: string): void {
+    this.#entries.get(key)?.upload?.controller.abort();
+    this.#entries.delete(key);
+  }
+
+  /** Ends an attempt without its values, if they are being uploaded. */
+  stop(key: string, outcome: StopReason, error?: RemoteError): void {
+    const upload = this.#entries.get(key)?.upload;
+    if (upload) this.#replace(key, upload.end, { outcome, error });
+  }
+
+  stopAll(reason: StopReason): void {
+    for (const key of this.#entries.keys()) this.stop(key, reason);
+  }
+
+  /** Like `Pool.expire`. */
+  expire(elapsedMs: number): number {
+    let leftMs = Infinity;
+    for (const [key, { upload, toleranceMs }] of this.#entries) {
+      if (upload && toleranceMs > 0 && toleranceMs > elapsedMs)
+        leftMs = Math.min(leftMs, toleranceMs - elapsedMs);
+      else this.stop(key, "lost", { message: "the worker's lease expired" });
+    }
+    return leftMs;
+  }
+
+  close(): void {
+    for (const key of this.#entries.keys()) this.release(key);
+  }
+
+  #open(key: string): Entry {
+    const entry = this.#entries.get(key) ?? { values: new Map(), bytes: 0, repetitions: 0, toleranceMs: 0 };
+    this.#entries.set(key, entry);
+    return entry;
+  }
+
+  /** Never rejects. `release` ends it. */
+  async #run(key: string, entry: Entry, end: End): Promise<void> {
+    const controller = new AbortController();
+    const { signal } = controller;
+    setMaxListeners(0, signal);
+    entry.upload = { end, controller };
+    const texts = textsOf(end);
+    const deadline = performance.now() + RETRY_FOR_MS;
+    const remaining = entry.values.entries();
+    const runLane = async (): Promise<void> => {
+      for (const [position, value] of remaining) {
+        const reference = await this.#upload(key, value, deadline, signal);
+        texts[position]?.replace(reference);
+      }
+    };
+    try {
+      await Promise.all(Array.from({ length: LANES }, runLane));
+    } catch (error) {
+      if (!signal.aborted) this.#fail(key, end, describeFailure(end, error));
+    }
+    if (signal.aborted) return;
+    entry.upload = undefined;
+    this.#onEnd(key, end);
+  }
+
+  async #upload(key: string, value: Buffer, deadline: number, signal: AbortSignal): Promise<string> {
+    for (let failures = 1; ; failures++) {
+      try {
+        return await this.#transfers.upload(value, { attempt: key }, { signal, timeoutMs: 0 });
+      } catch (error) {
+        if (!(error instanceof RequestError && isTransient(error)) || performance.now() >= deadline)
+          throw error;
+        if (failures === 1) log("warning", `cannot upload a value of ${key}: ${error.message}; retrying`);
+        await sleep(backoffMs(failures, RETRY_FIRST_MS, RETRY_MS_MAX), undefined, { signal });
+      }
+    }
+  }
+
+  /** A retry would repeat the handler's effects. A decision has none, and must not fail its workflow. */
+  #fail(key: string, end: End, error: RemoteError): void {
+    log("warning", `${key} failed: ${error.message}`);
+    this.#replace(key, end, { outcome: "failed", permanent: !end.decision, error });
+  }
+
+  #replace(key: string, { attempt, checkpoint, started_ms }: End, outcome: Outcome): void {
+    this.release(key);
+    this.#onEnd(key, { attempt, checkpoint, started_ms, ...outcome });
+  }
+}
+
+function describeFailure({ decision }: End, cause: unknown): RemoteError {
+  const subject = decision ? "a value of the decision" : "result";
+  if (lacksStorage(cause))
+    return { type: "RangeError", message: shorten(new NoStorage(subject, { cause }).message, 512) };
+  const message = `cannot upload ${decision ? subject : "the result"}: ${messageOf(cause)}`;
+  return { type: "RequestError", message: shorten(message, 512) };
+}
