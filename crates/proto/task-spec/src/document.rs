@@ -73,6 +73,9 @@ pub enum Invalid {
     /// An option for jobs, fan-out or timing is out of range, or conflicts with another option.
     #[error(transparent)]
     Run(InvalidRunOptions),
+    /// The payload of a worker task exceeds the limit of a large value.
+    #[error("invalid payload: {0}")]
+    LargeValue(String),
     /// The task exceeds a limit of the cluster.
     #[error(transparent)]
     Limit(#[from] InvalidSpec),
@@ -206,6 +209,24 @@ impl Document {
         spec.check()?;
         check_run_options(&spec, false).map_err(Invalid::Run)?;
         Ok(spec)
+    }
+
+    /// Returns true if workers run the task, so that its payload can be a large value.
+    pub fn is_for_workers(&self) -> bool {
+        self.spec.rules().worker
+    }
+
+    /// Like [`validate`](Self::validate), for a client that uploads a worker task's payload if it is large.
+    ///
+    /// # Errors
+    /// Returns the first problem.
+    pub fn validate_for_upload(mut self) -> Result<TaskSpec, Invalid> {
+        if !self.is_for_workers() || self.spec.payload.len() <= proto::PAYLOAD_BYTES_MAX {
+            return self.validate();
+        }
+        let payload = std::mem::take(&mut self.spec.payload);
+        proto::value::check_size(payload.len() as u64).map_err(|error| Invalid::LargeValue(error.message))?;
+        Ok(TaskSpec { payload, ..self.validate()? })
     }
 
     /// Converts the document without checking it.

@@ -6,6 +6,7 @@ use client::{ArchiveCalls as _, Client};
 use proto::archive::{ArchiveStatus, Gap, Predecessor};
 use proto::level::Feature;
 use proto::status::ClusterStatus;
+use proto::value::ValuesStatus;
 use serde_json::json;
 use text::{counted, date_in_seconds};
 
@@ -13,6 +14,7 @@ use super::args::{AdoptArgs, ArchiveCommand};
 use super::bulk;
 use super::failure::Failure;
 use super::output::{self, Output, ago, bytes, fields, json};
+use super::value::missing;
 use crate::exit::Exit;
 
 /// The time limit for reading the cluster status, which a hint must not delay for long.
@@ -28,27 +30,27 @@ pub(super) async fn run(client: &Client, output: Output, command: &ArchiveComman
     match command {
         ArchiveCommand::Status => {
             output.either(|| json(archive), || describe(archive) + &advice(&status, archive))?;
-            let is_healthy = archive.error.is_none() && archive.corrupt_files.is_empty();
+            let is_healthy =
+                archive.error.is_none() && archive.corrupt_files.is_empty() && !lacks_values(archive);
             Ok(if is_healthy { Exit::Ok } else { Exit::Unhealthy })
         }
-        ArchiveCommand::Adopt(args) => {
-            adopt(client, output, archive, args, status.cluster == Some(args.cluster)).await
-        }
+        ArchiveCommand::Check => missing::check(client, output).await,
+        ArchiveCommand::Adopt(args) => adopt(client, output, &status, archive, args).await,
     }
 }
 
 async fn adopt(
     client: &Client,
     output: Output,
+    status: &ClusterStatus,
     archive: &ArchiveStatus,
     args: &AdoptArgs,
-    is_own: bool,
 ) -> Result<Exit, Failure> {
     let cluster = args.cluster;
-    if !args.yes && is_own {
+    if !args.yes && status.cluster == Some(cluster) {
         output::eprint_line(&format!(
-            "taskd: the cluster will use whatever the leader finds in {}, and lose the history that is not \
-             there. Make sure that the right volume is mounted on the leader.",
+            "taskd: the cluster will use whatever the leader finds in {}, and lose the history and the \
+             large values that are not there. Make sure that the right volume is mounted on the leader.",
             output::clean(&archive.url)
         ));
         bulk::confirm("replace the cluster's archive")?;
@@ -62,7 +64,51 @@ async fn adopt(
         bulk::confirm(&format!("adopt the files of cluster {cluster}"))?;
     }
     client.adopt_archive(cluster).await.map_err(|error| Failure::from(error).look("taskd archive status"))?;
-    output.finish(|| json!({ "adopted": cluster }), || format!("adopted the files of cluster {cluster}"))
+    let report = check_values(client, status).await;
+    let incomplete = report.iter().filter(|report| !report.tasks.is_empty());
+    let details: String = incomplete.map(|report| format!("\n{}", report.text())).collect();
+    output.finish(
+        || json!({ "adopted": cluster, "missing_values": report }),
+        || format!("adopted the files of cluster {cluster}{details}"),
+    )
+}
+
+/// Checks the large values if the cluster can have any. A failure is only a warning.
+async fn check_values(client: &Client, status: &ClusterStatus) -> Option<missing::Report> {
+    if status.level.is_some_and(|level| !Feature::LargeValues.is_available_at(level)) {
+        return None;
+    }
+    let warn = |error: &client::CallError| {
+        output::eprint_line(&format!(
+            "taskd: warning: cannot check whether large values are missing: {error}\nhint: run taskd archive check"
+        ));
+    };
+    missing::Report::read(client).await.inspect_err(warn).ok()
+}
+
+fn lacks_values(archive: &ArchiveStatus) -> bool {
+    archive.values.as_ref().is_some_and(|values| values.missing > 0)
+}
+
+/// Describes the space that large values occupy.
+fn values(status: &ValuesStatus) -> String {
+    let mut text = format!(
+        "{} in {} of {}, {} needed by tasks",
+        counted(status.count, "value"),
+        bytes(status.bytes),
+        bytes(status.bytes_max),
+        bytes(status.needed_bytes)
+    );
+    if status.missing > 0 {
+        text.push_str(&format!("; {} missing", text::count(status.missing)));
+    }
+    if status.rejected_uploads > 0 {
+        text.push_str(&format!(
+            "; {} rejected for lack of space",
+            counted(status.rejected_uploads, "upload")
+        ));
+    }
+    text
 }
 
 /// Formats the archive's line in `taskd cluster status`.
@@ -70,6 +116,9 @@ pub(super) fn summary(archive: &ArchiveStatus) -> String {
     let mut text = format!("{}, {}", archive.url, size(archive));
     if let Some(total) = disk_total(archive) {
         text.push_str(&format!(" ({} on disk)", bytes(total)));
+    }
+    if let Some(values) = archive.values.as_ref().filter(|values| values.count > 0) {
+        text.push_str(&format!(", large values in {} of {}", bytes(values.bytes), bytes(values.bytes_max)));
     }
     if archive.backlog_tasks > 0 {
         text.push_str(&format!(", {} in the backlog", output::tasks(archive.backlog_tasks)));
@@ -108,6 +157,7 @@ fn describe(archive: &ArchiveStatus) -> String {
     let mut rows = vec![("url", archive.url.clone()), ("state", state), ("size", size(archive))];
     rows.extend(archive.retention_bytes.map(|limit| ("size limit", bytes(limit))));
     rows.extend(disk_use(archive).map(|text| ("disk use", text)));
+    rows.extend(archive.values.as_ref().map(|status| ("large values", values(status))));
     rows.extend(archive.oldest_ms.map(|ms| ("oldest task", date_in_seconds(ms))));
     let backlog = format!(
         "{} ({} of {}), {}",
@@ -154,6 +204,9 @@ fn advice(status: &ClusterStatus, archive: &ArchiveStatus) -> String {
             "\nhint: restore the corrupt files from a backup and restart the nodes, or move the files out \
              of the archive",
         );
+    }
+    if lacks_values(archive) {
+        text.push_str("\nhint: to list the tasks whose large values are missing: taskd archive check");
     }
     for Predecessor { cluster, .. } in archive.predecessors.iter().filter(|earlier| !earlier.is_adopted) {
         text.push_str(&format!(

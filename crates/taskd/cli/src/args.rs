@@ -57,7 +57,7 @@ pub(super) use self::operate::{
 pub(super) use self::schedule::{AddArgs, BackfillArgs, ScheduleArgs, ScheduleCommand};
 pub(super) use self::task::{
     AckArgs, CancelArgs, LogsArgs, RetryArgs, SendArgs, SignalArgs, SubmitArgs, TaskArgs, TaskCommand,
-    TaskId, WaitArgs, WakeArgs,
+    TaskId, ValueArgs, WaitArgs, WakeArgs,
 };
 pub(super) use self::token::{NewTokenArgs, TokenArgs, TokenCommand};
 use self::values::{duration, path};

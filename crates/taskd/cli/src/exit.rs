@@ -12,7 +12,8 @@ pub enum Exit {
     /// The command line or the request is invalid.
     Usage,
     /// `cluster status`: the cluster is not healthy. `doctor`: problems were found. `coordination setup`: ZooKeeper is still
-    /// running without the changes; with `--check`, a member is missing. `archive status`: the archive has a problem.
+    /// running without the changes; with `--check`, a member is missing. `archive status`, `archive check`: the
+    /// archive has a problem.
     Unhealthy,
     /// The task or node does not exist, or the ID prefix is ambiguous.
     NotFound,
@@ -81,7 +82,8 @@ Exit codes:
        configuration cannot be read
     3  `cluster status`: the cluster is not healthy; `doctor`: problems were
        found; `coordination setup`: the changes require --restart, or --check
-       found a missing member; `archive status`: the archive has a problem
+       found a missing member; `archive status`, `archive check`: the archive
+       has a problem
     4  task, job, step, schedule, node, service or revision not found, or the ID
        prefix matches several tasks
     5  no node is reachable, there is no leader, or the node has no ZooKeeper

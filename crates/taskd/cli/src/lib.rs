@@ -58,6 +58,7 @@ mod task;
 mod timeline;
 mod token;
 mod trends;
+mod value;
 mod vip;
 mod wait;
 mod welcome;
@@ -66,6 +67,7 @@ mod workflow;
 
 use ::client::{Addresses, Client};
 use clap::FromArgMatches as _;
+use view::Field;
 
 use self::args::{
     CertCommand, Cli, ClusterCommand, Command, Common, ConfigCommand, CoordinationCommand, NodeCommand,
@@ -105,6 +107,8 @@ pub fn main() -> Exit {
             TaskCommand::Show(args) => task::show(client, output, args).await,
             TaskCommand::Why(args) => task::why(client, output, args).await,
             TaskCommand::Logs(args) => follow::logs(client, output, args).await,
+            TaskCommand::Payload(args) => value::write(client, output, args, Field::Payload).await,
+            TaskCommand::Result(args) => value::write(client, output, args, Field::Result).await,
             TaskCommand::Cancel(args) => task::cancel(client, output, args).await,
             TaskCommand::Wait(args) => wait::run(client, output, args).await,
             TaskCommand::Retry(args) => task::retry(client, output, args).await,

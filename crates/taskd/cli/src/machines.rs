@@ -10,8 +10,8 @@ use crate::exit::Exit;
 pub(super) async fn run(output: Output, command: &MachineCommand) -> Result<Exit, Failure> {
     let options = |wait: &Wait| Options { timeout: wait.timeout, now_ms: output::now_ms(), report };
     let outcome = match command {
-        MachineCommand::Init { machines, wait } => {
-            Box::pin(cluster::init(machines.clone(), options(wait))).await?
+        MachineCommand::Init { machines, storage, wait } => {
+            Box::pin(cluster::init(machines.clone(), storage.storage(), options(wait))).await?
         }
         MachineCommand::Join { file, wait } => Box::pin(cluster::join(file, options(wait))).await?,
         MachineCommand::Invite { machine, replaces, wait } => {

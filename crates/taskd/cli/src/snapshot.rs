@@ -74,6 +74,8 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
             };
             let default_archive =
                 config.coordination.embedded.then(|| config.node.data_dir.join(embedded::ARCHIVE));
+            let has_archive =
+                config.archive.url.as_ref().map_or(config.coordination.embedded, |url| !url.is_empty());
             let mut missed = Vec::new();
             let appended = || {
                 missed = missed::find(&survey, output::now_ms());
@@ -82,7 +84,8 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
             let restored = on_store(config, Purpose::Restore, async |link, layout| {
                 restore::restore(link, layout, &snapshot, over, appended).await
             })?;
-            let report = Report::new(&snapshot, &survey, &missed, restore.skip_missed);
+            let mut report = Report::new(&snapshot, &survey, &missed, restore.skip_missed);
+            report.notes.extend(survey.has_large_values().then(|| unchecked_values(has_archive)));
             let old = snapshot.header.cluster;
             output.either(
                 || {
@@ -106,6 +109,15 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
             Ok(Exit::Ok)
         }
     }
+}
+
+/// Returns the note about the large values of a restored cluster, which only its leader can check.
+fn unchecked_values(has_archive: bool) -> String {
+    let setup = if has_archive { "" } else { "set archive.url on every node to the old cluster's archive; " };
+    format!(
+        "tasks refer to large values, which are not part of the snapshot and were not checked; {setup}once the \
+         cluster is running, run taskd archive check to list the tasks whose values are missing"
+    )
 }
 
 /// Explains what happens to the archive of the cluster `old`. `default_archive` is set for an embedded node.
@@ -225,11 +237,13 @@ fn describe(output: Output, path: &Path, size: u64, snapshot: &Snapshot) -> Resu
     let Header { saved_ms, by, root, cluster, epoch } = &snapshot.header;
     let bodies: BTreeSet<_> = snapshot.children("tasks/bodies").map(|(name, _)| name).collect();
     let (states, kinds) = (survey.states(), survey.kinds());
+    let has_large_values = survey.has_large_values();
     let structured = || {
         json!({
             "file": path, "bytes": size, "format": FORMAT, "saved_ms": saved_ms, "by": by, "root": root,
             "cluster": cluster, "epoch": epoch, "nodes": snapshot.nodes.len(),
             "segments": survey.segments.len(), "bodies": bodies.len(), "tasks": states, "records": kinds,
+            "has_large_values": has_large_values,
         })
     };
     let text = || {
@@ -240,14 +254,19 @@ fn describe(output: Output, path: &Path, size: u64, snapshot: &Snapshot) -> Resu
             .map(|(kind, count)| format!("{count} {kind}"))
             .collect();
         let or_none = |list: Vec<String>| if list.is_empty() { "none".to_owned() } else { list.join(", ") };
-        fields(&[
+        let mut rows = vec![
             ("file", format!("{} ({})", path.display(), bytes(size))),
             ("saved", format!("{} ({} ago), by taskd {by}", date(*saved_ms), ago(*saved_ms))),
             ("cluster", format!("{cluster}, at {root}, epoch {epoch}")),
             ("tasks", or_none(counts)),
             ("other records", or_none(other)),
             ("log", format!("{} segments, {} parts of large payloads", survey.segments.len(), bodies.len())),
-        ])
+        ];
+        if has_large_values {
+            let text = "not included: tasks refer to values in the archive, so back it up after the snapshot";
+            rows.push(("large values", text.to_owned()));
+        }
+        fields(&rows)
     };
     output.finish(structured, text)
 }

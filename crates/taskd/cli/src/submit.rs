@@ -16,6 +16,7 @@ use super::failure::Failure;
 use super::follow::{From, follow};
 use super::output::{self, Output};
 use super::prefix::Prefix;
+use super::value::input;
 use crate::exit::Exit;
 
 /// The timeout for checking whether an interrupted submission was accepted.
@@ -225,7 +226,11 @@ async fn wait_for(
         let task = super::wait::find(client, id).await?.id;
         spec.rules.get_or_insert_default().after.push(Dependency { task, on: *on });
     }
-    spec.check().map_err(|error| Failure::new(Exit::Usage, error.to_string()))
+    // The payload has been checked, and may exceed the limit until it is uploaded.
+    let payload = std::mem::take(&mut spec.payload);
+    let checked = spec.check();
+    spec.payload = payload;
+    checked.map_err(|error| Failure::new(Exit::Usage, error.to_string()))
 }
 
 /// Formats how long ago a task's start time was. Returns `None` if that time is in the future or not set.
@@ -264,16 +269,18 @@ pub(super) fn work<const SCHEDULE: bool>(
     if let Some(problem) = document.problems().into_iter().next() {
         return Err(explain(problem));
     }
+    let may_upload = !SCHEDULE && document.is_for_workers();
     for (option, value) in files {
         match value {
-            Value::Text(_, given) => document.set_payload(payload(given)?),
+            Value::Text(_, given) => document.set_payload(payload(given, may_upload)?),
             Value::File(path) => {
                 document.set(option, "", &content(&flag(option), path)?).map_err(|error| error.to_string())?
             }
         }
     }
     let after = document.take_after();
-    Ok((document.validate().map_err(explain)?, after))
+    let spec = if may_upload { document.validate_for_upload() } else { document.validate() };
+    Ok((spec.map_err(explain)?, after))
 }
 
 /// Resolves a `--cwd` whose first component is `.` or `..` against the current directory.
@@ -313,9 +320,10 @@ fn flag(option: &TaskOption) -> String {
 }
 
 /// Returns the payload that the argument of `--payload` contains or names.
-fn payload(given: &str) -> Result<Vec<u8>, String> {
+fn payload(given: &str, may_upload: bool) -> Result<Vec<u8>, String> {
     if given == "-" {
-        return read("stdin", std::io::stdin().lock());
+        let stdin = std::io::stdin().lock();
+        return if may_upload { input::from_stream("stdin", stdin) } else { read("stdin", stdin) };
     }
     let Some(path) = given.strip_prefix('@') else { return Ok(given.as_bytes().to_vec()) };
     let wrong = |error: String| format!("cannot read the payload: {error}");
@@ -323,7 +331,7 @@ fn payload(given: &str) -> Result<Vec<u8>, String> {
     let whole = whole.map_err(|error| wrong(error.to_string()))?;
     let shown = whole.display().to_string();
     let file = std::fs::File::open(whole).map_err(|error| wrong(format!("{shown}: {error}")))?;
-    read(&shown, file)
+    if may_upload { input::from_file(&shown, file) } else { read(&shown, file) }
 }
 
 /// Reads the text for `flag` from the file at `path`, or from this process's standard input if `path` is `-`.

@@ -9,12 +9,12 @@ use proto::gate::Signal;
 use proto::job::{RunQuery, is_run};
 use proto::placement::Placing;
 use proto::task::{Attempt, Retries, TaskSpec, TaskState, TaskView};
-use view::Timeline;
+use view::{Field, Timeline};
 
 use super::args::{AckArgs, CancelArgs, RetryArgs, ShowArgs, SignalArgs, TaskId};
 use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, date, fields, json, span, span_cell, table};
-use super::{bulk, kept_steps, node, run, worker};
+use super::{bulk, kept_steps, node, run, value, worker};
 use crate::exit::Exit;
 
 /// The timeout for searching the audit log. A timeline is still useful without the callers.
@@ -31,8 +31,16 @@ pub(super) async fn show(client: &Client, output: Output, args: &ShowArgs) -> Re
         return output
             .finish(|| json(&timeline), || super::timeline::text(&timeline, runner_column(&task.spec)));
     }
-    let steps = if output.is_json() { String::new() } else { steps(client, &task).await };
-    output.finish(|| json(&task), || describe(&task) + &steps)
+    if output.is_json() {
+        return output.finish(|| json(&task), String::new);
+    }
+    let (steps, large_payload, large_result) = tokio::join!(
+        Box::pin(steps(client, &task)),
+        Box::pin(value::describe(client, &task, Field::Payload)),
+        Box::pin(value::describe(client, &task, Field::Result)),
+    );
+    output::line(&(describe(&task, large_payload, large_result) + &steps))?;
+    Ok(Exit::Ok)
 }
 
 /// Returns the table of a run's steps after an empty line. Returns an empty string for any other task.
@@ -61,20 +69,21 @@ fn payload_of(spec: &TaskSpec, state: TaskState) -> String {
     payload(&spec.payload)
 }
 
-fn describe(task: &TaskView) -> String {
+/// Describes a task. The other arguments are the descriptions of its large values.
+fn describe(task: &TaskView, large_payload: Option<String>, large_result: Option<String>) -> String {
     let spec = &task.spec;
     let mut rows = vec![
         ("id", task.id.to_string()),
         ("state", task.state.to_string()),
         ("kind", spec.kind.clone()),
-        ("payload", payload_of(spec, task.state)),
+        ("payload", large_payload.unwrap_or_else(|| payload_of(spec, task.state))),
         ("submitted", format!("{} ({} ago)", date(task.submitted_ms), ago(task.submitted_ms))),
     ];
     if let Some(progress) = &task.progress {
         rows.insert(2, ("progress", progress.to_string()));
     }
     if let Some(result) = &task.result {
-        rows.insert(rows.len() - 1, ("result", payload(result.as_bytes())));
+        rows.insert(rows.len() - 1, ("result", large_result.unwrap_or_else(|| payload(result.as_bytes()))));
     }
     if let Some(error) = &task.error {
         rows.insert(rows.len() - 1, ("error", worker::summary(error)));

@@ -129,7 +129,10 @@ fn print_finished(
         printed.insert(task.id);
         bar.set_position(printed.len() as u64);
         if !output.is_json() {
-            let result = || task.result.as_ref().map(|result| output::shorten(result, RESULT_CHARS_MAX));
+            let result = || match view::Field::Result.reference(task) {
+                Some(reference) => Some(super::value::summary(&reference)),
+                None => task.result.as_ref().map(|result| output::shorten(result, RESULT_CHARS_MAX)),
+            };
             let note = || task.note.clone().filter(|_| is_run(&task.spec));
             let end = proto::cause::of_task_with_output(task).or_else(note).or_else(result);
             let end = end.map(|end| format!("  {}", output::clean(&end))).unwrap_or_default();

@@ -147,7 +147,7 @@ pub(super) async fn print_logs(client: &Client, task: &TaskView, prefix: &str) -
     for line in task.error.iter().flat_map(|error| &error.log).flat_map(|log| log.lines()) {
         output::raw(format!("{prefix}{}\n", output::clean(line)).as_bytes())?;
     }
-    print_result_or_error(&task, prefix)
+    print_result_or_error(client, &task, prefix).await
 }
 
 /// Prints the result of a worker task or a run to stdout, or the traceback of its error to stderr. `prefix` precedes both.
@@ -156,12 +156,13 @@ pub(super) async fn print_logs(client: &Client, task: &TaskView, prefix: &str) -
 /// The task cannot be read, or stdout cannot be written.
 pub(super) async fn print_outcome(client: &Client, task: &TaskView, prefix: &str) -> Result<(), Failure> {
     // A watched task has neither its result nor its error.
-    print_result_or_error(&client.show(&task.id.to_string()).await?, prefix)
+    print_result_or_error(client, &client.show(&task.id.to_string()).await?, prefix).await
 }
 
-fn print_result_or_error(task: &TaskView, prefix: &str) -> Result<(), Failure> {
-    if let Some(result) = task.result.as_ref().filter(|_| task.state == TaskState::Succeeded) {
-        output::raw(format!("{prefix}{result}\n").as_bytes())?;
+async fn print_result_or_error(client: &Client, task: &TaskView, prefix: &str) -> Result<(), Failure> {
+    if task.result.is_some() && task.state == TaskState::Succeeded {
+        let result = Box::pin(super::value::read(client, task, view::Field::Result)).await?;
+        output::raw(&[prefix.as_bytes(), &result, b"\n"].concat())?;
     } else if let Some(error) = &task.error {
         output::eprint_line(&format!("{prefix}{}", traceback(task).unwrap_or_else(|| summary(error))));
     }

@@ -19,6 +19,7 @@ mod join;
 mod update;
 
 mod admission;
+mod archive;
 mod bundle;
 mod host;
 mod join_file;
@@ -34,8 +35,9 @@ use std::path::{Path, PathBuf};
 
 use ensemble::{MemberResponse, Members, Standing};
 
+pub use self::archive::Location;
 pub use self::host::{Event, Options};
-pub use self::init::init;
+pub use self::init::{Storage, init};
 pub use self::invite::invite;
 pub use self::join::join;
 pub use self::server::refresh_certificates;

@@ -26,8 +26,9 @@ pub(crate) enum ArchiveCommand {
     /// Show the location, size, backlog and gaps of the archive
     #[command(after_help = "\
 The figures are the leader's, or the responding node's if there is no leader. The
-exit code is 3 if any node cannot use the archive or a file is corrupt, and 1 if
-no archive is configured. See docs/guides/history.md.
+exit code is 3 if any node cannot use the archive, a file is corrupt or a large
+value is missing, and 1 if no archive is configured. See
+docs/guides/history.md.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"url\", \"id\", \"error\": text or null, \"failing_since_ms\", \"records\", \"bytes\",
@@ -36,8 +37,19 @@ With -o json (stable: fields may be added, but are never renamed or removed):
    \"backlog_bytes\", \"backlog_bytes_max\", \"backlog_outputs\",
    \"gaps\": [{\"tasks\", \"outputs\", \"audit_entries\" (if any), \"from_ms\",
              \"until_ms\"}…],
-   \"predecessors\": [{\"cluster\", \"is_adopted\": bool}…]}")]
+   \"predecessors\": [{\"cluster\", \"is_adopted\": bool}…],
+   \"values\": {\"count\", \"bytes\", \"needed_bytes\", \"bytes_max\", \"missing\",
+              \"rejected_uploads\"} or null}")]
     Status,
+    /// List the retained tasks whose large values are missing from the archive
+    #[command(after_help = "\
+Run this command after a restore, or after you have moved the archive. It lists
+the storage, but does not read the values, so it does not detect changed bytes.
+It requires the operator role. The exit code is 3 if a value is missing.
+
+With -o json (stable: fields may be added, but are never renamed or removed):
+  {\"checked\": number of values, \"tasks\": [{\"task\", \"kind\", \"state\"}…]}")]
+    Check,
     /// Take over the archived files of an earlier cluster, so that this cluster's limits delete them
     #[command(after_help = "\
 Examples:
@@ -52,10 +64,11 @@ If this cluster's archive is lost, pass its own ID to continue with whatever the
 leader finds at archive.url, including an empty directory or bucket.
 
 The command requires the operator role and prompts for confirmation; without a
-terminal, --yes is required.
+terminal, --yes is required. It then lists the tasks whose large values are
+missing, like taskd archive check.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
-  {\"adopted\": CLUSTER_ID}")]
+  {\"adopted\": CLUSTER_ID, \"missing_values\": the output of check, or null}")]
     Adopt(AdoptArgs),
 }
 

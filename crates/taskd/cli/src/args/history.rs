@@ -260,9 +260,10 @@ pub(crate) struct DumpArgs {
 
 /// Save the cluster state to a file, or restore it.
 ///
-/// A snapshot contains the task log (tasks, schedules and operator settings), large payloads, priorities, and the virtual IP
+/// A snapshot contains the task log (tasks, schedules and operator settings), payloads of up to 256 KiB,
+/// priorities, and the virtual IP
 /// configuration. It does not contain cluster membership, the current leader, task output, which is stored on the nodes'
-/// disks, or the archive.
+/// disks, or the archive with its large values.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -271,7 +272,9 @@ Examples:
   sudo taskd snapshot restore /backup/taskd-monday --skip-missed
 
 `save` works at any time and does not require a leader or a running node. The
-file contains every payload, so it is readable only by its owner.
+file contains payloads and results, so it is readable only by its owner. Large
+values stay in the archive: back it up after the snapshot, and run
+`taskd archive check` after a restore.
 
 `restore` requires an empty root path, or --force and no connected members. It
 creates a new cluster with a new UUID, so attempts from the old cluster are not
@@ -300,7 +303,8 @@ move archive/ into the new one before you start the node.
 With -o json (stable: fields may be added, but are never renamed or removed):
   save, inspect  {\"file\", \"bytes\", \"format\", \"saved_ms\", \"by\", \"root\",
                   \"cluster\", \"epoch\", \"nodes\", \"segments\", \"bodies\",
-                  \"tasks\": {STATE: COUNT…}, \"records\": {KIND: COUNT…}}
+                  \"tasks\": {STATE: COUNT…}, \"records\": {KIND: COUNT…},
+                  \"has_large_values\": bool}
   restore        {\"cluster\", \"restored_from\", \"epoch\", \"nodes\", \"skipped\",
                   \"schedules\": [{\"name\", \"misfire\", \"first_ms\", \"last_ms\",
                   \"runs\", \"truncated\", \"commands\"}…], \"notes\"}")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use proto::NodeId;
-use setup::cluster::Machine;
+use setup::cluster::{Location, Machine, Storage};
 
 use super::values::{duration, path};
 
@@ -15,11 +15,17 @@ pub(crate) enum MachineCommand {
     #[command(after_help = "\
 Examples:
   sudo taskd cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
+  sudo taskd cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 \\
+    --archive s3://backups/taskd --archive-credentials ./s3.credentials
 
 Run this on one of the listed machines, with the packages taskd-node and
 taskd-zookeeper installed. It creates the CA, starts the services, and writes
 NAME.join to the current directory for each other machine. Copy each file to its
 machine, and run taskd cluster join there.
+
+The archive stores the history, and payloads and results above 256 KiB. Without
+one, the cluster rejects such values. The join files contain its settings and
+credentials.
 
 If this machine has a single-node cluster, the command waits until ZooKeeper has
 a quorum, and then moves the data, which stops the node briefly.
@@ -29,6 +35,8 @@ The command is safe to repeat, and never overwrites a cluster.")]
         /// Node names with IP addresses or host names: three machines, or five to tolerate two failures
         #[arg(required = true, value_name = "NAME=ADDRESS", value_delimiter = ',')]
         machines: Vec<Machine>,
+        #[command(flatten)]
+        storage: Box<StorageArgs>,
         #[command(flatten)]
         wait: Wait,
     },
@@ -83,6 +91,46 @@ waits until the other servers form a quorum. Tasks keep running.")]
         #[command(flatten)]
         wait: Wait,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StorageArgs {
+    /// Location of the archive: a directory that all machines share, or s3://BUCKET/PREFIX [default: archive.url
+    /// of this node]
+    #[arg(long, value_name = "URL")]
+    archive: Option<String>,
+    /// URL of an S3-compatible server [default: Amazon S3]
+    #[arg(long, value_name = "URL", requires = "archive")]
+    archive_endpoint: Option<String>,
+    /// Region of the S3 bucket
+    #[arg(long, value_name = "REGION", requires = "archive")]
+    archive_region: Option<String>,
+    /// File with the S3 credentials, in the format of archive.credentials_file
+    #[arg(long, value_name = "FILE", requires = "archive", value_parser = path())]
+    archive_credentials: Option<PathBuf>,
+    /// Obtain the S3 credentials from the cloud provider
+    #[arg(long, requires = "archive", conflicts_with = "archive_credentials")]
+    archive_instance_credentials: bool,
+    /// File with the CA certificates of the S3 server [default: the system's]
+    #[arg(long, value_name = "FILE", requires = "archive", value_parser = path())]
+    archive_ca: Option<PathBuf>,
+    /// Migrate a single node even if its tasks need large values that are not in the cluster's archive
+    #[arg(long)]
+    abandon_values: bool,
+}
+
+impl StorageArgs {
+    pub(crate) fn storage(&self) -> Storage {
+        let location = self.archive.clone().map(|url| Location {
+            url,
+            endpoint: self.archive_endpoint.clone(),
+            region: self.archive_region.clone(),
+            credentials_file: self.archive_credentials.clone(),
+            instance_credentials: self.archive_instance_credentials,
+            ca_file: self.archive_ca.clone(),
+        });
+        Storage { location, abandons_values: self.abandon_values }
+    }
 }
 
 #[derive(Debug, Args)]

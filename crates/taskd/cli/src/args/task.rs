@@ -49,7 +49,9 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"progress\": {\"percent\", \"message\"} while running, or null,
             \"checkpoint\" (text; show only), \"run_started_ms\" (runs only),
             \"acknowledged\": {\"by\", \"reason\", \"at_ms\"} if set,
-            \"archived\": true if the task exists only in the archive;
+            \"archived\": true if the task exists only in the archive,
+            \"large_payload\", \"large_result\": {\"bytes\", \"sha256\", \"preview\"}
+            if the payload or the result is a reference to a large value;
             in lists: \"preview\" of the arguments, and for a workflow
             \"workflow\": {\"state\", \"waiting_for\", \"until_ms\", \"version\"}}
   SPEC     {\"kind\", \"payload\" (text), \"name\", \"priority\", \"labels\",
@@ -94,6 +96,7 @@ Examples:
   taskd task submit --label zone=a --idempotency-key nightly-7 -- backup
   taskd task submit --on-failure 'page-me \"$FAILED_TASK_NAME\"' -- backup
   taskd task submit --kind sleep --payload '{\"ms\": 500}'
+  taskd task submit --worker --kind reports.summarize --payload @report.json
   taskd task submit --at 2026-12-01T03:00:00Z --lock array-7 -- scrub array-7
   taskd task submit --after 3f2a:failure -- undo-migration
   taskd task submit --require 'disk=ssd' --avoid zone=b --slots 4 -- scrub
@@ -118,6 +121,9 @@ regardless of their order:
 A trailing * matches up to 10,000 refs with that prefix. The whole file is
 validated before any task is submitted. Each flag that describes a task is also
 a field, with underscores instead of hyphens; see docs/reference/task-schema.md.
+
+A worker task's payload can have 32 MiB of UTF-8 text. Above 256 KiB, it is
+uploaded to the archive; see docs/reference/large-values.md.
 
 A command reports progress by writing lines like {\"percent\": 40, \"message\":
 \"..\", \"checkpoint\": ..} to the file descriptor TASKD_PROGRESS_FD. The next
@@ -170,6 +176,17 @@ archive, --history still lists them, and show, logs and wait accept their IDs.")
     Why(TaskId),
     /// Print a task's combined stdout and stderr; for a run, those of all its steps or nodes
     Logs(LogsArgs),
+    /// Print a task's payload unchanged, or write it to a file; downloads a large value
+    Payload(ValueArgs),
+    /// Print a task's result unchanged, or write it to a file; downloads a large value
+    #[command(after_help = "\
+Examples:
+  taskd task result 3f2a | jq .pages
+  taskd task result 3f2a --file report.json
+
+The exit code is 4 if the task has no result, or if its large value has expired
+or is missing. A large value is verified before anything is written.")]
+    Result(ValueArgs),
     /// Cancel a task, or all tasks that match a filter; a task is cancelled once its processes have exited
     #[command(after_help = "\
 Examples:
@@ -253,6 +270,15 @@ pub(crate) struct TaskId {
     /// Task ID, or a unique prefix of at least 4 digits
     #[arg(value_name = "ID", value_parser = parse_prefix)]
     pub(crate) id: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ValueArgs {
+    #[command(flatten)]
+    pub(crate) task: TaskId,
+    /// File to create or overwrite [default: stdout]
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    pub(crate) file: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

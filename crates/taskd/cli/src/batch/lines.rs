@@ -15,8 +15,11 @@ use super::pieces::{Piece, Pieces};
 /// Upper bound on the tasks in one batch file.
 const TASKS_MAX: usize = 100_000;
 
-/// Upper bound on one task's JSON, in bytes. A multiple of the largest payload, because JSON escapes some characters.
-const TASK_BYTES_MAX: usize = 4 * proto::PAYLOAD_BYTES_MAX;
+/// Upper bound on one task's JSON, in bytes. It has room for the largest value and for its escapes.
+const TASK_BYTES_MAX: usize = 2 * proto::value::VALUE_BYTES_MAX as usize;
+
+/// Upper bound on one task's JSON without its payload, in bytes. It has room for the escapes of a command.
+const OPTIONS_BYTES_MAX: usize = 4 * proto::PAYLOAD_BYTES_MAX;
 
 /// Parses a whole batch file. An error names the line where it was found.
 pub(super) fn parse(from: impl Read + 'static) -> Result<Vec<Entry>, String> {
@@ -43,11 +46,15 @@ fn entry(piece: &Piece) -> Result<Entry, String> {
     if let Some((name, _)) = entries.iter().find(|(name, _)| !seen.insert(name)) {
         return Err(format!("line {}: duplicate field `{name}`", piece.line));
     }
+    let payload = entries.iter().find(|(name, _)| name == "payload").map_or("", |(_, json)| json.get());
+    if piece.json.len() - payload.len() > OPTIONS_BYTES_MAX {
+        return Err(format!("line {}: the task exceeds the limit of {OPTIONS_BYTES_MAX} bytes", piece.line));
+    }
     let warn = |warning: &str| output::eprint_line(&format!("taskd: {warning}"));
     let (mut document, name) = released::read_batch(entries.iter().cloned().collect(), warn)
         .map_err(|error| locate(piece, &entries, &error))?;
     let after = document.take_after();
-    let spec = document.validate().map_err(|problem| format!("line {}: {problem}", piece.line))?;
+    let spec = document.validate_for_upload().map_err(|problem| format!("line {}: {problem}", piece.line))?;
     Ok(Entry { position: piece.line, name, after, submission: Submission { id: draw_id(), spec } })
 }
 

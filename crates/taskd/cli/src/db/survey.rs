@@ -203,6 +203,16 @@ impl Survey {
         record.and_then(|record| record.state()) == Some(proto::task::TaskState::Succeeded)
     }
 
+    /// Returns true if a live record appears to refer to a large value, which is stored in the archive.
+    pub(crate) fn has_large_values(&self) -> bool {
+        let marker = proto::value::MARKER.as_bytes();
+        let entries = self.segments.values().flat_map(|segment| &segment.entries);
+        entries
+            .filter(|entry| self.keys.get(&entry.key).is_some_and(|newest| newest.revision == entry.revision))
+            .filter_map(|entry| entry.body.as_ref())
+            .any(|body| body.windows(marker.len()).any(|bytes| bytes[0] == marker[0] && bytes == marker))
+    }
+
     /// Returns the size of all live records, in bytes.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.keys.values().filter(|newest| newest.record.is_some()).map(|newest| newest.bytes).sum()

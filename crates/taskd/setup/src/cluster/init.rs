@@ -4,6 +4,7 @@ use std::path::Path;
 
 use node_config::Config;
 
+use super::archive::{self, Location};
 use super::host::{self, Host, Options, START_OVER};
 use super::join_file::JoinFile;
 use super::server::{self, Disk};
@@ -14,12 +15,21 @@ use super::{Outcome, bundle, migration, node};
 use crate::node_file::BUNDLE;
 use crate::{Error, files};
 
+/// The choices about the archive of a new cluster.
+#[derive(Clone, Debug)]
+pub struct Storage {
+    /// The location of the archive. `None` retains that of the node's settings, or of an unfinished `init`.
+    pub location: Option<Location>,
+    /// Whether a single node is migrated even if tasks need large values that remain in its old archive.
+    pub abandons_values: bool,
+}
+
 /// Creates the CA, this machine's server and node, and a join file for each other machine. Migrates the data of
 /// a single-node cluster.
 ///
 /// # Errors
 /// A check or a step failed, or a wait timed out. The command can then be repeated.
-pub async fn init(machines: Vec<Machine>, options: Options) -> Result<Outcome, Error> {
+pub async fn init(machines: Vec<Machine>, storage: Storage, options: Options) -> Result<Outcome, Error> {
     let servers = Servers::try_from(machines)?;
     let host = Host::lock(options).await?;
     node::check(&host).await?;
@@ -31,16 +41,29 @@ pub async fn init(machines: Vec<Machine>, options: Options) -> Result<Outcome, E
     server::check(&host, &servers, own).await?;
 
     let migrates = node::has_keeper_data(&current) || migration::has_begun();
+    let location = choose_location(storage.location, &current, disk)?;
+    let target = archive_settings(&current, location.as_ref());
+    let protects_values = !storage.abandons_values && archive::is_left_behind(&current, &target);
     if migrates {
-        migration::check(&current)?;
+        migration::check(&current, &target)?;
+        if protects_values && !migration::has_begun() {
+            match archive::stored_values(&current).await {
+                Ok(values) => archive::require_no_live_values(values.as_ref())?,
+                Err(error) => host.detail(&format!("large values will be checked before the move: {error}")),
+            }
+        }
     }
     let mut settings = Settings::read()?;
     if current.coordination.embedded || disk != Disk::Used {
         settings.set_identity(me)?;
         settings.set_ensemble(&servers)?;
     }
+    if let Some(location) = &location {
+        location.apply(&mut settings)?;
+    }
     let mut outcome = Outcome::default();
     if disk != Disk::Used {
+        location.as_ref().map_or_else(Location::clear_pending, Location::install)?;
         outcome = prepare(&host, &servers, own, &settings, migrates).await?;
     }
     let config = settings.validate()?;
@@ -56,12 +79,14 @@ pub async fn init(machines: Vec<Machine>, options: Options) -> Result<Outcome, E
 
     if migrates {
         host.step("Waiting for the other machines to join");
+        outcome.next.extend(archive::missing_instruction(&config));
         outcome.next.drain(..).for_each(|instruction| host.detail(&instruction));
         host.wait(async || Survey::take(&servers, &tls).await.require_serving(own)).await?;
-        migration::migrate(&host, &current, &settings).await?;
+        migration::migrate(&host, &current, &settings, protects_values).await?;
     } else {
         settings.store()?;
     }
+    Location::clear_pending()?;
 
     host.step("Starting the node");
     host.start(node::NAME, disk != Disk::Used && node::is_stale()).await?;
@@ -76,8 +101,33 @@ pub async fn init(machines: Vec<Machine>, options: Options) -> Result<Outcome, E
             servers.majority()
         );
     }
+    outcome.next.extend(archive::missing_instruction(&config));
     outcome.next.push("back up /etc/taskd/ca securely: adding and replacing machines requires it".to_owned());
     Ok(outcome)
+}
+
+/// Returns the location that replaces the one in the node's settings, if any.
+fn choose_location(given: Option<Location>, current: &Config, disk: Disk) -> Result<Option<Location>, Error> {
+    // An abandoned migration leaves the pending location behind, but not the list of servers.
+    let pending = if Servers::read()?.is_some() { Location::pending()? } else { None };
+    let Some(given) = given else { return Ok(pending) };
+    if disk == Disk::Used {
+        given.require_unchanged(pending.as_ref(), current)?;
+        return Ok(pending);
+    }
+    given.check()?;
+    Ok(Some(given))
+}
+
+/// Returns the node's configuration with the archive that it will have in the cluster.
+fn archive_settings(current: &Config, location: Option<&Location>) -> Config {
+    let mut target = current.clone();
+    target.coordination.embedded = false;
+    if let Some(location) = location {
+        target.archive.url = Some(location.url.clone());
+        target.archive.endpoint.clone_from(&location.endpoint);
+    }
+    target
 }
 
 /// Fails if the command would replace a cluster, or create a second one.
@@ -152,6 +202,7 @@ async fn prepare(
             nodes: others.map(Machine::node_address).collect(),
             settings: settings.shared()?,
             access: config.access.file.as_deref().map(files::read_existing).transpose()?,
+            archive: archive::Files::of(&config)?,
             bundle: bundle::issue(host, &machine.name).await?,
         };
         outcome.files.push(file.write()?);

@@ -102,6 +102,7 @@ pub async fn invite(machine: Machine, replaces: Option<NodeId>, options: Options
         nodes: status.members.into_iter().map(|member| member.address).take(NODES_MAX).collect(),
         settings: settings.shared()?,
         access: config.access.file.as_deref().map(files::read_existing).transpose()?,
+        archive: super::archive::Files::of(&config)?,
         bundle,
     };
     next.push(file.instruction());

@@ -113,6 +113,7 @@ async fn configure(host: &Host, file: &JoinFile, bundle: &str, current: &Config)
         if let Some(rules) = &file.access {
             Planned::new(current.access.file.clone().unwrap_or(ACCESS.into()), rules.clone())?.write()?;
         }
+        file.archive.install()?;
         settings.set_identity(&file.machine)?;
         settings.set_shared(&file.settings)?;
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use proto::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::archive::Files;
 use super::servers::{Machine, Servers};
 use crate::Error;
 use crate::files::{self, Owner};
@@ -29,6 +30,9 @@ pub(super) struct JoinFile {
     pub(super) settings: String,
     /// The contents of `access.toml`, if the cluster has access rules.
     pub(super) access: Option<String>,
+    /// The files that the settings of the archive name.
+    #[serde(flatten)]
+    pub(super) archive: Files,
     /// The node's bundle. It is the last key, so that a truncated file is invalid.
     pub(super) bundle: String,
 }
@@ -92,6 +96,7 @@ mod tests {
             nodes: vec!["x:10601".to_owned()],
             settings: "[tasks]\non_failure = '''echo \"\"\" \\n'''\n".to_owned(),
             access: Some("operator = [\"user:root\"]\n".to_owned()),
+            archive: Files { credentials: Some("aws_access_key_id = a\n".to_owned()), ca: None },
             bundle: Authority::new(NOW_MS).unwrap().issue(&node, 1, NOW_MS).unwrap().bundle,
         };
         let text = file.encode().unwrap();

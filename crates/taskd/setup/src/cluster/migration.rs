@@ -17,8 +17,8 @@ use node_config::Config;
 use proto::operate::{Annotation, OperateOrder};
 
 use super::host::{COMMAND_TIMEOUT, Host};
-use super::node;
 use super::settings::{self, Settings};
+use super::{archive, node};
 use crate::files::{self, Planned, cannot};
 use crate::node_file::FILE;
 use crate::{Error, process};
@@ -59,11 +59,11 @@ pub(super) fn has_begun() -> bool {
 }
 
 /// Fails if the old data cannot be moved aside.
-pub(super) fn check(config: &Config) -> Result<(), Error> {
+pub(super) fn check(config: &Config, target: &Config) -> Result<(), Error> {
     let data = &config.node.data_dir;
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let resolved = fs::canonicalize(data).map_err(cannot("read", data))?;
-    for name in old_entries(data, settings::archive_directory(config)).map_err(cannot("read", data))? {
+    for name in old_entries(data, retained_archive(config, target)).map_err(cannot("read", data))? {
         let path = resolved.join(name);
         if mounts.lines().filter_map(|line| line.split(' ').nth(4)).any(|mount| Path::new(mount) == path) {
             return Err(Error::Failed(format!(
@@ -76,14 +76,34 @@ pub(super) fn check(config: &Config) -> Result<(), Error> {
     Ok(())
 }
 
-/// Stops the node, which runs with `current`, moves its data, and stores the new `settings`.
-pub(super) async fn migrate(host: &Host, current: &Config, settings: &Settings) -> Result<(), Error> {
+/// Returns the directory of an archive that must stay in its place.
+fn retained_archive<'a>(current: &'a Config, target: &'a Config) -> Option<&'a Path> {
+    let is_inside = |directory: &&Path| directory.starts_with(&current.node.data_dir);
+    settings::archive_directory(target).filter(is_inside).or_else(|| settings::archive_directory(current))
+}
+
+/// Stops the node, which runs with `current`, moves its data, and stores the new `settings`. With
+/// `protects_values`, fails instead if tasks still need large values after the pause.
+pub(super) async fn migrate(
+    host: &Host,
+    current: &Config,
+    settings: &Settings,
+    protects_values: bool,
+) -> Result<(), Error> {
+    let target = settings.validate()?;
     let data = &current.node.data_dir;
     let old = data.join(OLD_DATA);
     let staged = settings.stage()?;
     if !has_begun() {
         require_empty_target(host, staged.path(), &old).await?;
         pause(host, current).await?;
+        if protects_values {
+            let values = archive::stored_values(current).await;
+            if let Err(error) = values.and_then(|values| archive::require_no_live_values(values.as_ref())) {
+                resume(current).await?;
+                return Err(error);
+            }
+        }
         let block = format!(
             "# `taskd cluster init` is moving this node's data. If it was interrupted, repeat it.\n\
              [Unit]\nAssertPathExists=!{BLOCK}\n"
@@ -110,8 +130,7 @@ pub(super) async fn migrate(host: &Host, current: &Config, settings: &Settings) 
     }
 
     host.step("Switching the node to ZooKeeper");
-    move_contents(data, settings::archive_directory(current))
-        .map_err(cannot("move the contents of", data))?;
+    move_contents(data, retained_archive(current, &target)).map_err(cannot("move the contents of", data))?;
     if current.coordination.embedded {
         files::write_secret(&old.join("taskd.toml"), &files::read_existing(Path::new(FILE))?, None)?;
     }
@@ -187,10 +206,13 @@ pub(super) async fn finish(host: &Host, config: &Config) -> Result<Vec<String>, 
     let mut next = Vec::new();
     if old.join("archive").exists() {
         next.push(format!(
-            "the cluster has no archive, and the old one remains in {}/archive; to continue it, see \
+            "the old archive and its large values remain in {}/archive; to continue it, see \
              /usr/share/doc/taskd-node/guides/grow-a-cluster.md",
             old.display()
         ));
+    }
+    if archive::is_configured(config) {
+        next.push("run taskd archive check, which lists the tasks whose large values are missing".to_owned());
     }
     next.push(format!("delete {} when you no longer need the old output and audit log", old.display()));
     Ok(next)

@@ -77,6 +77,22 @@ impl Settings {
         self.set("coordination", "hosts", &servers.connect_string())
     }
 
+    /// Sets each key of a section that has a value, and removes the others.
+    pub(super) fn replace_keys<'a>(
+        &mut self,
+        section: &str,
+        keys: impl IntoIterator<Item = (&'a str, Option<Item>)>,
+    ) -> Result<(), Error> {
+        let section = self.section(section)?;
+        for (key, item) in keys {
+            match item {
+                Some(item) => section[key] = item,
+                None => drop(section.remove(key)),
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the sections that all nodes share.
     pub(super) fn shared(&self) -> Result<String, Error> {
         let mut all: toml::Table = self.0.to_string().parse().map_err(Error::of)?;
@@ -188,6 +204,23 @@ mod tests {
         assert_eq!(second.0["tasks"]["retention_count"].as_integer(), Some(7));
         assert_eq!(second.0["node"]["listen"].as_str(), Some("10.0.0.2:10601"));
         assert!(second.get("exec", "users").is_none() && second.get("coordination", "embedded").is_none());
+    }
+
+    #[test]
+    fn the_location_of_the_archive_reaches_a_new_node() {
+        let mut first = founder("[archive]\nregion = 'old'\nretention_bytes = 7\n");
+        let location = crate::cluster::Location {
+            url: "s3://bucket/taskd".to_owned(),
+            credentials_file: Some("keys".into()),
+            ..Default::default()
+        };
+        location.apply(&mut first).unwrap();
+        let mut second = Settings::parse(PACKAGED).unwrap();
+        second.set_shared(&first.shared().unwrap()).unwrap();
+        let expected = "credentials_file = \"/etc/taskd/archive.credentials\"\nretention_bytes = 7\n\
+                        url = \"s3://bucket/taskd\"\n";
+        let file: toml::Table = second.0.to_string().parse().unwrap();
+        assert_eq!(file["archive"], toml::Value::Table(expected.parse().unwrap()));
     }
 
     #[test]
