@@ -529,6 +529,52 @@ tests:
   - {eval_time: 17m, alertname: TaskdArchiveFails, exp_alerts: []}
   - {eval_time: 17m, alertname: TaskdArchiveBacklog, exp_alerts: []}
 
+# Large values fill the space of one cluster, while a second rejects uploads steadily and a third did so once.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_values_needed_bytes{job="taskd",instance="n1"}', values: '70x15 10x10'}
+  - {series: 'taskd_values_limit_bytes{job="taskd",instance="n1"}', values: '100x26'}
+  - {series: 'taskd_values_rejected_uploads{job="second",instance="n1"}', values: '0+1x15 15x10'}
+  - {series: 'taskd_values_rejected_uploads{job="third",instance="n1"}', values: '0 9x25'}
+  - {series: 'taskd_values_missing{job="taskd",instance="n1"}', values: '0x5 2x10 0x10'}
+  - {series: 'taskd_archive_unshared{job="taskd",instance="n2"}', values: '1x15 0x10'}
+  alert_rule_test:
+  - {eval_time: 4m, alertname: TaskdValuesSpace, exp_alerts: []}
+  - {eval_time: 4m, alertname: TaskdValuesMissing, exp_alerts: []}
+  - {eval_time: 4m, alertname: TaskdArchiveUnshared, exp_alerts: []}
+  - eval_time: 14m
+    alertname: TaskdValuesSpace
+    exp_alerts:
+    - exp_labels: {job: taskd, instance: n1, severity: warning}
+      exp_annotations:
+        summary: Cluster taskd is running out of space for large values
+        description: Submissions with large payloads are rejected beyond three quarters of archive.values_bytes.
+        runbook: docs/guides/monitoring.md#taskdvaluesspace
+    - exp_labels: {job: second, instance: n1, severity: warning}
+      exp_annotations:
+        summary: Cluster second is running out of space for large values
+        description: Submissions with large payloads are rejected beyond three quarters of archive.values_bytes.
+        runbook: docs/guides/monitoring.md#taskdvaluesspace
+  - eval_time: 14m
+    alertname: TaskdValuesMissing
+    exp_alerts:
+    - exp_labels: {job: taskd, instance: n1, severity: critical}
+      exp_annotations:
+        summary: The storage of cluster taskd lacks large values
+        description: The tasks that need them fail. taskd archive check lists these tasks.
+        runbook: docs/guides/monitoring.md#taskdvaluesmissing
+  - eval_time: 14m
+    alertname: TaskdArchiveUnshared
+    exp_alerts:
+    - exp_labels: {job: taskd, instance: n2, severity: warning}
+      exp_annotations:
+        summary: Node n2 does not share the archive's storage
+        description: The node cannot store large values. taskd cluster status names the affected nodes.
+        runbook: docs/guides/monitoring.md#taskdarchiveunshared
+  - {eval_time: 24m, alertname: TaskdValuesSpace, exp_alerts: []}
+  - {eval_time: 24m, alertname: TaskdValuesMissing, exp_alerts: []}
+  - {eval_time: 24m, alertname: TaskdArchiveUnshared, exp_alerts: []}
+
 # The drains approach their limit and are then cleaned up. Tables that are full in normal operation raise no alert.
 - interval: 1m
   input_series:

@@ -261,6 +261,33 @@ groups:
       description: Beyond the limit, finished tasks are purged without being archived.
       runbook: docs/guides/monitoring.md#taskdarchivebacklog
 
+  - alert: TaskdArchiveUnshared
+    expr: taskd_archive_unshared == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: Node {{ $labels.instance }} does not share the archive's storage
+      description: The node cannot store large values. taskd cluster status names the affected nodes.
+      runbook: docs/guides/monitoring.md#taskdarchiveunshared
+
+  - alert: TaskdValuesSpace
+    expr: taskd_values_needed_bytes > 0.65 * taskd_values_limit_bytes or delta(taskd_values_rejected_uploads[5m]) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: Cluster {{ $labels.job }} is running out of space for large values
+      description: Submissions with large payloads are rejected beyond three quarters of archive.values_bytes.
+      runbook: docs/guides/monitoring.md#taskdvaluesspace
+
+  - alert: TaskdValuesMissing
+    expr: taskd_values_missing > 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: The storage of cluster {{ $labels.job }} lacks large values
+      description: The tasks that need them fail. taskd archive check lists these tasks.
+      runbook: docs/guides/monitoring.md#taskdvaluesmissing
+
   - alert: TaskdVipNotOnOne
     expr: sum by (job, service) (taskd_vip_held) != 1
     for: 15s

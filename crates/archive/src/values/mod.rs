@@ -28,6 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
+use proto::ClusterId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::ArchiveStatus;
 use proto::value::{Part, Reference, Upload, lost, part_bytes, part_count};
@@ -190,6 +191,7 @@ impl Values {
         let part = self.get(reads, name, expected).await?;
         if part.is_none() {
             self.confirm_archive().await?;
+            self.confirm_predecessor(name.id.cluster).await?;
         }
         part.ok_or_else(|| lost("has expired, or is missing or truncated in the archive's storage"))
     }
@@ -216,7 +218,7 @@ impl Values {
     }
 
     /// Like [`confirm_archive`](Self::confirm_archive), and also checks that the storage is shared now.
-    async fn confirm_storage(&self) -> Result<Vec<proto::ClusterId>, ApiError> {
+    async fn confirm_storage(&self) -> Result<Vec<ClusterId>, ApiError> {
         let readable = self.confirm_archive().await?;
         // A witness without an archive must not make the failure permanent.
         let temporary = |error: ApiError| ApiError::new(ApiErrorKind::Unknown, error.message);
@@ -225,11 +227,27 @@ impl Values {
     }
 
     /// Checks that the storage contains the cluster's archive now, and returns the clusters that it includes.
-    async fn confirm_archive(&self) -> Result<Vec<proto::ClusterId>, ApiError> {
+    async fn confirm_archive(&self) -> Result<Vec<ClusterId>, ApiError> {
         let lineage = self.shared.storage.open(Storage::verified).await?;
         let store = self.store();
         let read = async move { manifest::readable_now(&store, &lineage).await };
         self.run(self.shared.checks.enter().await?, read.boxed()).await
+    }
+
+    /// Fails if the storage lacks the whole archive of a predecessor, which an operator may still copy. Adopting
+    /// that cluster accepts the loss.
+    async fn confirm_predecessor(&self, cluster: ClusterId) -> Result<(), ApiError> {
+        if self.shared.storage.open(Storage::verified).await?.owned().contains(&cluster) {
+            return Ok(());
+        }
+        let store = self.store();
+        let read = async move { store.manifest(cluster).await };
+        self.run(self.shared.checks.enter().await?, read.boxed()).await?.map(drop).ok_or_else(|| {
+            unavailable(format!(
+                "it does not contain the archive of the earlier cluster {cluster}: copy its files, or run \
+                 taskd archive adopt {cluster} to continue without them"
+            ))
+        })
     }
 
     fn store(&self) -> Store {

@@ -124,7 +124,8 @@ impl Matcher {
             Verdict::Discarded
         } else if self.matches_payload(spec, &spec.payload) {
             Verdict::Match
-        } else if arguments::has_placeholder(spec) {
+        } else if arguments::has_placeholder(spec) || proto::value::of_payload(spec, &spec.payload).is_some()
+        {
             Verdict::Discarded
         } else {
             Verdict::Mismatch

@@ -16,6 +16,7 @@ use crate::finding::Finding;
 use crate::input::StatusInput;
 use crate::phrases::span;
 use crate::suggestion::Suggestion;
+use crate::values;
 
 /// The duration from which a failure degrades the cluster. It is longer than a restart of a storage server.
 const FAILING_MAX: Duration = Duration::from_secs(60);
@@ -40,7 +41,8 @@ pub(crate) fn summary(input: &StatusInput) -> Option<ArchiveStatus> {
         return Some(summary);
     }
     let is_enabled = Feature::Archive.is_available_at(input.level);
-    if let Some((_, Finding { message, .. })) = difference(input).filter(|_| is_enabled) {
+    let different = difference(input).filter(|_| is_enabled).map(|(_, finding)| finding);
+    if let Some(Finding { message, .. }) = different.or_else(|| unshared(input)) {
         (summary.error, summary.failing_since_ms) = (Some(format!("{message}; {SHARE}")), None);
     } else if let Some((_, first)) = first_failing(input) {
         summary.error = first.error.as_ref().map(|error| format!("on {}: {error}", failing_names(input)));
@@ -75,10 +77,13 @@ fn examine(input: &StatusInput) -> Vec<(bool, Finding)> {
     }
     let mut found: Vec<_> = failure(input).into_iter().collect();
     found.extend(difference(input));
+    found.extend(unshared(input).map(|finding| (true, finding)));
     found.extend(corruption(input).map(|finding| (true, finding)));
     if let Some(archive) = reported(input) {
         found.extend(gap(input, archive));
         found.extend(slowness(archive).into_iter().chain(predecessor(archive)).map(|note| (false, note)));
+        found.extend(archive.values.iter().flat_map(values::findings).map(|finding| (true, finding)));
+        found.extend(archive.values.iter().filter_map(values::notes).map(|note| (false, note)));
     }
     found
 }
@@ -177,6 +182,25 @@ fn difference(input: &StatusInput) -> Option<(bool, Finding)> {
         let message = format!("the nodes do not share one archive: {}", groups.join(" versus "));
         (true, Finding::new(message, SHARE))
     })
+}
+
+/// Reports members whose storage has the archive's ID, but is not the leader's.
+fn unshared(input: &StatusInput) -> Option<Finding> {
+    let (leader, _) =
+        input.serving.as_ref().filter(|_| difference(input).is_none_or(|(is_problem, _)| !is_problem))?;
+    let (isolated, followers): (Vec<_>, Vec<_>) = configured(input)
+        .filter_map(|(node, archive)| archive.is_unshared.then_some(node))
+        .partition(|node| *node == leader);
+    let message = if !isolated.is_empty() {
+        format!(
+            "no other node shares the archive's storage of the leader {leader}, so large values are rejected"
+        )
+    } else if !followers.is_empty() {
+        format!("the archive's storage on {} is not that of the leader {leader}", names(followers))
+    } else {
+        return None;
+    };
+    Some(Finding::new(message, SHARE))
 }
 
 fn corruption(input: &StatusInput) -> Option<Finding> {

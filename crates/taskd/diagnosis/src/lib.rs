@@ -25,7 +25,7 @@
 //! | `expiry` | certificates that expire soon |
 //! | `exclusion` | members that are denied or lack required TLS |
 //! | `stalled_work` | schedules and tasks that do not start |
-//! | `archive` | failures, gaps and differing settings of the archive |
+//! | `archive`, `values` | failures, gaps and differing settings of the archive, and its large values |
 //! | `failsafe` | the availability of failsafe mode, and nodes that are not admitted to the roster |
 //! | `notifications` | targets that cannot deliver or that match nothing |
 //! | `nodes_only` | [`nodes_only()`]: the status without the problems of applications |
@@ -60,6 +60,7 @@ mod suggestion;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod values;
 
 pub use ensemble::{QuorumImpact, quorum_impact, redundancy};
 pub use expiry::{certificates, client_facing_certificates, expiry_warning};
@@ -72,3 +73,4 @@ pub use phrases::server_state;
 pub use stalls::STARVED_COMPONENT;
 pub use suggestion::is_plain;
 pub use summary::{complete, why_no_leader};
+pub use values::are_values_nearly_full;

@@ -7,10 +7,10 @@ use proto::status::{ClusterStatus, Health};
 
 use crate::message::is_server_expiry;
 use crate::summary::leadership;
-use crate::{ensemble, log_space, problems, stalled_work};
+use crate::{ensemble, log_space, problems, stalled_work, values};
 
-/// Turns the problems of applications, schedules, notification targets and ZooKeeper servers into notes, and
-/// updates the health and the summary.
+/// Turns the problems of applications, large values, schedules, notification targets and ZooKeeper servers into
+/// notes, and updates the health and the summary.
 pub fn nodes_only(mut status: ClusterStatus) -> ClusterStatus {
     let Some(leader) = &status.leader else { return status };
     let base = leadership(&leader.node, leader.epoch, status.members.len());
@@ -41,7 +41,9 @@ fn problems_of_work(status: &ClusterStatus) -> Vec<String> {
     let backlog = status.log.iter().filter(|log| log.limit.is_none()).filter_map(log_space::of_budget);
     let targets = status.notification_problems.iter().map(|it| it.problem.clone());
     let servers = status.coordination.ensemble.as_deref().into_iter().flat_map(ensemble::findings);
+    let values = status.archive.iter().flat_map(|archive| &archive.values).flat_map(values::findings);
     stalled
+        .chain(values)
         .chain(suspended)
         .chain(backlog)
         .chain(servers)

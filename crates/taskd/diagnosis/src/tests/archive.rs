@@ -98,6 +98,34 @@ fn problems_degrade_the_cluster_and_other_facts_are_notes() {
 }
 
 #[test]
+fn large_values_degrade_the_cluster_if_they_are_missing_rejected_or_unshared() {
+    let values = |needed_bytes, rejected_uploads, missing| {
+        let mut values = proto::value::ValuesStatus::default();
+        values.bytes_max = 100;
+        values.bytes = 100;
+        values.needed_bytes = needed_bytes;
+        values.rejected_uploads = rejected_uploads;
+        values.missing = missing;
+        with("n1", |archive, _| archive.values = Some(values))
+    };
+    let rows = [
+        (values(64, 0, 0), Healthy, ""),
+        (values(65, 0, 0), Healthy, "tasks need 65% of the space for large values"),
+        (values(10, 2, 0), Healthy, "has rejected 2 uploads of large values"),
+        (values(75, 1, 0), Degraded, "large values, and the leader has rejected 1 upload"),
+        (values(0, 0, 3), Degraded, "lacks 3 large values"),
+        (with("n1", |archive, _| archive.is_unshared = true), Degraded, "so large values are rejected"),
+        (with("n3", |archive, _| archive.is_unshared = true), Degraded, "on n3 is not that of the leader n1"),
+    ];
+    for (input, health, expected) in rows {
+        let diagnosis = diagnose(&input);
+        let text = format!("{diagnosis:?}");
+        assert_eq!(diagnosis.health, health, "{text}");
+        assert!(text.contains(expected) && text.contains("archive") != expected.is_empty(), "{text}");
+    }
+}
+
+#[test]
 fn the_status_includes_the_problems_of_all_members() {
     let rows = [
         (archiving(), None),

@@ -51,12 +51,12 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
     let mut report = match (archive, reported) {
         (Archive::Unknown, None) if context.cluster.is_none() => Report::default(),
         (Archive::None, None) if config.archive.url.is_some() => {
-            Report::of(CHECK, Vec::new(), "the archive is disabled")
+            Report::of(CHECK, Vec::new(), "the archive is disabled, so large values are rejected")
         }
         (Archive::Unknown | Archive::None, None) => Report::note(
             CHECK,
-            "no archive is configured, so finished tasks and their output are deleted when retention expires; \
-             to keep them, set archive.url (see docs/guides/history.md)",
+            "no archive is configured, so finished tasks and their output are deleted when retention expires, \
+             and payloads and results above 256 KiB are rejected; set archive.url (see docs/guides/history.md)",
         ),
         // The node may have the setting in its environment. The cluster status reports members without an archive.
         (Archive::Unknown | Archive::None, Some(reported)) => {
@@ -70,7 +70,7 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
                         "the archive {} is in this node's data directory, but the cluster has other machines",
                         path.display()
                     ),
-                    "the other nodes cannot read the history that this node archives",
+                    "the other nodes cannot read the history that this node archives, and large values are rejected",
                     SHARE,
                 )
             });
@@ -98,7 +98,8 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
              taskd archive status lists them",
         ));
     }
-    report
+    let values = reported.and_then(|archive| archive.values.as_ref()).map(super::values::values);
+    Report::all([report, values.unwrap_or_default()])
 }
 
 fn stored(url: &str) -> String {

@@ -159,7 +159,7 @@ pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report 
     report
 }
 
-fn bytes(bytes: u64) -> String {
+pub(super) fn bytes(bytes: u64) -> String {
     match bytes >> 20 {
         mebibytes @ 0..10_240 => format!("{mebibytes} MiB"),
         mebibytes => format!("{} GiB", mebibytes >> 10),

@@ -16,6 +16,7 @@ pub(crate) mod running;
 pub(crate) mod server;
 pub(crate) mod tokens;
 pub(crate) mod unit;
+mod values;
 pub(crate) mod zookeeper;
 
 use crate::report::{Finding, Report};

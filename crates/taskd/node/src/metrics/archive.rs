@@ -1,6 +1,7 @@
 //! The gauges of the archive.
 
 use proto::archive::ArchiveStatus;
+use proto::value::ValuesStatus;
 
 use super::snapshot::{Gauge, number, one};
 
@@ -9,6 +10,11 @@ pub(super) fn gauges(status: &ArchiveStatus, is_leader: bool) -> Vec<Gauge> {
     let gauge = |name, help, value| one(name, help, Some(number(value)));
     let mut gauges = vec![
         gauge("archive_failing", "1 if this node cannot use the archive", u64::from(status.error.is_some())),
+        gauge(
+            "archive_unshared",
+            "1 if the leader or, on the leader, every other node cannot read this node's files",
+            u64::from(status.is_unshared),
+        ),
         gauge(
             "archive_backlog_outputs",
             "Number of attempts on this node whose output has yet to be archived",
@@ -65,6 +71,26 @@ pub(super) fn gauges(status: &ArchiveStatus, is_leader: bool) -> Vec<Gauge> {
                 status.corrupt_files.len() as u64,
             ),
         ]);
+        gauges.extend(values(status.values.as_ref()));
     }
     gauges
+}
+
+/// Returns the leader's gauges of large values, which are empty until it has their status.
+fn values(status: Option<&ValuesStatus>) -> [Gauge; 6] {
+    let gauge = |name, help, field: fn(&ValuesStatus) -> u64| one(name, help, status.map(field).map(number));
+    [
+        gauge("values_stored", "Number of stored large values", |it| it.count),
+        gauge("values_size_bytes", "Size of the stored large values", |it| it.bytes),
+        gauge("values_needed_bytes", "Size of the large values that tasks or uploads need", |it| {
+            it.needed_bytes
+        }),
+        gauge("values_limit_bytes", "Limit on the size of the large values", |it| it.bytes_max),
+        gauge("values_missing", "Number of large values of retained tasks that the storage lacks", |it| {
+            it.missing
+        }),
+        gauge("values_rejected_uploads", "Uploads that this leader has rejected for lack of space", |it| {
+            it.rejected_uploads
+        }),
+    ]
 }

@@ -17,9 +17,10 @@ use proto::permit::{Action, Permit};
 use proto::rollback::AcceptRollback;
 use proto::schedule::ScheduleOrder;
 use proto::task::TaskSpec;
+use proto::value::{Part, Reference, UploadStep, ValueId};
 use proto::vip::VipOrder;
 use proto::worker::{ResultAccess, Session, SyncRequest, WaitRequest};
-use proto::{ClusterId, Incarnation, NodeId, TaskId};
+use proto::{ClusterId, Epoch, Incarnation, NodeId, TaskId};
 
 use super::*;
 
@@ -45,6 +46,8 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         as_of_ms: None,
     };
     let (order, scope) = GroupAction::Cancel.request(group_id("exec", 1), None);
+    let value = ValueId { cluster: ClusterId::from_u128(1), epoch: Epoch(1), random: 1 };
+    let reference = Box::new(Reference::new(value, 1, [0; 32], b""));
     vec![
         (
             ApiRequest::Submit {
@@ -109,6 +112,10 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::NotifyTest { via, target: "none".to_owned() }, Operator),
         (ApiRequest::Trends { via, query: TrendQuery::default() }, Reader),
         (ApiRequest::AdoptArchive { via, cluster: ClusterId::from_u128(1) }, Operator),
+        (ApiRequest::UploadValue { via, step: Box::new(UploadStep::Abort(value)) }, Submitter),
+        (ApiRequest::WriteValue { via, id: value, index: 0, part: Part::default() }, Submitter),
+        (ApiRequest::ReadValue { via, reference, index: 0 }, Reader),
+        (ApiRequest::MissingValues { via, after: None }, Operator),
         (ApiRequest::Output { via, id, attempt: 0, offset: 0, bytes_max: 100 }, Operator),
         (ApiRequest::Status { via }, Reader),
         (ApiRequest::Handover { via, to: Some(node.clone()) }, Operator),

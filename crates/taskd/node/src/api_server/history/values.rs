@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use lifecycle::Mutex;
-use ordered::CollectMap as _;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
 use proto::bulk::{BulkDone, append, reject};
@@ -76,7 +74,7 @@ impl History {
             if let Some(original) = payloads.of(task) {
                 match self.copy_payload(archive, task, &original).await {
                     Ok(copy) => drop(copies.insert(version(task), copy)),
-                    Err(error) if matches!(error.kind, ApiErrorKind::NoLeader) => return Err(error),
+                    Err(error) if error.kind == ApiErrorKind::NoLeader => return Err(error),
                     Err(error) => {
                         rejected.matched += 1;
                         reject(&mut rejected, task.id, error);
@@ -118,38 +116,20 @@ impl History {
             ApiError { message: format!("cannot restore the large payload: {error}{hint}"), ..error }
         })
     }
-
-    /// Applies [`withhold`] to the dispatcher's results. A task that has just been purged is omitted, so that
-    /// the caller requests it again.
-    pub(super) async fn withhold_live(
-        &self,
-        results: &mut Vec<TaskResult>,
-        reads_references: bool,
-    ) -> Result<(), ApiError> {
-        let ids = results.iter().filter(|result| has_reference_form(result)).map(|result| (result.id, 0));
-        let views = match self.live.watch(ids.collect(), Duration::ZERO).await {
-            Err(error) if error.kind == ApiErrorKind::NotFound => Vec::new(),
-            views => views?,
-        };
-        let retained = views.iter().filter(|view| !view.is_purged());
-        let is_worker_task = retained.map(|view| (view.id, view.spec.rules().worker)).collect_map();
-        results.retain(|result| !has_reference_form(result) || is_worker_task.contains_key(&result.id));
-        for result in results {
-            withhold(result, is_worker_task.get(&result.id) == Some(&true), reads_references);
-        }
-        Ok(())
-    }
 }
 
-pub(super) fn has_reference_form(result: &TaskResult) -> bool {
-    result.result.as_ref().and_then(Reference::parse).is_some()
+/// Returns an archived task's result as `wait` reports it. Only a worker task has references, so the text of
+/// another task is quoted if it has their form.
+pub(super) fn unambiguous_result(task: TaskView) -> Option<String> {
+    let result = task.result?;
+    let is_ambiguous = !task.spec.rules().worker && Reference::parse(&result).is_some();
+    Some(if is_ambiguous { serde_json::Value::from(result).to_string() } else { result })
 }
 
-/// Withholds a result that the caller would misinterpret: a reference if it does not download values, or else a
-/// plain text of the same form.
-pub(super) fn withhold(result: &mut TaskResult, is_worker_task: bool, reads_references: bool) {
-    if is_worker_task != reads_references && has_reference_form(result) {
-        result.result = is_worker_task.then(|| WITHHELD.to_owned());
+/// Withholds a result that is a reference, for a caller that does not download values.
+pub(super) fn withhold_reference(result: &mut TaskResult) {
+    if result.result.as_ref().and_then(Reference::parse).is_some() {
+        result.result = Some(WITHHELD.to_owned());
         result.unavailable = Some(Unavailable::TooLarge);
     }
 }

@@ -12,7 +12,7 @@ use proto::worker::{ResultAccess, TaskResult, Unavailable, WAIT_TASKS_MAX, WaitR
 use proto::{FRAME_BYTES_MAX, TaskId};
 use tokio::time::Instant;
 
-use super::values::{has_reference_form, withhold};
+use super::values::{unambiguous_result, withhold_reference};
 use super::{History, LOOKUP_TIMEOUT, details_timeout, encoded_bytes, has_corrupt_files, timed};
 
 /// The number of tasks that are read in one batch. Each may have a large payload and result.
@@ -87,17 +87,18 @@ impl History {
     ) -> Result<WaitResponse, ApiError> {
         let retained_ids_only = request.retained_ids_only;
         let reads_references = request.references;
-        let mut response = self.live.wait(request, access.clone()).await?;
-        if response.tasks.iter().any(has_reference_form) {
-            Box::pin(self.withhold_live(&mut response.tasks, reads_references)).await?;
-        }
+        let response = self.live.wait(request, access.clone()).await?;
         let unknown = if retained_ids_only { Vec::new() } else { response.unknown.clone() };
-        match &self.archive {
+        let mut response = match &self.archive {
             Some(archive) if !unknown.is_empty() || response.tasks.iter().any(is_expired) => {
-                Box::pin(self.add_results(archive, response, unknown, &access, reads_references)).await
+                Box::pin(self.add_results(archive, response, unknown, &access)).await?
             }
-            _ => Ok(response),
+            _ => response,
+        };
+        if !reads_references {
+            response.tasks.iter_mut().for_each(withhold_reference);
         }
+        Ok(response)
     }
 
     /// Looks up the purged tasks of a response, and those in `unknown`.
@@ -107,19 +108,13 @@ impl History {
         response: WaitResponse,
         unknown: Vec<TaskId>,
         access: &ResultAccess,
-        reads_references: bool,
     ) -> Result<WaitResponse, ApiError> {
         // The result of a retained task is also reported as expired if the task log had no room for it.
         let expired: Vec<_> = response.tasks.iter().filter(|it| is_expired(it)).map(|it| it.id).collect();
         let retained = self.live.retained(expired.clone()).await?;
         let purged = expired.into_iter().zip(retained).filter_map(|(id, retained)| (!retained).then_some(id));
         let wanted: Vec<_> = purged.chain(unknown).collect();
-        let convert = |archived: FinishedTask| {
-            let is_worker_task = archived.task.spec.rules().worker;
-            let mut result = result(archived, access);
-            withhold(&mut result, is_worker_task, reads_references);
-            result
-        };
+        let convert = |task| result(task, access);
         let has_others = response.tasks.len() + response.unknown.len() > wanted.len();
         let timeout = if has_others { details_timeout(archive) } else { LOOKUP_TIMEOUT };
         let Lookup { found, error } = lookup(archive, &wanted, timeout, convert).await;
@@ -223,7 +218,7 @@ fn result(archived: FinishedTask, access: &ResultAccess) -> TaskResult {
         TaskState::Succeeded if is_result_lost => {
             TaskResult { unavailable: Some(Unavailable::Expired), ..bare }
         }
-        TaskState::Succeeded => TaskResult { result: task.result, ..bare },
+        TaskState::Succeeded => TaskResult { result: unambiguous_result(task), ..bare },
         _ => TaskResult { error: failure.map(|error| *error), ..bare },
     }
 }
@@ -231,6 +226,18 @@ fn result(archived: FinishedTask, access: &ResultAccess) -> TaskResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_worker_task_has_an_archived_result_that_is_a_reference() {
+        let reference = format!("taskd-value:1:{0:032x}:1:{0:032x}:9:{0:064x}::", 7);
+        for (worker, expected) in [(true, reference.clone()), (false, format!("\"{reference}\""))] {
+            let task = serde_json::json!({
+                "id": TaskId::from_u128(1), "revision": 1, "state": "succeeded", "submitted_ms": 1, "result": reference,
+                "spec": { "kind": "noop", "rules": { "worker": worker } }, "attempt_count": 0, "attempts": [],
+            });
+            assert_eq!(unambiguous_result(serde_json::from_value(task).unwrap()), Some(expected));
+        }
+    }
 
     #[test]
     fn archived_results_replace_only_the_tasks_that_they_describe() {
