@@ -19,6 +19,13 @@
 //! other addresses if necessary. Submissions are idempotent: the client chooses the task ID, and a node reports a duplicate as
 //! [`Existing`](crate::proto::api::Submitted::Existing).
 //!
+//! # Large values
+//! A submission uploads the payload of a worker task if it exceeds 256 KiB, and [`Handle::result`] downloads
+//! a result of that size. Each can have 32 MiB if the cluster has an archive. A
+//! [`TaskView`](crate::proto::task::TaskView) has a reference in its place, which begins with `taskd-value:`
+//! and is never valid JSON. A reference permits reading the value, and can be the payload of another worker
+//! task while the first is retained.
+//!
 //! # Cancel safety
 //! The future of any call can be dropped, and the client remains usable. The request may or may not have been executed.
 //! Repeating it is safe, except for [`retry`](Client::retry), [`handover`](Client::handover) and removing a schedule.

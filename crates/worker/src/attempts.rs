@@ -5,7 +5,7 @@
 //!                                       ▲─────────┘ `upload` in a response
 //! ```
 //!
-//! Only an attempt with large values downloads or uploads. Both run on the executor, under the attempt's lease.
+//! Only large values are transferred. That happens on the executor, under the attempt's lease.
 
 mod ended;
 mod running;

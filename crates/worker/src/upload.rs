@@ -84,7 +84,7 @@ impl Uploads {
                 return Err(format!("cannot store the result ({} bytes): {cause}", value.bytes()));
             }
             if !has_warned {
-                tracing::warn!(target: "taskd_worker", error = cause, "cannot store the result of {shared}; retrying");
+                tracing::warn!(target: "taskd_worker", cause, "cannot store the result of {shared}; retrying");
                 has_warned = true;
             }
             tokio::time::sleep(backoff.next_delay()).await;

@@ -160,8 +160,8 @@ impl Transfers {
     /// `retry_for` after [temporary](is_temporary) errors.
     ///
     /// # Errors
-    /// The cluster has no storage, no space or a feature level below 7, or all nodes run an older release. See
-    /// [`CallError`] for other errors.
+    /// The cluster has no storage, no space or a feature level below 7, or all nodes run an older release.
+    /// See [`CallError`] for other errors.
     ///
     /// # Cancel safety
     /// If the future is dropped, the upload occupies space until it expires.

@@ -2,6 +2,7 @@
 
 mod failed_stop;
 mod identity;
+mod values;
 
 use std::error::Error;
 use std::path::Path;

@@ -96,7 +96,7 @@ impl Uploader<'_> {
     }
 }
 
-/// Returns the result of a task whose upload has failed. It is never "unknown", because the task was not sent.
+/// Returns the result of a task whose upload has failed. It is not "unknown": the task was not sent.
 fn rejection(task: &Submission, error: CallError) -> Result<Vec<Submitted>, CallError> {
     let message = format!("cannot upload the payload of {}: {error}", task.spec.kind);
     let error = match error {
