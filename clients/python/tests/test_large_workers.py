@@ -78,6 +78,29 @@ def test_a_lost_input_fails_only_a_task_that_reads_it(node: Node) -> None:
     assert end["permanent"] and "the result of the dependency" in end["error"]["message"]
 
 
+def test_many_inputs_are_downloaded_only_on_demand(node: Node) -> None:
+    result = node.store(b'"abc"').replace(":5:", f":{32 << 20}:")
+    inputs = [{"id": "3" * 32, "state": "succeeded", "result": result}] * 33
+    assert node.end_of(node.assign("papers.repeat", '{"args":["a"]}', inputs=inputs[:3]))["result"] == '"a"'
+    assert (
+        "too large"
+        in node.end_of(node.assign("papers.count_inputs", "{}", inputs=inputs))["error"]["message"]
+    )
+    assert node.downloads == 0
+    node.download_faults.append(OUTAGE)
+    assert node.end_of(node.assign("papers.count_inputs", "{}", inputs=inputs[:3]))["snoozed"]
+
+
+def test_the_lease_is_renewed_while_the_largest_value_crosses(node: Node) -> None:
+    node.is_open.clear()
+    attempt = node.assign("papers.repeat", f'{{"args":["x",{(32 << 20) - 2}]}}')
+    until(lambda: node.uploads, "the upload")
+    count = len(node.syncs)
+    until(lambda: len(node.syncs) > count + 2, "renewals")
+    node.is_open.set()
+    assert len(node.values.pop(node.end_of(attempt)["result"])) == 32 << 20
+
+
 def test_without_storage_a_large_result_fails_at_once(node: Node) -> None:
     node.upload_faults.append(NO_STORAGE)
     end = node.end_of(node.assign("papers.repeat", LARGE))

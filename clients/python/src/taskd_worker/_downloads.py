@@ -22,6 +22,9 @@ RETRY_SECONDS = 5
 # A task that is not piped may never read its inputs, so they are downloaded in advance only up to this size.
 _PREFETCHED_BYTES_MAX = 64 * 1024 * 1024
 
+# Bounds the memory for the large inputs of one task.
+_INPUTS_BYTES_MAX = 1024 * 1024 * 1024
+
 _CACHE_ENTRIES_MAX = 100_000
 
 
@@ -108,6 +111,11 @@ class Downloads:
     def _inputs(self, inputs: list[dict[str, Any]], payload: str, is_read: bool) -> list[dict[str, Any]]:
         found = [references.parse(task.get("result")) for task in inputs]
         size = sum(reference.size for reference in found if reference)
+        if size > _INPUTS_BYTES_MAX:
+            message = (
+                f"the results of the dependencies are too large ({size} bytes, maximum {_INPUTS_BYTES_MAX})"
+            )
+            return [{**task, "result": None, "load": partial(_fail, message)} for task in inputs]
         is_cheap = size <= _PREFETCHED_BYTES_MAX and not self._is_decision
         is_prefetched = is_read and size > 0 and (is_cheap or '"pass"' in payload)
         return [

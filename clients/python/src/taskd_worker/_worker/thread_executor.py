@@ -138,6 +138,8 @@ class ThreadExecutor(Executor):
             end = variables.for_attempt().run(self._run, work)
             del self._threads[work]
             self._finish([(work, end)])
+            # An idle thread must not retain a large payload.
+            del work, end
 
     def _event_loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
