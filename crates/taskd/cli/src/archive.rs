@@ -80,7 +80,8 @@ async fn check_values(client: &Client, status: &ClusterStatus) -> Option<missing
     }
     let warn = |error: &client::CallError| {
         output::eprint_line(&format!(
-            "taskd: warning: cannot check whether large values are missing: {error}\nhint: run taskd archive check"
+            "taskd: warning: cannot check whether large values are missing: {error}\n\
+             hint: run taskd archive check"
         ));
     };
     missing::Report::read(client).await.inspect_err(warn).ok()

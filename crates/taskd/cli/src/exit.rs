@@ -12,8 +12,8 @@ pub enum Exit {
     /// The command line or the request is invalid.
     Usage,
     /// `cluster status`: the cluster is not healthy. `doctor`: problems were found. `coordination setup`: ZooKeeper is still
-    /// running without the changes; with `--check`, a member is missing. `archive status`, `archive check`: the
-    /// archive has a problem.
+    /// running without the changes; with `--check`, a member is missing. `archive status`, `archive check`:
+    /// the archive has a problem.
     Unhealthy,
     /// The task or node does not exist, or the ID prefix is ambiguous.
     NotFound,

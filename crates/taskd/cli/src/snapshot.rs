@@ -115,8 +115,8 @@ pub(super) fn main(args: &SnapshotArgs) -> Result<Exit, Failure> {
 fn unchecked_values(has_archive: bool) -> String {
     let setup = if has_archive { "" } else { "set archive.url on every node to the old cluster's archive; " };
     format!(
-        "tasks refer to large values, which are not part of the snapshot and were not checked; {setup}once the \
-         cluster is running, run taskd archive check to list the tasks whose values are missing"
+        "tasks refer to large values, which are not part of the snapshot and were not checked; {setup}once \
+         the cluster is running, run taskd archive check to list the tasks whose values are missing"
     )
 }
 

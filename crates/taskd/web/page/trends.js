@@ -85,12 +85,13 @@ export function trends() {
 function archiveSize() {
   const archive = s.status?.archive;
   if (!archive?.retention_bytes) return nothing;
+  const { values } = archive;
   const uses = [
     archive.disk_bytes && `${bytes(archive.disk_bytes)} for the files`,
     archive.index_bytes && `${bytes(archive.index_bytes)} for the index on each node`,
   ].filter(Boolean);
   return html`<p class="dim">Archive size: ${bytes(archive.bytes)} of ${bytes(archive.retention_bytes)}.
-    ${archive.values?.count ? `Large values: ${bytes(archive.values.bytes)} of ${bytes(archive.values.bytes_max)}.` : nothing}
+    ${values?.count ? `Large values: ${bytes(values.bytes)} of ${bytes(values.bytes_max)}.` : nothing}
     ${uses.length > 0 ? `Disk use: ${uses.join(", ")}.` : nothing}</p>`;
 }
 

@@ -95,8 +95,8 @@ waits until the other servers form a quorum. Tasks keep running.")]
 
 #[derive(Debug, Args)]
 pub(crate) struct StorageArgs {
-    /// Location of the archive: a directory that all machines share, or s3://BUCKET/PREFIX [default: archive.url
-    /// of this node]
+    /// Location of the archive: a directory that all machines share, or s3://BUCKET/PREFIX
+    /// [default: archive.url of this node]
     #[arg(long, value_name = "URL")]
     archive: Option<String>,
     /// URL of an S3-compatible server [default: Amazon S3]

@@ -1,16 +1,15 @@
-//! The cluster's archive, which also stores large values: its settings, its files, and what a migration loses.
+//! The cluster's archive, which also stores large values: its settings and files, and what a migration loses.
 
 use std::path::{Path, PathBuf};
 
-use client::Client;
+use client::ArchiveCalls as _;
 use node_config::Config;
-use proto::value::ValuesStatus;
+use proto::level::Feature;
 use serde::{Deserialize, Serialize};
 
 use super::node;
 use super::settings::{self, Settings};
-use crate::Error;
-use crate::files::{self, Planned};
+use crate::{Error, files};
 
 /// The paths at which every machine has the S3 credentials and the CA certificates of the endpoint.
 const CREDENTIALS: &str = "/etc/taskd/archive.credentials";
@@ -51,9 +50,8 @@ impl Location {
 
     /// Copies the location's files to their standard paths, and records it for a repeated `init`.
     pub(super) fn install(&self) -> Result<(), Error> {
-        let contents = self.read_files()?;
-        contents.write(|_| true)?;
-        Planned::new(PENDING, toml::to_string(&self.installed()).map_err(Error::of)?)?.write()
+        self.read_files()?.write(|_| true)?;
+        files::write_secret(Path::new(PENDING), &toml::to_string(&self.installed()).map_err(Error::of)?, None)
     }
 
     /// Returns the location with the standard paths of its files.
@@ -192,20 +190,30 @@ pub(super) fn is_left_behind(current: &Config, target: &Config) -> bool {
     effective_url(current) != effective_url(target) || current.archive.endpoint != target.archive.endpoint
 }
 
-/// Returns the space that the values of the running node occupy, or `None` if it cannot store any.
-pub(super) async fn stored_values(current: &Config) -> Result<Option<ValuesStatus>, Error> {
-    Ok(node::call(current, Client::status).await?.archive.and_then(|archive| archive.values))
+/// Returns the number of large values that the tasks of the running node refer to.
+pub(super) async fn count_live_values(current: &Config) -> Result<u64, Error> {
+    node::call(current, async |client| {
+        let status = client.status().await?;
+        let predates_values = status.level.is_some_and(|level| !Feature::LargeValues.is_available_at(level));
+        if status.archive.is_none() || predates_values {
+            return Ok(0);
+        }
+        // The figures in the status can be some seconds old.
+        Ok(client.missing_values(None).await?.checked)
+    })
+    .await
 }
 
-/// Fails if tasks need values that a migration would leave behind.
-pub(super) fn require_no_live_values(values: Option<&ValuesStatus>) -> Result<(), Error> {
-    let Some(values) = values.filter(|values| values.needed_bytes > 0) else { return Ok(()) };
+/// Fails if a migration would leave any of these values behind.
+pub(super) fn require_no_live_values(count: u64) -> Result<(), Error> {
+    if count == 0 {
+        return Ok(());
+    }
     Err(Error::Failed(format!(
-        "nothing was migrated, because tasks need {} bytes of the {} in this node's archive, which the \
+        "nothing was migrated, because retained tasks would lose {} in this node's archive, which the \
          cluster would not use. To keep the values, first move the archive to shared storage; see \
          {GUIDES}/grow-a-cluster.md. To give them up, add --abandon-values",
-        text::count(values.needed_bytes),
-        text::counted(values.count, "large value"),
+        text::counted(count, "large value"),
     )))
 }
 
@@ -233,15 +241,5 @@ mod tests {
             assert_eq!(is_left_behind(&config(true, old), &config(false, new)), expected, "{old:?} {new:?}");
             assert_eq!(missing_instruction(&config(false, new)).is_some(), new.is_none());
         }
-    }
-
-    #[test]
-    fn only_values_that_tasks_need_stop_a_migration() {
-        let mut values = ValuesStatus::default();
-        values.count = 3;
-        assert_eq!(require_no_live_values(Some(&values)), Ok(()));
-        values.needed_bytes = 5_000_000;
-        let error = require_no_live_values(Some(&values)).unwrap_err().to_string();
-        assert!(error.contains("5,000,000 bytes of the 3 large values"), "{error}");
     }
 }

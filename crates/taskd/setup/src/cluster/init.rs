@@ -47,8 +47,8 @@ pub async fn init(machines: Vec<Machine>, storage: Storage, options: Options) ->
     if migrates {
         migration::check(&current, &target)?;
         if protects_values && !migration::has_begun() {
-            match archive::stored_values(&current).await {
-                Ok(values) => archive::require_no_live_values(values.as_ref())?,
+            match archive::count_live_values(&current).await {
+                Ok(count) => archive::require_no_live_values(count)?,
                 Err(error) => host.detail(&format!("large values will be checked before the move: {error}")),
             }
         }

@@ -98,8 +98,8 @@ pub(super) async fn migrate(
         require_empty_target(host, staged.path(), &old).await?;
         pause(host, current).await?;
         if protects_values {
-            let values = archive::stored_values(current).await;
-            if let Err(error) = values.and_then(|values| archive::require_no_live_values(values.as_ref())) {
+            let count = archive::count_live_values(current).await;
+            if let Err(error) = count.and_then(archive::require_no_live_values) {
                 resume(current).await?;
                 return Err(error);
             }
