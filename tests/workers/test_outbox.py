@@ -722,9 +722,9 @@ def test_django(
         [*COMMANDS["python"], "run", "--django", "ledger_django"], ledger.directory / "log", env=env
     )
     stack.callback(worker.close)
-    worker.until("two tasks", lambda: len(tasks(node, f"{ledger.app}.default")) == 2)
+    worker.until("three tasks", lambda: len(tasks(node, f"{ledger.app}.default")) == 3)
     app = App("client", url=node.url, token="")
-    assert app.results(map(app.handle, ids[:2]), DEADLINE_S) == [2, 8]
+    assert app.results(map(app.handle, ids[:3]), DEADLINE_S) == [2, 8, "x" * 600_000]
 
 
 def test_cluster_of_release_3(stack: contextlib.ExitStack, tmp_path: Path, ledger: Ledger) -> None:

@@ -88,6 +88,8 @@ it("defers steps of different kinds in test mode", async (t) => {
   const handles = await deferring.addMany(async () => assert.fail(), [length.step("a"), upper.step("a")]);
   const results: (number | string)[] = await shop.results(handles);
   assert.deepEqual(results, [1, "A"]);
+  const large = await deferring.add(async () => assert.fail(), length.step("a".repeat(300_000)));
+  assert.equal(await large.result(), 300_000);
 });
 
 it("rejects a schema that is not a plain name", () => {

@@ -45,7 +45,10 @@ def main() -> None:
     assert asyncio.run(double.aget_result(other.id)).status == "READY"
     with import_module("taskd_worker.django").get_app().testing():
         assert double.get_result(double.enqueue(5).id).return_value == 10
-    print(json.dumps([kept.id, other.id, inner.id, outer.id]))
+    with atomic():
+        large = double.enqueue("x" * 300_000)
+        assert double.get_result(large.id).args == ["x" * 300_000]
+    print(json.dumps([kept.id, other.id, large.id, inner.id, outer.id]))
 
 
 if __name__ == "__main__":

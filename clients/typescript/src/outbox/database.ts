@@ -78,14 +78,17 @@ export class Database {
     this.#pool = pool;
   }
 
-  /** Takes control of the pool, in a process that runs no other code of the application. Statements must not overlap. */
+  /** Takes control of the pool, in a process that runs no other code of the application. */
   takeOver(): void {
     const pool = this.#pool as Partial<Pick<PooledClient, "on">> & { options?: Record<string, unknown> };
     this.#isOwner = true;
     this.name = configuredAddress(this.#pool) ?? this.name;
     pool.on?.("error", ignore);
+    if (!pool.options) return;
     // Connections that hang would otherwise fill the pool permanently.
-    if (pool.options) pool.options.connectionTimeoutMillis ||= TIMEOUT_MS;
+    pool.options.connectionTimeoutMillis ||= TIMEOUT_MS;
+    // A large document is read beside the other statements.
+    if (pool.options.max === 1) pool.options.max = 2;
   }
 
   disconnect(): void {
@@ -113,8 +116,11 @@ export class Database {
         sql.constant("settings").replace(":timeout", String(timeout)) +
         (timeoutMs <= TIMEOUT_MS ? sql.constant("use_indexes") : "");
       const results = (await Promise.race([client.query(settings + statement), expired])) as { rows: T[] }[];
-      if (this.#isOwner) this.#held = client;
-      else {
+      if (this.#isOwner) {
+        // An overlapping statement may have left its connection.
+        this.disconnect();
+        this.#held = client;
+      } else {
         client.off("error", ignore);
         client.release();
       }

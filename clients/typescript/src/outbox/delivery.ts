@@ -8,12 +8,14 @@ import { messageOf, RequestError } from "../errors.js";
 import { shorten } from "../json.js";
 import type { Level } from "../worker/log.js";
 import * as sql from "./sql.js";
-import { type Cancelling, type Claimed, type Table, UNCANCELLED, UNKNOWN } from "./table.js";
+import { type Cancelling, type Claimed, type Document, type Table, UNCANCELLED, UNKNOWN } from "./table.js";
 
 export const BATCH_BYTES_MAX = sql.number("batch_max_bytes");
 const BATCH_BYTES_MIN = sql.number("batch_min_bytes");
 const DOUBT_MS = sql.number("doubt_ms");
 const MARGIN_MS = sql.number("doubt_margin_ms");
+
+const STALE = "stale_value";
 
 const UNCONFIRMED = "an earlier submission was not confirmed";
 const PURGED = `${UNCONFIRMED}, and the cluster may have purged its task since then`;
@@ -26,6 +28,18 @@ export type Log = (level: Level, message: string) => void;
 export interface Rejection {
   message: string;
   isDenied: boolean;
+  /** True if a payload has to be uploaded again. */
+  isStale?: boolean;
+}
+
+/** A large row's document with a reference as its payload, or the reason why it cannot have one. */
+export type Upload = { document: string } | { error: string };
+
+interface Options {
+  /** Each large row needs an entry. */
+  uploads?: Map<string, Upload>;
+  /** Returns the claimed rows that may be submitted. */
+  admit?: (rows: Claimed[]) => Promise<Claimed[]>;
 }
 
 interface Hooks {
@@ -51,7 +65,18 @@ interface Result {
 
 function isFinal({ kind, code }: NonNullable<Result["error"]>, isProbe: boolean): boolean {
   // The cluster looks up the ID before it checks the limits.
-  return (kind === "invalid" || kind === "conflict" || (kind === "full" && isProbe)) && code !== "forbidden";
+  const isRejected = kind === "invalid" || kind === "conflict" || (kind === "full" && isProbe);
+  return isRejected && code !== "forbidden" && code !== STALE;
+}
+
+/** Returns a row's task. Throws an error if it cannot be submitted. */
+export function parse({ kind, document }: Document, bytesMax: number): Record<string, unknown> {
+  if (document === null) throw new Error(`the document is larger than ${bytesMax} bytes`);
+  const task = JSON.parse(document) as Record<string, unknown> | null;
+  // Write access to the table must not be sufficient to run commands with the relay's token.
+  if (task?.worker !== true || task.kind !== kind || ["after", "ref", "job"].some((name) => name in task))
+    throw new Error("the document is not a single worker task of the row's kind");
+  return task;
 }
 
 /** Returns a submission that resolves a known ID or alias. Otherwise, its dependency makes it invalid. */
@@ -84,13 +109,16 @@ export class Delivery {
   }
 
   /** Returns the number of rows that were pending, and the rejections by kind. Rejects with `RequestError`. */
-  async deliver(ids: string[]): Promise<{ count: number; rejections: Map<string, Rejection> }> {
+  async deliver(
+    ids: string[],
+    { uploads, admit }: Options = {},
+  ): Promise<{ count: number; rejections: Map<string, Rejection> }> {
     const rows = ids.length > 0 ? await this.#table.claim(ids) : [];
     const rejections = new Map<string, Rejection>();
     this.#absent.clear();
     for (const row of rows) this.#noteAbsent(row);
     try {
-      await this.#submit(await this.#tasks(rows), rejections);
+      await this.#submit(await this.#tasks((await admit?.(rows)) ?? rows, uploads), rejections);
     } finally {
       await this.#table.unclaim(Object.fromEntries(this.#absent));
     }
@@ -206,7 +234,7 @@ export class Delivery {
   }
 
   /** Returns the submissions of the rows that need one, and marks the others. */
-  async #tasks(rows: Claimed[]): Promise<Task[]> {
+  async #tasks(rows: Claimed[], uploads: Options["uploads"]): Promise<Task[]> {
     const repeated = rows.filter(({ doubt_ms }) => doubt_ms !== 0);
     if (repeated[0])
       this.#log("info", `repeating ${repeated.length} unconfirmed submissions, such as ${repeated[0].id}`);
@@ -223,7 +251,7 @@ export class Delivery {
     const errors: [string, string][] = [];
     for (const row of rows.filter(({ id }) => !finished.has(id))) {
       try {
-        tasks.push(this.#task(row, doubts.get(row.id)));
+        tasks.push(this.#task(row, doubts.get(row.id), uploads?.get(row.id)));
       } catch (error) {
         errors.push([row.id, messageOf(error)]);
       }
@@ -234,13 +262,10 @@ export class Delivery {
   }
 
   /** Throws an error if the row cannot be submitted. */
-  #task(row: Claimed, doubt: string | undefined): Task {
-    const { id, kind, document, late_ms } = row;
-    if (document === null) throw new Error(`the document is larger than ${BATCH_BYTES_MAX} bytes`);
-    const task = JSON.parse(document) as Record<string, unknown> | null;
-    // Write access to the table must not be sufficient to run commands with the relay's token.
-    if (task?.worker !== true || task.kind !== kind || ["after", "ref", "job"].some((name) => name in task))
-      throw new Error("the document is not a single worker task of the row's kind");
+  #task(row: Claimed, doubt: string | undefined, upload: Upload | undefined): Task {
+    const { id, kind, late_ms } = row;
+    if (upload && "error" in upload) throw new Error(reasonOf({ row, body: "" }, upload.error));
+    const task = parse(upload ? { kind, ...upload } : row, BATCH_BYTES_MAX);
     if (doubt && task.on_lost === "fail") return { row, body: probe(id, kind), doubt };
     if (doubt) this.#log("warning", `task ${id} may run twice: ${doubt}`);
     if ("delay" in task) task.delay = `${Math.max(Math.round(-late_ms), 0)}ms`;
@@ -295,8 +320,9 @@ export class Delivery {
       else if (isFinal(error, task.doubt !== undefined))
         invalid.push([row.id, reasonOf(task, error.message)]);
       else {
-        rejections.set(row.kind, { message: error.message, isDenied });
-        if (isDenied || ["full", "no_leader"].includes(error.kind)) this.#noteAbsent(row);
+        const isStale = error.code === STALE;
+        rejections.set(row.kind, { message: error.message, isDenied, isStale });
+        if (isDenied || isStale || ["full", "no_leader"].includes(error.kind)) this.#noteAbsent(row);
       }
     }
     await this.#table.markSent(sent);

@@ -6,12 +6,14 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Connection } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";
+import { Transfers } from "../client/transfers.js";
 import { publicMessageOf, RequestError } from "../errors.js";
 import { shorten } from "../json.js";
 import { backoffMs } from "../time.js";
 import { Cancellations } from "./cancellation.js";
 import { DatabaseError } from "./database.js";
 import { Delivery, type Log, type Rejection } from "./delivery.js";
+import { HeldRows } from "./held.js";
 import { checkOwner, ForeignError, isForeign, Ownership } from "./ownership.js";
 import { Progress } from "./progress.js";
 import { Selector } from "./selection.js";
@@ -35,6 +37,7 @@ export class Relay {
   readonly #progress: Progress;
   readonly #selector: Selector;
   readonly #delivery: Delivery;
+  readonly #held: HeldRows;
   readonly #cancellations: Cancellations;
   #holder: string;
   readonly #write: Log;
@@ -54,7 +57,8 @@ export class Relay {
   readonly #logged = new Map<string, number>();
 
   constructor(table: Table, settings: Settings, window: number, name: string, isDev: boolean, log: Log) {
-    const connection = new Connection({ ...settings, requestTimeoutMs: sql.number("request_ms") });
+    const ownSettings = { ...settings, requestTimeoutMs: sql.number("request_ms") };
+    const connection = new Connection(ownSettings);
     const check = (): Promise<void> => this.#holdLease();
     const warn = (message: string): void => this.#log("warning", message);
     this.#table = table;
@@ -70,6 +74,7 @@ export class Relay {
       isGranted: (kind) => this.#session.isGranted(kind),
       retainedMs: () => this.#session.retainedMs(),
     });
+    this.#held = new HeldRows(table, new Transfers(ownSettings), this.#delivery, warn);
     this.#cancellations = new Cancellations(table, connection, this.#delivery, { check, warn });
     this.#holder = `${name}-${randomBytes(4).toString("hex")}`;
     this.#write = log;
@@ -77,6 +82,7 @@ export class Relay {
 
   async run(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) await sleep(await this.#step(), undefined, { signal }).catch(() => undefined);
+    this.#held.stop();
     if (this.#isActive) await this.#release();
     await this.#session.leave();
   }
@@ -191,7 +197,8 @@ export class Relay {
     const promoted = scheduledMs >= 0 ? await this.#table.promote() : 0;
     const isNear = scheduledMs >= -sql.number("ahead_ms");
     const queues = isNear || survey.ready !== null ? await this.#table.queues() : [];
-    const loads = await this.#loads(new Set(queues.map(({ kind }) => kind)));
+    await this.#held.observe(survey);
+    const loads = await this.#loads(new Set([...queues.map(({ kind }) => kind), ...this.#held.kinds()]));
     if (performance.now() >= this.#session.reportAt) await this.#session.sync([]);
     checkOwner(this.#table, survey.cluster, this.#session.cluster);
     const { count, hasMore } = await this.#submit(survey, queues, loads);
@@ -201,7 +208,7 @@ export class Relay {
         await this.#prune(state);
     }
     if (promoted >= CHUNK_ROWS / 2 || (hasMore && count > 0)) return 0;
-    return sql.number(count > 0 || hasMore ? "busy_ms" : "idle_ms");
+    return sql.number(count > 0 || hasMore || this.#held.isBusy() ? "busy_ms" : "idle_ms");
   }
 
   /** Returns the loads of the kinds that may be submitted now. */
@@ -228,13 +235,17 @@ export class Relay {
   ): Promise<{ count: number; hasMore: boolean }> {
     let isFinal = true;
     try {
-      const { ids, hasMore } = await this.#selector.choose(queues, loads);
-      const { count, rejections } = await this.#delivery.deliver(ids);
+      const { ids, hasMore, backlogged } = await this.#selector.choose(queues, loads);
+      const { count, rejections } = await this.#delivery.deliver(ids, {
+        admit: (rows) => this.#held.admit(rows),
+      });
       for (const [kind, rejection] of rejections) this.#pause(kind, rejection);
+      const rooms = new Map(Array.from(loads, ([kind, load]) => [kind, this.#selector.room(load)]));
+      const heldCount = await this.#held.advance(rooms, backlogged);
       isFinal = this.#isDenied();
-      return { count, hasMore };
+      return { count: count + heldCount, hasMore };
     } finally {
-      const due = queues.flatMap(({ kind, is_due }) => (is_due ? kind : []));
+      const due = [...queues.flatMap(({ kind, is_due }) => (is_due ? kind : [])), ...this.#held.kinds()];
       const reasons = this.#rejections();
       for (const [kind, load] of loads)
         if (this.#selector.room(load) === 0) reasons.set(kind, `the window of kind ${kind} is full`);
@@ -267,8 +278,9 @@ export class Relay {
   }
 
   #rejections(): Map<string, string> {
-    const paused = [...this.#paused].sort(([a], [b]) => (a < b ? -1 : 1));
-    return new Map(paused.map(([kind, rejection]) => [kind, describe(kind, rejection)]));
+    const reasons = this.#held.problems();
+    for (const [kind, rejection] of this.#paused) reasons.set(kind, describe(kind, rejection));
+    return new Map([...reasons].sort(([a], [b]) => (a < b ? -1 : 1)));
   }
 
   #problems(): string[] {

@@ -5,15 +5,17 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Connection, isTransient, type Request } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";
+import { Transfers } from "../client/transfers.js";
 import { RequestError } from "../errors.js";
 import type { TaskResult } from "../protocol.js";
 import { backoffMs } from "../time.js";
 import { TIMEOUT_MS } from "./database.js";
-import { Delivery } from "./delivery.js";
+import { Delivery, type Rejection, type Upload } from "./delivery.js";
 import { checkOwner } from "./ownership.js";
 import { clusterOf } from "./session.js";
 import * as sql from "./sql.js";
 import { type Found, isOutcomeUnknown, isPending, type Table } from "./table.js";
+import { upload } from "./upload.js";
 
 const TASK_PATH = /^\/v1\/(?:tasks|runs)\/([0-9a-f]{32})(\/cancel|\/(?:signals|messages|published)\/.+)?$/;
 
@@ -29,12 +31,14 @@ interface Waited {
 export class Router {
   readonly #table: Table;
   readonly #cluster: Connection;
+  readonly #transfers: Transfers;
   readonly #timeoutMs: number;
   #clusterId: string | undefined;
 
   constructor(table: Table, settings: Settings) {
     this.#table = table;
     this.#cluster = new Connection(settings);
+    this.#transfers = new Transfers(settings);
     this.#timeoutMs = settings.requestTimeoutMs;
   }
 
@@ -60,7 +64,7 @@ export class Router {
       row = (await this.#find([id], true))[0] ?? row;
     } else if (!isRead && isPending(row)) {
       // Only the cluster stores signals and messages, so the row is submitted without waiting for its turn.
-      row = await this.#deliver(id);
+      row = await this.#deliver(row);
     }
     if (row.state === "sent")
       return this.#cluster.call({ ...request, path: request.path.replace(id, `${row.task_id}`) });
@@ -69,22 +73,24 @@ export class Router {
   }
 
   /** Submits a row, with retries like a request. Returns the row when it is no longer pending. */
-  async #deliver(id: string): Promise<Found> {
+  async #deliver({ id, is_large: isLarge }: Found): Promise<Found> {
     const deadline = performance.now() + this.#timeoutMs;
     const delivery = new Delivery(this.#table, this.#cluster, (level, message) => {
       if (level !== "info") console.warn(message);
     });
+    const uploads = new Map<string, Upload>();
+    const submit = async (): Promise<Rejection> => {
+      await this.#checkOwner();
+      if (isLarge && uploads.size === 0) uploads.set(id, await upload(this.#table, this.#transfers, id));
+      const [rejection] = (await delivery.deliver([id], { uploads })).rejections.values();
+      if (rejection?.isStale) uploads.clear();
+      return rejection ?? { message: "its row is locked", isDenied: false };
+    };
     for (let failures = 1; ; failures++) {
-      const { message, isDenied } = await this.#checkOwner()
-        .then(() => delivery.deliver([id]))
-        .then(
-          ({ rejections }) =>
-            [...rejections.values()][0] ?? { message: "its row is locked", isDenied: false },
-          (error: unknown) => {
-            if (!(error instanceof RequestError && isTransient(error))) throw error;
-            return { message: error.message, isDenied: false };
-          },
-        );
+      const { message, isDenied } = await submit().catch((error: unknown) => {
+        if (!(error instanceof RequestError && isTransient(error))) throw error;
+        return { message: error.message, isDenied: false };
+      });
       const [row] = await this.#find([id], true);
       if (row && !isPending(row)) return row;
       const pauseMs = backoffMs(failures, POLL_MS_MIN, QUICK_MS);
@@ -104,7 +110,7 @@ export class Router {
   }
 
   async #wait(request: Request): Promise<Waited> {
-    const { ids } = JSON.parse(request.body ?? "") as { ids: string[] };
+    const { ids, ...fields } = JSON.parse(request.body ?? "") as { ids: string[] };
     const { signal, waitMs: waitMsMax = 0 } = request;
     let first: Waited;
     try {
@@ -136,7 +142,7 @@ export class Router {
         waitMs = Math.min(waitMs, Math.max(Math.round(Math.abs(row.late_ms) / 4), POLL_MS_MIN), POLL_MS_MAX);
     }
     if (names.size === 0) return sleep(waitMs, { tasks, unknown }, { signal });
-    const body = JSON.stringify({ ids: [...names.keys()], wait_ms: waitMs });
+    const body = JSON.stringify({ ...fields, ids: [...names.keys()], wait_ms: waitMs });
     const second = await this.#cluster.call<Waited>({ ...request, body, waitMs });
     return {
       tasks: [

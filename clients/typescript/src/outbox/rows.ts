@@ -3,10 +3,12 @@
 import { createHash } from "node:crypto";
 
 import type { TaskDocument } from "../protocol.js";
+import { isLarge } from "../reference.js";
 import * as sql from "./sql.js";
 
 const ROWS_MAX = sql.number("chunk_rows");
 const CHARACTERS_MAX = sql.number("insert_characters");
+const HOLD_MS = sql.number("hold_ms");
 
 /** The number of recent start times for which the order of rows is retained. */
 const TIMES_MAX = 1024;
@@ -24,8 +26,8 @@ export interface Batch {
 export function encode(id: string, task: TaskDocument): string {
   const { kind, priority = 0, fair, at, delay, debounce } = task;
   // Unlike the key, its hash always fits into the index.
-  const lane = fair ? createHash("sha256").update(fair).digest("hex").slice(0, 16) : "";
-  return JSON.stringify({
+  const lane = fair ? hash(fair) : "";
+  const row = {
     id,
     kind,
     priority,
@@ -35,7 +37,26 @@ export function encode(id: string, task: TaskDocument): string {
     // Rows with the same start time are due a microsecond apart, which retains their order.
     at_ms: at ? Date.parse(at) + nextPosition(at) / 1000 : 0,
     document: JSON.stringify(task),
-  });
+  };
+  if (isLarge(task.payload)) {
+    row.lane = [sql.constant("large_lane"), ...orderingKeys(task)].join(" ");
+    row.state = "scheduled";
+    row.delay_ms += HOLD_MS;
+    row.at_ms += HOLD_MS;
+  }
+  return JSON.stringify(row);
+}
+
+/** Returns hashes of the keys that make the order of two submissions matter. */
+export function orderingKeys(task: {
+  lock?: unknown;
+  unique?: unknown;
+  idempotency_key?: unknown;
+}): string[] {
+  const keys = Array.isArray(task.lock) ? task.lock.map((key) => `lock ${key}`) : [];
+  for (const name of ["unique", "idempotency_key"] as const)
+    if (typeof task[name] === "string") keys.push(`${name} ${task[name]}`);
+  return keys.map(hash);
 }
 
 /** Joins encoded rows. */
@@ -51,6 +72,10 @@ export function* batches(rows: string[]): Generator<Batch> {
       characters = 0;
     }
   }
+}
+
+function hash(key: string): string {
+  return createHash("sha256").update(key).digest("hex").slice(0, 16);
 }
 
 function nextPosition(at: string): number {

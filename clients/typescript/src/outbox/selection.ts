@@ -14,6 +14,8 @@ export interface Selection {
   ids: string[];
   /** True if the limits of a round have left out rows for which there is room. */
   hasMore: boolean;
+  /** The kinds that have more due rows than room, and therefore hold up no others. */
+  backlogged: string[];
 }
 
 export class Selector {
@@ -36,7 +38,8 @@ export class Selector {
   async choose(queues: Queue[], loads: Map<string, Load>): Promise<Selection> {
     const rooms = new Map(queues.map(({ kind }) => [kind, this.room(loads.get(kind))]));
     for (const kind of this.#lanes.keys()) if (!rooms.has(kind)) this.#lanes.delete(kind);
-    if (![...rooms.values()].some(Boolean)) return { ids: [], hasMore: false };
+    const backlogged = [...rooms].flatMap(([kind, room]) => (room > 0 ? [] : kind));
+    if (backlogged.length === rooms.size) return { ids: [], hasMore: false, backlogged };
     const due = new Set(queues.flatMap(({ kind, is_due }) => (is_due && rooms.get(kind) ? kind : [])));
     const depth = Math.min(Math.max(Math.floor(ORDERED_ROWS_TOTAL / due.size), SHARE_ROWS_MIN), ORDERED_ROWS);
     const half = Math.floor(this.#window / 2);
@@ -54,7 +57,7 @@ export class Selector {
       selection.ids.push(...ids);
       selection.hasMore ||= ids.length < room;
     }
-    return selection;
+    return { ...selection, backlogged: [...backlogged, ...crowded.map(({ kind }) => kind)] };
   }
 
   /** Returns the next rows of a kind by priority and lane. */
@@ -78,7 +81,7 @@ export class Selector {
 }
 
 /** Returns the first of the ordered rows. */
-function line(rows: Oldest[], rooms: Map<string, number>): Selection {
+function line(rows: Oldest[], rooms: Map<string, number>): Omit<Selection, "backlogged"> {
   const ids: string[] = [];
   let size = 0;
   for (const { id, kind, bytes } of rows) {

@@ -5,7 +5,7 @@
 //       `----------+--------------------'   v       If it cannot determine the outcome, the row becomes invalid.
 //                  `--------------------> cancelled
 //
-// A scheduled row becomes ready when it is due, unless it has been submitted early.
+// A scheduled row becomes ready when it is due, unless it has been submitted early or is held.
 
 import type { Database } from "./database.js";
 import * as sql from "./sql.js";
@@ -15,6 +15,7 @@ export type State = (typeof STATES)[number];
 
 export const CHUNK_ROWS = sql.number("chunk_rows");
 export const KEEP_MS = sql.number("keep_ms");
+const PRUNE_LARGE_ROWS = sql.number("prune_large_rows");
 
 export const UNKNOWN = sql.constant("unknown");
 export const UNCANCELLED = sql.constant("uncancelled");
@@ -22,6 +23,8 @@ export const UNCANCELLED = sql.constant("uncancelled");
 /** The owner, and the age of the oldest row in each state, in milliseconds. A future row's age is negative. */
 export interface Survey extends Record<Exclude<State, "invalid">, number | null> {
   now_ms: number;
+  /** The age of the oldest held row that is due. */
+  held: number | null;
   latest_sent: number | null;
   latest_invalid: number | null;
   cluster: string | null;
@@ -51,6 +54,24 @@ export interface Found {
   task_id: string | null;
   error: string | null;
   late_ms: number;
+  is_large: boolean;
+}
+
+export interface Held {
+  id: string;
+  kind: string;
+  lane: string;
+  /** Orders held and other rows. */
+  turn: number;
+  is_large: boolean;
+  /** Zero for a large row. */
+  bytes: number;
+}
+
+export interface Document {
+  kind: string;
+  /** Null if it is too large. */
+  document: string | null;
 }
 
 export interface Picked {
@@ -68,16 +89,15 @@ export interface Cancelling {
   doubt_ms: number;
 }
 
-export interface Claimed {
+export interface Claimed extends Document {
   id: string;
-  kind: string;
   /** Identifies this attempt, because each later one changes `attempted_at`. */
   claim: string;
   /** The time since an earlier attempt whose outcome is unknown. */
   doubt_ms: number;
   late_ms: number;
-  /** Null if it is too large. */
-  document: string | null;
+  /** Null unless the table has a held row that is due. */
+  turn: number | null;
 }
 
 type Values = Record<string, string | null>;
@@ -151,8 +171,10 @@ export class Table {
   }
 
   /** Returns the oldest rows that have been in a final state for a day. */
-  expired(state: State): Promise<Pick<Found, "id" | "task_id">[]> {
-    return this.#run("expired", { state });
+  async expired(state: State): Promise<Pick<Found, "id" | "task_id">[]> {
+    const rows = await this.#run<Pick<Found, "id" | "task_id" | "is_large">>("expired", { state });
+    const large = rows.flatMap(({ is_large }, index) => (is_large ? index : []));
+    return rows.slice(0, large[PRUNE_LARGE_ROWS]);
   }
 
   /** Retains the expired rows `kept` for another day, and deletes the others among `ids`. */
@@ -174,6 +196,25 @@ export class Table {
   /** Returns the oldest ready rows of the lanes in turn, starting with the lane that follows `after`. */
   pick(kind: string, priority: number, after: string, count: number): Promise<Picked[]> {
     return this.#run("pick", { kind, priority, after, count });
+  }
+
+  /** Returns the oldest held rows that are due, in order. */
+  async held(): Promise<Held[]> {
+    return (await this.#run<Held>("held")).sort((a, b) => a.turn - b.turn);
+  }
+
+  markHeld(lanes: Values): Promise<void> {
+    return this.#update("mark_held", lanes);
+  }
+
+  /** Returns true if a ready row is older than a held one. */
+  async isPreceded(id: string, ignoredKinds: string[]): Promise<boolean> {
+    const kinds = json(ignoredKinds.map((kind) => [kind, 1]));
+    return (await this.#run("preceding", { id, kinds })).length > 0;
+  }
+
+  async largeDocument(id: string): Promise<Document | undefined> {
+    return (await this.#run<Document>("large_document", { id }, sql.number("read_ms")))[0];
   }
 
   /** Records that pending rows are about to be submitted, and returns them in the order of insertion. */
@@ -289,8 +330,8 @@ export function isOutcomeUnknown(error: string): boolean {
 }
 
 /** Returns the time for which the oldest due row has waited. */
-export function lagMs({ ready, scheduled }: Survey): number {
-  return Math.max(ready ?? 0, scheduled ?? 0, 0);
+export function lagMs({ ready, scheduled, held }: Survey): number {
+  return Math.max(ready ?? 0, scheduled ?? 0, held ?? 0, 0);
 }
 
 function keys(ids: string[]): string {

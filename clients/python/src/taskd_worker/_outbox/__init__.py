@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from .. import _trace
 from .._client.transport import Request, reject_in_workflow
+from .._encoding.references import is_large
 from .._graph import Step
 from .._handle import Handle
 from .._submit import Call
@@ -154,7 +155,8 @@ def _validated(calls: Iterable[Call]) -> list[_Task]:
         document = f"{{{call.members(traceparent)}}}"
         fields = json.loads(document)
         admission.check(fields)
-        del fields["payload"]
+        if not is_large(fields["payload"]):
+            del fields["payload"]
         tasks.append(_Task(os.urandom(16).hex(), call, document, fields))
     return tasks
 

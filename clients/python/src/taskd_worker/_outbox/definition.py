@@ -58,6 +58,9 @@ restart_min_ms: 1000
 restart_max_ms: 30000
 -- The time that a relay has to finish its round and release its lease. Killing it loses nothing.
 stop_ms: 2000
+-- For reading a large document. A longer upload is reported, and failed ones are retried at least this often.
+read_ms: 120000
+upload_ms: 10000
 
 -- SIZES
 
@@ -76,9 +79,13 @@ ordered_rows_total: 40000
 share_rows: 20
 -- The limit of the worker protocol.
 sync_kinds: 256
--- Half of the limit for the payloads of one request. Every valid document is smaller.
+-- Half of the limit for the payloads of one request. Only the document of a large row can exceed it.
 batch_max_bytes: 2097152
 batch_min_bytes: 16384
+-- A row is large if its payload has to be uploaded. Escapes can triple the 32 MiB of a payload.
+large_max_bytes: 104857600
+-- The large rows that a statement deletes.
+prune_large_rows: 16
 
 -- TABLES
 
@@ -200,6 +207,50 @@ is_uncancelled: substr(error, 1, length('{uncancelled}')) = '{uncancelled}'
 debounced: debounce-
 is_debounced: @ = '{debounced}'
 
+-- HELD ROWS
+--
+-- A large row, and a small one that must not overtake it, is held: it stays scheduled, and its due_at is
+-- hold_ms (4,380 years) late. Older relays, which would make a large row invalid, therefore never choose it,
+-- while their handles and commands can still find, cancel and resend it. Its lane is one of these two names,
+-- followed by hashes of the keys that order it, with a space before each.
+
+hold_ms: 138240000000000
+large_lane: held-large
+small_lane: held-small
+is_held: substr(lane, 1, 5) = 'held-'
+is_large: substr(lane, 1, 10) = '{large_lane}'
+hold: {hold_ms} * {ms}
+due: (CASE WHEN {is_held} THEN due_at - {hold} ELSE due_at END)
+late_ms: CAST(1000 * extract(epoch FROM {now} - {due}) AS double precision)
+late_ms.sqlite: ({now} - {due})
+-- A number that orders held and other rows.
+turn: CAST(1000 * extract(epoch FROM {due}) AS double precision)
+turn.sqlite: taskd_outbox.rowid
+shown_state: CASE WHEN state = 'scheduled' AND {is_held} AND {due} <= {now} THEN 'ready' ELSE state END
+due_held:
+    FROM {outbox} WHERE state = 'scheduled' AND {time} BETWEEN {epoch} + {hold} AND {now} + {hold}
+    AND {is_held} ORDER BY {time}
+held_age: (SELECT {late_ms} {due_held} LIMIT 1)
+-- SQLite would read a large document to measure it.
+held:
+    SELECT id, kind, lane, {turn} AS turn, {is_large} AS is_large,
+        CASE WHEN {is_large} THEN 0 ELSE {bytes} END AS bytes
+    {due_held} LIMIT {ordered_rows}
+mark_held:
+    UPDATE {outbox} SET state = 'scheduled', due_at = due_at + {hold}, lane = given.value
+    {given} AND {is_pending} AND NOT {is_held}
+large_document:
+    SELECT kind, CASE WHEN {bytes} <= {large_max_bytes} THEN document END AS document
+    FROM {outbox} WHERE id = :id
+-- Returns a row if a ready one precedes a held one, other than in the given kinds.
+preceding:
+    SELECT 1 FROM (
+        SELECT kind FROM {outbox} WHERE state = 'ready' AND {precedes}
+        ORDER BY {time} DESC LIMIT {ordered_rows_total}
+    ) AS earlier WHERE {of_kind :kinds} IS NULL LIMIT 1
+precedes: {time} < (SELECT {due} FROM {outbox} WHERE id = :id)
+precedes.sqlite: rowid < (SELECT rowid FROM {outbox} WHERE id = :id)
+
 -- INSERTION
 
 -- A delay counts from the database's time, so the clock of the application does not matter. Each row is due
@@ -241,7 +292,7 @@ latest: (SELECT {ms_since done_at} FROM {outbox} WHERE state = '@' ORDER BY {tim
 survey:
     SELECT {now_ms} AS now_ms, {age scheduled} AS scheduled, {age ready} AS ready,
         {age cancelling} AS cancelling, {age sent} AS sent, {age cancelled} AS cancelled,
-        {latest sent} AS latest_sent, {latest invalid} AS latest_invalid,
+        {held_age} AS held, {latest sent} AS latest_sent, {latest invalid} AS latest_invalid,
         task_id AS cluster, document AS token, error AS stalls, {outbox_id} AS outbox_id,
         {was_served} AS was_served, {may_insert} AS may_insert
     FROM (SELECT 1) AS one LEFT JOIN {outbox} ON id = {owner_id}
@@ -264,12 +315,13 @@ may_insert.sqlite: true
 
 -- An expiry beyond the lease's duration means that the database's clock was set back.
 -- A holder renames itself when the cluster has assigned it a name.
+-- A holder without a problem writes an empty one. Older relays write NULL, and lose the lease for a held row.
 is_free:
-    (lease.holder IN (:holder, :previous)
+    (lease.holder IN (:holder, :previous) OR (lease.problem IS NULL AND {held_age} IS NOT NULL)
         OR lease.expires_at NOT BETWEEN {now} AND {now} + 2 * {lease_ms} * {ms})
 taken: @ = CASE WHEN {is_free} THEN excluded.@ ELSE lease.@ END
 take_lease:
-    INSERT INTO {lease} AS lease VALUES (1, :holder, {now} + {lease_ms} * {ms}, 0, :problem)
+    INSERT INTO {lease} AS lease VALUES (1, :holder, {now} + {lease_ms} * {ms}, 0, coalesce(:problem, ''))
     ON CONFLICT (id) DO UPDATE SET {taken holder}, {taken expires_at}, {taken problem},
         checks = lease.checks + CASE WHEN {is_free} THEN 0 ELSE 1 END
     RETURNING holder, CAST(checks AS double precision) AS checks
@@ -398,12 +450,14 @@ claim:
     RETURNING id, CAST(attempted_at AS text) AS claim, {ms_since attempted_at} AS doubt_ms
 -- The documents are read separately, because rows stay locked until the response has been sent.
 documents:
-    SELECT taskd_outbox.id, kind, {ms_since due_at} AS late_ms,
-        CASE WHEN {bytes} <= {batch_max_bytes} THEN document END AS document
+    SELECT taskd_outbox.id, kind, {late_ms} AS late_ms,
+        CASE WHEN {held_age} IS NOT NULL THEN {turn} END AS turn,
+        CASE WHEN {is_large} THEN NULL WHEN {bytes} <= {batch_max_bytes} THEN document END AS document
     {join_given} ORDER BY {inserted_at}
 -- A row with a future start time has no record of its insertion, and counts as inserted at that time.
 inserted_at:
-    due_at - coalesce(CAST(substring(document FROM '"delay":"([0-9]{1,12})ms"') AS bigint), 0) * {ms}
+    {due} - CASE WHEN {is_large} THEN 0
+        ELSE coalesce(CAST(substring(document FROM '"delay":"([0-9]{1,12})ms"') AS bigint), 0) END * {ms}
 inserted_at.sqlite: taskd_outbox.rowid
 unclaim:
     UPDATE {outbox}
@@ -426,7 +480,7 @@ with_fields:
 
 -- HANDLES AND CANCELLATION
 
-found: taskd_outbox.id, state, task_id, error, {ms_since due_at} AS late_ms
+found: taskd_outbox.id, {shown_state} AS state, task_id, error, {late_ms} AS late_ms, {is_large} AS is_large
 find: SELECT {found} {join_given} AND {state} <> 'owner'
 find_document: SELECT {found}, document FROM {outbox} WHERE id = :id AND {state} <> 'owner'
 set_cancelled:
@@ -445,7 +499,8 @@ mark_cancelled:
 -- RETENTION
 
 expired:
-    SELECT id, task_id FROM {outbox} WHERE state = :state AND {is_expired} ORDER BY {time} LIMIT {chunk_rows}
+    SELECT id, task_id, {is_large} AS is_large FROM {outbox}
+    WHERE state = :state AND {is_expired} ORDER BY {time} LIMIT {chunk_rows}
 is_prunable: {state} IN ('sent', 'cancelled') AND {is_expired}
 retain: UPDATE {outbox} SET done_at = {now} {given} AND {is_prunable}
 prune: DELETE FROM {outbox} WHERE id IN (SELECT taskd_outbox.id {join_given} AND {is_prunable} {skip_locked})
@@ -457,7 +512,7 @@ count_invalid:
     SELECT CAST(count(*) AS integer) AS count
     FROM (SELECT 1 FROM {outbox} WHERE state = 'invalid' ORDER BY {time} LIMIT 100000) AS invalid
 counts:
-    SELECT kind, state, CAST(count(*) AS integer) AS count FROM {outbox}
+    SELECT kind, {shown_state} AS state, CAST(count(*) AS integer) AS count FROM {outbox}
     WHERE {state} <> 'owner' GROUP BY 1, 2 ORDER BY 1, 2
 -- A sweep has a fixed end, because it must not update a row twice.
 sweep_end: SELECT {now_ms} + 1 AS ms

@@ -22,6 +22,8 @@ _BATCH_BYTES_MIN = sql.number("batch_min_bytes")
 _DOUBT_MS = sql.number("doubt_ms")
 _MARGIN_MS = sql.number("doubt_margin_ms")
 
+_STALE = "stale_value"
+
 _UNCONFIRMED = "an earlier submission was not confirmed"
 _PURGED = f"{_UNCONFIRMED}, and the cluster may have purged its task since then"
 _MERGED = f"{_UNCONFIRMED}, and may have been merged into another task"
@@ -40,6 +42,15 @@ class Rejection(NamedTuple):
 
     message: str
     is_denied: bool
+    # True if a payload has to be uploaded again.
+    is_stale: bool = False
+
+
+class Upload(NamedTuple):
+    """A large row's document with a reference as its payload, or the reason why it cannot have one."""
+
+    document: str | None = None
+    error: str | None = None
 
 
 class Delivery:
@@ -66,13 +77,23 @@ class Delivery:
         self._absent: dict[str, str] = {}
         self._completed: set[str] = set()
 
-    def deliver(self, ids: list[str]) -> tuple[int, dict[str, Rejection]]:
-        """Returns the number of rows that were pending, and the rejections by kind. Raises `RequestError`."""
+    def deliver(
+        self,
+        ids: list[str],
+        uploads: Mapping[str, Upload] | None = None,
+        admit: Callable[[list[Row]], list[Row]] = lambda rows: rows,
+    ) -> tuple[int, dict[str, Rejection]]:
+        """Returns the number of rows that were pending, and the rejections by kind. Raises `RequestError`.
+
+        Each large row needs an entry in `uploads`. `admit` returns the claimed rows that may be submitted.
+        """
         rows = self._table.claim(ids) if ids else []
+        if uploads:
+            rows = [row | uploads[row["id"]]._asdict() if row["id"] in uploads else row for row in rows]
         rejections: dict[str, Rejection] = {}
         self._absent = _first_claims(rows)
         try:
-            self._submit(self._tasks(rows), rejections)
+            self._submit(self._tasks(admit(rows)), rejections)
         finally:
             self._table.unclaim(self._absent)
         return len(rows), rejections
@@ -220,8 +241,9 @@ class Delivery:
                 invalid[row["id"]] = _reason(task, error["message"])
                 continue
             is_denied = error.get("code") == "forbidden"
-            rejections[row["kind"]] = Rejection(error["message"], is_denied)
-            if is_denied or error["kind"] in ("full", "no_leader"):
+            is_stale = error.get("code") == _STALE
+            rejections[row["kind"]] = Rejection(error["message"], is_denied, is_stale)
+            if is_denied or is_stale or error["kind"] in ("full", "no_leader"):
                 self._absent |= _first_claims([row])
         self._table.mark_sent(sent)
         self._mark_invalid(invalid)
@@ -244,7 +266,7 @@ def _results(response: dict[str, Any], count: int) -> list[Any]:
 def _is_final(error: dict[str, Any], is_probe: bool) -> bool:
     # The cluster looks up the ID before it checks the limits.
     kinds = ("invalid", "conflict", "full") if is_probe else ("invalid", "conflict")
-    return error["kind"] in kinds and error.get("code") != "forbidden"
+    return error["kind"] in kinds and error.get("code") not in ("forbidden", _STALE)
 
 
 def _first_claims(rows: list[Row]) -> dict[str, str]:
@@ -257,15 +279,23 @@ def _probe(id: str, kind: str) -> bytes:
     return _json.dumps({"id": id, "kind": kind, "worker": True, "after": after}).encode()
 
 
-def _task(row: Row, doubt: str | None) -> _Task:
-    """Raises `ValueError` if the row cannot be submitted."""
+def parse(row: Row, bytes_max: int) -> dict[str, Any]:
+    """Returns a row's task. Raises `ValueError` or `RecursionError` if it cannot be submitted."""
     if row["document"] is None:
-        raise ValueError(f"the document is larger than {BATCH_BYTES_MAX} bytes")
+        raise ValueError(f"the document is larger than {bytes_max} bytes")
     task = json.loads(row["document"])
     # Write access to the table must not be sufficient to run commands with the relay's token.
     is_worker_task = isinstance(task, dict) and task.get("worker") is True and task.get("kind") == row["kind"]
     if not is_worker_task or task.keys() & {"after", "ref", "job"}:
         raise ValueError("the document is not a single worker task of the row's kind")
+    return dict(task)
+
+
+def _task(row: Row, doubt: str | None) -> _Task:
+    """Raises `ValueError` if the row cannot be submitted."""
+    if error := row.get("error"):
+        raise ValueError(_reason(_Task(row, b""), error))
+    task = parse(row, BATCH_BYTES_MAX)
     if doubt and task.get("on_lost") == "fail":
         return _Task(row, _probe(row["id"], row["kind"]), doubt)
     if doubt:

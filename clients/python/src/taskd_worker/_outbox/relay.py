@@ -24,6 +24,7 @@ from . import ownership, sql
 from .cancellation import Cancellations
 from .database import DatabaseError, Row
 from .delivery import Delivery, Rejection
+from .held import HeldRows
 from .ownership import ForeignError, Ownership
 from .progress import Progress
 from .selection import Selector
@@ -51,6 +52,7 @@ class Relay:
         self._progress = Progress(table)
         self._selector = Selector(table, window)
         self._delivery = Delivery(table, client, self._hold_lease, session.is_granted, session.retained_ms)
+        self._held = HeldRows(table, client, self._delivery, self._log)
         self._cancellations = Cancellations(table, client, self._delivery, self._hold_lease, self._log)
         self._holder = f"{name}-{os.urandom(4).hex()}"
         self._is_active = self._has_connected = False
@@ -193,7 +195,8 @@ class Relay:
         promoted = self._table.promote() if scheduled_ms is not None and scheduled_ms >= 0 else 0
         is_near = scheduled_ms is not None and scheduled_ms >= -sql.number("ahead_ms")
         queues = self._table.queues() if is_near or survey["ready"] is not None else []
-        loads = self._loads({queue["kind"] for queue in queues})
+        self._held.observe(survey)
+        loads = self._loads({queue["kind"] for queue in queues} | self._held.kinds())
         if time.monotonic() >= self._session.report_at:
             self._session.sync([])
         ownership.check(self._table, survey["cluster"], self._session.cluster)
@@ -205,7 +208,7 @@ class Relay:
                 self._prune(state)
         if promoted >= CHUNK_ROWS // 2 or (has_more and count):
             return 0
-        return sql.seconds("busy_ms") if count or has_more else _IDLE_SECONDS
+        return sql.seconds("busy_ms") if count or has_more or self._held.is_busy() else _IDLE_SECONDS
 
     def _loads(self, kinds: set[str]) -> dict[str, Load]:
         """Returns the loads of the kinds that may be submitted now."""
@@ -222,14 +225,16 @@ class Relay:
         """Returns the number of rows that were tried, and whether more have room."""
         is_final = True
         try:
-            ids, has_more = self._selector.choose(queues, loads)
-            count, rejections = self._delivery.deliver(ids)
+            ids, has_more, backlogged = self._selector.choose(queues, loads)
+            count, rejections = self._delivery.deliver(ids, admit=self._held.admit)
             for kind, rejection in rejections.items():
                 self._pause(kind, rejection)
+            rooms = {kind: self._selector.room(load) for kind, load in loads.items()}
+            count += self._held.advance(rooms, backlogged)
             is_final = self._is_denied()
             return count, has_more
         finally:
-            due = {queue["kind"] for queue in queues if queue["is_due"]}
+            due = {queue["kind"] for queue in queues if queue["is_due"]} | self._held.kinds()
             full = [kind for kind, load in loads.items() if not self._selector.room(load)]
             reasons = {kind: f"the window of kind {kind} is full" for kind in full} | self._rejections()
             self._progress.record(survey, due, self._delivery.take_completed(), reasons, is_final)
@@ -252,7 +257,8 @@ class Relay:
         return any(rejection.is_denied for rejection, _ in self._paused.values())
 
     def _rejections(self) -> dict[str, str]:
-        return {kind: _describe(kind, rejection) for kind, (rejection, _) in sorted(self._paused.items())}
+        paused = {kind: _describe(kind, rejection) for kind, (rejection, _) in self._paused.items()}
+        return dict(sorted((self._held.problems() | paused).items()))
 
     def _report(self) -> tuple[dict[str, Any], list[str]]:
         return self._progress.report(), self._problems()

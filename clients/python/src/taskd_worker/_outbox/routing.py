@@ -19,9 +19,10 @@ from .._encoding import json as _json
 from .._errors import RequestError
 from . import ownership, sql
 from .database import TIMEOUT_SECONDS, Row
-from .delivery import Delivery
+from .delivery import Delivery, Rejection, Upload
 from .session import cluster_of
 from .table import PENDING, Table, is_outcome_unknown
+from .upload import upload
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -37,6 +38,8 @@ _TASK_PATH = re.compile(r"/v1/(?:tasks|runs)/([0-9a-f]{32})(/cancel|/(?:signals|
 _QUICK_SECONDS = sql.seconds("quick_ms")
 _POLL_SECONDS_MIN = sql.seconds("poll_min_ms")
 _POLL_SECONDS_MAX = sql.seconds("poll_max_ms")
+
+_LOCKED = Rejection("its row is locked", False)
 
 # The task state that represents each state of a row that has no task.
 _STATES = {"ready": "queued", "invalid": "failed"}
@@ -113,11 +116,16 @@ class Router(Transport):
         id, deadline = row["id"], time.monotonic() + self._client.timeout
         delivery = Delivery(self._table, self._client)
         backoff = Backoff(_POLL_SECONDS_MIN, _QUICK_SECONDS)
+        uploads: dict[str, Upload] = {}
         while True:
             try:
                 yield self._check_owner
-                _, rejections = yield partial(delivery.deliver, [id])
-                reason, is_denied = next(iter(rejections.values()), ("its row is locked", False))
+                if row["is_large"] and not uploads:
+                    uploads[id] = yield partial(upload, self._table, self._client, id)
+                _, rejections = yield partial(delivery.deliver, [id], uploads)
+                reason, is_denied, is_stale = next(iter(rejections.values()), _LOCKED)
+                if is_stale:
+                    uploads.clear()
             except RequestError as error:
                 if not _is_transient(error):
                     raise
@@ -138,7 +146,8 @@ class Router(Transport):
             ownership.check(self._table, owner, self._cluster)
 
     def _wait(self, request: Request) -> _Route[Any]:
-        ids = json.loads(request.body)["ids"]
+        fields = json.loads(request.body)
+        ids = fields["ids"]
         try:
             response = yield request
         except RequestError as error:
@@ -167,7 +176,7 @@ class Router(Transport):
         if not names:
             yield wait
             return {"tasks": tasks, "unknown": unknown}
-        body = _json.dumps({"ids": list(names), "wait_ms": round(wait * 1000)}).encode()
+        body = _json.dumps({**fields, "ids": list(names), "wait_ms": round(wait * 1000)}).encode()
         response = yield request._replace(body=body, wait=wait)
         tasks += [{**task, "id": id} for task in response["tasks"] for id in names[task["id"]]]
         return {

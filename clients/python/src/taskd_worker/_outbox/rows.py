@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Any
 
 from .._encoding import json as _json
+from .._encoding.references import is_large
 from . import sql
 
 _ROWS_MAX = sql.number("chunk_rows")
@@ -20,15 +21,20 @@ _CHARACTERS_MAX = sql.number("insert_characters")
 # The number of recent start times for which the order of rows is retained.
 _TIMES_MAX = 1024
 
+_HOLD_MS = sql.number("hold_ms")
+
 _NON_ASCII = re.compile(r"[^\x00-\x7f]+")
 
 
 def encode(id: str, kind: str, options: Mapping[str, Any], document: str) -> str:
-    """Returns a row. `options` are fields of the task's document. Call this in the order of insertion."""
+    """Returns a row. Call this in the order of insertion.
+
+    `options` are fields of the task's document. They must include the payload if that is large.
+    """
     at, delay, fair = options.get("at"), options.get("delay"), options.get("fair")
     # Unlike the key, its hash always fits into the index.
-    lane = hashlib.sha256(fair.encode()).hexdigest()[:16] if fair else ""
-    row = {
+    lane = _hash(fair) if fair else ""
+    row: dict[str, Any] = {
         "id": id,
         "kind": kind,
         "priority": options.get("priority", 0),
@@ -37,9 +43,24 @@ def encode(id: str, kind: str, options: Mapping[str, Any], document: str) -> str
         "delay_ms": int(delay.removesuffix("ms")) if delay else 0,
         # Rows with the same start time are due a microsecond apart, which retains their order.
         "at_ms": time_ms(at) + next(_positions(at)) / 1000 if at else 0,
-        "document": _escaped(document),
     }
+    if not is_large(options.get("payload", "")):
+        return _json.dumps({**row, "document": _escaped(document)})
+    row["lane"] = " ".join([sql.constant("large_lane"), *ordering_keys(options)])
+    row["state"] = "scheduled"
+    row["delay_ms"] += _HOLD_MS
+    row["at_ms"] += _HOLD_MS
+    # This is much faster than `_escaped` for a long text.
+    row["document"] = document if document.isascii() else json.dumps(options, separators=(",", ":"))
     return _json.dumps(row)
+
+
+def ordering_keys(task: Mapping[str, Any]) -> list[str]:
+    """Returns hashes of the keys that make the order of two submissions matter."""
+    locks = task.get("lock")
+    keys = [("lock", key) for key in (locks if isinstance(locks, list) else ())]
+    keys += [(name, task[name]) for name in ("unique", "idempotency_key") if name in task]
+    return [_hash(f"{name} {key}") for name, key in keys]
 
 
 def batches(rows: Iterable[str]) -> Iterator[str]:
@@ -58,6 +79,10 @@ def batches(rows: Iterable[str]) -> Iterator[str]:
 
 def time_ms(text: str) -> int:
     return round(datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp() * 1000)
+
+
+def _hash(key: str) -> str:
+    return hashlib.sha256(key.encode(errors="replace")).hexdigest()[:16]
 
 
 def _escaped(document: str) -> str:

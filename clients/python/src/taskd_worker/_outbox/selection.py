@@ -24,6 +24,8 @@ class Selection(NamedTuple):
     ids: list[str]
     # True if the limits of a round have left out rows for which there is room.
     has_more: bool
+    # The kinds that have more due rows than room, and therefore hold up no others.
+    backlogged: set[str]
 
 
 class Selector:
@@ -45,7 +47,7 @@ class Selector:
         self._lanes = {key: lane for key, lane in self._lanes.items() if key[0] in priorities}
         rooms = {kind: self.room(loads[kind]) if kind in loads else 0 for kind in priorities}
         if not any(rooms.values()):
-            return Selection([], False)
+            return Selection([], False, set(rooms))
         due = {queue["kind"] for queue in queues if queue["is_due"] and rooms[queue["kind"]]}
         depth = min(max(_ORDERED_ROWS_TOTAL // max(len(due), 1), _SHARE_ROWS_MIN), _ORDERED_ROWS)
         spares = {kind: min(self._window // 2 - load.backlog, depth) for kind, load in loads.items()}
@@ -58,7 +60,7 @@ class Selector:
             picked = self._pick(kind, priorities[kind], count, BATCH_BYTES_MAX // len(crowded))
             ids += picked
             has_more |= len(picked) < rooms[kind]
-        return Selection(ids, has_more)
+        return Selection(ids, has_more, {*crowded, *(kind for kind in rooms if not rooms[kind])})
 
     def _pick(self, kind: str, priorities: set[int], count: int, bytes_max: int) -> list[str]:
         """Returns the next rows of a kind by priority and lane."""
@@ -77,14 +79,14 @@ class Selector:
         return list(ids)
 
 
-def _line(rows: list[Row], rooms: Mapping[str, int]) -> Selection:
-    """Returns the first of the ordered rows."""
+def _line(rows: list[Row], rooms: Mapping[str, int]) -> tuple[list[str], bool]:
+    """Returns the first of the ordered rows, and whether more have room."""
     ids: list[str] = []
     size = 0
     for row in rows:
         # A kind that has appeared during the round has no room yet, and later rows must not overtake it.
         if row["kind"] not in rooms or size >= BATCH_BYTES_MAX:
-            return Selection(ids, True)
+            return ids, True
         ids.append(row["id"])
         size += row["bytes"]
-    return Selection(ids, len(ids) >= CHUNK_ROWS)
+    return ids, len(ids) >= CHUNK_ROWS

@@ -7,7 +7,7 @@ scheduled --> ready --> sent <--- cancelling    A row has `attempted_at` if the 
                `--------------------> cancelled
 ```
 
-A scheduled row becomes ready when it is due, unless it has been submitted early.
+A scheduled row becomes ready when it is due, unless it has been submitted early or is held.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ PENDING = ("scheduled", "ready")
 
 CHUNK_ROWS = sql.number("chunk_rows")
 KEEP_MS = sql.number("keep_ms")
+_PRUNE_LARGE_ROWS = sql.number("prune_large_rows")
 
 UNKNOWN = sql.constant("unknown")
 UNCANCELLED = sql.constant("uncancelled")
@@ -35,7 +36,7 @@ def is_outcome_unknown(error: str | None) -> bool:
 
 def lag_ms(survey: Row) -> float:
     """Returns the time for which the oldest due row has waited."""
-    return float(max(survey["ready"] or 0, survey["scheduled"] or 0, 0))
+    return float(max(survey["ready"] or 0, survey["scheduled"] or 0, survey["held"] or 0, 0))
 
 
 class Table:
@@ -102,7 +103,9 @@ class Table:
 
     def expired(self, state: str) -> list[Row]:
         """Returns the oldest rows that have been in a final state for a day."""
-        return self._run("expired", state=state)
+        rows = self._run("expired", state=state)
+        large = [index for index, row in enumerate(rows) if row["is_large"]]
+        return rows[: large[_PRUNE_LARGE_ROWS]] if len(large) > _PRUNE_LARGE_ROWS else rows
 
     def prune(self, ids: Iterable[str], kept: Iterable[str]) -> None:
         """Retains the expired rows `kept` for another day, and deletes the others among `ids`."""
@@ -121,10 +124,25 @@ class Table:
         """Returns the oldest ready rows of the lanes in turn, starting with the lane that follows `after`."""
         return self._run("pick", kind=kind, priority=priority, after=after, count=count)
 
+    def held(self) -> list[Row]:
+        """Returns the oldest held rows that are due, in order and without their documents."""
+        return sorted(self._run("held"), key=lambda row: row["turn"])
+
+    def mark_held(self, lanes: Mapping[str, str]) -> None:
+        self._update("mark_held", lanes)
+
+    def is_preceded(self, id: str, ignored_kinds: Iterable[str]) -> bool:
+        """Returns true if a ready row is older than a held one."""
+        return bool(self._run("preceding", id=id, kinds=_json.dumps(dict.fromkeys(ignored_kinds, 1))))
+
+    def large_document(self, id: str) -> Row | None:
+        """Returns the `kind` and the `document` of a row. A document beyond the limit is omitted."""
+        return next(iter(self._run("large_document", sql.seconds("read_ms"), id=id)), None)
+
     def claim(self, ids: list[str]) -> list[Row]:
         """Records that pending rows are about to be submitted, and returns them in the order of insertion.
 
-        `doubt_ms` is the time since an earlier attempt whose outcome is unknown. A document that is too large
+        `doubt_ms` is the time since an earlier attempt whose outcome is unknown. The document of a large row
         is omitted. `claim` identifies this attempt, because each later one changes the time.
         """
         claimed = {row["id"]: row for row in self._run("claim", rows=_keys(ids))}
