@@ -16,8 +16,10 @@ export type Exempt = <T>(part: () => Promise<T>) => Promise<T>;
 
 /** Limits the duration of `body`. Calls must not overlap, and neither must its exempt parts. */
 export async function exitAfter<T>(limit: Limit, body: (exempt: Exempt) => T): Promise<Awaited<T>> {
-  // The empty options keep the application's loaders out of the thread.
-  thread ??= new Worker(new URL("./time-limit-thread.js", import.meta.url), { execArgv: [], env: {} });
+  // The empty options keep the application's loaders out of the thread. With tracked descriptors, it would
+  // write a warning to standard error after closing that, which ends the process with the wrong code.
+  const options = { execArgv: [], env: {}, trackUnmanagedFds: false };
+  thread ??= new Worker(new URL("./time-limit-thread.js", import.meta.url), options);
   thread.ref();
   thread.postMessage(limit);
   let deadline = performance.now() + limit.ms;
