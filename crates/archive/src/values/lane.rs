@@ -20,6 +20,8 @@ const WAITING_MAX: usize = 128;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The time without a response after which the storage counts as hanging.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The interval at which one operation tries hanging storage, because the cause may be a single connection.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of consecutive failures after which the storage counts as failing. Fewer can concern one file.
 const FAILURES_MAX: u32 = 3;
 /// The time after a failure at which one operation tries failing storage again.
@@ -48,14 +50,21 @@ struct Condition {
     running: usize,
     /// The time of the last result, or at which the lane ceased to be idle.
     progress: Instant,
+    /// The time at which the latest operation began.
+    entered: Instant,
     consecutive_failures: u32,
     last_error: Option<ApiError>,
 }
 
 impl Lane {
     pub(super) fn new(failures: Counter) -> Self {
-        let condition =
-            Condition { running: 0, progress: Instant::now(), consecutive_failures: 0, last_error: None };
+        let condition = Condition {
+            running: 0,
+            progress: Instant::now(),
+            entered: Instant::now(),
+            consecutive_failures: 0,
+            last_error: None,
+        };
         Self {
             running: Arc::new(Semaphore::new(RUNNING_MAX)),
             waiting: Semaphore::new(WAITING_MAX),
@@ -84,6 +93,7 @@ impl Lane {
             condition.progress = Instant::now();
         }
         condition.running += 1;
+        condition.entered = Instant::now();
         Ok(Turn {
             slot: Arc::new(slot),
             condition: Arc::clone(&self.condition),
@@ -123,6 +133,10 @@ impl Drop for Turn {
 impl Condition {
     fn check(&self) -> Result<(), ApiError> {
         let silence = self.progress.elapsed();
+        if self.running < RUNNING_MAX && self.entered.elapsed() >= TRIAL_INTERVAL && silence >= TRIAL_INTERVAL
+        {
+            return Ok(());
+        }
         if self.running > 0 && silence >= SILENCE_MAX {
             return Err(unavailable(format!("it has not responded for {} s", silence.as_secs())));
         }
@@ -153,12 +167,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hanging_storage_is_rejected_until_it_responds() {
         let lane = Lane::new(Counter::default());
-        advance(SILENCE_MAX).await;
-        let hanging = enter(&lane).unwrap();
+        advance(TRIAL_INTERVAL).await;
+        let _hanging = enter(&lane).unwrap();
         assert!(lane.check().is_ok(), "idle time is not silence");
         advance(SILENCE_MAX).await;
         assert!(enter(&lane).unwrap_err().message.contains("has not responded for 5 s"));
-        hanging.end(Ok(())).unwrap();
+        advance(TRIAL_INTERVAL).await;
+        let trial = enter(&lane).unwrap();
+        assert!(enter(&lane).is_err());
+        trial.end(Ok(())).unwrap();
         assert!(enter(&lane).is_ok());
     }
 

@@ -70,6 +70,7 @@ mod stop;
 mod support;
 mod sweep;
 mod tolerance;
+mod values;
 mod vips;
 mod wedge;
 mod work;

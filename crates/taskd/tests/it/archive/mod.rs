@@ -6,4 +6,4 @@ mod duckdb;
 pub(crate) mod fallback;
 mod identity;
 mod retry;
-mod s3;
+pub(crate) mod s3;

@@ -14,7 +14,7 @@ use crate::support::{Cluster, run_at};
 const WITHIN: Duration = Duration::from_secs(90);
 
 /// Returns the directory into which `cargo xtask test --all` installs moto and DuckDB, or skips the test.
-pub(super) fn python_packages() -> Option<PathBuf> {
+pub(crate) fn python_packages() -> Option<PathBuf> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("tools").join("archive");
     if dir.join(".installed").exists() {
         return Some(dir);
