@@ -1,4 +1,5 @@
-//! The threads of the archive and of large values. Their runtimes own all tasks, connections and blocking work.
+//! The threads of the archive and of large values. Their runtimes own all tasks, connections and blocking
+//! work.
 
 use std::io;
 use std::sync::Arc;

@@ -241,8 +241,8 @@ async fn read(context: &Context, cluster: ClusterId) -> Result<Option<Option<Man
     }
 }
 
-/// Returns the clusters whose files are readable according to the manifest in `store`, which can be newer than
-/// `known`. Fails if the storage no longer contains that archive.
+/// Returns the clusters whose files are readable according to the manifest in `store`, which can be newer
+/// than `known`. Fails if the storage no longer contains that archive.
 pub(crate) async fn readable_now(store: &Store, known: &Lineage) -> Result<Vec<ClusterId>, Error> {
     let path = layout::manifest(known.cluster);
     let stored =

@@ -42,7 +42,8 @@ impl ValueFile {
         }
     }
 
-    /// Parses a path relative to the archive's URL. Returns `None` unless taskd would write exactly this name.
+    /// Parses a path relative to the archive's URL. Returns `None` unless taskd would write exactly this
+    /// name.
     pub(crate) fn parse(path: &str) -> Option<Self> {
         let (cluster, _) = path.split_once('/')?;
         let (_, file) = path.rsplit_once('/')?;

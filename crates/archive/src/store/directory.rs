@@ -211,7 +211,8 @@ pub(crate) fn check_space(path: &Path) -> io::Result<()> {
     check_room(path, 0)
 }
 
-/// Returns the size of the large values that fit on the file system of `path`, in bytes, if it reports its size.
+/// Returns the size of the large values that fit on the file system of `path`, in bytes, if it reports its
+/// size.
 pub(super) fn value_room(path: &Path) -> io::Result<Option<u64>> {
     let (total, free) = space(path)?;
     Ok(room_for_values(total, free))

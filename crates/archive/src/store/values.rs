@@ -38,7 +38,8 @@ impl Store {
         conceal(name.id.cluster, self.create(&name.path(), bytes, access).await.map(drop))
     }
 
-    /// Creates a marker or a probe, unless it exists. These files are small, and are needed on a full disk too.
+    /// Creates a marker or a probe, unless it exists. These files are small, and are needed on a full disk
+    /// too.
     pub(crate) async fn put_marker(&self, name: ValueFile, bytes: Bytes) -> Result<(), Error> {
         conceal(name.id.cluster, self.create(&name.path(), bytes, Access::Data).await.map(drop))
     }
@@ -120,8 +121,8 @@ impl Store {
         self.run("measure", "the free space", TIMEOUT, room).await
     }
 
-    /// Looks for a file with `read`. An NFS client caches the absence of a name until its directory is opened,
-    /// so a miss in a directory is repeated after that.
+    /// Looks for a file with `read`. An NFS client caches the absence of a name until its directory is
+    /// opened, so a miss in a directory is repeated after that.
     async fn find<T, F>(&self, name: ValueFile, read: impl Fn() -> F) -> Result<Option<T>, Error>
     where
         F: Future<Output = Result<Option<T>, Error>>,

@@ -37,7 +37,8 @@ pub(super) struct Lane {
     failures: Counter,
 }
 
-/// The permission to run one operation. It counts against the limit until it and its [`Turn::slot`] are dropped.
+/// The permission to run one operation. It counts against the limit until it and its [`Turn::slot`] are
+/// dropped.
 #[derive(Debug)]
 pub(super) struct Turn {
     slot: Arc<OwnedSemaphorePermit>,

@@ -1,8 +1,10 @@
-//! Stores the parts of [large values](proto::value). The dispatcher decides which values exist and for how long.
+//! Stores the parts of [large values](proto::value). The dispatcher decides which values exist and for how
+//! long.
 //!
 //! **Invariants**
 //! - Transfers have their own thread and connections, so slow storage delays nothing else.
-//! - A value is reported as lost only if, after the miss, the storage is shown to be the cluster's and shared.
+//! - A value is reported as lost only if, after the miss, the storage is shown to be the cluster's and
+//!   shared.
 //! - No error contains a value's ID.
 //!
 //! | Module | Contents |
@@ -148,7 +150,8 @@ impl Values {
         Ok(())
     }
 
-    /// Returns the index of the first part of a value that this node's storage lacks or that has a wrong size.
+    /// Returns the index of the first part of a value that this node's storage lacks or that has a wrong
+    /// size.
     ///
     /// # Errors
     /// The storage is unavailable.
@@ -168,8 +171,8 @@ impl Values {
     /// Returns one part of a value of this cluster or of a predecessor. The caller verifies the digest.
     ///
     /// # Errors
-    /// Fails with `Invalid` if the value has no such part, and with the code `LostValue` if the part is missing
-    /// or has a wrong size.
+    /// Fails with `Invalid` if the value has no such part, and with the code `LostValue` if the part is
+    /// missing or has a wrong size.
     pub async fn read(&self, reference: &Reference, index: u32) -> Result<Part, ApiError> {
         let Shared { storage, reads, checks, .. } = &*self.shared;
         let expected = expected_bytes(reference.bytes, index)?;
@@ -234,8 +237,8 @@ impl Values {
         self.run(self.shared.checks.enter().await?, read.boxed()).await
     }
 
-    /// Fails if the storage lacks the whole archive of a predecessor, which an operator may still copy. Adopting
-    /// that cluster accepts the loss.
+    /// Fails if the storage lacks the whole archive of a predecessor, which an operator may still copy.
+    /// Adopting that cluster accepts the loss.
     async fn confirm_predecessor(&self, cluster: ClusterId) -> Result<(), ApiError> {
         if self.shared.storage.open(Storage::verified).await?.owned().contains(&cluster) {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Checks that the nodes really share their storage. The archive's ID cannot show that, because a copy has it too.
+//! Checks that the nodes really share their storage. The archive's ID cannot show that, because a copy has it
+//! too.
 //!
 //! A node writes a *probe*, which is a value of one byte with a new random ID, has its witnesses read it, and
 //! deletes it. A follower's witness is the leader. The leader's witnesses are the other members, of which one

@@ -12,8 +12,8 @@ pub trait ValueSources: Debug + Send + Sync + 'static {
     /// Returns this node's term, if it leads a cluster whose feature level permits large values.
     fn term(&self) -> Option<Box<dyn Term>>;
 
-    /// Returns the nodes with which this one compares its storage. Returns `None` if no leader is known, or if
-    /// the feature level is too low.
+    /// Returns the nodes with which this one compares its storage. Returns `None` if no leader is known, or
+    /// if the feature level is too low.
     fn witnesses(&self) -> Option<Witnesses>;
 
     /// Has the member at `address` read the first part of a value from its own storage. Has a short deadline.

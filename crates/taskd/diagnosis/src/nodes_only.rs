@@ -9,8 +9,8 @@ use crate::message::is_server_expiry;
 use crate::summary::leadership;
 use crate::{ensemble, log_space, problems, stalled_work, values};
 
-/// Turns the problems of applications, large values, schedules, notification targets and ZooKeeper servers into
-/// notes, and updates the health and the summary.
+/// Turns the problems of applications, large values, schedules, notification targets and ZooKeeper servers
+/// into notes, and updates the health and the summary.
 pub fn nodes_only(mut status: ClusterStatus) -> ClusterStatus {
     let Some(leader) = &status.leader else { return status };
     let base = leadership(&leader.node, leader.epoch, status.members.len());

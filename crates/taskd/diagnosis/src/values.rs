@@ -6,7 +6,8 @@ use text::counted;
 use crate::finding::Finding;
 use crate::suggestion::Suggestion;
 
-/// The share of the limit from which the needed values nearly fill the space, in percent. Submissions can use 75.
+/// The share of the limit from which the needed values nearly fill the space, in percent. Submissions can use
+/// 75.
 const NEARLY_FULL_PERCENT: u64 = 65;
 
 const SPACE_HINT: &str = "raise archive.values_bytes, or add workers to reduce the backlog";
@@ -51,7 +52,8 @@ fn space(values: &ValuesStatus) -> Option<Finding> {
     })
 }
 
-/// Returns true if uploads have been rejected, and the cause persists. The count alone lasts for the whole term.
+/// Returns true if uploads have been rejected, and the cause persists. The count alone lasts for the whole
+/// term.
 fn is_full(values: &ValuesStatus) -> bool {
     values.rejected_uploads > 0 && are_values_nearly_full(values)
 }

@@ -55,8 +55,9 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
         }
         (Archive::Unknown | Archive::None, None) => Report::note(
             CHECK,
-            "no archive is configured, so finished tasks and their output are deleted when retention expires, \
-             and payloads and results above 256 KiB are rejected; set archive.url (see docs/guides/history.md)",
+            "no archive is configured, so finished tasks and their output are deleted when retention \
+             expires, and payloads and results above 256 KiB are rejected; set archive.url (see \
+             docs/guides/history.md)",
         ),
         // The node may have the setting in its environment. The cluster status reports members without an archive.
         (Archive::Unknown | Archive::None, Some(reported)) => {
@@ -70,7 +71,8 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
                         "the archive {} is in this node's data directory, but the cluster has other machines",
                         path.display()
                     ),
-                    "the other nodes cannot read the history that this node archives, and large values are rejected",
+                    "the other nodes cannot read the history that this node archives, and large values are \
+                     rejected",
                     SHARE,
                 )
             });

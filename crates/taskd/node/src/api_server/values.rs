@@ -105,8 +105,8 @@ fn incomplete(upload: Upload, reference: &Reference, index: u32) -> ApiError {
         return ApiError::new(ApiErrorKind::Invalid, message);
     }
     let message = format!(
-        "the leader's storage lacks part {index} of the upload: it was not written, or the node that wrote it \
-         does not share that storage (see archive.url)"
+        "the leader's storage lacks part {index} of the upload: it was not written, or the node that wrote \
+         it does not share that storage (see archive.url)"
     );
     ApiError::new(ApiErrorKind::Unknown, message)
 }

@@ -44,8 +44,8 @@ pub(super) fn limit_relay(rights: &Rights, who: &str, relay: &mut RelayReport) -
     Ok(())
 }
 
-/// Checks that the caller `who` can upload a large value for a task of this kind, or for the end of an attempt.
-/// Both determine whose share of the space the value uses.
+/// Checks that the caller `who` can upload a large value for a task of this kind, or for the end of an
+/// attempt. Both determine whose share of the space the value uses.
 pub(super) fn check_upload(
     rights: &Rights,
     who: &str,

@@ -14,8 +14,8 @@ use proto::worker::{TaskResult, Unavailable};
 use super::History;
 use crate::api_server::values::copy;
 
-/// The size of the values from which a batch of retried tasks is committed, in bytes. A request that times out
-/// has then made progress.
+/// The size of the values from which a batch of retried tasks is committed, in bytes. A request that times
+/// out has then made progress.
 const BATCH_BYTES_MAX: u64 = 32 << 20;
 
 /// The text that replaces a withheld result. It is not JSON, so a client that ignores `unavailable` fails.
@@ -59,7 +59,8 @@ impl LargePayloads {
 }
 
 impl History {
-    /// Retries archived tasks. A released value can be deleted at any time, so each task gets a copy of its own.
+    /// Retries archived tasks. A released value can be deleted at any time, so each task gets a copy of its
+    /// own.
     pub(super) async fn restore(
         &self,
         archive: &archive::Handle,

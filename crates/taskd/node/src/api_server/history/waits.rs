@@ -232,8 +232,9 @@ mod tests {
         let reference = format!("taskd-value:1:{0:032x}:1:{0:032x}:9:{0:064x}::", 7);
         for (worker, expected) in [(true, reference.clone()), (false, format!("\"{reference}\""))] {
             let task = serde_json::json!({
-                "id": TaskId::from_u128(1), "revision": 1, "state": "succeeded", "submitted_ms": 1, "result": reference,
-                "spec": { "kind": "noop", "rules": { "worker": worker } }, "attempt_count": 0, "attempts": [],
+                "id": TaskId::from_u128(1), "revision": 1, "state": "succeeded", "submitted_ms": 1,
+                "spec": { "kind": "noop", "rules": { "worker": worker } }, "result": reference,
+                "attempt_count": 0, "attempts": [],
             });
             assert_eq!(unambiguous_result(serde_json::from_value(task).unwrap()), Some(expected));
         }
