@@ -19,8 +19,8 @@ const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Size of a response from which no further start is added, in bytes. With one more start, it still fits into a frame.
 const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Size of a response up to which the history of a further start is added, in bytes. The frame also has to take
-/// the start's inputs of up to 3 MiB, and its payload.
+/// Size of a response up to which the history of a further start is added, in bytes. The frame also has to
+/// take the start's inputs of up to 3 MiB, and its payload.
 const WITH_HISTORY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 impl Core {

@@ -270,8 +270,8 @@ impl Handle {
     }
 }
 
-/// Returns the candidates in a slice, whether the result for another task depends on a deleted payload, and the
-/// tasks for which it depends on a large value.
+/// Returns the candidates in a slice, whether the result for another task depends on a deleted payload, and
+/// the tasks for which it depends on a large value.
 fn examine(search: &Search, slice: Slice, params: &RunParams) -> (Vec<Candidate>, bool, Vec<TaskId>) {
     let mut unexamined = Vec::new();
     let (mut candidates, mut has_discarded) = (Vec::new(), false);

@@ -14,10 +14,12 @@ use crate::driver::Class;
 use crate::event::not_leading;
 
 impl Handle {
-    /// Executes a step of an upload. The caller checks that the storage has every part before it finishes one.
+    /// Executes a step of an upload. The caller checks that the storage has every part before it finishes
+    /// one.
     ///
     /// # Errors
-    /// The cluster cannot store values or has no space, the upload is not open, or this node is not the leader.
+    /// The cluster cannot store values or has no space, the upload is not open, or this node is not the
+    /// leader.
     pub async fn upload_value(&self, step: UploadStep) -> Result<Upload, ApiError> {
         let random = if matches!(step, UploadStep::Begin { .. }) { random_bits()? } else { 0 };
         // Uploads exist only in memory, so no step waits for a commit.
@@ -62,11 +64,13 @@ impl Handle {
         }
     }
 
-    /// Returns the next changes to the storage, once the state that allows them has committed. Each is repeated
-    /// until it is [confirmed](Self::swept). `room_bytes` is the free space on the storage's disk, if it has one.
+    /// Returns the next changes to the storage, once the state that allows them has committed. Each is
+    /// repeated until it is [confirmed](Self::swept). `room_bytes` is the free space on the storage's disk,
+    /// if it has one.
     ///
     /// # Errors
-    /// The task log does not commit, or there is one of the errors of [`begin_inventory`](Self::begin_inventory).
+    /// The task log does not commit, or there is one of the errors of
+    /// [`begin_inventory`](Self::begin_inventory).
     pub async fn next_sweep(&self, room_bytes: Option<u64>) -> Result<Sweep, ApiError> {
         self.request(Class::Any, CALL_DEADLINE, move |driver, now, reply| {
             let sweep = driver.core.engine.large_values(now).map(|(values, _)| values.next_sweep(room_bytes));
@@ -96,8 +100,8 @@ impl Handle {
         self.execute(Class::Any, immediately, |driver, now| Ok(driver.core.values_status(now))).await
     }
 
-    /// Returns a page of the tasks whose values the latest inventory lacked. A page can be empty without being
-    /// the last.
+    /// Returns a page of the tasks whose values the latest inventory lacked. A page can be empty without
+    /// being the last.
     ///
     /// # Errors
     /// See [`begin_inventory`](Self::begin_inventory).

@@ -26,6 +26,7 @@ mod schedules;
 mod search;
 mod submissions;
 mod sweep;
+mod values;
 mod waiting;
 mod zookeeper;
 

@@ -21,7 +21,7 @@
 //! | [`Workers`] | Sessions and their open requests | What is admitted, and what a response contains |
 //! | [`Fences`] | Rights to run, revocations, the use of the ledger | When attempts may be abandoned |
 //! | [`StartConditions`] | Holders of locks, rates, reserved quotas | Whether a queued task may start |
-//! | [`Values`] | Uploads, and the catalog of large values | Which references are accepted, and what is deleted |
+//! | [`Values`] | Uploads, and the stored large values | Which references count, and what is deleted |
 //!
 //! [`JobCatalog`] has the definitions of jobs, and `dependencies` has the queries that need only the
 //! database. `cargo xtask check graph` limits the number of the engine's methods.

@@ -5,14 +5,14 @@
 //!    └─────────────────┴── expired or aborted ──────────────────────────────────────▲
 //! ```
 //!
-//! [`Values`] performs no I/O. The node's storage reports what exists, and executes the sweeps. ADR 37 has the
-//! rationale.
+//! [`Values`] performs no I/O. The node's storage reports what exists, and executes the sweeps. ADR 37 has
+//! the rationale.
 //!
 //! **Invariant:** a reference from outside is accepted only if it is offered in this term, or named by a
 //! retained task. A value that is neither can therefore never be named again, under any leader.
 //!
-//! **Invariant:** a sweep contains only such values, and none from a later term. It is released only after the
-//! state that it was computed from has committed.
+//! **Invariant:** a sweep contains only such values, and none from a later term. It is released only after
+//! the state that it was computed from has committed.
 
 mod catalog;
 pub(crate) mod ends;
@@ -240,8 +240,8 @@ fn is_running(db: &Database, attempt: AttemptId) -> bool {
     task.and_then(|task| task.attempt(attempt.number)).is_some_and(|attempt| attempt.end.is_none())
 }
 
-/// Checks the reference that replaces the payload of a submitted or restored task, if there is one. `values` is
-/// `None` if the leader has no storage.
+/// Checks the reference that replaces the payload of a submitted or restored task, if there is one. `values`
+/// is `None` if the leader has no storage.
 ///
 /// # Errors
 /// The reference is stale, or the values of the task's kind have too much of the space.
@@ -269,8 +269,8 @@ pub(crate) fn check_payload(values: Option<&Values>, db: &Database, spec: &TaskS
 pub fn reject_reference(spec: &TaskSpec, subject: &str) -> Result<(), ApiError> {
     let Some(reference) = value::of_payload(spec, &spec.payload) else { return Ok(()) };
     Err(invalid(format!(
-        "the payload of {subject} cannot be a large value ({} bytes): put the data on shared storage and pass \
-         its location",
+        "the payload of {subject} cannot be a large value ({} bytes): put the data on shared storage and \
+         pass its location",
         reference.bytes
     )))
 }

@@ -22,7 +22,8 @@
 //! - Retention never purges a task with an attempt that may still run, a cancelled dependent before its prerequisites, or the
 //!   task of a step before its run.
 //! - With an archive, a finished task is purged only after it is archived, or else counted in a gap that precedes its tombstone.
-//! - The index of large values has every reference in a record or an entry, including changes that are not yet written.
+//! - The index of large values has every reference in a record or an entry, including changes that are not
+//!   yet written.
 //! - Every record of an earlier release is read without loss, and derived keys never change. A record of an unknown format or
 //!   kind is rejected as [`Unreadable`].
 //!

@@ -11,8 +11,8 @@ pub enum UnusableResult {
     Discarded,
     /// The result is a large value.
     #[error(
-        "it is a large value ({bytes} bytes), and jobs pass on at most {RESULT_BYTES_MAX} bytes: put the data on \
-         shared storage and return its location, or use a workflow"
+        "it is a large value ({bytes} bytes), and jobs pass on at most {RESULT_BYTES_MAX} bytes: put the \
+         data on shared storage and return its location, or use a workflow"
     )]
     TooLarge {
         /// The size of the value.

@@ -9,6 +9,7 @@
 //! surplus flows to successive later rounds. A flow is deferred at most once per start, which bounds both the cost and its delay.
 
 mod fifo;
+mod twins;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -90,11 +91,14 @@ impl Queue {
         self.leave_flow(first.into())
     }
 
-    /// Moves the flow at `turn` to a later round if its key has already had its turn, or behind an older fifo task.
-    /// Returns false if the task may start now.
+    /// Moves the flow at `turn` to a later round if its key has already had its turn, or behind an older fifo
+    /// task or [twin](twins). Returns false if the task may start now.
     pub fn defer(&mut self, turn: Place, now_ms: u64) -> bool {
-        let Flows { flows, by_turn, rounds, .. } = &mut *self.flows;
-        let Some(&id) = by_turn.get(&turn) else { return false };
+        let Some(&id) = self.flows.by_turn.get(&turn) else { return false };
+        if self.yield_to_twin(id) {
+            return true;
+        }
+        let Flows { flows, rounds, .. } = &mut *self.flows;
         let Some(flow) = flows.get_mut(&id).filter(|flow| !flow.is_deferred) else { return false };
         if flow.is_ordered {
             return self.yield_turn(id);
@@ -206,6 +210,15 @@ impl Queue {
         if let Some(class) = self.classes.get_mut(&lane.class) {
             class.len = class.len.saturating_add_signed(by);
         }
+    }
+
+    fn exchange_turns(&mut self, one: FlowId, other: FlowId) {
+        let turn_of = |id| self.flows.flows.get(&id).map(|flow| flow.turn);
+        let Some((turn, later)) = turn_of(one).zip(turn_of(other)) else { return };
+        let unused = self.flows.rounds.beside(turn);
+        self.move_turn(one, unused);
+        self.move_turn(other, turn);
+        self.move_turn(one, later);
     }
 
     fn move_turn(&mut self, id: FlowId, to: Place) {

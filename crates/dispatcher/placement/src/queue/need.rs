@@ -40,7 +40,8 @@ pub struct Need {
     pub accepts_older: bool,
     /// Whether the task is the decision of a workflow, for which a worker may have separate slots.
     pub is_decision: bool,
-    /// Whether the start contains references to large values, so that the worker has to transfer them.
+    /// Whether the start contains references to large values, so that the worker has to transfer them. It
+    /// must remain the last field, so that needs which differ only in it are adjacent.
     pub has_references: bool,
 }
 

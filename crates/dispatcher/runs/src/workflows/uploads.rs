@@ -1,7 +1,8 @@
 //! Decides which outcomes a worker has to upload, so that histories and inputs stay within their limits.
 //!
 //! The stored sizes lag behind the accepted outcomes: a request can have many, and a workflow's result is
-//! stored only after its cleanups. Each accepted outcome therefore *reserves* its bytes until they are counted.
+//! stored only after its cleanups. Each accepted outcome therefore *reserves* its bytes until they are
+//! counted.
 
 use std::collections::BTreeMap;
 
@@ -70,8 +71,9 @@ impl Reservations {
 }
 
 impl Runs {
-    /// Adds the outcomes that are too large for their histories or dependents to the uploads of a request. Call
-    /// this after [`review_decisions`](Self::review_decisions), and before the engine handles the request.
+    /// Adds the outcomes that are too large for their histories or dependents to the uploads of a request.
+    /// Call this after [`review_decisions`](Self::review_decisions), and before the engine handles the
+    /// request.
     pub fn request_uploads(&mut self, engine: &Engine, sync: &mut WorkerSync) {
         if sync.request.ends.is_empty() || !engine.settings().stores_values() {
             return;

@@ -5,7 +5,7 @@
 //! | Fixture | Provides |
 //! |---|---|
 //! | [`Cluster`] | Nodes that send heartbeats and outcomes; [`queue_keys`] adds tasks that run in rounds |
-//! | [`workers::Leader`] | Worker sessions and their leases |
+//! | [`workers::Leader`] | Worker sessions and their leases; [`values`] adds uploads |
 //! | [`retention::Cluster`] | A standby, and a wall clock that advances by days |
 //! | [`Log`] | Successive leaders, for tests that call each stage themselves |
 
@@ -16,6 +16,7 @@ pub mod placement_model;
 pub mod queue_keys;
 pub mod retention;
 mod turn;
+pub mod values;
 pub mod workers;
 
 use std::sync::Arc;

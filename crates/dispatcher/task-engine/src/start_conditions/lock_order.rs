@@ -2,6 +2,7 @@
 //!
 //! Kinds take turns in the queue, so a task can get its turn before an older one of another kind. If the two
 //! share a lock and the older one can start, it uses that turn. Nothing waits for a task that cannot start.
+//! The same applies to the tasks of one kind with and without large values.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -12,6 +13,7 @@ use task_store::{Database, Task};
 
 use super::StartConditions;
 use super::quotas::kind_exhausted;
+use crate::values::starts::has_references;
 
 /// The queued worker tasks that wait for nothing but a slot and their locks and limits, by the [`lines`] that
 /// they are in.
@@ -70,7 +72,9 @@ impl StartConditions {
             .placing
             .as_ref()
             .is_some_and(|it| it.spread.is_some() || !it.prefer.is_empty());
-        let may_start = older.spec.kind != task.spec.kind
+        let is_in_other_flow =
+            older.spec.kind != task.spec.kind || has_references(db, older) != has_references(db, task);
+        let may_start = is_in_other_flow
             && !has_preferences
             && !older.reboots()
             && kind_exhausted(fleet, &older.spec.kind).is_none()

@@ -1,6 +1,7 @@
 //! The stored values other than uploads, and the order in which they are deleted.
 //!
-//! All deadlines are monotonic. The wall clock only converts the time in a marker that an earlier leader wrote.
+//! All deadlines are monotonic. The wall clock only converts the time in a marker that an earlier leader
+//! wrote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -155,8 +156,8 @@ impl Catalog {
         true
     }
 
-    /// Handles some of the values after `after` that a complete inventory has not listed. Returns the position
-    /// at which the next call continues, if there is one.
+    /// Handles some of the values after `after` that a complete inventory has not listed. Returns the
+    /// position at which the next call continues, if there is one.
     pub(super) fn review(&mut self, serial: u64, after: Option<ValueId>) -> Option<ValueId> {
         let values = self.values.range((after.map_or(Unbounded, Excluded), Unbounded)).take(STEPS_MAX);
         let values: Vec<_> = values.map(|(id, value)| (*id, *value)).collect();
@@ -218,7 +219,8 @@ impl Catalog {
     }
 }
 
-/// Operations that the storage has yet to confirm. Batches rotate, so that failing ones cannot block the others.
+/// Operations that the storage has yet to confirm. Batches rotate, so that failing ones cannot block the
+/// others.
 #[derive(Debug, Default)]
 struct Backlog<T> {
     items: BTreeMap<ValueId, T>,

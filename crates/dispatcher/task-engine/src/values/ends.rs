@@ -6,8 +6,8 @@ use task_store::{Database, Task, references_in};
 
 use super::Values;
 
-/// Returns true if storing an outcome of `task` would store a reference that is not accepted. `values` is `None`
-/// if the leader has no storage.
+/// Returns true if storing an outcome of `task` would store a reference that is not accepted. `values` is
+/// `None` if the leader has no storage.
 pub(crate) fn is_stale(values: Option<&Values>, db: &Database, task: &Task, end: &WorkerEnd) -> bool {
     let is_stale = |reference: Reference| !values.is_some_and(|values| values.accepts(db, &reference));
     if end.outcome != WorkerOutcome::Succeeded || task.has_succeeded() {

@@ -79,8 +79,8 @@ impl Values {
         }
     }
 
-    /// Examines the values that a listing has omitted, once all of its slices are recorded. Returns the `after`
-    /// for the next call, or `None` if the inventory is complete.
+    /// Examines the values that a listing has omitted, once all of its slices are recorded. Returns the
+    /// `after` for the next call, or `None` if the inventory is complete.
     pub fn review_inventory(&mut self, serial: u64, after: Option<ValueId>) -> Option<ValueId> {
         if !self.listings.is_current(serial) {
             return None;

@@ -95,7 +95,8 @@ impl Space {
             return Ok(());
         }
         Err(invalid(format!(
-            "the value is too large for the storage ({bytes} bytes, maximum {max}): raise archive.values_bytes"
+            "the value is too large for the storage ({bytes} bytes, maximum {max}): raise \
+             archive.values_bytes"
         )))
     }
 

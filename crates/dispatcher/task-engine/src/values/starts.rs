@@ -5,7 +5,8 @@ use task_store::{Database, Task};
 
 use crate::dependencies::failed_task_of;
 
-/// Returns the requirements of a stored task. Unlike [`Need::of`], they also cover its inputs and its history.
+/// Returns the requirements of a stored task. Unlike [`Need::of`], they also cover its inputs and its
+/// history.
 pub fn need_of(db: &Database, task: &Task) -> Need {
     Need { has_references: has_references(db, task), ..Need::of(&task.spec) }
 }

@@ -39,14 +39,20 @@ impl Workers {
     ) -> Delivery {
         // The node has authorized the kinds of this request, not those of earlier ones.
         let runs_kind = fleet.get(&id.name).is_some_and(|it| it.capacity.kinds.contains(&task.spec.kind));
+        let is_unsent = attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent);
         // An older SDK would run a plain task of the same kind instead of the decision.
         if task.is_decision() && !self.sessions.get(&id.name).is_some_and(|it| it.runs_workflows) {
             Delivery::Decline { delay_ms: 1_000 * u64::from(1 + attempt.number / 5).min(60) }
         } else if runs_kind && may_continue(id, attempt, attempts) && task.state() == TaskState::Running {
-            // A step can finish after the next decision was queued.
-            let is_understood = self.has_references(&id.name) || !has_references(db, task);
-            if is_understood { Delivery::Start } else { Delivery::DeclineReferences }
-        } else if attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent) {
+            if self.has_references(&id.name) || !has_references(db, task) {
+                Delivery::Start
+            } else if is_unsent || task.is_decision() {
+                // A step can finish after the next decision was queued. Repeating a decision is harmless.
+                Delivery::DeclineReferences
+            } else {
+                Delivery::Cancel
+            }
+        } else if is_unsent {
             Delivery::Withdraw
         } else {
             Delivery::Cancel

@@ -56,14 +56,14 @@ impl Workers {
         };
         if self.sessions.iter().any(is_capable) {
             let reason = format!(
-                "the task has large values, and the workers for kind {kind:?} have just declined such a task; \
-                 their storage may be unavailable"
+                "the task has large values, and the workers for kind {kind:?} have just declined such a \
+                 task; their storage may be unavailable"
             );
             return Explanation::new(reason, Hint::ClusterStatus);
         }
         let reason = format!(
-            "the task has large values, but no worker for kind {kind:?} transfers them; that requires an SDK of \
-             release 0.7 or later"
+            "the task has large values, but no worker for kind {kind:?} transfers them; that requires an \
+             SDK of release 0.7 or later"
         );
         Explanation::new(reason, Hint::StartMatchingWorker)
     }

@@ -168,7 +168,8 @@ impl Database {
         self.references.volume
     }
 
-    /// Returns the sizes of the values that unfinished tasks name, by the [name](Account::named) of their kind.
+    /// Returns the sizes of the values that unfinished tasks name, by the [name](Account::named) of their
+    /// kind.
     pub fn unfinished_values(&self) -> &Shares {
         &self.references.unfinished
     }
@@ -189,7 +190,8 @@ impl Database {
         self.references.step_results.range(steps).next().is_some()
     }
 
-    /// Returns the tasks after `after` that name values, in the order of their IDs and each with these values.
+    /// Returns the tasks after `after` that name values, in the order of their IDs and each with these
+    /// values.
     pub fn value_holders(
         &self,
         after: Option<TaskId>,

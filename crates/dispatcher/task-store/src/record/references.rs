@@ -18,7 +18,8 @@ pub const PAYLOAD_ENTRIES: &str = "payload/";
 /// The name prefix of a workflow's entries that each contain the [`Registration`] of one decision.
 pub const REGISTERED_ENTRIES: &str = "registered/";
 
-/// The name suffix of the one of the [`REGISTERED_ENTRIES`] that has the cleanups of a workflow's predecessor.
+/// The name suffix of the one of the [`REGISTERED_ENTRIES`] that has the cleanups of a workflow's
+/// predecessor.
 pub const INHERITED_ENTRY: &str = "/inherited";
 
 impl Task {

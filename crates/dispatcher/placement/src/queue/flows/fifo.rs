@@ -57,15 +57,10 @@ impl Queue {
     pub(super) fn yield_turn(&mut self, id: FlowId) -> bool {
         let Some(flow) = self.flows.flows.get(&id) else { return false };
         let turn = flow.turn;
-        let found = self.flows.heads.older_than(flow).take(SKIPPED_MAX).find_map(|other| {
-            let later = self.flows.flows.get(&other)?.turn;
-            (later > turn).then_some((other, later))
-        });
-        let Some((older, later)) = found else { return false };
-        let unused = self.flows.rounds.beside(turn);
-        self.move_turn(id, unused);
-        self.move_turn(older, turn);
-        self.move_turn(id, later);
+        let is_later = |other: &FlowId| self.flows.flows.get(other).is_some_and(|other| other.turn > turn);
+        let found = self.flows.heads.older_than(flow).take(SKIPPED_MAX).find(is_later);
+        let Some(older) = found else { return false };
+        self.exchange_turns(id, older);
         true
     }
 }

@@ -33,7 +33,8 @@ impl Engine {
         task_of_end(id, end, &self.db, &self.attempts)
     }
 
-    /// Handles the outcome of an attempt. Returns false if it has to wait for room in the log, or for an upload.
+    /// Handles the outcome of an attempt. Returns false if it has to wait for room in the log, or for an
+    /// upload.
     pub(crate) fn worker_end(&mut self, now: Now, sync: &mut WorkerSync, mut end: WorkerEnd) -> bool {
         let id = &sync.id.clone();
         let Some(task) = self.task_of_end(id, &end) else { return true };

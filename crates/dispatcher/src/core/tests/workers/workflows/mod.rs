@@ -17,6 +17,7 @@ mod send_or_start;
 mod space;
 mod storage;
 mod trees;
+mod values;
 mod versions;
 
 use proto::api::{ApiErrorKind, Submitted};
