@@ -26,6 +26,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--workflows", type=int, default=1_000, help="size of the long workflow test")
     parser.addoption("--items", type=int, default=5_000, help="size of a batch in the long workflow test")
     parser.addoption("--burst", type=int, default=450, help="number of workflows in the burst test")
+    parser.addoption("--pages", type=int, default=200, help="size of a document in the pipeline test")
     parser.addoption("--programs", type=int, default=200, help="size of the long property test")
     parser.addoption("--seed", type=int, help="seed of the randomized tests (default: random)")
     parser.addoption("--sessions", type=int, default=1_000, help="number of workers in the scale test")

@@ -378,7 +378,7 @@ def test_a_revoked_message_receives_its_rejected_pin(site, monkeypatch):
         patch.setattr(type(cluster), "submit_all", lambda *_: {})
         patch.setattr(publishing._vacancies, "try_to_support", lambda *_: False)
         shop.echo.apply_async([2], task_id=id, countdown=3600)
-    supports = list(publishing._fields_of(cluster.view(slots.last(cluster, id).id))["supports"])
+    supports = list(publishing._fields_of(cluster, cluster.view(slots.last(cluster, id).id))["supports"])
     assert slots.unused(cluster, supports)
     shop.app.control.revoke(id)
     site.wait_for(f"task_revoked {id}")
@@ -707,14 +707,19 @@ def test_an_earlier_failure_of_an_id_does_not_affect_its_next_use(site: Site) ->
     assert result.get(timeout=DEADLINE_S, follow_parents=False) == [gate]
 
 
+def test_large_values_pass_through_calls_and_canvases(site: Site) -> None:
+    assert len(get(shop.echo.delay("x" * 300_000))) == 300_000
+    assert len(get((shop.fill.s(300_000) | shop.echo.s())())) == 300_000
+    sizes = [300_000, *[250_000] * 9]
+    assert list(map(len, get(celery.chord(map(shop.fill.s, sizes), shop.echo.s())()))) == sizes
+    assert list(map(len, get(celery.group(map(shop.fill.s, sizes))()))) == sizes
+
+
 def test_values_beyond_the_limit_fail_clearly(site: Site) -> None:
     with pytest.raises(kombu_errors.EncodeError, match=r"shop\.echo is too large"):
-        shop.echo.delay("x" * 300_000)
+        shop.echo.delay("x" * (32 << 20))
     with pytest.raises(kombu_errors.EncodeError, match="result is too large"):
-        get(shop.fill.delay(300_000))
-    with pytest.raises(errors.ChordError, match=r"too large.*task_compression"):
-        get(celery.chord([shop.fill.s(200_000)] * 2, shop.echo.s())())
-    assert list(map(len, get(celery.group([shop.fill.s(250_000)] * 10)()))) == [250_000] * 10
+        get(shop.fill.delay(32 << 20))
 
 
 @pytest.mark.long
@@ -1141,6 +1146,15 @@ def test_the_outbox_publishes_a_task_only_if_its_transaction_commits(
     chord = celery.chord([shop.echo.s("new").set(task_id=last.id), shop.limited.s("a")], shop.echo.s())()
     connection.commit()
     assert get(chord) == ["new", "a"]
+
+
+def test_the_outbox_publishes_large_messages(other: Site, connection: sqlite3.Connection) -> None:
+    value = "é" * 300_000
+    # A message with an ID passes through an envelope.
+    results = [shop.echo.apply_async([value], task_id=id, taskd_outbox=connection) for id in (None, tag())]
+    connection.commit()
+    other.worker(SHOP_DATABASE="shop.sqlite")
+    assert [get(result) for result in results] == [value] * 2
 
 
 def test_rows_of_the_outbox_suit_any_feature_level(connection: sqlite3.Connection) -> None:

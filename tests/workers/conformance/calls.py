@@ -164,15 +164,17 @@ def chains_and_groups(site: Site) -> None:
 def large_payloads_and_results(site: Site) -> None:
     text = "é" * 40_000 + "x" * 10_000
     assert site.shared.run("repeat", text, 2) == text * 2
-    # With its quotes, this result has exactly the maximum size.
+    # With its quotes, this is the largest result that is not a large value.
     largest = 256 * 1024 - 2
     piped = site.shared.submit_plan(chain(step("repeat", "x", largest), pipe("repeat", 1)))
     assert site.shared.result(piped) == "x" * largest
-    oversized = site.shared.submit("repeat", "x", largest + 1, retries=3)
-    assert failure(site.shared, oversized).state == "failed"
+    piped = site.shared.submit_plan(chain(step("repeat", "x", largest + 1), pipe("repeat", 2)))
+    assert site.shared.result(piped) == "x" * 2 * (largest + 1)
+    assert site.shared.run("echo", text * 3) == [text * 3]
+    oversized = site.shared.submit("repeat", "x" * 1024, 32 * 1024, retries=3)
+    error = failure(site.shared, oversized)
+    assert error.state == "failed" and str(32 << 20) in error.message
     assert len(site.node.attempts(oversized)) == 1
-    with pytest.raises(ClientError, match=r"ValueError|RangeError"):
-        site.shared.submit("echo", "x" * 256 * 1024)
 
 
 @case

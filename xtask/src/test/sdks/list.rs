@@ -38,6 +38,9 @@ pub(super) const SUITES: &[Suite] = &[
         "test_workflow_messages.py test_workflow_children.py test_workflow_repairs.py \
          test_workflow_examples.py test_workflow_properties.py test_workflow_traffic.py \
          test_workflow_deployments.py"),
+    light(Rest, Workers, "large values",
+        "test_values.py test_values_without_storage.py test_values_released.py test_values_celery.py \
+         test_values_django.py"),
     light(Rest, TypeScript, "npm package and quick start", "build/quick-start.js"),
     light(Short, Python, "core of the Python SDK",
         "tests/test_definitions.py tests/test_json.py tests/test_replay.py tests/test_tasks.py \

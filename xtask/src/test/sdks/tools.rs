@@ -83,5 +83,9 @@ pub(super) fn for_long_tests(workspace: &Workspace, args: &[String]) -> Result<V
         let libraries = install::npm_project(workspace, "tests/workers/libraries", "libraries")?;
         variables.insert("TASKD_LIBRARIES", libraries.into());
     }
+    if is_selected("test_values_faults.py") {
+        install::programs(&[("curl", "curl")])?;
+        variables.insert("TASKD_SEAWEEDFS", install::seaweedfs(workspace)?.into());
+    }
     Ok(variables)
 }
