@@ -120,6 +120,8 @@ enum What {
     Peers(peers::Options),
     /// Python workers compared with Celery, Dramatiq and taskiq, which it installs
     Workers(Forwarded),
+    /// Large values: time by size, the node's memory, Celery on Redis, and the latency of small tasks
+    Values(Forwarded),
     /// Long and waiting workflows of both SDKs, and Python workflows compared with DBOS, which it installs
     Workflows(Forwarded),
     /// Commands beside `xargs -P`, GNU parallel and Debian's task-spooler: rate, processor time, memory of supervisors
@@ -172,7 +174,8 @@ fn run(what: &What) -> Result<()> {
         What::Nodes(options) => nodes::run(workspace, options),
         What::Payloads(options) => payloads::run(workspace, options),
         What::Peers(options) => peers::run(workspace, options),
-        What::Workers(forwarded) => workers::run(workspace, &forwarded.args),
+        What::Workers(forwarded) => workers::run(workspace, "bench", &forwarded.args),
+        What::Values(forwarded) => workers::run(workspace, "bench.values", &forwarded.args),
         What::Workflows(forwarded) => workers::run_workflows(workspace, &forwarded.args),
         What::Commands(options) => commands::run(workspace, options),
         What::Keeper(forwarded) => forwarded.launch(workspace, "conformance"),
@@ -196,6 +199,7 @@ mod tests {
             "bench peers --language rust --samples 1500 --taskd taskd",
             "bench payloads --tasks 100 --rounds 1 --keeper --taskd taskd",
             "bench workers --rounds 1 --only taskd Celery",
+            "bench values --parts sizes memory --max-mib 2",
             "bench workflows --rounds 1 --only DBOS",
             "bench failover --rounds 1",
             "bench recovery --tasks 1000",

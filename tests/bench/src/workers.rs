@@ -1,4 +1,5 @@
-//! `cargo xtask bench workers` and `workflows`: installs the peers and starts the benchmarks, which are in `tests/workers/bench`.
+//! `cargo xtask bench workers`, `values` and `workflows`: installs the peers and starts the benchmarks, which
+//! are in `tests/workers/bench`.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -16,8 +17,9 @@ const WORKFLOW_REQUIREMENTS: &str = "tests/workers/bench/workflows/requirements.
 /// Names an existing binary to measure instead of a new release build.
 const BINARY: &str = "TASKD_BIN";
 
-/// Replaces this process with the benchmark. Returns only on failure.
-pub(crate) fn run(workspace: &Workspace, args: &[OsString]) -> Result<()> {
+/// Replaces this process with a Python module that compares taskd with queues on Redis. Returns only on
+/// failure.
+pub(crate) fn run(workspace: &Workspace, module: &str, args: &[OsString]) -> Result<()> {
     let mut command = Command::new("python3");
     if !wants_help(args) {
         let missing =
@@ -26,7 +28,7 @@ pub(crate) fn run(workspace: &Workspace, args: &[OsString]) -> Result<()> {
         install::packages(&logs, &missing, &Interrupt::install()?)?;
         command = Command::new(virtual_env(workspace, REQUIREMENTS, "worker-peers")?);
     }
-    launch(workspace, command.args(["-m", "bench", "--data-dir"]).arg(&workspace.target), args)
+    launch(workspace, command.args(["-m", module, "--data-dir"]).arg(&workspace.target), args)
 }
 
 /// Replaces this process with the benchmark of workflows. Returns only on failure.

@@ -17,11 +17,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from harness.cluster import single_node
-from harness.processes import ROOT, Process, find_program, free_port, is_listening, run
+from harness.processes import ROOT, Process, find_program, run
 from harness.sdks import CLIENTS
 
 from . import report
 from .memory import pss_mib
+from .redis_server import start_redis
 from .setups import POOL_PROCESSES, SYSTEMS, Setup, celery_setups, pool_setups, setups
 
 PARTS = ("threads", "pools", "celery")
@@ -81,12 +82,7 @@ def start_server(
         node = single_node(options.taskd, directory, {"tasks.retention_count": 1_000_000})
         stack.callback(node.close)
         return node.port
-    port = free_port()
-    durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
-    command = [options.redis, "--bind", "127.0.0.1", "--port", str(port), "--dir", directory, *durable]
-    redis = Process(command, directory / "redis.log")
-    stack.callback(redis.close)
-    redis.until("Redis listens", lambda: is_listening(port))
+    port, _ = start_redis(stack, options.redis, directory)
     return port
 
 

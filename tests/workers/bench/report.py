@@ -25,9 +25,12 @@ COLUMNS = {
     "application": "Application (ms)",
     "server": "Server (ms)",
     "total": "Total (ms)",
+    "documents": "Tasks/s",
+    "running_peak": "Server's peak memory (MiB)",
+    "backlog_peak": "With a backlog (MiB)",
 }
-STYLES = {"p50": ".2f", "p99": ".2f", "ratio": ".1f", "node_ratio": ".1f"}
-RATES = ("one_by_one", "drain", "workflows")
+STYLES = {"p50": ".2f", "p99": ".2f", "ratio": ".1f", "node_ratio": ".1f", "documents": ".1f"}
+RATES = ("one_by_one", "drain", "workflows", "documents")
 
 # The bound on the ratio of taskd to each peer, by figure. None only prints the ratio.
 Goals = Mapping[str, tuple[str, float] | None]

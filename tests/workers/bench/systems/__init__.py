@@ -5,7 +5,8 @@
 - `async result(handle)` waits for the result.
 - `stored()` returns the number of stored results.
 
-The `workflows_` modules belong to `bench.workflows`, whose client describes them.
+The `workflows_` and `values_` modules belong to `bench.workflows` and `bench.values`, whose clients describe
+them.
 `BENCH_PORT` is the server's port, and `BENCH_VARIANT` selects a configuration.
 """
 

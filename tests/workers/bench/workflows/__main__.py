@@ -68,7 +68,7 @@ def parse_arguments() -> argparse.Namespace:
     if options.steps > 100:
         parser.error("--steps must be at most 100, because a workflow has at most 1,000 steps")
     if options.transcript_steps > 500:
-        parser.error("--transcript-steps must be at most 500, because a payload has at most 256 KiB")
+        parser.error("--transcript-steps must be at most 500, so that no payload is a large value")
     if "taskd" not in options.only:
         options.parts = [part for part in options.parts if part in COMPARISONS]
         if not options.parts:
