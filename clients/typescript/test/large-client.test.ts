@@ -1,10 +1,13 @@
 // Submissions and results with large values, against a scripted node.
 
 import assert from "node:assert/strict";
+import { Agent, request } from "node:http";
 import { afterEach, beforeEach, describe, it } from "node:test";
 
 import { App, chain, RequestError, ResultExpired, type Task } from "taskd-worker";
 
+import { transfer } from "../dist/client/transfer.js";
+import { Transfers } from "../dist/client/transfers.js";
 import { encode } from "../dist/json.js";
 import { LOST, NO_STORAGE, OUTAGE, StorageNode } from "./storage-node.js";
 import { until } from "./support.js";
@@ -143,4 +146,32 @@ it("encodes a value of many pieces, up to exactly the limit", () => {
   const bytes = Buffer.byteLength(JSON.stringify(value));
   assert.equal(encode(value, "value", bytes), JSON.stringify(value));
   assert.throws(() => encode(value, "value", bytes - 1), RangeError);
+});
+
+describe("a transfer", () => {
+  const transfers = (requestTimeoutMs: number): Transfers =>
+    new Transfers({ urls: [node.url], token: undefined, caFile: undefined, requestTimeoutMs });
+
+  it("is repeated if a node lacks the route", async () => {
+    node.faults.download.push({ status: 404 }, { status: 405 });
+    assert.equal(await transfers(30_000).download(node.store("1")), "1");
+  });
+
+  it("rejects a value that is not UTF-8", async () => {
+    const reference = node.store(Buffer.from('"é"', "latin1"));
+    await assert.rejects(transfers(30_000).download(reference), { status: 404, message: /not UTF-8/ });
+  });
+
+  it("gives up on a silent node or connection after a few seconds", { timeout: 25_000 }, async () => {
+    node.faults.upload.push("hang");
+    // A lookup that never ends resembles a machine that does not respond.
+    const options = { hostname: "localhost", lookup: () => undefined, agent: new Agent() };
+    const endpoint = { url: "", prefix: "", request, options };
+    const exchange = { path: "/", headers: {}, body: Buffer.from("1"), stallMs: 30_000, signal: undefined };
+    const [reference] = await Promise.all([
+      transfers(0).upload("1", { kind: "shop.echo" }),
+      assert.rejects(transfer(endpoint, exchange), /no progress for 5000 ms/),
+    ]);
+    assert.equal(node.read(reference), 1);
+  });
 });

@@ -6,6 +6,7 @@ import type { ClientRequest, IncomingMessage } from "node:http";
 
 import { messageOf } from "../errors.js";
 import { startTimer } from "../time.js";
+import { RESPONSE_TIMEOUT_MS } from "./connection.js";
 import type { Endpoint } from "./endpoint.js";
 
 /** Hashing and writing a chunk takes about a millisecond, after which the event loop can turn. */
@@ -70,10 +71,14 @@ export function transfer(endpoint: Endpoint, exchange: Exchange): Promise<Exchan
       request.destroy();
     }
 
-    function noteProgress(): void {
+    function expectProgress(withinMs: number): void {
       cancelStall();
       if (isOver) return;
-      cancelStall = startTimer(stallMs, () => fail(new Error(`no progress for ${Math.round(stallMs)} ms`)));
+      cancelStall = startTimer(withinMs, () => fail(new Error(`no progress for ${Math.round(withinMs)} ms`)));
+    }
+
+    function noteProgress(): void {
+      if (!request.socket?.connecting) expectProgress(stallMs);
     }
 
     function writeNext(error?: Error | null): void {
@@ -88,6 +93,12 @@ export function transfer(endpoint: Endpoint, exchange: Exchange): Promise<Exchan
     }
 
     request.on("error", fail);
+    request.on("socket", (socket) => {
+      if (!socket.connecting) return;
+      // A failed machine does not reject connections.
+      expectProgress(RESPONSE_TIMEOUT_MS);
+      socket.once("connect", noteProgress);
+    });
     request.on("response", (response) => {
       const status = response.statusCode ?? 0;
       const bytesMax = (status === 200 ? expectedBytes : undefined) ?? MESSAGE_BYTES_MAX;

@@ -1,5 +1,6 @@
 // Uploads and downloads large values, on connections that no other request uses.
 
+import { isUtf8 } from "node:buffer";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { codeOf, messageOf, RequestError, withCode } from "../errors.js";
@@ -19,13 +20,17 @@ export const REUPLOADS_MAX = 8;
 /** The bound on concurrent uploads, and that on concurrent downloads. */
 const TRANSFERS_MAX = 8;
 /** The time for which a transfer may make no progress. A node can wait 15 s for memory. */
-const STALL_MS = 30_000;
+const STALL_MS_MAX = 30_000;
+/** A transfer with the request timeout may make no progress for this much longer than that. */
+const STALL_MARGIN_MS = 5000;
 
 /** The codes that this module assigns to errors. Only `lost_value` also comes from nodes. */
 const LOST = "lost_value";
 const CORRUPT = "corrupt_value";
 const NO_STORAGE = "no_storage";
 const INTERRUPTED = "interrupted";
+
+const UPGRADE_HINT = "large values require taskd 0.7 on all nodes";
 
 /** The kind of the task whose payload a value becomes, or the key of the attempt whose end needs it. */
 export type Purpose = { kind: string } | { attempt: string };
@@ -96,8 +101,8 @@ export class Transfers {
     };
     const read = async (endpoint: Endpoint, previous: RequestError | undefined): Promise<string> => {
       const { status, body, receivedDigest } = await this.#send(endpoint, request, options);
-      if (status !== 200) throw responseError(endpoint, status, parseObject(body.toString()));
-      if (body.length === expected.bytes && receivedDigest === expected.sha256) return body.toString();
+      if (status !== 200) throw downloadError(responseError(endpoint, status, parseObject(body.toString())));
+      if (body.length === expected.bytes && receivedDigest === expected.sha256) return textOf(body);
       // The first mismatch can be a fault of the path to one node.
       const isConfirmed = codeOf(previous) === CORRUPT;
       const message = `the value from ${endpoint.url} is corrupt: its length or digest differs`;
@@ -137,11 +142,15 @@ export class Transfers {
   async #send(
     endpoint: Endpoint,
     request: Omit<Exchange, "stallMs" | "signal">,
-    { signal }: TransferOptions,
+    { signal, timeoutMs }: TransferOptions,
   ): Promise<Exchanged> {
+    const stallMs = Math.min(
+      timeoutMs === undefined ? this.#timeoutMs + STALL_MARGIN_MS : Infinity,
+      STALL_MS_MAX,
+    );
     const headers = { ...this.#headers, ...request.headers };
     try {
-      return await transfer(endpoint, { ...request, headers, stallMs: STALL_MS, signal });
+      return await transfer(endpoint, { ...request, headers, stallMs, signal });
     } catch (cause) {
       if (!signal?.aborted) closeIdle(this.#endpoints);
       const error = new RequestError(`the transfer with ${endpoint.url} failed: ${messageOf(cause)}`);
@@ -161,12 +170,22 @@ function referenceOf(endpoint: Endpoint, { status, body, sentDigest }: Exchanged
   throw new RequestError(`${endpoint.url} responded with ${status}: ${problem}`, 502);
 }
 
+function textOf(value: Buffer): string {
+  if (!isUtf8(value)) throw withCode(new RequestError("the value is not UTF-8 text", 404), CORRUPT);
+  return value.toString();
+}
+
+/** Makes the error transient if the node, or a proxy, lacks the route. Another one may have it. */
+function downloadError(error: RequestError): RequestError {
+  if (isLost(error) || (error.status !== 404 && error.status !== 405)) return error;
+  return new RequestError(`${error.message} (${UPGRADE_HINT})`, 502);
+}
+
 function uploadError(error: RequestError): RequestError {
   const { message, status } = error;
   // The leader has changed during the upload.
   if (isStale(error)) return new RequestError(message, 503);
   if (status === 400 && message.includes("archive.url")) return withCode(error, NO_STORAGE);
   if (codeOf(error) !== undefined || ![404, 405, 409].includes(status ?? 0)) return error;
-  const hint = "large values require taskd 0.7 on all nodes";
-  return withCode(new RequestError(`${message} (${hint})`, status), NO_STORAGE);
+  return withCode(new RequestError(`${message} (${UPGRADE_HINT})`, status), NO_STORAGE);
 }
