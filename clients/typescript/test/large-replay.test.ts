@@ -29,22 +29,28 @@ async function resultOf(body: Body, edition: AppOptions["edition"], decide?: Dec
   return (await workflow.submit()).result();
 }
 
-function referenceOf(index: number): string {
-  return `taskd-value:1:${"0".repeat(32)}:1:${String(index).padStart(32, "0")}:1:${"0".repeat(64)}::`;
+function referenceOf(index: number, bytes = 1): string {
+  return `taskd-value:1:${"0".repeat(32)}:1:${String(index).padStart(32, "0")}:${bytes}:${"0".repeat(64)}::`;
 }
 
 /**
  * Replaces the results of all steps by references. `wait` delays a download, and `requested` gains the new
  * steps.
  */
-function withReferences(wait: (name: string) => unknown, requested: string[] = [], cacheBytes = 0): Decide {
+function withReferences(
+  wait: (name: string) => unknown,
+  requested: string[] = [],
+  cacheBytes = 0,
+  resultBytes = 1,
+): Decide {
   const decisions = new Decisions(cacheBytes);
   return async (start, runtime) => {
     const originals = new Map<string, { name: string; result: string }>();
     for (const [index, step] of (start.workflow?.steps ?? []).entries()) {
       if (step.result === undefined) continue;
-      originals.set(referenceOf(index), { name: step.name, result: step.result });
-      step.result = referenceOf(index);
+      const reference = referenceOf(index, resultBytes);
+      originals.set(reference, { name: step.name, result: step.result });
+      step.result = reference;
     }
     const download = async (reference: string): Promise<string> => {
       const { name = "", result = "" } = originals.get(reference) ?? {};
@@ -119,6 +125,18 @@ describe("downloads", () => {
       }
       for (const run of runs) assert.deepEqual(run, runs[0]);
       assert.match(JSON.stringify(runs[0]), /^\[\["x",\["a","b","c","early"\]\]/);
+    });
+  }
+
+  for (const edition of EDITIONS) {
+    it(`do not change the winner of a race between finished steps (edition ${edition})`, async () => {
+      const winnerWith = (first: string): Promise<unknown> =>
+        resultOf(async (flow, echo) => {
+          const steps = [first, "second"].map((text, index) => flow.start(`${index}`, echo.step(text)));
+          await flow.sleep("pause", 1000);
+          return String(await Promise.race(steps.map((step) => step.result()))).slice(0, 1);
+        }, edition);
+      assert.deepEqual([await winnerWith("x"), await winnerWith(LARGE)], ["x", "x"]);
     });
   }
 
@@ -198,6 +216,22 @@ describe("downloads", () => {
     assert.deepEqual((decision as Decision).outcome, { result: `${count * 1e6}` });
     const [first = 0, last = Infinity] = heaps;
     assert.ok(last - first < 10e6, `the heap has grown by ${last - first} bytes`);
+  });
+
+  it("are repeated only when the history doubles, also in concurrent workflows", async () => {
+    const app = new App("shop", { edition: "0.7" });
+    const page = app.task("page", () => 0);
+    const workflows = 12;
+    const pages = 40;
+    const book = app.workflow("book", async (flow) => {
+      for (let index = 0; index < pages; index++) await flow.run(`${index}`, page.step());
+    });
+    let downloads = 0;
+    const count = (): number => downloads++;
+    interceptDecisions(app, withReferences(count, [], 2 ** 26, 30_000_000));
+    app.testing();
+    await Promise.all(Array.from({ length: workflows }, async () => (await book.submit()).result()));
+    assert.ok(downloads <= 3 * workflows * pages, `${downloads} downloads`);
   });
 
   it("are cached within a bound", () => {

@@ -9,6 +9,8 @@ const PARKED_MAX = 1000;
 const PARKED_MS_MAX = 600_000;
 /** The memory that a parked function retains for each of its steps, such as promises and branches. */
 const STEP_BYTES = 2000;
+/** About this many functions that have read very large results can be parked. */
+const LARGE_READERS_MAX = 16;
 
 /** A function is retained only together with its history, which it needs if it cannot be resumed. */
 export class Decisions {
@@ -25,7 +27,7 @@ export class Decisions {
   constructor(bytesMax: number) {
     this.#histories = new Histories(bytesMax, (run) => this.#functions.delete(run));
     this.#isEnabled = bytesMax > 0;
-    this.#resultBytesMax = bytesMax / 4;
+    this.#resultBytesMax = bytesMax / LARGE_READERS_MAX;
   }
 
   /** Runs a decision. The supervisor sends only the changes to a history that this process retains. */
