@@ -56,6 +56,7 @@ export function inputOf(
 ): Input {
   if (unavailable === "too_large")
     throw new Fail(`the result of task ${id} is not available: the inputs of a task are limited to 1 GiB`);
+  if (unavailable === "lost") throw new Fail(error?.message);
   if (unavailable) throw new Fail(`the result of task ${id} is not available (${unavailable})`);
   if (state !== "succeeded") return { state, result: null, error: new TaskFailed(id, state, error) };
   try {

@@ -40,7 +40,8 @@ export interface TaskResult {
   state: string;
   result?: string;
   error?: RemoteError;
-  unavailable?: "expired" | "forbidden" | "too_large";
+  /** Only the worker sets `lost`, for an input whose download has failed with `error`. */
+  unavailable?: "expired" | "forbidden" | "too_large" | "lost";
 }
 
 /** The version of each kind of workflow. */

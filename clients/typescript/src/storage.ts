@@ -1,6 +1,5 @@
 // The access of an attempt to large values.
 
-import { isTransient } from "./client/connection.js";
 import { messageOf, type RequestError } from "./errors.js";
 import { shorten } from "./json.js";
 import type { Outcome, Start, TaskResult } from "./protocol.js";
@@ -18,6 +17,7 @@ export const DOWNLOAD_FAILED = "DownloadFailed";
 export interface Storage {
   /**
    * Resolves to the text of a value. Rejects with `RequestError`, possibly from another copy of this package.
+   * Its status is 404 only if the value is lost.
    */
   download(reference: string): Promise<string>;
 }
@@ -30,8 +30,7 @@ export class DownloadFailed extends Error {
 
   constructor(subject: string, cause: unknown) {
     super(`cannot read ${subject}: ${messageOf(cause)}`);
-    const error = cause as RequestError;
-    this.isTemporary = isTransient(error) || error.status === 401 || error.status === 403;
+    this.isTemporary = (cause as RequestError).status !== 404;
   }
 
   /**
@@ -59,7 +58,14 @@ export async function downloadInputs(start: Start, storage: Storage): Promise<vo
     if (!reference) return input;
     bytes += reference.bytes;
     if (bytes > INPUTS_BYTES_MAX) return { id, state, unavailable: "too_large" };
-    return { ...input, result: await download(result, `the result of task ${id}`) };
+    try {
+      return { ...input, result: await download(result, `the result of task ${id}`) };
+    } catch (error) {
+      const { isTemporary, message } = error as DownloadFailed;
+      if (isTemporary || start.workflow) throw error;
+      // Only a task that reads the result fails.
+      return { id, state, unavailable: "lost", error: { message } };
+    }
   }
   const [payload, inputs] = await Promise.all([
     parseReference(start.payload) ? download(start.payload, "the payload") : start.payload,

@@ -7,6 +7,9 @@ export const app = new App("documents", { edition: "0.7" });
 export const echo = app.task("echo", (...values: unknown[]) => values);
 export const generate = app.task("generate", (length: number) => "x".repeat(length));
 
+app.task("inputs", () => context().inputs.length);
+app.task("pid", () => process.pid);
+
 app.task("save", (length: number) => {
   context().saveCheckpoint("saved");
   return "x".repeat(length);

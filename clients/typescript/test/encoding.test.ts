@@ -1,13 +1,15 @@
 // The short forms of events and ends carry the same data as the general ones.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { Readable } from "node:stream";
 import { it } from "node:test";
 
 import { randomId } from "../dist/id.js";
 import { shorten } from "../dist/json.js";
 import type { End, Outcome } from "../dist/protocol.js";
 import { Ledger } from "../dist/worker/ledger.js";
-import { type Event, formatEvent, parseEvent } from "../dist/worker/messages.js";
+import { type Event, formatEvent, type Line, parseEvent, readEvents } from "../dist/worker/messages.js";
 
 const RESULTS = [undefined, "null", '""', JSON.stringify({ "a b": ["=+ \n\r\u2028é😀\\"] })];
 const OUTCOMES: Outcome[] = [
@@ -24,10 +26,28 @@ const defined = (value: object): unknown => JSON.parse(JSON.stringify(value));
 
 it("passes each event as one line", () => {
   const key = `${randomId()}.12`;
-  const ends = OUTCOMES.map((outcome): Event => ({ type: "end", key, outcome }));
+  const ends = OUTCOMES.map((outcome): Line => ({ type: "end", key, outcome }));
   for (const event of [{ type: "started", key } as const, { type: "heartbeat" } as const, ...ends]) {
     const [line = "", ...rest] = formatEvent(event).split("\n");
     assert.deepEqual([defined(parseEvent(line)), rest], [defined(event), [""]]);
+  }
+});
+
+it("reads events and values from chunks of any size", async () => {
+  const content = Buffer.from("é\n😀");
+  const value = { type: "value", key: "key", position: 3 } as const;
+  const end = { type: "end", key: "key", outcome: { outcome: "succeeded", result: '"é😀"' } } as const;
+  const header = Buffer.from(formatEvent({ ...value, bytes: content.length }));
+  const bytes = Buffer.concat([header, content, Buffer.from(formatEvent(end)), header, content]);
+  for (let size = 1; size <= bytes.length; size++) {
+    const chunks = [];
+    for (let offset = 0; offset < bytes.length; offset += size)
+      chunks.push(bytes.subarray(offset, offset + size));
+    const stream = Readable.from(chunks);
+    const events: Event[] = [];
+    readEvents(stream, (event) => events.push(event));
+    await once(stream, "end");
+    assert.deepEqual(events, [{ ...value, content }, end, { ...value, content }]);
   }
 });
 

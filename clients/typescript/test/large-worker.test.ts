@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { tmpdir } from "node:os";
 import { after, before, describe, it, type TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import type { Decision, End, History, Start } from "../dist/protocol.js";
 import { LOST, NO_STORAGE, OUTAGE, SLOW_MS, StorageNode } from "./storage-node.js";
@@ -100,6 +101,44 @@ describe("a worker", () => {
     }
   });
 
+  it("declines an attempt after any other rejection of its download", async () => {
+    const payload = node.store(payloadOf(1));
+    for (const fault of [NO_STORAGE, { status: 403 }, { status: 404 }, { status: 409 }]) {
+      node.faults.download.push(fault, fault);
+      const { outcome } = await run("echo", payload);
+      node.faults.download.length = 0;
+      assert.equal(outcome, "declined", `status ${fault.status}`);
+    }
+  });
+
+  it("fails a task for a lost input only if it reads that", async () => {
+    const result = node.store("1");
+    node.values.delete(result);
+    const inputs = [{ id: "input", state: "succeeded", result }];
+    const piped = JSON.stringify({ args: [], pass: "result" });
+    assert.equal((await run("echo", payloadOf(2), { inputs })).result, "[2]");
+    for (const [name, payload] of [
+      ["echo", piped],
+      ["inputs", payloadOf()],
+    ] as const) {
+      const { outcome, permanent, error } = await run(name, payload, { inputs });
+      assert.deepEqual([outcome, permanent], ["failed", true]);
+      assert.match(`${error?.message}`, /cannot read the result of task input: .*missing/);
+    }
+    const { outcome, permanent } = await decide("fan", piped, {}, { inputs });
+    assert.deepEqual([outcome, permanent], ["failed", false]);
+  });
+
+  it("isolates a task whose process dies during its download", async () => {
+    const pid = Number((await run("pid", payloadOf())).result);
+    node.faults.download.push("hang");
+    const ended = run("echo", node.store(payloadOf(1)), {}, "crash");
+    await isTransferring(node, "crash");
+    process.kill(pid, "SIGKILL");
+    const { outcome, isolate } = await ended;
+    assert.deepEqual([outcome, isolate], ["released", true]);
+  });
+
   it("excludes transfers from timeouts, and caches the results of steps", async () => {
     const limits = { run_timeout_ms: SLOW_MS - 100, progress_timeout_ms: SLOW_MS - 100 };
     node.faults.download.push("slow", "slow");
@@ -115,7 +154,7 @@ describe("a worker", () => {
   });
 
   it("retries an upload, and fails the attempt only after a permanent error", async () => {
-    node.faults.upload.push(OUTAGE, OUTAGE, { status: 429 });
+    node.faults.upload.push(OUTAGE, OUTAGE, { status: 429 }, { status: 401 }, { status: 403 });
     assert.equal(node.read((await run("generate", payloadOf(LENGTH))).result), LARGE);
     node.faults.upload.push(NO_STORAGE);
     const { outcome, permanent, error, checkpoint } = await run("save", payloadOf(LENGTH));
@@ -205,11 +244,19 @@ describe("a hanging transfer", () => {
     assert.deepEqual([(await upload).outcome, (await download).outcome], ["released", "declined"]);
   });
 
-  it("ends with the lease", async (t) => {
-    const { node, upload } = await start(t, 2000);
+  it("outlasts the lease, a reload and the beginning of a shutdown", async (t) => {
+    const { node, worker, upload } = await start(t, 1000);
     node.isLeaderless = true;
-    await until("the end of the transfer", () => node.hanging === 0);
+    await sleep(node.leaseMs);
     node.isLeaderless = false;
-    assert.equal((await upload).outcome, "lost");
+    worker.child.kill("SIGHUP");
+    await worker.printed(/reloaded/);
+    worker.child.kill("SIGTERM");
+    await worker.printed(/shutting down/);
+    node.dropHanging();
+    const { outcome, result } = await upload;
+    assert.equal(outcome, "succeeded");
+    assert.equal(node.read(result), LARGE);
+    assert.equal(await worker.exitCode, 0);
   });
 });

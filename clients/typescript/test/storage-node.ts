@@ -33,10 +33,9 @@ export class StorageNode {
   leaseMs = 60_000;
   /** The faults of the next transfers. */
   readonly faults = { upload: [] as Fault[], download: [] as Fault[] };
-  /** The paths of all uploads, and the number of downloads and of hanging transfers. */
+  /** The paths of all uploads, and the number of downloads. */
   readonly uploads: string[] = [];
   downloads = 0;
-  hanging = 0;
   readonly values = new Map<string, Buffer>();
   readonly batches: Submission[][] = [];
   /** Returns the code of the error with which a task is rejected, if any. */
@@ -49,6 +48,7 @@ export class StorageNode {
   readonly cancel: AttemptId[] = [];
   /** True while sync requests fail. */
   isLeaderless = false;
+  readonly #hanging = new Set<ServerResponse>();
   readonly #starts: Start[] = [];
   readonly #ends = new Map<string, End>();
   readonly #server = createServer((request, response) => {
@@ -64,6 +64,15 @@ export class StorageNode {
 
   close(): void {
     this.#server.close().closeAllConnections();
+  }
+
+  /** The number of hanging transfers. */
+  get hanging(): number {
+    return this.#hanging.size;
+  }
+
+  dropHanging(): void {
+    for (const response of this.#hanging) response.destroy();
   }
 
   store(value: string | Buffer): string {
@@ -101,8 +110,8 @@ export class StorageNode {
     const body = await buffer(request);
     if (fault === "slow") await sleep(SLOW_MS);
     if (fault === "hang") {
-      this.hanging++;
-      response.on("close", () => this.hanging--);
+      this.#hanging.add(response);
+      response.on("close", () => this.#hanging.delete(response));
     } else if (isUpload) {
       send(201, { reference: this.store(fault === "corrupt" ? Buffer.alloc(body.length) : body) });
     } else if (isDownload) {

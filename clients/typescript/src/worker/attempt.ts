@@ -28,6 +28,8 @@ export interface Attempt {
   awaitsExit?: boolean;
   /** The end of the grace period, according to `performance.now`. */
   killAt?: number;
+  /** True once the process has begun a download for the attempt. */
+  hasDownloads?: boolean;
   timeouts?: Timeouts | undefined;
   /** Functions that cancel the attempt's timers. */
   timers: Partial<Record<"probe" | "kill" | "hold", () => void>>;
@@ -100,13 +102,10 @@ export function lostSpanOf(record: Attempt, natural: Outcome): LostSpan | undefi
   };
 }
 
-export function outcomeOf({ startedMs, stop, blocked, held }: Attempt, natural: Outcome): Outcome {
+export function outcomeOf(attempt: Attempt, natural: Outcome): Outcome {
+  const { startedMs, stop, blocked, held } = attempt;
   if (held) return held;
-  if (startedMs === undefined) {
-    // Before the start, only a failed download has one of these outcomes.
-    const isDownloadFailure = !stop && (natural.outcome === "failed" || natural.outcome === "declined");
-    return isDownloadFailure ? natural : { outcome: "declined" };
-  }
+  if (startedMs === undefined) return outcomeBeforeStart(attempt, natural);
   if (!stop) return natural;
   // A handler that was told to stop may have returned early, so its result does not count.
   if (!blocked) return { outcome: stop, isolate: natural.isolate };
@@ -121,4 +120,12 @@ export function outcomeOf({ startedMs, stop, blocked, held }: Attempt, natural: 
     isolate: true,
     error: { message, traceback: clip(`${message}\n${blocked.stack}`, 4096) },
   };
+}
+
+function outcomeBeforeStart({ stop, hasDownloads }: Attempt, natural: Outcome): Outcome {
+  if (stop || !hasDownloads) return { outcome: "declined" };
+  // The download has failed.
+  if (natural.outcome === "failed" || natural.outcome === "declined") return natural;
+  // The values may have exhausted the memory of the process. Declining would repeat that without a limit.
+  return natural.isolate ? { ...natural, outcome: "released" } : { outcome: "declined" };
 }

@@ -27,10 +27,10 @@ import { LoadError, loadApp } from "./load.js";
 import { renewed } from "./maps.js";
 import {
   type Command,
-  type Event,
   FD,
   formatEvent,
   HEARTBEAT_MS,
+  type Line,
   PROBE,
   readMessages,
   UPLOADS,
@@ -174,7 +174,8 @@ class Attempt implements Controls {
   /** Moves the large texts out of the outcome. The supervisor discards the outcome of a stopped attempt. */
   #sendLarge(outcome: Outcome): void {
     for (const { position, value } of extractLarge(outcome))
-      if (!this.isAborted) emit({ type: "value", key: this.key, position, text: value });
+      if (!this.isAborted)
+        emit({ type: "value", key: this.key, position, bytes: Buffer.byteLength(value) }, value);
   }
 
   /** The supervisor terminates the process if this takes too long. */
@@ -238,18 +239,23 @@ function die(): void {
 }
 
 /** Writes synchronously, because the next handler may block the event loop before a queued write is flushed. */
-function emit(event?: Event): void {
+function emit(event?: Line, content?: string): void {
   isWriting = true;
   const text = event ? heldEnds + formatEvent(event) : heldEnds;
   heldEnds = "";
   try {
-    const length = Buffer.byteLength(text);
-    let offset = writeSync(FD.events, text);
-    for (let bytes; offset < length;) offset += writeSync(FD.events, (bytes ??= Buffer.from(text)), offset);
+    write(text);
+    if (content) write(content);
   } catch {
     die();
   }
   isWriting = false;
+}
+
+function write(text: string): void {
+  const length = Buffer.byteLength(text);
+  let offset = writeSync(FD.events, text);
+  for (let bytes; offset < length;) offset += writeSync(FD.events, (bytes ??= Buffer.from(text)), offset);
 }
 
 function emitCrash(error: unknown): void {

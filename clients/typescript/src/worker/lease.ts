@@ -1,7 +1,6 @@
 import { log } from "./log.js";
 import type { Pool } from "./pool.js";
 import { LEASE_CHECK_MS, leaseClockMs } from "./system.js";
-import type { Uploads } from "./uploads.js";
 
 /** Handlers are killed a tenth of the lease early, within these bounds, to cover late timers and the time that a kill takes. */
 const MARGIN_MS_MIN = 100;
@@ -10,16 +9,14 @@ const MARGIN_MS_MAX = 2000;
 /** The worker's right to run attempts. */
 export class Lease {
   readonly #pool: Pool;
-  readonly #uploads: Uploads;
   #deadline: number | undefined;
   #backstop = 0;
   /** The deadline and the backstop of the latest lease that the leader itself granted. Disconnect tolerances count from these. */
   #granted = { deadline: -Infinity, backstop: -Infinity };
   #timer: NodeJS.Timeout | undefined;
 
-  constructor(pool: Pool, uploads: Uploads) {
+  constructor(pool: Pool) {
     this.#pool = pool;
-    this.#uploads = uploads;
   }
 
   /** Replaces the deadline. `sentAt` is a time on the lease clock. Returns false if the new lease has already expired. */
@@ -51,8 +48,7 @@ export class Lease {
       this.#checkAfter(this.#deadline - now);
       return true;
     }
-    const elapsedMs = now - this.#granted.deadline;
-    const leftMs = Math.min(this.#pool.expire(elapsedMs), this.#uploads.expire(elapsedMs));
+    const leftMs = this.#pool.expire(now - this.#granted.deadline);
     if (leftMs < Infinity) this.#checkAfter(leftMs);
     if (this.#deadline === undefined) return false;
     this.#deadline = undefined;

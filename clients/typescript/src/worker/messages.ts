@@ -40,7 +40,7 @@ export const UPLOADS = "uploads";
 export type TransferEvent =
   | { type: "download"; key: string; isRunning: boolean }
   /** A large text of the outcome that follows, with its position in `textsOf`. */
-  | { type: "value"; key: string; position: number; text: string };
+  | { type: "value"; key: string; position: number; content: Buffer };
 
 export type Event =
   | TransferEvent
@@ -57,40 +57,81 @@ export type Event =
   | { type: "held"; key: string; outcome: Outcome }
   | { type: "end"; key: string; outcome: Outcome };
 
+/** The line of a value. Its content follows as raw bytes, which the supervisor copies only once. */
+interface ValueHeader {
+  type: "value";
+  key: string;
+  position: number;
+  bytes: number;
+}
+
+/** An event as it is written. */
+export type Line = Exclude<Event, { type: "value" }> | ValueHeader;
+
+const NEWLINE = 0x0a;
+
 /**
- * Returns `+KEY` for a start, `=KEY RESULT` for a success, `*KEY POSITION TEXT` for a value, and otherwise
- * JSON. A result and a value are JSON text without line breaks.
+ * Returns `+KEY` for a start, `=KEY RESULT` for a success, and otherwise JSON. A result is JSON text without
+ * line breaks.
  */
-export function formatEvent(event: Event): string {
+export function formatEvent(event: Line): string {
   if (event.type === "started") return `+${event.key}\n`;
-  if (event.type === "value") return `*${event.key} ${event.position} ${event.text}\n`;
   if (event.type === "end" && event.outcome.outcome === "succeeded" && !event.outcome.decision)
     return `=${event.key} ${event.outcome.result ?? ""}\n`;
   return `${JSON.stringify(event)}\n`;
 }
 
-export function parseEvent(line: string): Event {
+export function parseEvent(line: string): Line {
   if (line[0] === "+") return { type: "started", key: line.slice(1) };
-  if (line[0] === "*") {
-    const [head = "", key = "", position] = /^\*(\S+) (\d+) /.exec(line.slice(0, 100)) ?? [];
-    return { type: "value", key, position: Number(position), text: line.slice(head.length) };
-  }
-  if (line[0] !== "=") return JSON.parse(line) as Event;
+  if (line[0] !== "=") return JSON.parse(line) as Line;
   const space = line.indexOf(" ");
   const result = line.slice(space + 1) || undefined;
   return { type: "end", key: line.slice(1, space), outcome: { outcome: "succeeded", result } };
 }
 
-export function readMessages<T>(
-  stream: Readable,
-  receive: (message: T) => void,
-  parse: (line: string) => T = JSON.parse,
-): void {
+export function readEvents(stream: Readable, receive: (event: Event) => void): void {
+  /** The beginning of the current line. */
+  let pieces: Buffer[] = [];
+  let value: { header: ValueHeader; content: Buffer; length: number } | undefined;
+
+  /** Consumes the rest of a line or a value, or else of the chunk. Returns the offset that follows. */
+  function consume(chunk: Buffer, offset: number): number {
+    if (value) {
+      const { header, content } = value;
+      const copied = chunk.copy(content, value.length, offset);
+      value.length += copied;
+      if (value.length === content.length) {
+        value = undefined;
+        receive({ type: "value", key: header.key, position: header.position, content });
+      }
+      return offset + copied;
+    }
+    const end = chunk.indexOf(NEWLINE, offset);
+    if (end < 0) {
+      pieces.push(chunk.subarray(offset));
+      return chunk.length;
+    }
+    let text: string;
+    if (pieces.length === 0) text = chunk.toString("utf8", offset, end);
+    else text = Buffer.concat([...pieces, chunk.subarray(offset, end)]).toString();
+    pieces = [];
+    const line = parseEvent(text);
+    if (line.type === "value") value = { header: line, content: Buffer.allocUnsafe(line.bytes), length: 0 };
+    else receive(line);
+    return end + 1;
+  }
+
+  stream.on("data", (chunk: Buffer) => {
+    for (let offset = 0; offset < chunk.length;) offset = consume(chunk, offset);
+  });
+}
+
+export function readMessages<T>(stream: Readable, receive: (message: T) => void): void {
   let partial = "";
   stream.setEncoding("utf8").on("data", (chunk: string) => {
     const lines = chunk.split("\n");
     lines[0] = partial + lines[0];
     partial = lines.pop() ?? "";
-    for (const line of lines) receive(parse(line));
+    for (const line of lines) receive(JSON.parse(line) as T);
   });
 }

@@ -27,8 +27,7 @@ const CHECK_MS = 100;
 export interface PoolListener {
   report(key: string, report: Report): void;
   transfer(event: TransferEvent): void;
-  /** `start` is set if the attempt was assigned to a process. */
-  end(key: string, end: End, start?: Start): void;
+  end(key: string, end: End): void;
   /** The number of slots or the versions may have changed. */
   resize(): void;
 }
@@ -64,7 +63,7 @@ export class Pool {
       end: (key, end, start) => {
         this.#failures.record(key, end, start);
         if (start.workflow && isWaiting(end)) this.#retain(start, end.decision as Decision);
-        this.listener?.end(key, end, start);
+        this.listener?.end(key, end);
       },
       change: () => this.#reconcile(),
     });

@@ -35,7 +35,7 @@ import {
   type Event,
   FD,
   HEARTBEAT_MS,
-  parseEvent,
+  readEvents,
   readMessages,
   type TransferEvent,
   type WatchdogCommand,
@@ -131,7 +131,7 @@ export class HandlerProcess {
     // A broken pipe means that the process has died, which `close` reports.
     for (const fd of Object.values(FD)) this.#pipe(fd)?.on("error", () => undefined);
     const events = this.#pipe(FD.events);
-    if (events) readMessages(events, (event) => this.#receive(event), parseEvent);
+    if (events) readEvents(events, (event) => this.#receive(event));
     const lifeline = this.#pipe(FD.lifeline);
     if (lifeline) readMessages<Snapshot>(lifeline, (snapshot) => this.#onSnapshot(snapshot));
     child.on("error", ({ message }) => (this.#crash = { message, details: "" }));
@@ -440,7 +440,11 @@ export class HandlerProcess {
     const attempt = this.#attempts.get(key);
     // A handler can leave a timer behind that reports progress after the end.
     if (!attempt) return;
-    if (event.type === "download") attempt.timeouts?.[event.isRunning ? "pause" : "resume"]();
+    if (event.type === "download") {
+      attempt.hasDownloads = true;
+      if (event.isRunning) attempt.timeouts?.pause();
+      else attempt.timeouts?.resume();
+    }
     if (event.type === "download" || event.type === "value") return this.#listener.transfer(event);
     if (event.type === "log") {
       attempt.log = ((attempt.log ?? "") + event.text).slice(-LOG_BYTES_MAX);

@@ -11,7 +11,6 @@ import {
   type End,
   type Report,
   SLOTS_MAX,
-  type Start,
   type SyncResponse,
   type Versions,
 } from "../protocol.js";
@@ -84,7 +83,7 @@ export class Session implements PoolListener {
     this.#pool = pool;
     this.identify(identity);
     this.#uploads = new Uploads(transfers, (key, end) => this.#report(key, end));
-    this.#lease = new Lease(pool, this.#uploads);
+    this.#lease = new Lease(pool);
     this.finished = new Promise(
       (resolve, reject) => (this.#settle = (error) => (error ? reject(error) : resolve())),
     );
@@ -106,12 +105,12 @@ export class Session implements PoolListener {
   }
 
   transfer(event: TransferEvent): void {
-    if (event.type === "value") this.#uploads.attach(event.key, event.position, Buffer.from(event.text));
+    if (event.type === "value") this.#uploads.attach(event.key, event.position, event.content);
     else this.#setTransferring(event.key, event.isRunning);
   }
 
-  end(key: string, end: End, start?: Start): void {
-    if (!this.#uploads.begin(key, end, start?.disconnect_tolerance_ms ?? 0)) return this.#report(key, end);
+  end(key: string, end: End): void {
+    if (!this.#uploads.begin(key, end)) return this.#report(key, end);
     this.#setTransferring(key, true);
     this.resize();
   }

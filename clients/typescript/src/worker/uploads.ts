@@ -5,7 +5,7 @@
 //                            └── repeat ──┘
 //
 // The supervisor does this, so that a result outlives its handler process and leaves that free for other
-// attempts.
+// attempts. No code of the attempt is running, so an upload also outlasts the lease, like a small result.
 
 import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -35,7 +35,6 @@ interface Entry {
   readonly values: Map<number, Buffer>;
   bytes: number;
   repetitions: number;
-  toleranceMs: number;
   /** Set while the values are being uploaded. */
   upload?: { end: End; controller: AbortController } | undefined;
 }
@@ -72,14 +71,13 @@ export class Uploads {
   }
 
   /** Starts the upload of the attached values. Returns false if the end can be sent as it is. */
-  begin(key: string, end: End, toleranceMs: number): boolean {
+  begin(key: string, end: End): boolean {
     const entry = this.#entries.get(key);
     if (!entry) return false;
     if (end.outcome !== "succeeded") {
       this.release(key);
       return false;
     }
-    entry.toleranceMs = toleranceMs;
     void this.#run(key, entry, end);
     return true;
   }
@@ -105,24 +103,13 @@ export class Uploads {
   }
 
   /** Ends an attempt without its values, if they are being uploaded. */
-  stop(key: string, outcome: StopReason, error?: RemoteError): void {
+  stop(key: string, outcome: StopReason): void {
     const upload = this.#entries.get(key)?.upload;
-    if (upload) this.#replace(key, upload.end, { outcome, error });
+    if (upload) this.#replace(key, upload.end, { outcome });
   }
 
   stopAll(reason: StopReason): void {
     for (const key of this.#entries.keys()) this.stop(key, reason);
-  }
-
-  /** Like `Pool.expire`. */
-  expire(elapsedMs: number): number {
-    let leftMs = Infinity;
-    for (const [key, { upload, toleranceMs }] of this.#entries) {
-      if (upload && toleranceMs > 0 && toleranceMs > elapsedMs)
-        leftMs = Math.min(leftMs, toleranceMs - elapsedMs);
-      else this.stop(key, "lost", { message: "the worker's lease expired" });
-    }
-    return leftMs;
   }
 
   close(): void {
@@ -130,7 +117,7 @@ export class Uploads {
   }
 
   #open(key: string): Entry {
-    const entry = this.#entries.get(key) ?? { values: new Map(), bytes: 0, repetitions: 0, toleranceMs: 0 };
+    const entry = this.#entries.get(key) ?? { values: new Map(), bytes: 0, repetitions: 0 };
     this.#entries.set(key, entry);
     return entry;
   }
@@ -165,8 +152,7 @@ export class Uploads {
       try {
         return await this.#transfers.upload(value, { attempt: key }, { signal, timeoutMs: 0 });
       } catch (error) {
-        if (!(error instanceof RequestError && isTransient(error)) || performance.now() >= deadline)
-          throw error;
+        if (!isRetried(error) || performance.now() >= deadline) throw error;
         if (failures === 1) log("warning", `cannot upload a value of ${key}: ${error.message}; retrying`);
         await sleep(backoffMs(failures, RETRY_FIRST_MS, RETRY_MS_MAX), undefined, { signal });
       }
@@ -183,6 +169,13 @@ export class Uploads {
     this.release(key);
     this.#onEnd(key, { attempt, checkpoint, started_ms, ...outcome });
   }
+}
+
+/** Like a sync request, an upload is also retried after a mistake in the access rules. */
+function isRetried(error: unknown): error is RequestError {
+  return (
+    error instanceof RequestError && (isTransient(error) || error.status === 401 || error.status === 403)
+  );
 }
 
 function describeFailure({ decision }: End, cause: unknown): RemoteError {
