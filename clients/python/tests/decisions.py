@@ -14,6 +14,7 @@ class Leader:
         self.inbox = Inbox()
         self.journal = Journal(self.inbox, lambda: self.now_ms)
         self.payload = json.dumps({"args": args})
+        self.inputs: list[dict[str, Any]] = []
         self.published: dict[str, str] = {}
         self.wait: dict[str, list[str]] = {}
         self.id = id
@@ -31,6 +32,7 @@ class Leader:
             "attempt": {"task": "1" * 32, "number": self._attempts},
             "kind": self._workflow.kind,
             "payload": self.payload,
+            "inputs": self.inputs,
             "token": "",
             "retries_left": 1,
             "workflow": state or self.state(),

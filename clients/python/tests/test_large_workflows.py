@@ -1,16 +1,30 @@
 """The limits of workflows with and without storage, and the bounds of a worker's memory."""
 
 import json
+from collections.abc import Iterator
 from typing import Any
 
 import papers
 import pytest
 from decisions import Leader, requested
-from taskd_worker import App, Flow, LimitExceeded, RequestError, Testing, chain
+from taskd_worker import (
+    App,
+    AsyncFlow,
+    Context,
+    Flow,
+    LimitExceeded,
+    RequestError,
+    Testing,
+    _execution,
+    chain,
+    context,
+)
 from taskd_worker._downloads import Cache
 from taskd_worker._encoding import references
 from taskd_worker._replay import decision as _decision
+from taskd_worker._replay.parking import Parking
 from taskd_worker._worker import ends, uploads
+from taskd_worker._worker.histories import DEFAULT_BYTES
 from taskd_worker._worker.session import Session
 from taskd_worker._worker.uploader import Job
 
@@ -136,13 +150,10 @@ class FailingUploader:
 def test_an_outage_bounds_the_extra_slots_and_ends_after_an_hour(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(uploads, "_RETAINED_BYTES_MAX", 25)
     session = Session("w", {})
-    session.kill_at = 10_000
-    pending = uploads.Uploads(session, FailingUploader())
+    pending = uploads.Uploads(session, FailingUploader(), 2)
     for number in range(3):
         session.held["a", number] = {"checkpoint": "1"}
-        pending.add(
-            ("a", number), uploads.Source("k"), {"outcome": "succeeded", "result": ""}, {0: b"x" * 10}, 0
-        )
+        pending.add(("a", number), "k", {"outcome": "succeeded", "result": ""}, {0: b"x" * 10}, 0)
     for now in (0, 1, 3599):
         pending.advance(now)
     assert (pending.extra_slots(), len(session.transferring), session.ends) == ((2, 0), 3, {})
@@ -152,3 +163,94 @@ def test_an_outage_bounds_the_extra_slots_and_ends_after_an_hour(monkeypatch: py
     assert (end["permanent"], end["checkpoint"]) == (True, "1")
     assert end["error"]["message"] == "cannot upload the result of k: the storage is unavailable"
     assert (pending.extra_slots(), session.held, session.transferring) == ((0, 0), {}, set())
+
+
+class Storage:
+    """Has values that count as 1 MB each, and counts their downloads."""
+
+    def __init__(self) -> None:
+        self.downloads = 0
+        self._texts: dict[str, str] = {}
+
+    def store(self, text: str) -> str:
+        reference = f"taskd-value:1:{'c' * 32}:1:{len(self._texts):032x}:1000000:{'d' * 64}::"
+        self._texts[reference] = text
+        return reference
+
+    def download(self, reference: references.Reference, **_: object) -> str:
+        self.downloads += 1
+        return self._texts[reference.text]
+
+
+@pytest.fixture
+def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
+    storage = Storage()
+    monkeypatch.setattr(app._client, "transfers", storage)
+    monkeypatch.setattr(app, "_downloaded", Cache(DEFAULT_BYTES))
+    return storage
+
+
+@pytest.fixture
+def parking() -> Iterator[Parking]:
+    parking = Parking(DEFAULT_BYTES, lambda: 0)
+    yield parking
+    parking.clear(1)
+
+
+@app.workflow
+async def reader(flow: AsyncFlow, *_: object) -> None:
+    calls.append(flow.id)
+    for number in range(300):
+        await flow.run(str(number), repeat.step("page"))
+
+
+def read_pages(leaders: list[Leader], count: int, storage: Storage, parking: Parking) -> None:
+    calls.clear()
+    for number in range(count + 1):
+        for leader in leaders:
+            leader.decide(parking)
+            if number < count:
+                leader.journal.finish(str(number), {"state": "succeeded", "result": storage.store('"page"')})
+
+
+@pytest.mark.parametrize(("workflows", "pages"), [(1, 300), (3, 100)])
+def test_a_function_stays_parked_however_much_it_reads(
+    storage: Storage, parking: Parking, workflows: int, pages: int
+) -> None:
+    read_pages([Leader(reader, id=str(number)) for number in range(workflows)], pages, storage, parking)
+    # The replays follow 0, 2, 4, 8 and so on pages, and together read fewer than twice as many.
+    assert storage.downloads < 3 * workflows * pages
+    assert len(calls) == workflows * pages.bit_length()
+
+
+def test_few_functions_that_have_read_much_stay_parked(storage: Storage, parking: Parking) -> None:
+    read_pages([Leader(reader, id=str(number)) for number in range(20)], 5, storage, parking)
+    assert list(parking._entries) == [str(number) for number in range(5, 20)]
+
+
+def test_a_function_with_a_large_payload_stays_parked(storage: Storage) -> None:
+    leader, parking = Leader(reader), Parking(1_000_000, lambda: 0)
+    app._downloaded = Cache(0)
+    leader.payload = storage.store(json.dumps({"args": ["x" * 2_000_000]}))
+    read_pages([leader], 1, storage, parking)
+    parking.clear(1)
+    assert (len(calls), storage.downloads) == (1, 2)
+
+
+def test_a_parked_function_does_not_download_its_inputs_again(storage: Storage, parking: Parking) -> None:
+    leader = Leader(reader)
+    leader.payload = '{"args":[],"pass":"results"}'
+    leader.inputs = [{"id": "3" * 32, "state": "succeeded", "result": storage.store("1")} for _ in range(100)]
+    read_pages([leader], 1, storage, parking)
+    assert storage.downloads == 101
+
+
+def test_a_task_downloads_each_input_once(storage: Storage) -> None:
+    @app.task
+    def total() -> int:
+        return sum(context().inputs[index].result for index in range(100))
+
+    inputs = [{"id": "3" * 32, "state": "succeeded", "result": storage.store("1")} for _ in range(100)]
+    start = {"attempt": {"task": "1" * 32, "number": 1}, "kind": total.kind, "token": "", "retries_left": 1}
+    end = _execution.run(app, Context({**start, "payload": "", "inputs": inputs}, lambda *_: None))
+    assert (end["result"], storage.downloads) == ("100", 100)

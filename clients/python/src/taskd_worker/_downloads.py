@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import threading
 from collections import OrderedDict
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
+from weakref import WeakValueDictionary
 
 from ._client import Client, transfers
 from ._client.transport import replaying
@@ -32,6 +34,12 @@ class Unavailable(Declined):
     """A download has failed temporarily."""
 
 
+class _Text(str):
+    """A string that supports weak references."""
+
+    __slots__ = ("__weakref__",)
+
+
 class Cache:
     """The values of workflows, which every replay reads again. Threads can share it."""
 
@@ -39,22 +47,28 @@ class Cache:
         self._bytes_max = bytes_max
         self._lock = threading.Lock()
         self._texts: OrderedDict[Reference, str] = OrderedDict()
+        # This includes evicted values that are still in use, such as the payloads of parked functions.
+        self._alive: WeakValueDictionary[Reference, str] = WeakValueDictionary()
         self._size = 0
 
     def get(self, reference: Reference) -> str | None:
         with self._lock:
-            if (text := self._texts.get(reference)) is not None:
+            if reference in self._texts:
                 self._texts.move_to_end(reference)
-            return text
+            return self._alive.get(reference)
 
-    def put(self, reference: Reference, text: str) -> None:
+    def put(self, reference: Reference, text: str) -> str:
+        """Returns the text, which remains available for as long as the caller retains it."""
+        text = _Text(text)
         with self._lock:
+            text = self._alive.setdefault(reference, text)
             if reference.size > self._bytes_max or reference in self._texts:
-                return
+                return text
             self._texts[reference] = text
             self._size += reference.size
             while self._size > self._bytes_max or len(self._texts) > _CACHE_ENTRIES_MAX:
                 self._size -= self._texts.popitem(last=False)[0].size
+            return text
 
 
 def are_needed(start: Mapping[str, Any]) -> bool:
@@ -104,9 +118,7 @@ class Downloads:
             raise (TaskdError if self._is_decision else Fail)(message) from None
         finally:
             context._on_transfer(False)
-        if cache:
-            cache.put(reference, text)
-        return text
+        return cache.put(reference, text) if cache else text
 
     def _inputs(self, inputs: list[dict[str, Any]], payload: str, is_read: bool) -> list[dict[str, Any]]:
         found = [references.parse(task.get("result")) for task in inputs]
@@ -116,8 +128,9 @@ class Downloads:
                 f"the results of the dependencies are too large ({size} bytes, maximum {_INPUTS_BYTES_MAX})"
             )
             return [{**task, "result": None, "load": partial(_fail, message)} for task in inputs]
-        is_cheap = size <= _PREFETCHED_BYTES_MAX and not self._is_decision
-        is_prefetched = is_read and size > 0 and (is_cheap or '"pass"' in payload)
+        # A decision can be declined at any time, and needs its inputs only for a replay.
+        is_needed = is_read and size > 0 and not self._is_decision
+        is_prefetched = is_needed and (size <= _PREFETCHED_BYTES_MAX or '"pass"' in payload)
         return [
             self._input(task, reference, is_prefetched) if reference else task
             for task, reference in zip(inputs, found, strict=True)
@@ -127,7 +140,9 @@ class Downloads:
         """Returns the input with its result, or with `load`, which `Context.inputs` calls."""
         subject = f"the result of the dependency {task['id']}"
         if not is_prefetched:
-            return {**task, "result": None, "load": partial(self._read_in_handler, reference, subject)}
+            read = partial(self._read_in_handler, reference, subject)
+            load = read if self._is_decision else functools.cache(read)
+            return {**task, "result": None, "load": load, "large_bytes": reference.size}
         try:
             return {**task, "result": self.read(reference, subject)}
         except Fail as error:

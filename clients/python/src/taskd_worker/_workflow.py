@@ -64,14 +64,14 @@ class Workflow(Task[..., Any]):
         if not (state := context._start.get("workflow")):
             raise Fail(f"{self.kind} is a workflow, but was submitted without the option `workflow`")
         self._require_version(state.get("version") or _payload.version(context))
-        decide = partial(self._decide, context, _arguments_of(context))
+        decide = partial(self._decide, context, _payload.read(context))
         return Invocation(self.kind, decide, lambda decision: decision, output="decision")
 
     def _require_version(self, version: int) -> None:
         if version > self._version:
             raise Declined(f"{self.kind} needs version {version}, but this worker has {self._version}")
 
-    def _decide(self, context: Context, arguments: Arguments) -> dict[str, Any]:
+    def _decide(self, context: Context, payload: _payload.Payload) -> dict[str, Any]:
         """Resumes the parked function if that is safe, and otherwise replays the function."""
         state, parking = context._start["workflow"], self._app._parking
         parked = parking.take(state["run"], context._start["payload"]) if parking else None
@@ -84,7 +84,9 @@ class Workflow(Task[..., Any]):
             history = History(state)
         if parked:
             parked.discard()
-        return self._run(context, self._bind(history, arguments)) if history else missing(state)
+        if history is None:
+            return missing(state)
+        return self._run(context, self._bind(history, _arguments_of(payload, context)))
 
     def _run(self, context: Context, replay: Replay) -> dict[str, Any]:
         """Returns the decision of a function, and parks or discards the function."""
@@ -100,7 +102,8 @@ class Workflow(Task[..., Any]):
             if not context._has_parked:
                 replay.discard()
         # The function may have modified its arguments.
-        eager = self._bind(replay.history.rewound(), _arguments_of(context), may_defer=False)
+        arguments = _arguments_of(_payload.read(context), context)
+        eager = self._bind(replay.history.rewound(), arguments, may_defer=False)
         eager.replace(replay)
         return self._run(context, eager)
 
@@ -120,6 +123,6 @@ class Workflow(Task[..., Any]):
         replay.attach(partial(self._function, flow, *args, **kwargs), encode)
 
 
-def _arguments_of(context: Context) -> Arguments:
-    payload = _payload.read(context)
+def _arguments_of(payload: _payload.Payload, context: Context) -> Arguments:
+    """Downloads the large inputs of a piped workflow, which a parked function does not need again."""
     return payload.with_inputs(context), payload.kwargs

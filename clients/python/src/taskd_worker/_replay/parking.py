@@ -10,6 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from .._encoding.references import is_large
 from .async_replay import AsyncReplay
 
 _FUNCTIONS_MAX = 1000
@@ -20,6 +21,10 @@ _EXPIRED_MAX = 8
 
 # The memory of a step, a value or a cleanup, without its result.
 _ITEM_BYTES = 1500
+
+# The most that large values add to the size of a function. Whether it retains them is unknown, and
+# discarding it repeats their downloads. The charge still limits the number of such functions.
+_LARGE_BYTES_MAX = 4 * 1024 * 1024
 
 
 class _Entry(NamedTuple):
@@ -51,13 +56,19 @@ class Parking:
     def put(self, replay: AsyncReplay, start: Mapping[str, Any]) -> bool:
         """Takes over a waiting function. Returns false if it is too large, and the caller must discard it."""
         history, payload = replay.history, start["payload"]
-        inputs = sum(len(task.get("result") or "") for task in start.get("inputs", ()))
+        inputs = start.get("inputs", ())
+        inline_bytes = sum(len(task.get("result") or "") for task in inputs)
+        large_bytes = replay.large_bytes + sum(task.get("large_bytes", 0) for task in inputs)
+        if is_large(payload or ""):
+            large_bytes += len(payload)
+        else:
+            inline_bytes += len(payload or "")
         # The function retains another form of each of these texts.
-        size = 2 * (len(payload or "") + inputs + history.length + replay.decision.retained_bytes)
-        size += replay.large_bytes
+        size = 2 * (inline_bytes + history.length + replay.decision.retained_bytes)
         size += _ITEM_BYTES * (1 + len(history.kinds) + len(history.values))
         if size > self._bytes_max:
             return False
+        size = min(size + min(large_bytes, _LARGE_BYTES_MAX), self._bytes_max)
         with self._lock:
             evicted = [self._remove(history.id)]
             self._entries[history.id] = _Entry(replay, payload, size, self._clock())
