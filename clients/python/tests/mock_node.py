@@ -50,6 +50,8 @@ class Node:
         self.results: dict[str, str] = {}
         self.syncs: list[Json] = []
         self.starts: deque[Json] = deque()
+        self.repeated: list[Json] = []
+        """Later attempts of tasks, which are assigned until they end."""
         self.cancel: list[Json] = []
         self.upload_rounds: dict[str, int] = {}
         """The number of times that each task's end is still to be listed in `upload`."""
@@ -84,6 +86,11 @@ class Node:
 
         sync: Json = until(listing, "the transfer")[-1]
         return sync
+
+    def until_synced(self) -> None:
+        """Returns when the worker has received a response with the current state."""
+        count = len(self.syncs)
+        until(lambda: len(self.syncs) > count + 2, "three requests")
 
     def respond(self, path: str, body: bytes) -> Reply:
         if path == "/v1/values/read":
@@ -138,7 +145,11 @@ class Node:
         if request["wait_ms"] and not (self.starts or request["ends"]):
             time.sleep(0.02)
         cancel = [attempt for attempt in self.cancel if attempt in request["holding"]]
-        return 200, {**response, "starts": list(self.starts) if request["slots"] else [], "cancel": cancel}
+        self.repeated[:] = [
+            start for start in self.repeated if start["attempt"] not in response["acknowledged"]
+        ]
+        starts = [*self.starts, *self.repeated] if request["slots"] else []
+        return 200, {**response, "starts": starts, "cancel": cancel}
 
 
 @contextmanager

@@ -95,8 +95,7 @@ def test_the_lease_is_renewed_while_the_largest_value_crosses(node: Node) -> Non
     node.is_open.clear()
     attempt = node.assign("papers.repeat", f'{{"args":["x",{(32 << 20) - 2}]}}')
     until(lambda: node.uploads, "the upload")
-    count = len(node.syncs)
-    until(lambda: len(node.syncs) > count + 2, "renewals")
+    node.until_synced()
     node.is_open.set()
     assert len(node.values.pop(node.end_of(attempt)["result"])) == 32 << 20
 
@@ -185,18 +184,46 @@ def test_a_decision_whose_upload_is_rejected_is_not_final(node: Node) -> None:
     assert "the payload of the step '0'" in end["error"]["message"]
 
 
-def test_an_expired_lease_and_a_shutdown_end_an_upload(tmp_path: Path) -> None:
+def test_an_upload_can_finish_within_the_grace_period_of_a_cancellation(node: Node) -> None:
+    node.is_open.clear()
+    attempt = node.assign("papers.repeat", LARGE)
+    until(lambda: node.uploads, "the upload")
+    node.cancel.append(attempt)
+    node.until_synced()
+    node.is_open.set()
+    assert node.end_of(attempt)["outcome"] == "succeeded"
+
+
+def test_a_denied_upload_is_retried(node: Node) -> None:
+    node.upload_faults.append((403, {"detail": "no grant"}))
+    assert node.end_of(node.assign("papers.repeat", LARGE))["outcome"] == "succeeded"
+
+
+def test_an_upload_outlasts_the_lease_but_not_a_shutdown(tmp_path: Path) -> None:
     with running_node() as node:
-        with worker_of(node, tmp_path, "thread", "--shutdown-timeout=0s", "--kill-grace=200ms"):
+        with worker_of(node, tmp_path, "thread", "--shutdown-timeout=0s", "--kill-grace=100ms"):
             node.is_open.clear()
             first = node.assign("papers.repeat", LARGE)
             until(lambda: node.uploads, "the upload")
-            node.lease_ms, count = 1000, len(node.syncs)
-            until(lambda: len(node.syncs) > count + 1, "a short lease")
+            node.lease_ms = 1000
+            node.until_synced()
             node.is_leading = False
             time.sleep(1.2)
+            # The leader considers the attempt lost, and assigns the task again.
+            node.cancel.append(first)
             node.lease_ms, node.is_leading = 30_000, True
-            assert node.end_of(first)["outcome"] == "lost"
+            node.until_synced()
+            node.repeated.append(
+                {"attempt": {**first, "number": 2}, "kind": "papers.repeat", "payload": LARGE}
+            )
+            assert node.end_of(first)["outcome"] == "declined"
+            node.ends.clear()
+            time.sleep(0.2)
+            assert node.syncs[-1]["slots"] == 1
+            node.is_open.set()
+            assert node.load(node.end_of(first)["result"]) == "x" * 300_000
+
+            node.is_open.clear()
             second = node.assign("papers.repeat", LARGE)
             until(lambda: len(node.uploads) == 2, "the second upload")
         assert node.ends[second["task"]]["outcome"] == "released"

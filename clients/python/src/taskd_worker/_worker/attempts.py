@@ -20,7 +20,7 @@ from .placement import Placement
 from .pool import Pool
 from .process import Process
 from .session import Session
-from .uploads import Source, Uploads
+from .uploads import Uploads
 
 # The stop signal is repeated until the process confirms it. Python misses a signal that arrives just before
 # a blocking call.
@@ -28,6 +28,9 @@ _SIGNAL_SECONDS = 0.2
 
 # The time that the neighbors of a lingering attempt have to finish. One of them may be waiting for its task.
 _DRAIN_SECONDS = 300.0
+
+# The delay of a task whose lost attempt is about to report a late success.
+_REPEATED_MS = 5000
 
 _HINT = (
     "wait for it in the handler, or start permanent work in @app.on_startup, with daemon=True for a thread"
@@ -222,12 +225,15 @@ class Attempts:
         return min(self._next_check, kill_at)
 
     def _accept(self, start: dict[str, Any], now: float) -> None:
-        if not (state := start.get("workflow")):
+        key = (start["attempt"]["task"], start["attempt"]["number"])
+        if self._uploads.has_result(key[0]):
+            end = ended("declined", "the worker is still uploading the result of an earlier attempt")
+            self._session.end(key, channel.encode_end({**end, "retry_after_ms": _REPEATED_MS}))
+        elif not (state := start.get("workflow")):
             self._placement.add(start, now)
         elif history := self._histories.take(state):
             self._placement.add(start, now, history)
         else:
-            key = (start["attempt"]["task"], start["attempt"]["number"])
             self._session.end(key, channel.encode_end({"outcome": "succeeded", "decision": missing(state)}))
 
     def _set_tolerance(self, attempt: Attempt, seconds: float) -> None:
@@ -295,9 +301,7 @@ class Attempts:
             members = self._retain(attempt, attempt.history, members)
         if attempt.values and members.startswith(channel.SUCCEEDED):
             end = {**channel.decode_end(members), "started_ms": attempt.started_ms}
-            self._uploads.add(
-                attempt.key, Source(attempt.kind, attempt.tolerance), end, attempt.values, clock()
-            )
+            self._uploads.add(attempt.key, attempt.kind, end, attempt.values, clock())
         else:
             self._session.end(attempt.key, members, attempt.started_ms)
         self._exit_if_drained(attempt.process)

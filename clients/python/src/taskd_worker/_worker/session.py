@@ -68,6 +68,8 @@ class Update:
     cancel: list[Key] = field(default_factory=list)
     upload: dict[Key, bytes] = field(default_factory=dict)
     """The ends whose values must be uploaded. Their attempts are held again."""
+    may_be_lost: set[Key] = field(default_factory=set)
+    """The cancelled attempts that the leader may consider lost, in which case it accepts a late success."""
 
 
 class Session:
@@ -98,6 +100,8 @@ class Session:
         self._seq = 0
         # The end of the latest lease that the leader itself has granted.
         self._leader_lease_end = -math.inf
+        # The end of the first lease after an expiry. The leader cancels the lost attempts within it.
+        self._recovery_end = -math.inf
         self._renew_only = False
         self._divisor = 1
         self._shrunk_until = 0.0
@@ -253,6 +257,8 @@ class Session:
         sent, update = self._sent, Update()
         assert sent is not None
         self._sent, self._confirmed = None, sent.state
+        if self.lease and now >= self.kill_at:
+            self._recovery_end = now + self.lease
         self.lease = response["lease_ms"] / 1000
         self.lease_end = sent.time + self.lease
         self.kill_at = self.lease_end - min(_MARGIN_SECONDS_MAX, self.lease / 10)
@@ -266,12 +272,15 @@ class Session:
                 update.upload[key] = self.ends.pop(key)
                 self.held[key] = {}
         # These can still report a late success.
-        self._lost = self.unfenced.intersection(map(_key, response.get("lost", ())))
+        lost = set(map(_key, response.get("lost", ())))
+        self._lost = self.unfenced & lost
         for key in map(_key, response.get("cancel", ())):
             if key in self._lost:
                 continue
             if key in self.held:
                 update.cancel.append(key)
+                if key in lost or now < self._recovery_end:
+                    update.may_be_lost.add(key)
             elif key not in self.ends:
                 self.end(key, b'"outcome":"declined"')
         # Ignored assignments are repeated by the leader, or requeued if the worker is leaving.

@@ -78,7 +78,7 @@ class Supervisor:
         self._placement = Placement(self._session, self._pool)
         histories = Histories(config.cache_bytes)
         self._uploader = Uploader(self._wake)
-        self._uploads = Uploads(self._session, self._uploader)
+        self._uploads = Uploads(self._session, self._uploader, config.kill_grace)
         self._attempts = Attempts(
             self._session, self._pool, self._placement, histories, self._uploads, config.kill_grace
         )
@@ -212,6 +212,7 @@ class Supervisor:
         self._signaled_at = now
         self._release_at = self._hooks_until = now + timeout
         self._uploads.release_at = self._release_at + self._config.kill_grace
+        self._uploads.retry_now()
         self._exit_at = self._uploads.release_at + _LEAVE_SECONDS
 
     def _reap(self) -> None:
@@ -301,7 +302,7 @@ class Supervisor:
         for key, end in update.upload.items():
             self._uploads.repeat(key, end, now)
         for key in update.cancel:
-            self._uploads.cancel(key)
+            self._uploads.cancel(key, key in update.may_be_lost, now)
             self._attempts.stop(key, "cancelled", now)
         self._attempts.start(update.starts, now)
         self._link.succeeded()
@@ -313,6 +314,7 @@ class Supervisor:
             self._apply_schedules()
         elif self._warned:
             log.info("reconnected to %s", endpoint.url)
+            self._uploads.retry_now()
         self._warn_at, self._warned = math.inf, False
 
     def _on_failure(self, endpoint: Endpoint, outcome: Response | OSError) -> None:

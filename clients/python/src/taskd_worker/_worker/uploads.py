@@ -5,6 +5,8 @@ add ──► uploading ──► sent ──► acknowledged
             ▲           │ `upload` in a response
             └───────────┘
 ```
+
+No code of these attempts is running, so they need no lease. Like any other end, they outlast its expiry.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ import json
 import math
 import threading
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 from .._client import transfers
 from .._client.backoff import Backoff
@@ -37,32 +39,28 @@ _BACKOFF_SECONDS_MAX = 10.0
 # An attempt whose values would exceed this total keeps its slot, which bounds the memory during an outage.
 _RETAINED_BYTES_MAX = 256 * 1024 * 1024
 
+# The protocol limits the slots and the held attempts of a request.
+_EXTRA_SLOTS_MAX = 1024
+
+# A sync is retried after these too, for example while the access rules are being replaced.
+_DENIED_STATUSES = (401, 403)
+
 _MESSAGE_BYTES_MAX = 512
 
 
-class Source(NamedTuple):
-    """The attempt of an end."""
-
-    kind: str
-    tolerance: float = 0
-    """The disconnect tolerance in seconds."""
-
-
 class _Entry:
-    def __init__(self, source: Source, end: End, values: Mapping[int, bytes], now: float) -> None:
-        self.source = source
+    def __init__(self, kind: str, end: End, values: Mapping[int, bytes], now: float) -> None:
+        self.kind = kind
         self.end = end
-        self.texts = ends.texts_of(end, source.kind)
+        self.texts = ends.texts_of(end, kind)
         self.values = dict(values)
         """By position in `texts`."""
-        self.rounds = 0
+        self.rounds = 1
         self.stop = threading.Event()
         self.has_warned = False
-        self.begin(now)
-
-    def begin(self, now: float) -> None:
-        """Starts a round, in which every value is uploaded."""
-        self.rounds += 1
+        self.is_lost = False
+        """True if the leader has cancelled the attempt, but may accept its late success."""
+        self.cancel_at = math.inf
         self.size = sum(map(len, self.values.values()))
         self.waiting = list(self.values)
         self.remaining = len(self.values)
@@ -77,16 +75,17 @@ class _Entry:
 
 
 class Uploads:
-    def __init__(self, session: Session, uploader: Uploader) -> None:
+    def __init__(self, session: Session, uploader: Uploader, kill_grace: float) -> None:
         self.release_at = math.inf
         """The time at which a shutdown abandons the uploads."""
         self._session = session
         self._uploader = uploader
+        self._kill_grace = kill_grace
         self._entries: dict[Key, _Entry] = {}
 
-    def add(self, key: Key, source: Source, end: End, values: Mapping[int, bytes], now: float) -> None:
+    def add(self, key: Key, kind: str, end: End, values: Mapping[int, bytes], now: float) -> None:
         """Takes over a held attempt. `values` are the texts that `end` lacks, by position."""
-        self._entries[key] = _Entry(source, end, values, now)
+        self._entries[key] = _Entry(kind, end, values, now)
         self._session.transferring.add(key)
 
     def repeat(self, key: Key, encoded_end: bytes, now: float) -> None:
@@ -94,29 +93,54 @@ class Uploads:
         end: dict[str, Any] = json.loads(encoded_end)
         del end["attempt"]
         earlier = self._entries.get(key)
-        source = earlier.source if earlier else Source("the task")
+        kind = earlier.kind if earlier else "the task"
         values = earlier.values if earlier else {}
-        for position, text in enumerate(ends.texts_of(end, source.kind)):
+        for position, text in enumerate(ends.texts_of(end, kind)):
             if position not in values and len(data := text.get().encode()) > references.BYTES_MAX:
                 values[position] = data
-        self.add(key, source, end, values, now)
+        self.add(key, kind, end, values, now)
         entry = self._entries[key]
-        entry.rounds += earlier.rounds if earlier else 0
+        if earlier:
+            entry.rounds += earlier.rounds
+            entry.is_lost = earlier.is_lost
         if entry.rounds > transfers.ROUNDS_MAX:
             self._fail(key, f"the leader has rejected {transfers.ROUNDS_MAX} uploads of the attempt's values")
         elif not values:
             self._send(key, entry)
 
-    def cancel(self, key: Key) -> None:
-        if (entry := self._entries.get(key)) and entry.remaining:
-            self._abandon(key, {"outcome": "cancelled"})
+    def cancel(self, key: Key, may_be_lost: bool, now: float) -> None:
+        """Leaves an upload the grace period of a handler, or all its time for a late success."""
+        entry = self._entries.get(key)
+        # Every response repeats a cancellation.
+        if entry is None or entry.is_lost or entry.cancel_at < math.inf:
+            return
+        entry.retry_at = 0
+        # Repeating a decision has no effects.
+        if may_be_lost and not entry.is_decision:
+            entry.is_lost = True
+        else:
+            entry.cancel_at = now + self._kill_grace
+
+    def retry_now(self) -> None:
+        for entry in self._entries.values():
+            entry.retry_at = 0
+
+    def has_result(self, task: str) -> bool:
+        """Returns true if the leader has yet to acknowledge a success of the task."""
+        return any(
+            key[0] == task and not entry.is_decision and (entry.remaining or key in self._session.ends)
+            for key, entry in self._entries.items()
+        )
 
     def extra_slots(self) -> tuple[int, int]:
         """Returns the numbers of tasks and of decisions that no longer need their slots."""
         tasks = decisions = size = 0
         for entry in self._entries.values():
             size += entry.size
-            if entry.remaining and size <= _RETAINED_BYTES_MAX:
+            if size > _RETAINED_BYTES_MAX or tasks + decisions == _EXTRA_SLOTS_MAX:
+                break
+            # The leader counts no slot for a lost attempt.
+            if entry.remaining and not entry.is_lost:
                 decisions += entry.is_decision
                 tasks += not entry.is_decision
         return tasks, decisions
@@ -135,10 +159,12 @@ class Uploads:
                     del self._entries[key]
             elif now >= self.release_at:
                 self._abandon(key, ended("released", "the worker was shut down during an upload"))
-            elif now >= (kill_at := self._kill_at(key, entry)):
-                self._abandon(key, ended("lost", "the worker could not renew its lease during an upload"))
+            elif now >= entry.cancel_at:
+                self._abandon(key, {"outcome": "cancelled"})
             else:
-                deadline = min(deadline, kill_at, entry.retry_at if entry.retry_at > now else math.inf)
+                deadline = min(
+                    deadline, entry.cancel_at, entry.retry_at if entry.retry_at > now else math.inf
+                )
         self._start_jobs(now)
         return deadline if deadline > now else math.inf
 
@@ -146,14 +172,6 @@ class Uploads:
         for entry in self._entries.values():
             entry.stop.set()
         self._uploader.close()
-
-    def _kill_at(self, key: Key, entry: _Entry) -> float:
-        session = self._session
-        return (
-            math.inf
-            if key in session.unfenced
-            else session.kill_at + session.extension(entry.source.tolerance)
-        )
 
     def _start_jobs(self, now: float) -> None:
         """Serves the attempts in turn, so that a decision with many values does not delay the others."""
@@ -179,7 +197,7 @@ class Uploads:
                 self._send(job.key, entry)
         elif transfers.is_unsupported(outcome) and len(job.data) > _json.INLINE_BYTES_MAX:
             self._fail(job.key, transfers.describe_unsupported(text.subject, len(job.data), outcome))
-        elif not transfers.is_temporary(outcome) or now >= entry.give_up_at:
+        elif not _is_retried(outcome) or now >= entry.give_up_at:
             self._fail(job.key, f"cannot upload {text.subject}: {outcome}")
         else:
             entry.waiting.append(job.position)
@@ -203,3 +221,7 @@ class Uploads:
         entry.stop.set()
         kept: End = {name: entry.end[name] for name in ("checkpoint", "started_ms") if name in entry.end}
         self._session.end(key, channel.encode_end({**end, **kept}))
+
+
+def _is_retried(error: RequestError) -> bool:
+    return transfers.is_temporary(error) or error.status in _DENIED_STATUSES
