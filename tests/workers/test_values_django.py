@@ -2,12 +2,13 @@
 
 import contextlib
 import os
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from harness.cluster import Node, single_node
+from harness.cluster import Cluster, Node, single_node
 from harness.processes import Process, run
 from harness.sdks import CLIENTS
 from harness.values import files_of, payload_reference
@@ -44,6 +45,21 @@ class Project:
         """Runs code in the project, and returns the words that it prints."""
         return run([sys.executable, "-c", PRELUDE + code], env=self.env).split()
 
+    @contextlib.contextmanager
+    def worker(self) -> Iterator[Process]:
+        command = [
+            sys.executable,
+            "-m",
+            "taskd_worker",
+            "run",
+            "--django",
+            "values_django",
+            "--concurrency=1",
+        ]
+        with contextlib.closing(Process(command, self.directory / "worker.log", env=self.env)) as worker:
+            worker.until("the worker connects", lambda: "is connected" in worker.output())
+            yield worker
+
     def remove_value(self, reference: str) -> None:
         for path in files_of(self.directory, reference):
             path.unlink()
@@ -54,17 +70,7 @@ def project(tmp_path_factory: pytest.TempPathFactory, taskd: Path) -> Iterator[P
     directory = tmp_path_factory.mktemp("django-values")
     with contextlib.closing(single_node(taskd, directory, {"coordination.session_timeout": "20s"})) as node:
         project = Project(node, directory)
-        command = [
-            sys.executable,
-            "-m",
-            "taskd_worker",
-            "run",
-            "--django",
-            "values_django",
-            "--concurrency=1",
-        ]
-        with contextlib.closing(Process(command, directory / "worker.log", env=project.env)) as worker:
-            worker.until("the worker connects", lambda: "is connected" in worker.output())
+        with project.worker():
             yield project
 
 
@@ -88,3 +94,16 @@ def test_lost_values_are_reported(project: Project) -> None:
     project.remove_value(payload_reference(project.node, id))
     with pytest.raises(RuntimeError, match="TaskResultDoesNotExist"):
         project.run(f"finished({id!r})")
+
+
+@pytest.mark.long
+def test_signal_reports_a_result_that_the_cluster_cannot_store(
+    stack: contextlib.ExitStack, taskd: Path, tmp_path: Path
+) -> None:
+    cluster = Cluster(stack, taskd, tmp_path, "documents", {"coordination.session_timeout": "20s"})
+    project = Project(cluster.leader(), tmp_path)
+    project.env["TASKD_BEARER"] = cluster.workflow_token
+    worker = stack.enter_context(project.worker())
+    code = 'print(finished(repeat.enqueue("x", 300_000).id).errors[0].traceback)'
+    assert "archive.url" in project.run(code)
+    assert re.findall(r"task_finished (\w+)", worker.output()) == ["FAILED"]

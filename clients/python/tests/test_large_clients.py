@@ -161,3 +161,15 @@ def test_a_stuck_upload_blocks_neither_the_loop_nor_its_cancellation(node: Node)
     asyncio.run(main())
     assert time.monotonic() - started < 15
     assert len(node.payloads) == 1 and len(node.uploads) <= 4
+
+
+def test_a_stuck_storage_delays_the_check_for_storage_only_briefly(node: Node) -> None:
+    node.is_open.clear()
+    started_at = time.monotonic()
+    App("papers", url=node.url)._client.transfers.require_storage("the result", 300_000)
+    assert time.monotonic() - started_at < 10
+
+
+def test_a_job_keeps_the_inline_limit(node: Node) -> None:
+    with pytest.raises(ValueError, match=r"maximum 262144\): store the data elsewhere"):
+        App("papers", url=node.url).job("report").submit(text=LARGE)

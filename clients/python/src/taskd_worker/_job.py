@@ -60,6 +60,9 @@ class Job:
         if self._key:
             # The cluster does not scope keys by job.
             run["idempotency_key"] = f"{self.name}:{self._key}"
-        body = _json.limited(_json.dumps(run), f"the request to start job {self.name}")
+        body = _json.dumps(run)
+        if (size := _json.size_of(body)) > _json.INLINE_BYTES_MAX:
+            subject = f"the request to start job {self.name}"
+            raise ValueError(_json.describe_excess(subject, size, _json.INLINE_BYTES_MAX, _json.SIZE_HINT))
         response = yield Request("POST", f"/v1/jobs/{self.name}/runs", body.encode())
         return Handle(transport, response["id"], response["id"] != id)

@@ -38,6 +38,9 @@ _CONNECT_SECONDS_MAX = 3.0
 # The interval at which a transfer checks for a request to stop, and for an early response.
 _CHECK_SECONDS = 0.1
 
+# A cluster without storage rejects an upload at once. A longer wait would keep a finished handler running.
+_PROBE_SECONDS = 1.0
+
 _IDLE_MAX = 4
 
 # A cluster that responds to an upload with one of these accepts no large value.
@@ -160,8 +163,12 @@ class Transfers:
 
     def require_storage(self, subject: str, size: int) -> None:
         """Raises `ValueError` if the cluster is known to reject a later upload. It can upload one byte."""
+        if self._has_storage:
+            return
+        end = time.monotonic() + _PROBE_SECONDS
         try:
-            self._has_storage = self._has_storage or bool(self.upload(b"0", deadline=0))
+            self.upload(b"0", deadline=0, is_stopped=lambda: time.monotonic() >= end)
+            self._has_storage = True
         except RequestError as error:
             if is_unsupported(error):
                 raise ValueError(describe_unsupported(subject, size, error)) from None

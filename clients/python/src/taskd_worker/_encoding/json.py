@@ -10,6 +10,7 @@ from typing import Any
 VALUE_BYTES_MAX = 32 * 1024 * 1024
 INLINE_BYTES_MAX = 256 * 1024
 
+SIZE_HINT = "store the data elsewhere and pass a reference"
 STORAGE_HINT = "larger values require shared storage: set archive.url on every node"
 
 # Well below Python's recursion limit. It also stops circular references.
@@ -101,7 +102,7 @@ def encode(value: object, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str
 def limited(text: str, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str:
     """Returns `text`, or raises `ValueError` if it is too large."""
     if (size := size_of(text)) > bytes_max:
-        hint = "store the data elsewhere and pass a reference"
+        hint = SIZE_HINT
         if bytes_max == VALUE_BYTES_MAX:
             hint += ', as the example "documents" in examples/workflows does'
         elif bytes_max == INLINE_BYTES_MAX:

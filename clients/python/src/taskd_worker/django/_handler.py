@@ -18,8 +18,10 @@ from django.utils import timezone
 from .. import _kinds
 from .._app import App
 from .._context import Context
+from .._encoding import json as _json
 from .._encoding import payload as _payload
 from .._encoding.payload import Payload
+from .._encoding.references import is_large
 from .._errors import Fail, Snooze
 from .._handler import Declined, Handler, Invocation, failure_in
 from .._options import Spec
@@ -154,6 +156,8 @@ def _run(backend: TaskdBackend, task: Any, attempt: Context, payload: Payload) -
         # `call` runs an async function with `async_to_sync`, so its queries use this thread's connection.
         value = task.call(*leading, *args, **kwargs)
         encoded = signature.encode_result(value)
+        if encoded and is_large(encoded):
+            _require_storage(backend._app(), task, encoded)
     except BaseException as error:
         name = f"{type(error).__module__}.{type(error).__qualname__}"
         result.errors.append(base.TaskError(exception_class_path=name, traceback=traceback.format_exc()))
@@ -168,6 +172,16 @@ def _run(backend: TaskdBackend, task: Any, attempt: Context, payload: Payload) -
     if not attempt.cancelled:
         _finish(backend, result, "SUCCESSFUL")
     return encoded
+
+
+def _require_storage(app: App, task: Any, result: str) -> None:
+    """Fails a task whose result the cluster would reject after `task_finished` has reported a success."""
+    # Test mode behaves like a cluster with storage.
+    if app._transport is app._client:
+        try:
+            app._client.transfers.require_storage(f"the result of {task.module_path}", _json.size_of(result))
+        except ValueError as error:
+            raise Fail(str(error)) from None
 
 
 def _finish(backend: TaskdBackend, result: Any, status: str) -> None:
