@@ -25,7 +25,7 @@ from harness.sdks import (
     step,
     unpack,
 )
-from harness.values import LARGE_KB, REFERENCE_MARKER, SMALL_KB, digest, render
+from harness.values import LARGE_KB, SMALL_KB, digest, render
 
 pytestmark = pytest.mark.usefixtures("npm_package")
 
@@ -168,15 +168,14 @@ def test_released_integration_never_returns_a_wrong_result(
 
 
 @pytest.mark.long
-def test_released_cli_shows_tasks_with_large_values(node: Node, new: Deployment) -> None:
+def test_released_cli_lists_large_values_and_prints_no_reference(node: Node, new: Deployment) -> None:
     def cli(*args: str) -> str:
         return run([released_binary(RELEASE), *args], env={"TASKD_ADDR": node.address})
 
     new.worker("python")
     task = new.client("python").submit("append", LARGE, "!")
     assert json.loads(cli("task", "wait", task, "--timeout", "60s", "-o", "json"))[0]["state"] == "succeeded"
-    for command in (("task", "show", task), ("task", "list")):
-        assert task[:8] in cli(*command)
+    assert task[:8] in cli("task", "list")
     assert cli("task", "why", task).startswith("succeeded")
     assert "n1" in cli("cluster", "status")
 
@@ -185,11 +184,8 @@ def test_released_cli_shows_tasks_with_large_values(node: Node, new: Deployment)
         return cli("task", "submit", "--worker", "--kind", f"{APP}.{name}", "--payload", payload, "--wait")
 
     assert json.loads(submit_and_wait("digest", "small")) == digest("small")
-    # The command cannot download, and prints the reference, which no consumer of JSON accepts.
-    output = submit_and_wait("render", "", "large", LARGE_KB)
-    assert output.startswith(REFERENCE_MARKER)
-    with pytest.raises(json.JSONDecodeError):
-        json.loads(output)
+    with pytest.raises(RuntimeError, match=r"requires a client of release 0\.7"):
+        submit_and_wait("render", "", "large", LARGE_KB)
 
 
 def install(source: Path, target: Path) -> None:

@@ -250,7 +250,8 @@ impl Servers {
             // Callers that may not submit need no large requests, so they all use a single share of the budget.
             let may_submit = gate.role(&caller) >= Role::Submitter || !gate.grants(&caller).is_empty();
             let account = if may_submit { named.who.clone() } else { String::new() };
-            let guard = Guard::new(recorded, gate, audit, (caller, named), is_node);
+            let guard = Guard::new(recorded, gate, audit, (caller, named), is_node)
+                .for_release(&incoming.peer.version);
             // Requests that a node forwards were charged there.
             if is_node && incoming.peer.node.is_some() {
                 return serve(incoming, guard).await;

@@ -22,6 +22,7 @@
 //! | `denial` | Messages for callers whose role is insufficient |
 //! | `server` | [`Guard`]: authorizes, executes and records calls |
 //! | `redact` | Hides a task's content from callers other than its owner |
+//! | `references` | Withholds large results from the clients of earlier releases |
 //! | `metrics` | Counters of the calls, by method and result |
 
 mod denial;
@@ -31,6 +32,7 @@ mod grants;
 mod metrics;
 pub(crate) mod proxy;
 mod redact;
+mod references;
 mod rights;
 mod server;
 mod signals;

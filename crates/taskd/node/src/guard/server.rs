@@ -22,10 +22,10 @@ use tarpc::context::Context;
 use tarpc::server::Serve;
 use web::{Intent, Permits};
 
-use super::denial;
 use super::gate::{Gate, Mode};
 use super::redact::Viewer;
 use super::rights::Rights;
+use super::{denial, references};
 
 /// Serves the API to one connection. Cheap to clone: tarpc clones it for each request.
 #[derive(Clone)]
@@ -45,6 +45,8 @@ struct Connection {
     /// Whether the connection comes from a node, or from a user that could run one.
     proven_node: bool,
     hop: Hop,
+    /// Whether the caller can tell a reference from a result.
+    understands_references: bool,
 }
 
 /// The way in which a caller reached the node.
@@ -99,13 +101,27 @@ where
             inner,
             gate,
             audit,
-            connection: Arc::new(Connection { caller, named, proven_node, hop: Hop::Direct }),
+            connection: Arc::new(Connection {
+                caller,
+                named,
+                proven_node,
+                hop: Hop::Direct,
+                understands_references: true,
+            }),
         }
     }
 
     #[must_use]
     pub(crate) fn over(self, hop: Hop) -> Self {
         let connection = Connection { hop, ..Connection::clone(&self.connection) };
+        Self { connection: Arc::new(connection), ..self }
+    }
+
+    /// Adapts the responses to an RPC client of this release.
+    #[must_use]
+    pub(crate) fn for_release(self, release: &str) -> Self {
+        let understands_references = references::are_understood_by(release);
+        let connection = Connection { understands_references, ..Connection::clone(&self.connection) };
         Self { connection: Arc::new(connection), ..self }
     }
 
@@ -253,8 +269,11 @@ where
             let rights = self.rights();
             match self.admit(&rights, context, &mut request).await {
                 Ok(()) => {
-                    let response = self.respond(&rights, context, request).await;
-                    if let Ok(response) = &response {
+                    let mut response = self.respond(&rights, context, request).await;
+                    if let Ok(response) = &mut response {
+                        if !self.connection.understands_references {
+                            references::withhold(response);
+                        }
                         counted.end(failure(response));
                     }
                     return response;
