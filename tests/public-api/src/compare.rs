@@ -5,7 +5,7 @@
 //! | an item is gone, or its signature, type or kind differs | breaks |
 //! | an item moved, and its old path still leads to it (`pub use`; for structs with named fields a type alias too) | fine |
 //! | a new item | fine here; `additions` checks it |
-//! | a new variant | breaks programs that match on the enum, unless it is `non_exhaustive` |
+//! | a new variant | breaks programs that match on the enum, unless it is `non_exhaustive` or they cannot name it |
 //! | a new public field | breaks programs that can build the struct only by naming every field; others write `..base` |
 //! | a new private field | breaks `..base` as well |
 //! | a new required item of a trait | breaks programs that implement it; none implements a sealed trait or a `tarpc` service |
@@ -284,7 +284,7 @@ impl<'a> Comparison<'a> {
             }
             let (_, form) = split_params(&old.text);
             let what = match kind {
-                Kind::Variant if form != GROWS => {
+                Kind::Variant if form != GROWS && !old_path.starts_with(UNNAMED) => {
                     "is new, and programs match all variants; say it in a new field or a new type"
                 }
                 Kind::Field if form == EACH_FIELD => {

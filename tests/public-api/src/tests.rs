@@ -94,7 +94,12 @@ fn types_without_a_path_may_have_any_name() {
 
 #[test]
 fn additions_break_only_who_has_to_know_them() {
-    let rows: [(&str, &str, &[&str]); 16] = [
+    let rows: [(&str, &str, &[&str]); 17] = [
+        (
+            "fn taskd::f  fn() -> unnamed::E\nenum unnamed::E",
+            "fn taskd::f  fn() -> unnamed::E\nenum unnamed::E\nvariant unnamed::E::New",
+            &[],
+        ),
         ("enum taskd::E", "enum taskd::E\nvariant taskd::E::New", &["taskd::E::New is new"]),
         ("enum taskd::E  grows", "enum taskd::E  grows\nvariant taskd::E::New", &[]),
         ("enum taskd::E", "enum taskd::E  grows", &["`non_exhaustive` now"]),
