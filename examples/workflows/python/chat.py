@@ -4,7 +4,7 @@ from services import app, call
 from taskd_worker import Flow, MessageTimeout
 
 TURNS_PER_RESTART = 50
-# The context must fit into a payload of 256 KiB.
+# The context stays below 256 KiB, so that it needs no storage for large values.
 CONTEXT_TURNS = 30
 QUESTION_LENGTH_MAX = 2048
 

@@ -1,4 +1,4 @@
-"""Documents above the limit of 256 KiB. Clients and steps store them, and the workflow passes references."""
+"""Documents of any size in the application's storage. The workflow passes only their keys."""
 
 import hashlib
 import re

@@ -5,7 +5,7 @@ import { MessageTimeout } from "taskd-worker";
 import { app, call } from "./services.mjs";
 
 const TURNS_PER_RESTART = 50;
-// The context must fit into a payload of 256 KiB.
+// The context stays below 256 KiB, so that it needs no storage for large values.
 const CONTEXT_TURNS = 30;
 const QUESTION_LENGTH_MAX = 2048;
 
