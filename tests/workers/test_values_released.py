@@ -173,8 +173,9 @@ def test_released_cli_lists_large_values_and_prints_no_reference(node: Node, new
         return run([released_binary(RELEASE), *args], env={"TASKD_ADDR": node.address})
 
     new.worker("python")
-    task = new.client("python").submit("append", LARGE, "!")
-    assert json.loads(cli("task", "wait", task, "--timeout", "60s", "-o", "json"))[0]["state"] == "succeeded"
+    client = new.client("python")
+    task = client.submit("append", LARGE, "!")
+    client.result(task)
     assert task[:8] in cli("task", "list")
     assert cli("task", "why", task).startswith("succeeded")
     assert "n1" in cli("cluster", "status")

@@ -53,6 +53,19 @@ def test_a_retry_after_a_compensation_must_be_forced(
     assert site.marks(tag) == ["quote", "reserve", "label", "unreserve", *repeated]
 
 
+def test_a_retry_from_an_earlier_step_reopens_a_race(site: Site) -> None:
+    id, tag = site.submit("expiring")
+    site.wait_for_reason(id, "approved")
+    site.cli("task", "wake", id, "limit")
+    assert "not approved" in site.failure(id).message
+
+    site.cli("task", "retry", "--force", "--from", "ask", id)
+    site.wait_for_reason(id, "approved")
+    site.client.signal(id, "approved")
+    assert site.client.result(id) == "approved"
+    assert site.marks(tag) == ["ask", "ask"]
+
+
 def test_the_time_starts_after_the_delay_and_a_retry_retains_it(site: Site) -> None:
     submitted_ms = time.time_ns() // 10**6
     id, tag = site.submit("punctual", delay="500ms")

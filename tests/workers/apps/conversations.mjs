@@ -4,7 +4,7 @@ import console from "node:console";
 import { randomBytes } from "node:crypto";
 import process from "node:process";
 
-import { App, LimitExceeded, TaskFailed } from "taskd-worker";
+import { App, Fail, LimitExceeded, TaskFailed } from "taskd-worker";
 
 import { hold, isReleased, mark } from "./marking.mjs";
 
@@ -206,6 +206,13 @@ export function define(name) {
         throw error;
       }
       return "shipped";
+    },
+
+    async expiring(flow, tag) {
+      await marked(flow, tag, "ask");
+      const winner = await flow.first([flow.startSignal("approved"), flow.startSleep("limit", "30d")]);
+      if (winner.name === "limit") throw new Fail("not approved");
+      return winner.name;
     },
 
     async sleepy(flow, tag) {

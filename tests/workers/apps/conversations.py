@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from marking import hold, is_released, mark
-from taskd_worker import App, Flow, LimitExceeded, Task, TaskFailed
+from taskd_worker import App, Fail, Flow, LimitExceeded, Task, TaskFailed
 
 VERSION = int(os.environ.get("SUITE_VERSION", "1"))
 EDITION: Any = os.environ.get("SUITE_EDITION") or "0.5"
@@ -205,6 +205,14 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
             marked(flow, tag, "unreserve")
             raise
         return "shipped"
+
+    @workflow
+    def expiring(flow: Flow, tag: str) -> str:
+        marked(flow, tag, "ask")
+        winner = flow.first([flow.start_signal("approved"), flow.start_sleep("limit", "30d")])
+        if winner.name == "limit":
+            raise Fail("not approved")
+        return winner.name
 
     @workflow
     def sleepy(flow: Flow, tag: str) -> None:
