@@ -82,7 +82,7 @@ export class Transfers {
       const body = typeof value === "string" ? Buffer.from(value) : value;
       return this.#retry(options, async (endpoint, previous) => {
         // A node that rejects an upload early can reset the connection before its response is read.
-        const awaitsContinue = previous !== undefined;
+        const awaitsContinue = previous !== undefined && previous.status === undefined;
         const response = await this.#send(endpoint, { path, headers, body, awaitsContinue }, options);
         return referenceOf(endpoint, response, body.length);
       });
