@@ -206,6 +206,8 @@ export interface SyncResponse {
   from_leader?: boolean;
   starts: Start[];
   cancel: AttemptId[];
+  /** The attempts in `cancel` whose tasks have finished as lost. */
+  lost?: AttemptId[];
   acknowledged: AttemptId[];
   /** The ends that are accepted only after their values have been uploaded, possibly again. */
   upload?: AttemptId[];

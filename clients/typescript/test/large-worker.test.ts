@@ -36,7 +36,7 @@ describe("a worker", () => {
 
   before(async () => {
     node = await StorageNode.start();
-    worker = startWorker(node);
+    worker = startWorker(node, "--kill-grace", "500ms");
     await worker.printed(/connected as/);
   });
   after(async () => {
@@ -243,6 +243,28 @@ describe("a hanging transfer", () => {
     assert.equal(await worker.interrupt(), 0);
     assert.deepEqual([(await upload).outcome, (await download).outcome], ["released", "declined"]);
   });
+
+  for (const isListed of [false, true]) {
+    it(`reports a late success, and declines a retry meanwhile (listed in lost: ${isListed})`, async (t) => {
+      const { node, upload } = await start(t, 1000, "--kill-grace", "1ms");
+      const attempt = { task: "upload", number: 1 };
+      if (isListed) {
+        node.lost.push(attempt);
+      } else {
+        node.isLeaderless = true;
+        await sleep(node.leaseMs);
+      }
+      node.cancel.push(attempt);
+      node.isLeaderless = false;
+      // The leader no longer counts a slot for the attempt.
+      await until("the removal of the spare slot", () => node.lastSync?.slots === 1);
+      const retry = { attempt: { ...attempt, number: 2 } };
+      const declined = await node.run("upload", "documents.generate", payloadOf(1), retry);
+      assert.deepEqual([declined.outcome, declined.retry_after_ms], ["declined", 5000]);
+      node.dropHanging();
+      assert.equal(node.read((await upload).result), LARGE);
+    });
+  }
 
   it("outlasts the lease, a reload and the beginning of a shutdown", async (t) => {
     const { node, worker, upload } = await start(t, 1000);

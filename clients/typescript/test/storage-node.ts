@@ -7,7 +7,7 @@ import type { AddressInfo } from "node:net";
 import { buffer } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import type { AttemptId, End, Start, Submission } from "../dist/protocol.js";
+import { type AttemptId, attemptKey, type End, type Start, type Submission } from "../dist/protocol.js";
 import { until } from "./support.js";
 
 /** A problem response, or a way to mishandle a transfer. `hang` lasts until the client gives up. */
@@ -46,6 +46,8 @@ export class StorageNode {
   /** The number of times that the end of each task is listed in `upload`. */
   readonly rounds = new Map<string, number>();
   readonly cancel: AttemptId[] = [];
+  /** The cancelled attempts whose tasks are lost. */
+  readonly lost: AttemptId[] = [];
   /** True while sync requests fail. */
   isLeaderless = false;
   readonly #hanging = new Set<ServerResponse>();
@@ -91,9 +93,9 @@ export class StorageNode {
 
   /** Assigns an attempt to the worker, and resolves to its accepted end. */
   run(task: string, kind: string, payload: string, fields: Partial<Start> = {}): Promise<End> {
-    const attempt = { task, number: 1 };
+    const { attempt = { task, number: 1 } } = fields;
     this.#starts.push({ attempt, kind, payload, token: "", retries_left: 3, isolate: false, ...fields });
-    return until(`the end of ${task}`, () => this.#ends.get(task));
+    return until(`the end of ${task}`, () => this.#ends.get(attemptKey(attempt)));
   }
 
   async #serve(request: IncomingMessage, response: ServerResponse): Promise<void> {
@@ -144,16 +146,21 @@ export class StorageNode {
       const rounds = this.rounds.get(end.attempt.task) ?? 0;
       const isAccepted = rounds === 0 || end.outcome !== "succeeded";
       lists[isAccepted ? "acknowledged" : "upload"].push(end.attempt);
-      if (isAccepted) this.#ends.set(end.attempt.task, end);
+      if (isAccepted) this.#ends.set(attemptKey(end.attempt), end);
       else this.rounds.set(end.attempt.task, rounds - 1);
     }
     // Starts are repeated until the worker holds them, because it can discard a response.
     if (sync.wait_ms > 0 && sync.ends.length === 0) await sleep(10);
-    const held = new Set(sync.holding.map(({ task }) => task));
-    const isNew = ({ attempt: { task } }: Start): boolean =>
-      !held.has(task) && !this.#ends.has(task) && !sync.ends.some(({ attempt }) => attempt.task === task);
-    const starts = this.#starts.filter(isNew).slice(0, Math.max(sync.slots - held.size, 0));
-    const cancel = this.cancel.filter(({ task }) => held.has(task));
-    return { worker: "test", registered: false, lease_ms: this.leaseMs, starts, cancel, ...lists };
+    const held = new Set(sync.holding.map(attemptKey));
+    const known = new Set([
+      ...held,
+      ...this.#ends.keys(),
+      ...sync.ends.map(({ attempt }) => attemptKey(attempt)),
+    ]);
+    const cancel = this.cancel.filter((attempt) => held.has(attemptKey(attempt)));
+    const free = Math.max(sync.slots - held.size + cancel.length, 0);
+    const starts = this.#starts.filter(({ attempt }) => !known.has(attemptKey(attempt))).slice(0, free);
+    const { leaseMs, lost } = this;
+    return { worker: "test", registered: false, lease_ms: leaseMs, starts, cancel, lost, ...lists };
   }
 }

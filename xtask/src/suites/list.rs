@@ -161,7 +161,7 @@ pub(super) const SUITES: &[Suite] = &[
         "200 generated workflows in test mode and on a node, with and without the cache; trees with restarts, cancellations and two versions"),
     suite("workflow-burst", 3, 150, Production, "test --workers --long test_workflow_burst.py",
         "450 workflows with 100 parallel steps of 6 KB, while a schedule runs"),
-    suite("values", 2, 100, Production, "test --workers --long test_values.py test_values_released.py test_values_celery.py test_values_django.py test_values_python.py",
+    suite("values", 2, 100, Production, "test --workers --long test_values.py test_values_released.py test_values_celery.py test_values_django.py test_values_uploads.py",
         "Values of 32 MiB, and the SDKs, integrations and CLI of 0.6 beside large values"),
     suite("values-faults", 4, 120, Production, "test --workers --long test_values_faults.py",
         "Two pipelines of 200 pages on SeaweedFS, while workers, nodes and the storage fail"),

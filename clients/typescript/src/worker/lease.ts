@@ -14,9 +14,16 @@ export class Lease {
   /** The deadline and the backstop of the latest lease that the leader itself granted. Disconnect tolerances count from these. */
   #granted = { deadline: -Infinity, backstop: -Infinity };
   #timer: NodeJS.Timeout | undefined;
+  /** The end of the first lease after an expiry. It is infinite until that lease is granted. */
+  #recoveryEnd = -Infinity;
 
   constructor(pool: Pool) {
     this.#pool = pool;
+  }
+
+  /** True if the lease has recently expired, so the leader may cancel attempts because it has lost them. */
+  get isRecovering(): boolean {
+    return leaseClockMs() < this.#recoveryEnd;
   }
 
   /** Replaces the deadline. `sentAt` is a time on the lease clock. Returns false if the new lease has already expired. */
@@ -24,6 +31,7 @@ export class Lease {
     // A lease that expired during a suspension must not be revived before its timer has run.
     const now = leaseClockMs();
     this.#check(now);
+    if (this.#recoveryEnd === Infinity) this.#recoveryEnd = now + leaseMs;
     const marginMs = Math.min(Math.max(leaseMs / 10, MARGIN_MS_MIN), MARGIN_MS_MAX);
     this.#deadline = sentAt + leaseMs - marginMs;
     // The watchdogs act between the supervisor's deadline and the real one. The gap saves an update for most renewals.
@@ -53,6 +61,7 @@ export class Lease {
     if (this.#deadline === undefined) return false;
     this.#deadline = undefined;
     this.#backstop = 0;
+    this.#recoveryEnd = Infinity;
     this.#pool.setDeadline(null);
     if (leftMs < Infinity)
       log("warning", "the lease expired, but tasks with a disconnect tolerance keep running");

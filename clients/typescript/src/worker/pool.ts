@@ -97,6 +97,10 @@ export class Pool {
     this.#reconcile();
   }
 
+  get killGraceMs(): number {
+    return this.#options.killGraceMs;
+  }
+
   get offer(): Offer {
     let isolatedLoad = this.#isolation.size;
     for (const { process, role } of this.#processes.members)

@@ -38,6 +38,12 @@ const PAUSE_MS = 100;
 const EARLY_PAUSE_MS = 20;
 /** A transfer that ends within this time does not interrupt a waiting request. */
 const TRANSFER_NOTICE_MS = 100;
+/** The outcome of a start whose task has a lost attempt that is about to report a late success. */
+const REPEATED = {
+  outcome: "declined",
+  retry_after_ms: 5000,
+  error: { message: "the worker is still uploading the result of an earlier attempt" },
+} as const;
 const RETRY_FIRST_MS = 25;
 const RETRY_MS_MAX = 1000;
 /** The protocol's limits. */
@@ -82,7 +88,7 @@ export class Session implements PoolListener {
     this.#connection = connection;
     this.#pool = pool;
     this.identify(identity);
-    this.#uploads = new Uploads(transfers, (key, end) => this.#report(key, end));
+    this.#uploads = new Uploads(transfers, pool.killGraceMs, (key, end) => this.#report(key, end));
     this.#lease = new Lease(pool);
     this.finished = new Promise(
       (resolve, reject) => (this.#settle = (error) => (error ? reject(error) : resolve())),
@@ -117,7 +123,7 @@ export class Session implements PoolListener {
 
   /** Ends the attempts whose values are still being uploaded. */
   releaseUploads(): void {
-    this.#uploads.stopAll("released");
+    this.#uploads.stopAll();
   }
 
   resize(): void {
@@ -149,6 +155,7 @@ export class Session implements PoolListener {
   /** Stops accepting attempts. `finished` resolves when the leader has stored all ends. */
   leave(): void {
     this.#isLeaving = true;
+    this.#uploads.retryNow();
     this.#interrupt();
   }
 
@@ -279,6 +286,7 @@ export class Session implements PoolListener {
   /** Returns false if the response did not acknowledge all ends (rule 4). */
   #apply(response: SyncResponse, statement: Statement, sentAt: number): boolean {
     if (this.#leaseMs === undefined || this.#loggedError) log("info", `connected as ${response.worker}`);
+    if (this.#failures > 0) this.#uploads.retryNow();
     this.#leaseMs = response.lease_ms;
     this.#failures = 0;
     this.#loggedError = undefined;
@@ -290,10 +298,11 @@ export class Session implements PoolListener {
       if (end) this.#uploads.repeat(key, end);
     }
     for (const attempt of response.acknowledged) this.#uploads.release(attemptKey(attempt));
+    const lost = response.lost?.map(attemptKey) ?? [];
     for (const attempt of response.cancel) {
       // Rule 6.
       const key = attemptKey(attempt);
-      this.#uploads.stop(key, "cancelled");
+      this.#uploads.cancel(key, this.#lease.isRecovering || lost.includes(key));
       if (this.#ledger.has(key)) this.#pool.stop(key, "cancelled");
       else this.#ledger.end(key, { attempt, outcome: "declined" });
     }
@@ -301,7 +310,9 @@ export class Session implements PoolListener {
       const key = attemptKey(start.attempt);
       if (this.#ledger.has(key)) continue;
       this.#ledger.accept(key, start.attempt);
-      if (!mayStart || !this.#pool.run(key, start))
+      if (this.#uploads.hasResult(start.attempt.task))
+        this.#ledger.end(key, { attempt: start.attempt, ...REPEATED });
+      else if (!mayStart || !this.#pool.run(key, start))
         this.#ledger.end(key, { attempt: start.attempt, outcome: "declined" });
     }
     return this.#ledger.confirm(statement, response.acknowledged, response.registered);

@@ -14,9 +14,9 @@ import { isTransient } from "../client/connection.js";
 import { lacksStorage, REUPLOADS_MAX, type Transfers } from "../client/transfers.js";
 import { messageOf, RequestError } from "../errors.js";
 import { NoStorage, shorten } from "../json.js";
-import type { End, Outcome, RemoteError, StopReason } from "../protocol.js";
+import type { End, Outcome, RemoteError } from "../protocol.js";
 import { REFERENCE_BYTES_MAX } from "../reference.js";
-import { backoffMs } from "../time.js";
+import { backoffMs, startTimer } from "../time.js";
 import { log } from "./log.js";
 import { textsOf } from "./texts.js";
 
@@ -35,19 +35,34 @@ interface Entry {
   readonly values: Map<number, Buffer>;
   bytes: number;
   repetitions: number;
+  /** Set once the end is known, unless it is a decision. */
+  task?: string;
+  /** True if the leader has cancelled the attempt, but may accept its late success. */
+  isLost?: boolean;
+  /** Set after any other cancellation. It stops the timer of the grace period. */
+  cancelGrace?: (() => void) | undefined;
   /** Set while the values are being uploaded. */
-  upload?: { end: End; controller: AbortController } | undefined;
+  upload?: Upload | undefined;
+}
+
+interface Upload {
+  readonly end: End;
+  readonly controller: AbortController;
+  /** Aborting it ends the pauses between tries. */
+  pauses: AbortController;
 }
 
 export class Uploads {
   readonly #transfers: Pick<Transfers, "upload">;
+  readonly #graceMs: number;
   readonly #onEnd: (key: string, end: End) => void;
   /** By the key of the attempt, oldest first. */
   readonly #entries = new Map<string, Entry>();
 
   /** `onEnd` receives the end that is to be sent. */
-  constructor(transfers: Pick<Transfers, "upload">, onEnd: (key: string, end: End) => void) {
+  constructor(transfers: Pick<Transfers, "upload">, graceMs: number, onEnd: (key: string, end: End) => void) {
     this.#transfers = transfers;
+    this.#graceMs = graceMs;
     this.#onEnd = onEnd;
   }
 
@@ -58,9 +73,16 @@ export class Uploads {
     for (const entry of this.#entries.values()) {
       bytes += entry.bytes;
       if (bytes > SPARE_BYTES_MAX || spare.tasks + spare.decisions === SPARE_SLOTS_MAX) break;
-      if (entry.upload) spare[entry.upload.end.decision ? "decisions" : "tasks"]++;
+      // The leader counts no slot for a lost attempt.
+      if (entry.upload && !entry.isLost) spare[entry.upload.end.decision ? "decisions" : "tasks"]++;
     }
     return spare;
+  }
+
+  /** Returns true if the leader has yet to acknowledge a success of the task. */
+  hasResult(task: string): boolean {
+    for (const entry of this.#entries.values()) if (entry.task === task) return true;
+    return false;
   }
 
   /** Adds a value that belongs to the coming end of an attempt. */
@@ -98,22 +120,45 @@ export class Uploads {
 
   /** Discards the values of an attempt. */
   release(key: string): void {
-    this.#entries.get(key)?.upload?.controller.abort();
+    const entry = this.#entries.get(key);
+    if (!entry) return;
     this.#entries.delete(key);
+    entry.cancelGrace?.();
+    entry.upload?.controller.abort();
+    entry.upload?.pauses.abort();
   }
 
-  /** Ends an attempt without its values, if they are being uploaded. */
-  stop(key: string, outcome: StopReason): void {
-    const upload = this.#entries.get(key)?.upload;
-    if (upload) this.#replace(key, upload.end, { outcome });
+  /** Leaves an upload the grace period of a handler, or all its time for a late success. */
+  cancel(key: string, mayBeLost: boolean): void {
+    const entry = this.#entries.get(key);
+    // Every response repeats a cancellation.
+    if (!entry?.upload || entry.isLost || entry.cancelGrace) return;
+    endPauses(entry.upload);
+    // Repeating a decision has no effects.
+    entry.isLost = mayBeLost && !entry.upload.end.decision;
+    if (entry.isLost) return;
+    entry.cancelGrace = startTimer(this.#graceMs, () => {
+      entry.cancelGrace = undefined;
+      this.#stop(key, "cancelled");
+    });
   }
 
-  stopAll(reason: StopReason): void {
-    for (const key of this.#entries.keys()) this.stop(key, reason);
+  retryNow(): void {
+    for (const { upload } of this.#entries.values()) if (upload) endPauses(upload);
+  }
+
+  /** Ends the attempts whose values are being uploaded. */
+  stopAll(): void {
+    for (const key of this.#entries.keys()) this.#stop(key, "released");
   }
 
   close(): void {
     for (const key of this.#entries.keys()) this.release(key);
+  }
+
+  #stop(key: string, outcome: "cancelled" | "released"): void {
+    const upload = this.#entries.get(key)?.upload;
+    if (upload) this.#replace(key, upload.end, { outcome });
   }
 
   #open(key: string): Entry {
@@ -124,16 +169,17 @@ export class Uploads {
 
   /** Never rejects. `release` ends it. */
   async #run(key: string, entry: Entry, end: End): Promise<void> {
-    const controller = new AbortController();
-    const { signal } = controller;
+    const upload = { end, controller: new AbortController(), pauses: new AbortController() };
+    const { signal } = upload.controller;
     setMaxListeners(0, signal);
-    entry.upload = { end, controller };
+    entry.upload = upload;
+    if (!end.decision) entry.task = end.attempt.task;
     const texts = textsOf(end);
     const deadline = performance.now() + RETRY_FOR_MS;
     const remaining = entry.values.entries();
     const runLane = async (): Promise<void> => {
       for (const [position, value] of remaining) {
-        const reference = await this.#upload(key, value, deadline, signal);
+        const reference = await this.#upload(key, value, deadline, upload);
         texts[position]?.replace(reference);
       }
     };
@@ -147,14 +193,16 @@ export class Uploads {
     this.#onEnd(key, end);
   }
 
-  async #upload(key: string, value: Buffer, deadline: number, signal: AbortSignal): Promise<string> {
+  async #upload(key: string, value: Buffer, deadline: number, upload: Upload): Promise<string> {
+    const { signal } = upload.controller;
     for (let failures = 1; ; failures++) {
       try {
         return await this.#transfers.upload(value, { attempt: key }, { signal, timeoutMs: 0 });
       } catch (error) {
         if (!isRetried(error) || performance.now() >= deadline) throw error;
         if (failures === 1) log("warning", `cannot upload a value of ${key}: ${error.message}; retrying`);
-        await sleep(backoffMs(failures, RETRY_FIRST_MS, RETRY_MS_MAX), undefined, { signal });
+        const pauseMs = backoffMs(failures, RETRY_FIRST_MS, RETRY_MS_MAX);
+        await sleep(pauseMs, undefined, { signal: upload.pauses.signal }).catch(() => undefined);
       }
     }
   }
@@ -169,6 +217,11 @@ export class Uploads {
     this.release(key);
     this.#onEnd(key, { attempt, checkpoint, started_ms, ...outcome });
   }
+}
+
+function endPauses(upload: Upload): void {
+  upload.pauses.abort();
+  upload.pauses = new AbortController();
 }
 
 /** Like a sync request, an upload is also retried after a mistake in the access rules. */

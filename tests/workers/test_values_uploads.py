@@ -1,4 +1,4 @@
-"""A Python worker retains a large result through events that occur while the storage is unavailable."""
+"""Each SDK's worker retains a large result through events that occur while the storage is unavailable."""
 
 import contextlib
 import signal
@@ -11,7 +11,7 @@ from harness.cluster import Node, short_fence, single_node
 from harness.marks import read_marks
 from harness.processes import poll
 from harness.proxy import Proxy
-from harness.sdks import Client, Project, Worker
+from harness.sdks import SDKS, Client, Project, Worker
 from harness.values import LARGE_KB, digest, render
 
 pytestmark = pytest.mark.long
@@ -46,8 +46,8 @@ class Site:
         self.worker.process.until(text, lambda: text in self.worker.process.output())
 
 
-@pytest.fixture
-def site(stack: contextlib.ExitStack, taskd: Path, tmp_path: Path) -> Site:
+@pytest.fixture(params=SDKS)
+def site(request: pytest.FixtureRequest, stack: contextlib.ExitStack, taskd: Path, tmp_path: Path) -> Site:
     storage = tmp_path / "storage"
     storage.mkdir()
     settings = {**short_fence(4), "coordination.session_timeout": "20s", "archive.url": str(storage)}
@@ -55,7 +55,7 @@ def site(stack: contextlib.ExitStack, taskd: Path, tmp_path: Path) -> Site:
     proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
     project = Project(stack, tmp_path)
     client = Client(project.client("python", node.url), APP, "values")
-    worker = project.worker("python", APP, proxy.url, "--concurrency=2", module="values")
+    worker = project.worker(request.param, APP, proxy.url, "--concurrency=2", module="values")
     client.run("render", "", "first", LARGE_KB)
     return Site(node, proxy, project, client, worker, storage)
 
