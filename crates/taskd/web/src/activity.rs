@@ -73,6 +73,11 @@ impl Activity {
         });
     }
 
+    /// Returns true if a response with a [deadline](Self::respond_by) has not been written completely.
+    pub(crate) fn has_deadline(&self) -> bool {
+        matches!(*self.phase.lock(), Phase::Responding(Some(_)) | Phase::Flushing(Some(_)))
+    }
+
     /// Records that all pending output has been written.
     pub(crate) fn flushed(&self) {
         self.advance(|phase| matches!(phase, Phase::Flushing(_)).then(|| Phase::Idle(Instant::now())));

@@ -14,7 +14,8 @@ use crate::activity::Activity;
 /// A stream whose writes fail if the peer reads nothing for too long.
 ///
 /// A client may shut down its write side after the request, as `nc -N` does, and still wait for the response. hyper would then
-/// close the connection, so the EOF is withheld until the response has started.
+/// close the connection, so the EOF is withheld until the response has started. A download has a deadline, so
+/// its EOF is withheld until it is complete.
 #[derive(Debug)]
 pub(crate) struct TimeoutStream<S> {
     stream: S,
@@ -37,7 +38,7 @@ impl<S> TimeoutStream<S> {
         if done.is_ready() {
             self.waits = None;
             // hyper also flushes without having written anything. Waking it then would start an endless loop.
-            if self.closed && !self.owes {
+            if self.closed && !self.owes && !self.activity.has_deadline() {
                 self.closed = false;
                 context.waker().wake_by_ref();
             }
@@ -60,7 +61,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
         if into.filled().len() > before {
             self.owes = true;
             self.activity.received();
-        } else if self.owes || self.waits.is_some() {
+        } else if self.owes || self.waits.is_some() || self.activity.has_deadline() {
             self.closed = true;
             self.activity.input_ended.cancel();
             return Poll::Pending;

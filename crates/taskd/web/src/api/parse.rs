@@ -28,6 +28,9 @@ pub(crate) type Checked = Result<Submission, ApiError>;
 /// Upper bound on the JSON of a task that is passed on to the leader without a check of its limits, in bytes.
 const UNCHECKED_BYTES_MAX: usize = 1 << 10;
 
+/// The hint for a payload that is too long to be parsed.
+const UPLOAD_HINT: &str = "upload a worker task's payload with POST /v1/values, and submit its reference";
+
 /// The body of `POST /v1/tasks`.
 #[derive(Debug)]
 pub(crate) enum Tasks {
@@ -158,7 +161,11 @@ fn entry(
             "the ID in the body does not match the ID in the URL: remove it from the body",
         ));
     }
-    let (mut document, name) = document(fields)?;
+    let has_long_payload = fields.get("payload").is_some_and(|json| raw::check_scalar(json).is_err());
+    let (mut document, name) = document(fields).map_err(|problem| match has_long_payload {
+        true => Problem::invalid(format!("{}; {UPLOAD_HINT}", problem.detail)),
+        false => problem,
+    })?;
     let (after, mut spec) = (document.take_after(), document.into_spec());
     let key = key(name.as_deref());
     if key.is_some() && spec.idempotency_key.is_some() && key != spec.idempotency_key {

@@ -1,6 +1,7 @@
 //! Large values: `/v1/values`, and the payload and the result of a task.
 
 mod download;
+mod encoding;
 mod upload;
 
 use std::time::Duration;

@@ -74,6 +74,7 @@ async fn an_unacceptable_upload_is_rejected_before_its_body_is_requested() {
         (UPLOAD.to_owned(), 0, 400),
         (UPLOAD.replace("values", "values?attempt=7"), 5, 400),
         ("POST /v1/values\ncontent-type: text/plain".to_owned(), 5, 415),
+        (format!("{UPLOAD}\ncontent-encoding: gzip"), 5, 415),
     ];
     for (head, length, status) in rows {
         let mut client = scene.send_part(&format!("{head}\nexpect: 100-continue"), length, "").await;
@@ -85,6 +86,35 @@ async fn an_unacceptable_upload_is_rejected_before_its_body_is_requested() {
     client.write_all(chunked).await.unwrap();
     assert!(response(&mut client).await.starts_with("HTTP/1.1 411"));
     assert_eq!(calls(&scene), [""; 0]);
+}
+
+#[tokio::test]
+async fn an_upload_that_is_not_utf8_is_aborted() {
+    let scene = Scene::new();
+    let mut client = scene.send_part(UPLOAD, PART + 2, &"a".repeat(PART)).await;
+    client.write_all(b"\xE9a").await.unwrap();
+    let text = response(&mut client).await;
+    assert!(text.starts_with("HTTP/1.1 400") && text.contains("offset 2097152"), "{text}");
+    assert_eq!(calls(&scene), ["begin 2097154", "write 0: 2097152", "abort"]);
+}
+
+#[tokio::test]
+async fn an_oversized_inline_payload_is_referred_to_the_upload() {
+    let scene = Scene::with(Limits::default());
+    for bytes in [300_000, 1_600_000] {
+        let task = json!({ "kind": "a", "worker": true, "payload": "a".repeat(bytes) }).to_string();
+        let (status, _, body) = scene.ask(&format!("POST /v1/tasks\n{JSON}"), &task).await;
+        assert!(status == 400 && body.contains("POST /v1/values"), "{body}");
+    }
+}
+
+#[tokio::test]
+async fn a_download_is_complete_even_if_the_client_half_closes() {
+    let scene = Scene::new();
+    let mut client =
+        scene.send(&format!("POST /v1/values/read\n{JSON}"), &read_request(PART + 5, b'a')).await;
+    client.shutdown().await.unwrap();
+    assert_eq!(response(&mut client).await.split_once("\r\n\r\n").unwrap().1.len(), PART + 5);
 }
 
 #[tokio::test(start_paused = true)]
@@ -131,6 +161,21 @@ async fn a_corrupt_value_is_never_sent_completely_and_is_then_reported_as_lost()
     for header in ["application/octet-stream", "disposition: attachment", "nosniff", "sandbox", "no-store"] {
         assert!(headers.contains(header), "{header}: {headers}");
     }
+}
+
+#[tokio::test]
+async fn a_disconnect_ends_a_download() {
+    let scene = Scene::new();
+    let head = format!("POST /v1/values/read\n{JSON}");
+    // These are more downloads than one caller can have at a time.
+    for _ in 0..17 {
+        let body = json!({ "reference": Reference::new(ID, 32 << 20, [0; 32], b"").text() }).to_string();
+        let mut client = scene.send(&head, &body).await;
+        let mut status = [0; 12];
+        client.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+    }
+    assert!(!calls(&scene).contains(&"read 2".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,6 +12,7 @@ use proto::value::{self, Part, Reference, Upload, UploadStep};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep_until};
 
+use super::encoding::Utf8Check;
 use super::{BINARY, PART_WITHIN, STORAGE_WITHIN};
 use crate::activity::Activity;
 use crate::api::WRITE_WITHIN;
@@ -47,6 +48,12 @@ impl Source {
         // An HTML form on another site cannot send this type.
         if !has_type(headers, BINARY) {
             let detail = format!("unsupported content type: add the header Content-Type: {BINARY}");
+            return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", detail));
+        }
+        let mut encodings = headers.get_all(header::CONTENT_ENCODING).iter();
+        if encodings.any(|name| !name.as_bytes().eq_ignore_ascii_case(b"identity")) {
+            let detail =
+                "unsupported content encoding: send the value uncompressed, without Content-Encoding";
             return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", detail));
         }
         Ok(Self { body, bytes, rest: Bytes::new(), connection: Arc::clone(&site.activity) })
@@ -114,9 +121,11 @@ pub(super) async fn store(
 async fn write(caller: &Caller, site: &Site, mut source: Source, upload: Upload) -> ApiResult<Reference> {
     let mut digest = Sha256::new();
     let mut head = Vec::new();
+    let mut utf8 = Utf8Check::default();
     let mut index = 0;
     while let Some(bytes) = value::part_bytes(source.bytes, index) {
         let part = source.read_part(bytes as usize).await?;
+        utf8.check(&part, index + 1 == value::part_count(source.bytes))?;
         if index == 0 {
             head = part[..part.len().min(HEAD_BYTES)].to_vec();
         }
