@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::api::{Submission, Submitted, call};
+use proto::value::{Reference, ValueId};
+use proto::{ClusterId, Epoch};
+use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, timeout_at};
 
 use crate::submit::{batches, wait_for_known};
@@ -39,10 +42,14 @@ pub async fn differences(
     results: &[Submitted],
 ) -> Vec<Option<bool>> {
     let mut differs = vec![None; tasks.len()];
-    let (indices, tasks) = repeated(tasks, results);
-    // A large payload does not fit into a request.
-    let small: Vec<_> = (0..tasks.len()).filter(|&i| !values::needs_upload(&tasks[i].spec)).collect();
-    let batches = batches(&tasks, &small);
+    let (indices, mut tasks) = repeated(tasks, results);
+    for task in tasks.iter_mut().filter(|task| values::needs_upload(&task.spec)) {
+        let payload = std::mem::take(&mut task.spec.payload);
+        let hashing = lifecycle::spawn_blocking(move || placeholder(&payload));
+        let Ok(reference) = hashing.await else { return differs };
+        task.spec.payload = reference.text().into_bytes();
+    }
+    let batches = batches(&tasks, &(0..tasks.len()).collect::<Vec<_>>());
     let tasks = &tasks;
     let compared = until_deadline(batches, move |batch| async move {
         let tasks = batch.iter().map(|&i| tasks[i].clone()).collect();
@@ -52,6 +59,12 @@ pub async fn differences(
         differs[indices[i]] = result;
     }
     differs
+}
+
+/// Returns a reference that represents a large payload in a comparison, which examines only its digest.
+fn placeholder(payload: &[u8]) -> Reference {
+    let id = ValueId { cluster: ClusterId::from_u128(0), epoch: Epoch(0), random: 0 };
+    Reference::new(id, payload.len() as u64, Sha256::digest(payload).into(), b"")
 }
 
 /// Compares one batch after another until one fails or [`COMPARE_WITHIN`] has passed. Returns the results so far with their indices.

@@ -193,7 +193,6 @@ fn dump_all(found: &Found, args: &DumpArgs) -> Result<Exit, Failure> {
                 Some(Ok(record)) => {
                     value["kind"] = record.kind().into();
                     value["record"] = output::json(&record);
-                    crate::value::summarize_all(&mut value["record"]);
                 }
                 Some(Err(error)) => {
                     value["kind"] = "unreadable".into();

@@ -16,7 +16,7 @@ use super::failure::Failure;
 use super::follow::{From, follow};
 use super::output::{self, Output};
 use super::prefix::Prefix;
-use super::value::input;
+use super::value::input::Recipient;
 use crate::exit::Exit;
 
 /// The timeout for checking whether an interrupted submission was accepted.
@@ -269,17 +269,17 @@ pub(super) fn work<const SCHEDULE: bool>(
     if let Some(problem) = document.problems().into_iter().next() {
         return Err(explain(problem));
     }
-    let may_upload = !SCHEDULE && document.is_for_workers();
+    let recipient = Recipient { is_worker: document.is_for_workers(), is_schedule: SCHEDULE };
     for (option, value) in files {
         match value {
-            Value::Text(_, given) => document.set_payload(payload(given, may_upload)?),
+            Value::Text(_, given) => document.set_payload(payload(given, recipient)?),
             Value::File(path) => {
                 document.set(option, "", &content(&flag(option), path)?).map_err(|error| error.to_string())?
             }
         }
     }
     let after = document.take_after();
-    let spec = if may_upload { document.validate_for_upload() } else { document.validate() };
+    let spec = if recipient.may_upload() { document.validate_for_upload() } else { document.validate() };
     Ok((spec.map_err(explain)?, after))
 }
 
@@ -320,18 +320,19 @@ fn flag(option: &TaskOption) -> String {
 }
 
 /// Returns the payload that the argument of `--payload` contains or names.
-fn payload(given: &str, may_upload: bool) -> Result<Vec<u8>, String> {
+fn payload(given: &str, recipient: Recipient) -> Result<Vec<u8>, String> {
+    let wrong = |error: String| format!("cannot read the payload: {error}");
     if given == "-" {
-        let stdin = std::io::stdin().lock();
-        return if may_upload { input::from_stream("stdin", stdin) } else { read("stdin", stdin) };
+        return recipient
+            .read_stream(std::io::stdin().lock())
+            .map_err(|error| wrong(format!("stdin: {error}")));
     }
     let Some(path) = given.strip_prefix('@') else { return Ok(given.as_bytes().to_vec()) };
-    let wrong = |error: String| format!("cannot read the payload: {error}");
     let whole = text::from_home(Path::new(path), std::env::home_dir().as_deref());
     let whole = whole.map_err(|error| wrong(error.to_string()))?;
     let shown = whole.display().to_string();
     let file = std::fs::File::open(whole).map_err(|error| wrong(format!("{shown}: {error}")))?;
-    if may_upload { input::from_file(&shown, file) } else { read(&shown, file) }
+    recipient.read_file(file).map_err(|error| wrong(format!("{shown}: {error}")))
 }
 
 /// Reads the text for `flag` from the file at `path`, or from this process's standard input if `path` is `-`.

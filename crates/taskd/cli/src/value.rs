@@ -12,7 +12,6 @@ use client::{ArchiveCalls as _, CallError, Client};
 use proto::api::ApiErrorCode;
 use proto::task::TaskView;
 use proto::value::Reference;
-use serde_json::Value;
 use view::{Content, Field};
 
 use super::args::ValueArgs;
@@ -88,18 +87,4 @@ pub(super) async fn describe(client: &Client, task: &TaskView, field: Field) -> 
 pub(super) fn summary(reference: &Reference) -> String {
     let size = output::bytes(reference.bytes);
     format!("{} (large value of {size})", reference.preview()).trim_start().to_owned()
-}
-
-/// Replaces each string that is a reference with its [`summary`].
-pub(super) fn summarize_all(json: &mut Value) {
-    match json {
-        Value::Array(items) => items.iter_mut().for_each(summarize_all),
-        Value::Object(fields) => fields.values_mut().for_each(summarize_all),
-        Value::String(text) => {
-            if let Some(reference) = Reference::parse(&*text) {
-                *text = summary(&reference);
-            }
-        }
-        _ => {}
-    }
 }

@@ -227,6 +227,8 @@ pub(crate) struct DbArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum DbCommand {
     /// Print every record of every segment, one JSON object per line
+    ///
+    /// The output is confidential: it contains payloads, results and the references to large values.
     Dump(DumpArgs),
     /// Check that the task log is complete and can be replayed; exits with code 1 if it is damaged
     Verify,

@@ -64,6 +64,24 @@ async fn a_file_is_submitted_previewed_and_downloaded() {
 }
 
 #[tokio::test]
+async fn a_reused_idempotency_key_is_compared_by_content() {
+    let node = HttpNode::start(|_| ()).await;
+    let payload = document(300_000);
+    let rows = [
+        (payload.clone(), None),
+        (format!("\u{feff}{payload}"), Some(false)),
+        (payload.replace("Annual", "Weekly"), Some(true)),
+    ];
+    for (content, differs) in rows {
+        let path = format!("@{}", file(&node, "payload", content));
+        let args = [&SUBMIT[..], &[&path, "--idempotency-key", "report", "-o", "json"]].concat();
+        let ran = node.cluster.cli(&args).await;
+        assert_eq!(ran.json()["differs"].as_bool(), differs, "{ran:?}");
+        assert_eq!(ran.stderr.contains("differs from task"), differs == Some(true), "{ran:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_batch_file_has_large_payloads_for_workers_only() {
     let node = HttpNode::start(|_| ()).await;
     let payload = document(1_200_000);
@@ -86,8 +104,12 @@ async fn an_unsuitable_file_is_rejected_with_its_cause() {
     fs::File::options().write(true).open(&huge).unwrap().set_len(5 << 30).unwrap();
     submit(&node, &huge).await.refused(2, &["huge", "5368709120 bytes, maximum 33554432"]);
     let payload = document(300_000);
-    let marked = file(&node, "marked", format!("\u{feff}{payload}"));
-    submit(&node, &marked).await.refused(2, &["byte order mark"]);
+    let large = format!("@{}", file(&node, "large", &payload));
+    let size = "300000 bytes, maximum 262144";
+    let task = ["--kind", KIND, "--payload", &large];
+    node.cluster.cli(&[&["task", "submit"][..], &task].concat()).await.refused(2, &[size, "add --worker"]);
+    let schedule = ["schedule", "add", "nightly", "--cron", "@every 1h", "--worker"];
+    node.cluster.cli(&[&schedule[..], &task].concat()).await.refused(2, &[size, "pass its location"]);
     let wide = file(&node, "wide", Vec::from_iter(payload.encode_utf16().flat_map(u16::to_le_bytes)));
     submit(&node, &wide).await.refused(2, &["encoded as UTF-16"]);
     submit(&node, &file(&node, "valid", payload)).await.refused(2, &["archive.url"]);
@@ -102,7 +124,6 @@ async fn a_restore_and_an_adoption_report_missing_values() {
     let (intact, _) = node.submit_large(&payload).await;
     let (damaged, reference) = node.submit_large(&payload).await;
     assert_eq!(output(&node, &["archive", "check"]).await, "checked 2 large values; none is missing\n");
-    assert!(offline(&node, &["db", "dump"]).await.contains("(large value of 293.0 KiB)"));
 
     node.cluster.nodes[0].stop().await;
     let snapshot = node.cluster.dir.path().join("snapshot").to_str().unwrap().to_owned();
