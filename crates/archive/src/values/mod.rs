@@ -50,6 +50,10 @@ use crate::store::{Error, Store};
 
 /// The maximum time for which a caller waits for an operation that has begun.
 const CALL_TIMEOUT: Duration = Duration::from_secs(25);
+/// The time without a response after which storage that has been fast counts as hanging.
+const SILENCE: Duration = Duration::from_secs(5);
+/// The same for reads. It is shorter, because a download occupies a worker's slot, and tries every node.
+const READ_SILENCE: Duration = Duration::from_millis(1500);
 /// The number of [`Lane`]s.
 const LANES: usize = 3;
 
@@ -97,11 +101,11 @@ impl AsRef<[u8]> for Buffer {
 impl Values {
     /// Creates the state without any I/O.
     pub(crate) fn new(context: Arc<Context>) -> (Self, Service) {
-        let lane = || Lane::new(context.options.metrics.value_failures.clone());
+        let lane = |silence| Lane::new(silence, context.options.metrics.value_failures.clone());
         let shared = Arc::new(Shared {
-            reads: lane(),
-            writes: lane(),
-            checks: lane(),
+            reads: lane(READ_SILENCE),
+            writes: lane(SILENCE),
+            checks: lane(SILENCE),
             sharing: Sharing::new(),
             sweeper: Sweeper::new(),
             storage: Storage::new(context),
@@ -208,11 +212,15 @@ impl Values {
         self.shared.sweeper.take_inventory().await
     }
 
-    /// Reads a part. Returns `None` unless it exists and has this size.
+    /// Reads a part. Returns `None` unless it exists and has this size. Fails once the storage hangs.
     async fn get(&self, lane: &Lane, name: ValueFile, bytes: u64) -> Result<Option<Part>, ApiError> {
         let store = self.store();
         let read = async move { Ok(store.get_part(name).await?.map(|part| Part(part.into()))) };
-        let part = self.run(lane.enter().await?, read.boxed()).await?;
+        let part = tokio::select! {
+            biased;
+            part = async { self.run(lane.enter().await?, read.boxed()).await } => part?,
+            error = lane.stalled() => return Err(error),
+        };
         let part = part.filter(|part| part.0.len() as u64 == bytes);
         if part.is_some() && name.id.epoch != PROBE_EPOCH {
             self.shared.storage.context.options.metrics.read_value_bytes.inc_by(bytes);
