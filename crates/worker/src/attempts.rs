@@ -5,7 +5,8 @@
 //!                                       ▲─────────┘ `upload` in a response
 //! ```
 //!
-//! Only large values are transferred. That happens on the executor, under the attempt's lease.
+//! Only large values are transferred. That happens on the executor. A download needs the attempt's lease, but
+//! an upload outlasts it, like any other end.
 
 mod ended;
 mod running;
@@ -21,14 +22,14 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use lifecycle::Mutex;
-use proto::AttemptId;
 use proto::worker::{
     ENTRIES_MAX, RESULT_BYTES_MAX, SLOTS_MAX, SYNC_RESULTS_BYTES_MAX, SyncRequest, SyncResponse, WorkerEnd,
     WorkerOutcome, WorkerStart,
 };
+use proto::{AttemptId, TaskId};
 
 use self::ended::{Ended, declined_end, failed_end, plain_end};
-use self::running::{Lease, Limits, Mark, Running, Upload};
+use self::running::{Lease, Limits, Mark, Running, Upload, UploadLease};
 use crate::context::Shared;
 use crate::declines::Declines;
 use crate::download::Downloads;
@@ -42,8 +43,8 @@ const DETAILS_BYTES_MAX: usize = 10 * 1024;
 /// The number of times that a result is uploaded. Every change of leader can require another upload.
 const UPLOAD_ROUNDS_MAX: u32 = 8;
 
-/// The time for which a task waits after a temporary failure of a download.
-const DOWNLOAD_DELAY: Duration = Duration::from_secs(5);
+/// The time for which a task waits after a download has failed temporarily, or for an earlier upload.
+const TRANSFER_DELAY: Duration = Duration::from_secs(5);
 
 /// An attempt none of whose code is running.
 type Finished = (AttemptId, Result<Returned, Interruption>);
@@ -110,9 +111,7 @@ impl Attempts {
         // Results that wait for room in the task log must not keep the others from being sent.
         self.ends.rotate_left(request.ends.len());
         if request.slots > 0 {
-            let sizes = self.running.values().filter_map(|running| Some(running.upload?.bytes)).collect();
-            let extra = extra_slots(sizes, self.ends.iter().map(Ended::retained_bytes).sum());
-            request.slots = SLOTS_MAX.min(request.slots + extra);
+            request.slots = SLOTS_MAX.min(request.slots + self.extra_slots());
         }
         let mut due = Vec::new();
         for (attempt, running) in &mut self.running {
@@ -162,14 +161,21 @@ impl Attempts {
         }
         for attempt in response.cancel {
             if let Some(running) = self.running.get_mut(&attempt) {
-                running.stop(WorkerOutcome::Cancelled, now, Duration::MAX);
+                running.cancel(response.lost.contains(&attempt), now);
             } else if !ended.contains(&attempt) {
                 self.ends.push(Ended::declined(attempt));
             }
         }
-        if has_lease {
+        if has_lease && !response.starts.is_empty() {
+            let uploading: HashSet<TaskId> = self.uploading().map(|(attempt, _)| attempt.task).collect();
             for start in response.starts {
-                if !self.running.contains_key(&start.attempt) && !ended.contains(&start.attempt) {
+                if self.running.contains_key(&start.attempt) || ended.contains(&start.attempt) {
+                    continue;
+                }
+                if uploading.contains(&start.attempt.task) {
+                    let message = "the worker is still uploading the result of an earlier attempt";
+                    self.ends.push(Ended::unstarted(declined_end(start.attempt, TRANSFER_DELAY, message)));
+                } else {
                     self.start(start, now);
                 }
             }
@@ -195,6 +201,24 @@ impl Attempts {
         }
     }
 
+    fn uploading(&self) -> impl Iterator<Item = (AttemptId, Upload)> {
+        self.running.iter().filter_map(|(attempt, running)| Some((*attempt, running.upload?)))
+    }
+
+    fn extra_slots(&self) -> u32 {
+        let mut sizes = Vec::new();
+        let mut other_bytes = self.ends.iter().map(Ended::retained_bytes).sum();
+        for (_, upload) in self.uploading() {
+            // The leader counts no slot for a lost attempt.
+            if upload.is_lost {
+                other_bytes += upload.bytes;
+            } else {
+                sizes.push(upload.bytes);
+            }
+        }
+        extra_slots(sizes, other_bytes)
+    }
+
     fn start(&mut self, start: WorkerStart, now: Instant) {
         let attempt = start.attempt;
         let limits = Limits::of(&start, self.stop_grace);
@@ -213,7 +237,7 @@ impl Attempts {
         };
         let running = Running {
             cancelled: scope.cancelled.clone(),
-            aborter: self.execute(&shared, scope, future),
+            aborter: self.execute(attempt, shared.clone(), scope, future),
             shared,
             worker: Arc::clone(&self.lease.worker),
             limits,
@@ -226,18 +250,25 @@ impl Attempts {
         self.running.insert(attempt, running);
     }
 
-    fn execute(&self, shared: &Arc<Shared>, scope: Scope, future: BoxFuture<'static, Returned>) -> Aborter {
-        let attempt = shared.attempt;
-        let execution = self.executor.spawn(scope, shared.clone(), future);
+    fn execute(
+        &self,
+        attempt: AttemptId,
+        lease: Arc<dyn executor::Lease>,
+        scope: Scope,
+        future: BoxFuture<'static, Returned>,
+    ) -> Aborter {
+        let execution = self.executor.spawn(scope, lease, future);
         let aborter = execution.aborter();
         self.executions.push(Box::pin(async move { (attempt, execution.stopped().await) }));
         aborter
     }
 
-    /// Continues an attempt with the upload of its result, under the same lease.
+    /// Continues an attempt with the upload of its result.
     fn upload(&mut self, mut running: Running, content: Content) {
         let round = running.upload.map_or(1, |upload| upload.round + 1);
-        running.upload = Some(Upload { bytes: content.bytes(), round });
+        let is_lost = running.upload.is_some_and(|upload| upload.is_lost);
+        running.upload = Some(Upload { bytes: content.bytes(), round, is_lost });
+        running.stop.take_if(|stop| stop.outcome == WorkerOutcome::Lost);
         let uploads = self.uploads.clone();
         let shared = Arc::clone(&running.shared);
         let future = async move {
@@ -251,7 +282,8 @@ impl Attempts {
                 Err(message) => Returned::permanent(&message),
             }
         };
-        running.aborter = self.execute(&running.shared, Scope::default(), Box::pin(future));
+        let lease = Arc::new(UploadLease(Arc::clone(&running.shared)));
+        running.aborter = self.execute(running.shared.attempt, lease, Scope::default(), Box::pin(future));
         self.running.insert(running.shared.attempt, running);
     }
 
@@ -277,7 +309,7 @@ impl Attempts {
                 uploaded = Some(value);
                 WorkerEnd { result: Some(reference), ..plain_end(attempt, WorkerOutcome::Succeeded) }
             }
-            Ok(Returned::Unavailable(message)) => declined_end(attempt, DOWNLOAD_DELAY, &message),
+            Ok(Returned::Unavailable(message)) => declined_end(attempt, TRANSFER_DELAY, &message),
             Ok(Returned::Result(result)) => {
                 WorkerEnd { result, ..plain_end(attempt, WorkerOutcome::Succeeded) }
             }

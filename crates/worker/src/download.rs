@@ -1,7 +1,7 @@
 //! Replaces the references in a start with their values.
 //!
-//! **Invariant:** while the storage fails, only one attempt waits for it. The others are declined
-//! immediately, so that their slots remain available to small tasks.
+//! **Invariant:** while the storage fails, only one attempt tries it, and repeats no request. The others are
+//! declined immediately, so that their slots remain available to small tasks.
 
 use std::time::Duration;
 
@@ -68,10 +68,11 @@ impl Downloads {
         // The semaphores are never closed.
         let _turn = self.attempts.acquire().await;
         let outage = self.outage.lock().clone();
+        let retry_for = if outage.is_some() { Duration::ZERO } else { RETRY_FOR };
         let probe = outage.map(|cause| self.probe.try_acquire().map_err(|_| message(&cause)));
         let _probe = probe.transpose().map_err(DownloadError::Temporary)?;
 
-        let downloads = stream::iter(references).map(|reference| self.download(reference).boxed());
+        let downloads = stream::iter(references).map(|reference| self.download(reference, retry_for).boxed());
         let result: Result<Vec<String>, _> = downloads.buffered(VALUES_MAX).try_collect().await;
         let temporary = result.as_ref().err().filter(|error| !values::is_lost(error));
         *self.outage.lock() = temporary.map(cause_of);
@@ -87,8 +88,8 @@ impl Downloads {
         }
     }
 
-    async fn download(&self, reference: Reference) -> Result<String, CallError> {
-        let content = self.transfers.download(&reference, RETRY_FOR).await?;
+    async fn download(&self, reference: Reference, retry_for: Duration) -> Result<String, CallError> {
+        let content = self.transfers.download(&reference, retry_for).await?;
         Ok(String::from_utf8(content).map_err(|_| value::lost("is not UTF-8"))?)
     }
 }

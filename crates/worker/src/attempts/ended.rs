@@ -32,8 +32,13 @@ impl Ended {
     }
 
     /// Returns the end of an attempt that has not begun.
+    pub(super) fn unstarted(end: WorkerEnd) -> Self {
+        Self { end, retained: None }
+    }
+
+    /// Like [`unstarted`](Self::unstarted), without a cause or a delay.
     pub(super) fn declined(attempt: AttemptId) -> Self {
-        Self { end: plain_end(attempt, WorkerOutcome::Declined), retained: None }
+        Self::unstarted(plain_end(attempt, WorkerOutcome::Declined))
     }
 
     /// Returns the size of the uploaded result, in bytes.

@@ -1,5 +1,6 @@
 //! Tracks the lease, the timeouts and the reports of a running attempt.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,6 +82,23 @@ pub(super) struct Upload {
     pub(super) bytes: u64,
     /// The number of uploads of this result so far, including this one.
     pub(super) round: u32,
+    /// True if the leader may consider the attempt lost. It then cancels it, but accepts a late success.
+    pub(super) is_lost: bool,
+}
+
+/// The permission to upload a result. It never expires, because no code of the task runs.
+pub(super) struct UploadLease(pub(super) Arc<Shared>);
+
+impl executor::Lease for UploadLease {
+    fn expiry(&self, now: Instant) -> Instant {
+        now + Duration::from_secs(3_600)
+    }
+}
+
+impl fmt::Display for UploadLease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the upload of {}", self.0)
+    }
 }
 
 #[derive(Debug)]
@@ -128,6 +146,15 @@ impl Running {
         self.shared.started.get().filter(|_| self.upload.is_none()).map(|started| started.at)
     }
 
+    /// Applies the leader's cancellation, unless it only means that an uploading attempt is lost.
+    pub(super) fn cancel(&mut self, is_lost: bool, now: Instant) {
+        let has_expired = now >= *self.shared.expiry.lock();
+        match &mut self.upload {
+            Some(upload) if upload.is_lost || is_lost || has_expired => upload.is_lost = true,
+            _ => self.stop(WorkerOutcome::Cancelled, now, Duration::MAX),
+        }
+    }
+
     /// Cancels the handler. A later call retains the outcome, and can only shorten the grace period.
     pub(super) fn stop(&mut self, outcome: WorkerOutcome, now: Instant, grace_max: Duration) {
         // An upload has nothing to clean up. In a shutdown, completing it saves another attempt.
@@ -144,7 +171,7 @@ impl Running {
             self.progressed = Mark { count, at: now };
         }
         let expiry = *self.shared.expiry.lock();
-        if now + lease.margin() >= expiry {
+        if self.upload.is_none() && now + lease.margin() >= expiry {
             self.stop(WorkerOutcome::Lost, now, Duration::MAX);
         } else if let Some(start) = self.handler_start() {
             let progressed_at = self.progressed.at.max(start);

@@ -134,6 +134,13 @@ async fn only_one_attempt_waits_for_a_failing_storage() {
     assert_eq!((end.outcome, end.retry_after_ms), (WorkerOutcome::Declined, Some(5_000)));
     assert_eq!(message(&end), "cannot download the arguments: the storage is unavailable");
 
+    let begun = Instant::now();
+    for task in 20..25 {
+        leader.assign(vec![measuring(task, &payload, &[])]).await;
+        assert_eq!(leader.end(task, true).await.outcome, WorkerOutcome::Declined);
+    }
+    assert!(begun.elapsed() < Duration::from_secs(3), "a known outage is not retried");
+
     leader.storage.set(Health::Hanging);
     leader.assign((2..12).map(|task| measuring(task, &payload, &[])).collect()).await;
     let (request, reply) = leader.until(|request| request.ends.len() == 9).await;
@@ -223,14 +230,26 @@ async fn a_cancellation_ends_transfers_without_a_grace_period() {
 }
 
 #[tokio::test]
-async fn an_expiring_lease_and_a_shutdown_end_an_upload() {
+async fn an_upload_outlasts_the_lease_but_not_a_shutdown() {
     let mut leader = Leader::new();
     leader.storage.set(Health::Hanging);
     leader.assign(vec![start(1, Some(LARGE))]).await;
     leader.transferring(1).await;
-    leader.respond(SyncResponse { lease_ms: 1, ..leader.renewal() }).await;
-    assert_eq!(leader.end(1, true).await.outcome, WorkerOutcome::Lost);
+    leader.respond(SyncResponse { lease_ms: 0, ..leader.renewal() }).await;
+    leader.transferring(1).await;
+    let mut repeated = start(1, Some(1));
+    repeated.attempt.number = 2;
+    leader
+        .respond(SyncResponse { cancel: vec![attempt(1)], starts: vec![repeated], ..leader.renewal() })
+        .await;
+    let (request, reply) = leader.until(|request| !request.ends.is_empty()).await;
+    let end = &request.ends[0];
+    assert_eq!((end.attempt.number, end.outcome, request.slots), (2, WorkerOutcome::Declined, 64));
+    let _ = reply.send(SyncResponse { acknowledged: vec![end.attempt], ..leader.renewal() });
+    leader.storage.set(Health::Working);
+    assert_eq!(leader.end(1, true).await.outcome, WorkerOutcome::Succeeded);
 
+    leader.storage.set(Health::Hanging);
     leader.assign(vec![start(2, Some(LARGE))]).await;
     leader.transferring(2).await;
     let shutdown =
