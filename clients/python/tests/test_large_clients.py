@@ -92,6 +92,15 @@ def test_a_cluster_without_storage_receives_no_task(node: Node, fault: Reply, hi
     assert (node.submissions, len(node.uploads)) == ([], 1)
 
 
+def test_a_value_that_exceeds_the_storage_names_only_that_limit(node: Node) -> None:
+    detail = "the value is too large for the storage (9 bytes, maximum 8): raise archive.values_bytes"
+    node.upload_faults.append((400, {"detail": detail}))
+    with pytest.raises(ValueError, match="cannot upload the payload of papers") as raised:
+        task_at(node.url).submit(LARGE)
+    assert detail in str(raised.value)
+    assert "archive.url" not in str(raised.value)
+
+
 def test_an_upload_tries_other_nodes_and_then_reports_the_outage(node: Node) -> None:
     with running_node() as broken:
         broken.upload_faults += [OUTAGE] * 100

@@ -313,7 +313,7 @@ export class Flow {
       return document;
     throw new OverLimit(
       `the payload of the step ${name} exceeds the limit of ${OLD_STEP_PAYLOAD_BYTES_MAX} bytes: ` +
-        `pass a reference, or ${UPGRADE_HINT}`,
+        `pass the data's location, or ${UPGRADE_HINT}`,
     );
   }
 

@@ -24,7 +24,7 @@ export class TooLarge extends OverLimit {
   constructor(
     name: string,
     bytesMax: number,
-    hint = "store large data elsewhere and pass a reference",
+    hint = "store large data elsewhere and pass its location",
     options?: ErrorOptions,
   ) {
     super(`${name} exceeds the limit of ${bytesMax} bytes: ${hint}`, options);

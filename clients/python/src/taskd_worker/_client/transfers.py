@@ -80,6 +80,9 @@ def describe_unsupported(subject: str, size: int, error: RequestError) -> str:
         hint = "a proxy rejected the upload with status 413: raise its limit for request bodies to 32 MiB"
     elif "archive.url" in str(error):
         hint = _json.STORAGE_HINT
+    elif error.status == 400:
+        # The cluster has storage, and the response names the limit that applies.
+        return f"cannot upload {subject}: {error}"
     else:
         hint = f"{_json.STORAGE_HINT} ({error})"
     return _json.describe_excess(subject, size, _json.INLINE_BYTES_MAX, hint)

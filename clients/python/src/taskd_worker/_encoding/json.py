@@ -10,7 +10,7 @@ from typing import Any
 VALUE_BYTES_MAX = 32 * 1024 * 1024
 INLINE_BYTES_MAX = 256 * 1024
 
-SIZE_HINT = "store the data elsewhere and pass a reference"
+SIZE_HINT = "store the data elsewhere and pass its location"
 STORAGE_HINT = "larger values require shared storage: set archive.url on every node"
 
 # Well below Python's recursion limit. It also stops circular references.
