@@ -132,7 +132,8 @@ export class Transfers {
         previous = error;
         if (repeatsNode) continue;
         this.#current = index = (index + 1) % length;
-        const pauseMs = ++failures < length ? 0 : backoffMs(failures, 25, 1000);
+        // A worker's download has no timeout, and a pause would occupy its slot.
+        const pauseMs = ++failures < length || timeoutMs === 0 ? 0 : backoffMs(failures, 25, 1000);
         if (failures > length && performance.now() + pauseMs >= deadline) throw error;
         await sleep(pauseMs, undefined, { signal }).catch(() => signal?.throwIfAborted());
       }
