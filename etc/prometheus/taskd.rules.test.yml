@@ -536,7 +536,8 @@ tests:
   - {series: 'taskd_values_limit_bytes{job="taskd",instance="n1"}', values: '100x26'}
   - {series: 'taskd_values_rejected_uploads{job="second",instance="n1"}', values: '0+1x15 15x10'}
   - {series: 'taskd_values_rejected_uploads{job="third",instance="n1"}', values: '0 9x25'}
-  - {series: 'taskd_values_missing{job="taskd",instance="n1"}', values: '0x5 2x10 0x10'}
+  - {series: 'taskd_values_missing{job="taskd",instance="n1"}', values: '0x5 2x21'}
+  - {series: 'taskd_values_missing_needed{job="taskd",instance="n1"}', values: '0x5 2x10 0x10'}
   - {series: 'taskd_archive_unshared{job="taskd",instance="n2"}', values: '1x15 0x10'}
   alert_rule_test:
   - {eval_time: 4m, alertname: TaskdValuesSpace, exp_alerts: []}
@@ -561,7 +562,7 @@ tests:
     - exp_labels: {job: taskd, instance: n1, severity: critical}
       exp_annotations:
         summary: The storage of cluster taskd lacks large values
-        description: The tasks that need them fail. taskd archive check lists these tasks.
+        description: Unfinished tasks need them. taskd archive check lists these tasks.
         runbook: docs/guides/monitoring.md#taskdvaluesmissing
   - eval_time: 14m
     alertname: TaskdArchiveUnshared

@@ -280,12 +280,12 @@ groups:
       runbook: docs/guides/monitoring.md#taskdvaluesspace
 
   - alert: TaskdValuesMissing
-    expr: taskd_values_missing > 0
+    expr: taskd_values_missing_needed > 0
     for: 2m
     labels: {severity: critical}
     annotations:
       summary: The storage of cluster {{ $labels.job }} lacks large values
-      description: The tasks that need them fail. taskd archive check lists these tasks.
+      description: Unfinished tasks need them. taskd archive check lists these tasks.
       runbook: docs/guides/monitoring.md#taskdvaluesmissing
 
   - alert: TaskdVipNotOnOne

@@ -27,7 +27,7 @@ use crate::layout::ValueFile;
 pub(super) const PROBE_EPOCH: Epoch = Epoch(u64::MAX);
 
 /// The time for which writes rely on a successful check.
-const SUCCESS_AGE_MAX: Duration = Duration::from_secs(30);
+const SUCCESS_AGE_MAX: Duration = Duration::from_secs(3);
 /// The intervals of the checks that no caller requests, after a success and after a failure.
 const INTERVAL: Duration = Duration::from_secs(3_600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -42,6 +42,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) struct Sharing {
     verdict: Latest<Verdict>,
     is_unshared: AtomicBool,
+    /// Whether a write was admitted since the last check began. Another check then follows, which detects a
+    /// change of the storage in between.
+    has_written: AtomicBool,
 }
 
 #[derive(Clone, Debug)]
@@ -52,7 +55,11 @@ struct Verdict {
 
 impl Sharing {
     pub(super) fn new() -> Self {
-        Self { verdict: Latest::new(), is_unshared: AtomicBool::new(false) }
+        Self {
+            verdict: Latest::new(),
+            is_unshared: AtomicBool::new(false),
+            has_written: AtomicBool::new(false),
+        }
     }
 
     /// Returns `true` if the last conclusive check has shown that the witnesses use other storage.
@@ -63,11 +70,11 @@ impl Sharing {
     /// Fails unless a recent check with the current witnesses has succeeded, or a new one does.
     pub(super) async fn require(&self, storage: &Storage) -> Result<(), ApiError> {
         match self.verdict.within(SUCCESS_AGE_MAX) {
-            Some(Verdict { witnesses, result: Ok(()) }) if witnesses == storage.sources().witnesses() => {
-                Ok(())
-            }
-            _ => self.confirm().await,
+            Some(Verdict { witnesses, result: Ok(()) }) if witnesses == storage.sources().witnesses() => {}
+            _ => self.confirm().await?,
         }
+        self.has_written.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Fails unless a new check succeeds.
@@ -82,11 +89,13 @@ impl Sharing {
     pub(super) async fn run(&self, storage: &Storage, lane: &Lane) {
         loop {
             let witnesses = storage.sources().witnesses();
-            let is_current = self.verdict.within(INTERVAL).is_some_and(|last| {
+            let age_max = if self.has_written.load(Ordering::Relaxed) { SUCCESS_AGE_MAX } else { INTERVAL };
+            let is_current = self.verdict.within(age_max).is_some_and(|last| {
                 let is_recent = last.result.is_ok() || self.verdict.within(RETRY_INTERVAL).is_some();
                 is_recent && last.witnesses == witnesses
             });
             if self.verdict.is_requested() || (!is_current && storage.verified().is_some()) {
+                self.has_written.store(false, Ordering::Relaxed);
                 let round = self.verdict.begin();
                 let result = self.check(storage, lane, witnesses.as_ref()).await;
                 self.verdict.publish(round, Verdict { witnesses, result });
@@ -116,6 +125,7 @@ impl Sharing {
         let Err(errors) = result else {
             if self.is_unshared.swap(false, Ordering::Relaxed) {
                 tracing::info!("the archive's storage is shared again");
+                storage.note_repair();
             }
             return Ok(());
         };

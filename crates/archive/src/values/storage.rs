@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
@@ -10,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::sources::ValueSources;
 use crate::context::Context;
 use crate::health::Activity;
+use crate::identity::without_adoption;
 use crate::lineage::Lineage;
 use crate::store::{Error, Store};
 
@@ -21,11 +23,22 @@ pub(super) struct Storage {
     pub(super) context: Arc<Context>,
     /// A store with its own connections and threads, so that transfers do not delay archiving.
     pub(super) store: Store,
+    repairs: AtomicU64,
 }
 
 impl Storage {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        Self { store: Store::new(&context.options.location), context }
+        Self { store: Store::new(&context.options.location), context, repairs: AtomicU64::new(0) }
+    }
+
+    /// Records that the storage is shared again. It may then have other files than at the last listing.
+    pub(super) fn note_repair(&self) {
+        self.repairs.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of [repairs](Self::note_repair).
+    pub(super) fn repairs(&self) -> u64 {
+        self.repairs.load(Ordering::Relaxed)
     }
 
     pub(super) fn sources(&self) -> &dyn ValueSources {
@@ -52,7 +65,7 @@ impl Storage {
                 return Ok(lineage);
             }
             if let Some(error) = self.context.health.error(Activity::Manifest) {
-                return Err(unavailable(error));
+                return Err(unavailable(without_adoption(&error)));
             }
             if Instant::now() >= deadline {
                 return Err(unavailable(

@@ -24,6 +24,8 @@ use crate::store::{Error, Store};
 
 /// The interval of the listings. It is also the age at which a temporary file or a probe is stale.
 const INVENTORY_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The interval of the listings while unfinished tasks lack values, so that restored files are found soon.
+const MISSING_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum time for which a caller waits for a listing.
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The intervals of the sweeps, with and without values.
@@ -52,13 +54,14 @@ struct Scope {
     archive_id: String,
     readable: Vec<ClusterId>,
     owned: Vec<ClusterId>,
+    repairs: u64,
 }
 
 impl Scope {
-    fn new(epoch: Epoch, lineage: Lineage) -> Self {
+    fn new(epoch: Epoch, lineage: Lineage, repairs: u64) -> Self {
         let readable = lineage.readable();
         let owned = lineage.owned();
-        Self { epoch, cluster: lineage.cluster, archive_id: lineage.id, readable, owned }
+        Self { epoch, cluster: lineage.cluster, archive_id: lineage.id, readable, owned, repairs }
     }
 
     /// Returns `true` if the leader of this term may release or delete the value.
@@ -96,9 +99,11 @@ impl Sweeper {
         let mut sweep_at = Instant::now();
         loop {
             if let Some((term, lineage)) = storage.sources().term().zip(storage.verified()) {
-                let scope = Scope::new(term.epoch(), lineage);
+                let scope = Scope::new(term.epoch(), lineage, storage.repairs());
+                let is_lacking = self.status(storage).is_some_and(|status| status.missing_needed > 0);
+                let interval = if is_lacking { MISSING_INTERVAL } else { INVENTORY_INTERVAL };
                 let is_listed = listed.as_ref() == Some(&scope)
-                    && matches!(self.inventory.within(INVENTORY_INTERVAL), Some(Ok(())))
+                    && matches!(self.inventory.within(interval), Some(Ok(())))
                     && !self.inventory.is_requested();
                 if !is_listed || Instant::now() >= sweep_at {
                     let passed = self.pass(storage, &*term, &scope, is_listed).await;
@@ -116,6 +121,10 @@ impl Sweeper {
                 health.dismiss(Activity::Values);
                 let error = ApiError::new(ApiErrorKind::NoLeader, "this node is not the leader");
                 self.inventory.publish(self.inventory.begin(), Err(error));
+                if let Some(term) = storage.sources().term() {
+                    // The status shows whether tasks need the unavailable storage. The next round tries again.
+                    let _ = self.refresh(&*term).await;
+                }
                 sweep_at = Instant::now() + POLL_INTERVAL;
             }
             tokio::select! {

@@ -176,6 +176,26 @@ async fn parts_are_checked_and_never_overwritten() {
 }
 
 #[tokio::test]
+async fn a_hanging_read_releases_its_caller() {
+    let node = Node::start(Fixture::new());
+    let value = reference(CLUSTER, 1);
+    node.write(&value, 0, b"a").await.unwrap();
+    // Opening a FIFO blocks until it has a writer.
+    let path = node.path(value.id, Role::Part(0));
+    fs::remove_file(&path).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+    let first = node.values().read(&value, 0).await;
+    let second = node.values().read(&value, 0).now_or_never();
+    drop(fs::File::options().read(true).write(true).open(&path).unwrap());
+    for error in [first.unwrap_err(), second.unwrap().unwrap_err()] {
+        assert!(
+            error.kind == ApiErrorKind::Unknown && error.message.contains("has not responded"),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn an_unmounted_volume_loses_no_value_and_errors_name_none() {
     let node = Node::start(Fixture::new());
     let value = reference(CLUSTER, 1);
@@ -295,4 +315,36 @@ async fn stale_temporary_files_probes_and_empty_shards_are_removed() {
     until("the stale files are removed", || !stale.iter().any(|path| path.exists())).await;
     assert!(kept.iter().all(|path| path.exists()));
     assert_eq!(node.fake.state().inventory.as_ref().unwrap().values, []);
+}
+
+#[tokio::test]
+async fn a_replaced_mount_is_detected_after_a_write_and_its_repair_causes_a_listing() {
+    let leader = Node::start(Fixture::new());
+    leader.values().check_writable().await.unwrap();
+    let copy = leader.follower(None);
+    let sharing = leader.follower(Some(&leader.fixture.root));
+    leader.fake.state().witnesses = vec![Some(sharing.values().clone())];
+    leader.write(&reference(CLUSTER, 1), 0, b"a").await.unwrap();
+    // The witness keeps its name and address.
+    leader.fake.state().witnesses = vec![Some(copy.values().clone())];
+    until("the copy is detected", || leader.handle.status().is_unshared).await;
+
+    leader.fake.state().inventory = None;
+    leader.fake.state().witnesses = vec![Some(sharing.values().clone())];
+    leader.values().check_writable().await.unwrap();
+    until("the storage is listed again", || leader.fake.state().inventory.is_some()).await;
+}
+
+#[tokio::test]
+async fn only_operators_are_advised_to_abandon_an_unmounted_archive() {
+    let first = Node::start(Fixture::new());
+    first.values().check_writable().await.unwrap();
+    let Node { _archive: archive, fixture, .. } = first;
+    drop(archive);
+    fs::rename(&fixture.root, fixture.root.with_extension("away")).unwrap();
+    fs::create_dir(&fixture.root).unwrap();
+    let node = Node::start(fixture);
+    let error = node.values().check_writable().await.unwrap_err();
+    assert!(error.message.ends_with("mount its volume"), "{error}");
+    assert!(node.handle.status().error.unwrap().contains("without its history and its large values"));
 }

@@ -12,9 +12,10 @@ impl Core {
     pub(crate) fn upload_value(
         &mut self,
         now: Now,
-        step: UploadStep,
+        mut step: UploadStep,
         random: u128,
     ) -> Result<Upload, ApiError> {
+        self.engine.verify_uploader(&mut step);
         let level = self.engine.require(Feature::LargeValues);
         let (values, db) = self.engine.large_values(now)?;
         level?;
@@ -24,7 +25,7 @@ impl Core {
     /// Returns the space that large values occupy, or `None` if the cluster cannot store any.
     pub(crate) fn values_status(&mut self, now: Now) -> Option<ValuesStatus> {
         let is_supported = self.engine.has_feature(Feature::LargeValues);
-        let (values, _) = self.engine.large_values(now).ok()?;
-        is_supported.then(|| values.status())
+        let (values, db) = self.engine.large_values(now).ok()?;
+        is_supported.then(|| values.survey(now, db))
     }
 }

@@ -107,6 +107,14 @@ impl Core {
                 "cancellation requested; waiting for worker {worker} to stop attempt {number}"
             ));
         }
+        let attempt = proto::AttemptId { task: task.id(), number };
+        if self.engine.workers().get(worker).is_some_and(|it| it.transferring.contains(&attempt)) {
+            let reason = format!(
+                "attempt {number} is transferring a large value on worker {worker}; an upload waits for up to \
+                 an hour while the storage is full or unavailable"
+            );
+            return Explanation::new(reason, proto::hint::Hint::ClusterStatus);
+        }
         let verb = if open.sent == Sent::Accepted { "is running on" } else { "was sent to" };
         Explanation::without_hint(format!("attempt {number} {verb} worker {worker}"))
     }

@@ -120,6 +120,11 @@ pub fn last_end(task: &Task) -> String {
     latest_end(task).map_or_else(|| "unknown".to_owned(), ToString::to_string)
 }
 
+/// Returns true if the latest attempt has failed because a large value is missing or corrupt.
+pub fn lacks_value(task: &Task) -> bool {
+    proto::value::reports_loss(&last_end(task))
+}
+
 fn latest_end(task: &Task) -> Option<&AttemptEnd> {
     task.attempts.iter().rev().find_map(|attempt| attempt.end.as_ref())
 }

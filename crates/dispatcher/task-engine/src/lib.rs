@@ -102,8 +102,8 @@ pub use self::dependencies::cancelled::with_cancelled_dependents;
 pub use self::dependencies::{failed_task_of, restorable_dependency, root_cause, unmet_dependency};
 pub use self::dependency_order::dependencies_first;
 pub use self::describe::{
-    Explanation, attribution, bounded, by_clause, cause_of, label, last_end, leftovers_clause, span,
-    why_finished,
+    Explanation, attribution, bounded, by_clause, cause_of, label, lacks_value, last_end, leftovers_clause,
+    span, why_finished,
 };
 pub use self::effect::Effect;
 pub use self::engine::Engine;

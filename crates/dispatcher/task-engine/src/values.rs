@@ -15,6 +15,7 @@
 //! the state that it was computed from has committed.
 
 mod catalog;
+mod demand;
 pub(crate) mod ends;
 mod inventory;
 mod space;
@@ -36,6 +37,7 @@ use proto::{AttemptId, FencingToken, TaskId};
 use task_store::{Account, Database, PurgeTargets};
 
 use self::catalog::Catalog;
+use self::demand::Demand;
 use self::inventory::Listings;
 use self::space::{Purpose, Space, Usage};
 use self::uploads::Uploads;
@@ -57,6 +59,7 @@ pub struct Values {
     catalog: Catalog,
     listings: Listings,
     space: Space,
+    demand: Demand,
     /// The number of uploads that were rejected for lack of space.
     rejections: u64,
     failpoints: Failpoints,
@@ -71,6 +74,7 @@ impl Values {
             catalog: Catalog::default(),
             listings: Listings::default(),
             space: Space::new(limits.bytes_max),
+            demand: Demand::default(),
             rejections: 0,
             failpoints: settings.failpoints.clone(),
         }
@@ -185,6 +189,17 @@ impl Values {
         }
     }
 
+    /// Like [`status`](Self::status), and also reports what unfinished tasks need. With thousands of tasks,
+    /// that part follows a change only after several calls.
+    pub fn survey(&mut self, now: Now, db: &Database) -> ValuesStatus {
+        self.demand.advance(db, self.catalog.missing());
+        let mut status = self.status();
+        status.is_in_use = self.demand.has_any();
+        status.missing_needed = self.demand.missing().min(status.missing);
+        status.freed_in_ms = self.catalog.next_grace_end().map(|at| proto::millis(at.since(now.at)));
+        status
+    }
+
     /// Returns the space that values occupy.
     pub fn status(&self) -> ValuesStatus {
         let (usage, mut status) = (self.usage(), ValuesStatus::default());
@@ -192,6 +207,9 @@ impl Values {
         status.bytes = usage.total().bytes;
         status.needed_bytes = usage.needed.bytes;
         status.bytes_max = self.space.bytes_max();
+        status.disk_bytes_max = self.space.disk_bytes_max();
+        status.recent_bytes = usage.recent.bytes;
+        status.is_full = self.space.is_full(usage);
         status.missing = self.catalog.missing().len() as u64;
         status.rejected_uploads = self.rejections;
         status

@@ -10,7 +10,8 @@ pub enum InvalidSpec {
     /// The payload is larger than [`PAYLOAD_BYTES_MAX`].
     #[error(
         "payload is too large ({bytes} bytes, maximum {PAYLOAD_BYTES_MAX}): put the data on shared \
-         storage and pass its path"
+         storage and pass its path or, for a worker task, upload it with POST /v1/values or an SDK of release \
+         0.7 or later"
     )]
     PayloadTooLarge {
         /// The size of the payload, in bytes.

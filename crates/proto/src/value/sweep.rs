@@ -50,8 +50,20 @@ pub struct ValuesStatus {
     pub needed_bytes: u64,
     /// The value of `archive.values_bytes`, which limits `bytes`.
     pub bytes_max: u64,
+    /// The lower limit that the free space of the storage's disk sets. Not set if `bytes_max` is the limit.
+    pub disk_bytes_max: Option<u64>,
+    /// The part of `bytes` that no task needs, but that remains for 10 minutes so that downloads can finish.
+    pub recent_bytes: u64,
+    /// The time until the first of the `recent_bytes` can be freed, in milliseconds.
+    pub freed_in_ms: Option<u64>,
+    /// Whether there is no space for a submission's value, or for an upload that was recently rejected.
+    pub is_full: bool,
+    /// Whether unfinished tasks need values: their own, their inputs, or the results of their steps.
+    pub is_in_use: bool,
     /// The number of values that retained tasks name, but that the storage lacks.
     pub missing: u64,
+    /// The part of `missing` that unfinished tasks need.
+    pub missing_needed: u64,
     /// The number of uploads that the current leader has rejected for lack of space.
     pub rejected_uploads: u64,
 }

@@ -100,8 +100,19 @@ fn values(status: &ValuesStatus) -> String {
         bytes(status.bytes_max),
         bytes(status.needed_bytes)
     );
+    if let Some(limit) = status.disk_bytes_max {
+        text.push_str(&format!("; the disk limits them to {}", bytes(limit)));
+    }
+    if let Some(ms) = status.freed_in_ms {
+        let first = text::span(std::time::Duration::from_millis(ms));
+        text.push_str(&format!("; {} can be freed, beginning in {first}", bytes(status.recent_bytes)));
+    }
     if status.missing > 0 {
-        text.push_str(&format!("; {} missing", text::count(status.missing)));
+        let needed = text::count(status.missing_needed);
+        text.push_str(&format!(
+            "; {} missing, {needed} of them for unfinished tasks",
+            text::count(status.missing)
+        ));
     }
     if status.rejected_uploads > 0 {
         text.push_str(&format!(
@@ -119,7 +130,8 @@ pub(super) fn summary(archive: &ArchiveStatus) -> String {
         text.push_str(&format!(" ({} on disk)", bytes(total)));
     }
     if let Some(values) = archive.values.as_ref().filter(|values| values.count > 0) {
-        text.push_str(&format!(", large values in {} of {}", bytes(values.bytes), bytes(values.bytes_max)));
+        let limit = bytes(values.disk_bytes_max.unwrap_or(values.bytes_max));
+        text.push_str(&format!(", large values in {} of {limit}", bytes(values.bytes)));
     }
     if archive.backlog_tasks > 0 {
         text.push_str(&format!(", {} in the backlog", output::tasks(archive.backlog_tasks)));
@@ -153,6 +165,9 @@ fn describe(archive: &ArchiveStatus) -> String {
             format!("indexing, {} left", counted(archive.unindexed_files, "file"))
         }
         (None, _) if !archive.corrupt_files.is_empty() => "damaged: corrupt files are skipped".to_owned(),
+        (None, _) if archive.values.as_ref().is_some_and(|values| values.is_full) => {
+            "no space for large values".to_owned()
+        }
         (None, _) => "ok".to_owned(),
     };
     let mut rows = vec![("url", archive.url.clone()), ("state", state), ("size", size(archive))];

@@ -21,6 +21,9 @@ use crate::values;
 /// The duration from which a failure degrades the cluster. It is longer than a restart of a storage server.
 const FAILING_MAX: Duration = Duration::from_secs(60);
 
+/// Like [`FAILING_MAX`], for a failure on the leader while unfinished tasks need large values.
+const STALLING_MAX: Duration = Duration::from_secs(5);
+
 /// The age up to which a gap degrades the cluster. Nothing can repair a gap, so the finding has to expire.
 const GAP_FINDING_AGE: Duration = Duration::from_hours(1);
 
@@ -33,6 +36,9 @@ const CORRUPT_FILES_MAX: usize = 20;
 const SHARE: &str =
     "set archive.url on every node to the same S3 bucket or shared directory, and restart taskd";
 
+const REMOUNT: &str = "mount the shared volume or correct archive.url, and merge any new files of large values \
+                       from the stray copy into the archive";
+
 /// Returns the archive's state for the cluster status: the leader's figures, and the problems of all members that have responded.
 pub(crate) fn summary(input: &StatusInput) -> Option<ArchiveStatus> {
     let mut summary = reported(input).or_else(|| Some(configured(input).next()?.1))?.clone();
@@ -42,8 +48,9 @@ pub(crate) fn summary(input: &StatusInput) -> Option<ArchiveStatus> {
     }
     let is_enabled = Feature::Archive.is_available_at(input.level);
     let different = difference(input).filter(|_| is_enabled).map(|(_, finding)| finding);
-    if let Some(Finding { message, .. }) = different.or_else(|| unshared(input)) {
-        (summary.error, summary.failing_since_ms) = (Some(format!("{message}; {SHARE}")), None);
+    if let Some(Finding { message, hint }) = different.or_else(|| unshared(input)) {
+        let hint = hint.map(|hint| format!("; {}", hint.message)).unwrap_or_default();
+        (summary.error, summary.failing_since_ms) = (Some(message + &hint), None);
     } else if let Some((_, first)) = first_failing(input) {
         summary.error = first.error.as_ref().map(|error| format!("on {}: {error}", failing_names(input)));
         summary.failing_since_ms = first.failing_since_ms;
@@ -83,7 +90,7 @@ fn examine(input: &StatusInput) -> Vec<(bool, Finding)> {
         found.extend(gap(input, archive));
         found.extend(slowness(archive).into_iter().chain(predecessor(archive)).map(|note| (false, note)));
         found.extend(archive.values.iter().flat_map(values::findings).map(|finding| (true, finding)));
-        found.extend(archive.values.iter().filter_map(values::notes).map(|note| (false, note)));
+        found.extend(archive.values.iter().flat_map(values::notes).map(|note| (false, note)));
     }
     found
 }
@@ -92,8 +99,9 @@ fn configured(input: &StatusInput) -> impl Iterator<Item = (&NodeId, &ArchiveSta
     input.archives.iter().filter_map(|(node, archive)| Some((node, archive.as_ref()?)))
 }
 
+/// Returns the members whose storage fails. An error without a time is the [`summary`] of another finding.
 fn failing(input: &StatusInput) -> impl Iterator<Item = (&NodeId, &ArchiveStatus)> {
-    configured(input).filter(|(_, archive)| archive.error.is_some())
+    configured(input).filter(|(_, archive)| archive.error.is_some() && archive.failing_since_ms.is_some())
 }
 
 fn failing_names(input: &StatusInput) -> String {
@@ -132,12 +140,19 @@ fn failure(input: &StatusInput) -> Option<(bool, Finding)> {
     );
     let backlog = reported(input).filter(|archive| archive.error.is_some() && archive.backlog_tasks > 0);
     message.extend(backlog.map(|archive| format!("; {}", describe_backlog(archive))));
+    let is_stalling = reported(input).is_some_and(|archive| {
+        archive.failing_since_ms.is_some() && archive.values.as_ref().is_some_and(|values| values.is_in_use)
+    });
+    if is_stalling {
+        message.push_str("; tasks with large values wait for the storage");
+    }
     let hint = format!(
         "check the storage at {} and the [archive] settings on {node}; archiving resumes automatically",
         first.url
     );
     // The other members cannot open a new archive until a leader has created it.
-    let is_lasting = duration >= FAILING_MAX && reported(input).is_some();
+    let is_lasting =
+        duration >= if is_stalling { STALLING_MAX } else { FAILING_MAX } && reported(input).is_some();
     Some((is_lasting || backlog.is_some_and(is_half_full), Finding::new(message, hint)))
 }
 
@@ -200,7 +215,7 @@ fn unshared(input: &StatusInput) -> Option<Finding> {
     } else {
         return None;
     };
-    Some(Finding::new(message, SHARE))
+    Some(Finding::new(message, REMOUNT))
 }
 
 fn corruption(input: &StatusInput) -> Option<Finding> {

@@ -73,4 +73,4 @@ pub use phrases::server_state;
 pub use stalls::STARVED_COMPONENT;
 pub use suggestion::is_plain;
 pub use summary::{complete, why_no_leader};
-pub use values::are_values_nearly_full;
+pub use values::{ValuesShortage, values_shortage};

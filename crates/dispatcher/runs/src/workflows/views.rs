@@ -10,7 +10,7 @@ use proto::message::{SUSPENDED, is_suspended};
 use proto::progress::Progress;
 use proto::task::{Condition, TaskState};
 use proto::workflow::WorkflowView;
-use task_engine::{Engine, Explanation, Now, last_end};
+use task_engine::{Engine, Explanation, Now, lacks_value, last_end};
 use task_store::Task;
 
 use super::ending::{Ending, ending, failed_step};
@@ -59,8 +59,14 @@ const fn is_declined(decider: &Task) -> bool {
 
 fn suspension(decider: &Task) -> String {
     let attempts = text::plural(decider.wasted_attempts() as usize, "attempt");
+    let cause = if lacks_value(decider) {
+        ", because a large value is missing or corrupt; it continues automatically once the archive's files \
+         are restored"
+    } else {
+        ""
+    };
     format!(
-        "the workflow is suspended after {attempts} to decide its next step; last result: {}",
+        "the workflow is suspended after {attempts} to decide its next step{cause}; last result: {}",
         last_end(decider)
     )
 }
@@ -77,6 +83,8 @@ pub(crate) fn why(
     if let Some(decider) = suspending(&history) {
         let hint = if is_declined(decider) {
             Hint::UpgradeWorkers(decider.id())
+        } else if lacks_value(decider) {
+            Hint::ClusterStatus
         } else {
             Hint::FixWorkflow(decider.id())
         };
@@ -158,8 +166,16 @@ pub fn workflow_problems(runs: &Runs, engine: &Engine) -> impl Iterator<Item = F
     let suspended = engine.db().suspended_workflows().take(KINDS_MAX).filter_map(|(kind, count, decider)| {
         let subject = if count == 1 { "workflow" } else { "workflows" };
         let verb = if count == 1 { "is suspended because its" } else { "are suspended because their" };
-        let cause = if is_declined(decider) { "workers decline the next decision" } else { "code fails" };
-        let hint = format!("see taskd task why {}", decider.step_of()?.run);
+        let why = format!("see taskd task why {}", decider.step_of()?.run);
+        let (cause, hint) = if is_declined(decider) {
+            ("workers decline the next decision", why)
+        } else if lacks_value(decider) {
+            let hint = "restore the archive's files, after which workflows continue automatically; see taskd \
+                        archive check";
+            ("large values are missing or corrupt", hint.to_owned())
+        } else {
+            ("code fails", why)
+        };
         Some(finding(format!("{count} {subject} of kind {kind:?} {verb} {cause}"), Some(hint), None))
     });
     let oversized = runs.workflows.lanes.heads().filter_map(|(lane, (_, id))| {

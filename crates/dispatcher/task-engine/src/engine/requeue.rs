@@ -48,10 +48,18 @@ impl Engine {
     pub fn check_retry(&self, task: &Task, unmet: Unmet) -> Result<(), ApiError> {
         let (id, state) = (task.id(), task.state());
         if state == TaskState::Running && self.db.is_suspended(id) {
-            let message = format!(
-                "workflow {id} is suspended, and continues once its workers have corrected code; see taskd task \
-                 why {id}. To run a recorded step again, use taskd task retry --force --from STEP {id}"
-            );
+            let mut steps = self.db.unfinished_steps(id).filter_map(|step| self.db.get(step));
+            let message = if steps.any(|step| step.suspends_workflow() && crate::lacks_value(step)) {
+                format!(
+                    "workflow {id} is suspended because a large value is missing or corrupt, and continues \
+                     automatically once the archive's files are restored; see taskd archive check"
+                )
+            } else {
+                format!(
+                    "workflow {id} is suspended, and continues once its workers have corrected code; see taskd \
+                     task why {id}. To run a recorded step again, use taskd task retry --force --from STEP {id}"
+                )
+            };
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
         Self::check_not_a_step(task)?;

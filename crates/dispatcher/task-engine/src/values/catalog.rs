@@ -70,6 +70,11 @@ impl Catalog {
         &self.missing
     }
 
+    /// Returns the time at which the next grace period ends.
+    pub(super) fn next_grace_end(&self) -> Option<Instant> {
+        self.recent.first().map(|(until, _)| *until)
+    }
+
     pub(super) fn contains(&self, id: ValueId) -> bool {
         self.values.contains_key(&id)
     }

@@ -63,21 +63,44 @@ struct Shortage {
     needs_purge: bool,
 }
 
+/// The latest upload for which there was no space.
+#[derive(Clone, Copy, Debug)]
+struct Rejection {
+    /// The time until which it is reported.
+    until: Instant,
+    purpose: Purpose,
+    bytes: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct Space {
     bytes_max: u64,
     /// The bytes that values could occupy on the storage's disk, if that is known.
     capacity_bytes: Option<u64>,
     shortage: Option<Shortage>,
+    rejection: Option<Rejection>,
 }
 
 impl Space {
     pub(super) const fn new(bytes_max: u64) -> Self {
-        Self { bytes_max, capacity_bytes: None, shortage: None }
+        Self { bytes_max, capacity_bytes: None, shortage: None, rejection: None }
     }
 
     pub(super) const fn bytes_max(&self) -> u64 {
         self.bytes_max
+    }
+
+    /// Returns the capacity of the disk, if that is below the configured limit.
+    pub(super) fn disk_bytes_max(&self) -> Option<u64> {
+        self.capacity_bytes.filter(|bytes| *bytes < self.bytes_max)
+    }
+
+    /// Returns true if no submission fits, or if the latest rejected upload still does not.
+    pub(super) fn is_full(&self, usage: Usage) -> bool {
+        let lacks = |purpose, bytes| {
+            (usage.needed + usage.recent + Volume::one(bytes)).exceeds(ceiling(self.limit(), purpose))
+        };
+        lacks(Purpose::Submission, 1) || self.rejection.is_some_and(|it| lacks(it.purpose, it.bytes))
     }
 
     pub(super) const fn set_capacity(&mut self, bytes: Option<u64>) {
@@ -86,6 +109,7 @@ impl Space {
 
     pub(super) fn expire_shortage(&mut self, now: Instant) {
         self.shortage.take_if(|shortage| shortage.until <= now);
+        self.rejection.take_if(|rejection| rejection.until <= now);
     }
 
     /// Rejects a value that would not fit even into an empty storage.
@@ -122,13 +146,21 @@ impl Space {
         let cause = if total.count >= ceiling.count {
             format!("it has {} values, which is the limit", total.count)
         } else {
-            let is_disk = self.limit().bytes < self.bytes_max;
+            let is_disk = self.disk_bytes_max().is_some();
+            let recent = match usage.recent.bytes {
+                0 => String::new(),
+                recent => format!(" ({recent} are freed within {} minutes)", GRACE.as_secs() / 60),
+            };
             let hint = if is_disk { "free space on its disk" } else { "raise archive.values_bytes" };
             format!(
-                "{} of {} bytes are in use, and this value needs {bytes}; {hint}",
+                "{} of {} bytes are in use{recent}, and this value needs {bytes}; {hint}",
                 total.bytes, ceiling.bytes
             )
         };
+        let earlier = self.rejection.replace(Rejection { until: now + GRACE, purpose, bytes });
+        if earlier.is_none() {
+            tracing::warn!(cause, "the storage for large values is full, so uploads are rejected");
+        }
         Err(full(&format!("the storage for large values is full: {cause}")))
     }
 

@@ -200,6 +200,22 @@ impl Database {
         holders.map(|(id, it)| (*id, it.record.iter().chain(it.entries.values().flatten()).copied()))
     }
 
+    /// Returns true if a task that names values is unfinished.
+    pub fn is_unfinished_holder(&self, id: TaskId) -> bool {
+        self.references.holders.get(&id).is_some_and(|holder| holder.finished_ms.is_none())
+    }
+
+    /// Returns the result of a finished task, if it is a large value that an unfinished dependent or workflow
+    /// may still read.
+    pub fn needed_result(&self, id: TaskId) -> Option<ValueId> {
+        let is_replayed = |(run, order): (TaskId, u64)| {
+            self.peek(run).is_some_and(|run| !run.state().is_final() && order >= run.history_order())
+        };
+        let is_needed = self.worker_tasks.consumer(id).is_some()
+            || self.references.holders.get(&id)?.step_result.is_some_and(is_replayed);
+        is_needed.then(|| Some(self.peek(id)?.result_reference()?.id)).flatten()
+    }
+
     /// Indexes the references in an entry. `None` is an entry that has been deleted.
     pub(super) fn index_entry(&mut self, owner: Owner, name: &str, encoded: Option<&[u8]>) {
         let Owner::Task(id) = owner else { return };

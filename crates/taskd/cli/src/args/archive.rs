@@ -38,8 +38,9 @@ With -o json (stable: fields may be added, but are never renamed or removed):
    \"gaps\": [{\"tasks\", \"outputs\", \"audit_entries\" (if any), \"from_ms\",
              \"until_ms\"}…],
    \"predecessors\": [{\"cluster\", \"is_adopted\": bool}…],
-   \"values\": {\"count\", \"bytes\", \"needed_bytes\", \"bytes_max\", \"missing\",
-              \"rejected_uploads\"} or null}")]
+   \"values\": {\"count\", \"bytes\", \"needed_bytes\", \"bytes_max\", \"disk_bytes_max\",
+              \"recent_bytes\", \"freed_in_ms\", \"is_full\", \"is_in_use\",
+              \"missing\", \"missing_needed\", \"rejected_uploads\"} or null}")]
     Status,
     /// List the retained tasks whose large values are missing from the archive
     #[command(after_help = "\

@@ -108,12 +108,32 @@ fn large_values_degrade_the_cluster_if_they_are_missing_rejected_or_unshared() {
         values.missing = missing;
         with("n1", |archive, _| archive.values = Some(values))
     };
+    let change = |mut input: StatusInput, change: fn(&mut proto::value::ValuesStatus)| {
+        let archive = input.archives.get_mut(&node("n1")).unwrap().as_mut().unwrap();
+        change(archive.values.get_or_insert_default());
+        input
+    };
+    let in_grace = change(values(0, 1, 0), |values| {
+        values.is_full = true;
+        values.recent_bytes = 70;
+        values.freed_in_ms = Some(240_000);
+    });
+    let on_full_disk = change(values(10, 1, 0), |values| values.disk_bytes_max = Some(10));
+    let summarized = with("n1", |archive, _| archive.error = Some("the nodes differ".to_owned()));
     let rows = [
         (values(64, 0, 0), Healthy, ""),
         (values(65, 0, 0), Healthy, "tasks need 65% of the space for large values"),
         (values(10, 2, 0), Healthy, "has rejected 2 uploads of large values"),
         (values(75, 1, 0), Degraded, "large values, and the leader has rejected 1 upload"),
-        (values(0, 0, 3), Degraded, "lacks 3 large values"),
+        (in_grace, Degraded, "occupy 70% of the space for large values (space begins to return in 4 min)"),
+        (on_full_disk, Degraded, "free space on that disk"),
+        (values(0, 0, 3), Healthy, "lacks 3 large values of finished tasks"),
+        (change(values(0, 0, 3), |it| it.missing_needed = 2), Degraded, "lacks 2 large values that"),
+        (change(failing("n1", 5, 0), |it| it.is_in_use = true), Degraded, "tasks with large values wait"),
+        (change(failing("n1", 5, 0), |it| it.is_in_use = false), Healthy, "failing on n1"),
+        (change(failing("n3", 5, 0), |it| it.is_in_use = true), Healthy, "failing on n3"),
+        (summarized, Healthy, ""),
+        (with("n2", |archive, _| archive.is_unshared = true), Degraded, "from the stray copy"),
         (with("n1", |archive, _| archive.is_unshared = true), Degraded, "so large values are rejected"),
         (with("n3", |archive, _| archive.is_unshared = true), Degraded, "on n3 is not that of the leader n1"),
     ];

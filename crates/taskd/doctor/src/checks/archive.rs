@@ -86,7 +86,8 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
         report.findings.push(Finding::warning(
             "archive-failing",
             format!("the archive {url} is failing: {error}"),
-            "tasks and output that cannot be archived in time are missing from the history",
+            "tasks and output that cannot be archived in time are missing from the history, and tasks with \
+             large values wait while the storage is unavailable or full",
             "check the storage and the [archive] settings; taskd archive status shows the backlog",
         ));
     }
@@ -100,7 +101,7 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
              taskd archive status lists them",
         ));
     }
-    let values = reported.and_then(|archive| archive.values.as_ref()).map(super::values::values);
+    let values = reported.and_then(|it| Some(super::values::values(it.values.as_ref()?, it.error.is_some())));
     Report::all([report, values.unwrap_or_default()])
 }
 

@@ -77,7 +77,7 @@ pub(super) fn gauges(status: &ArchiveStatus, is_leader: bool) -> Vec<Gauge> {
 }
 
 /// Returns the leader's gauges of large values, which are empty until it has their status.
-fn values(status: Option<&ValuesStatus>) -> [Gauge; 6] {
+fn values(status: Option<&ValuesStatus>) -> [Gauge; 7] {
     let gauge = |name, help, field: fn(&ValuesStatus) -> u64| one(name, help, status.map(field).map(number));
     [
         gauge("values_stored", "Number of stored large values", |it| it.count),
@@ -85,9 +85,14 @@ fn values(status: Option<&ValuesStatus>) -> [Gauge; 6] {
         gauge("values_needed_bytes", "Size of the large values that tasks or uploads need", |it| {
             it.needed_bytes
         }),
-        gauge("values_limit_bytes", "Limit on the size of the large values", |it| it.bytes_max),
+        gauge("values_limit_bytes", "Limit on the size of the large values", |it| {
+            it.disk_bytes_max.unwrap_or(it.bytes_max)
+        }),
         gauge("values_missing", "Number of large values of retained tasks that the storage lacks", |it| {
             it.missing
+        }),
+        gauge("values_missing_needed", "Number of missing large values that unfinished tasks need", |it| {
+            it.missing_needed
         }),
         gauge("values_rejected_uploads", "Uploads that this leader has rejected for lack of space", |it| {
             it.rejected_uploads

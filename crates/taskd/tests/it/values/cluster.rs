@@ -111,8 +111,13 @@ async fn another_url_reports_the_missing_values_until_they_return() {
     is_degraded(&client.cluster, "lacks 1 large value").await;
     let check = client.cluster.cli(&["archive", "check"]).await;
     assert!(check.code == 3 && check.stdout.contains(&id), "{check:?}");
-    assert!(client.get("/metrics").await.body.contains("\ntaskd_values_missing 1"));
+    assert!(client.get("/metrics").await.body.contains("\ntaskd_values_missing_needed 1"));
     assert_eq!(client.cluster.cli(&["cluster", "status", "--nodes"]).await.code, 0);
+
+    assert_eq!(client.cluster.cli(&["task", "cancel", &id]).await.code, 0);
+    client.cluster.healthy(1).await;
+    let check = client.cluster.cli(&["archive", "check"]).await;
+    assert!(check.code == 3 && check.stdout.contains(&id), "{check:?}");
 
     restart_with(&mut client.cluster, "n1", &old).await;
     client.cluster.healthy(1).await;

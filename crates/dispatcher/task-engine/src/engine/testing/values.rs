@@ -53,8 +53,9 @@ impl<C: LeaderCore> Leader<C> {
     }
 
     /// Executes a step of an upload.
-    pub fn upload_step(&mut self, step: UploadStep) -> Result<Upload, ApiError> {
+    pub fn upload_step(&mut self, mut step: UploadStep) -> Result<Upload, ApiError> {
         static UPLOADS: AtomicU64 = AtomicU64::new(1);
+        self.core.engine_mut().verify_uploader(&mut step);
         let now = self.now();
         let (values, db) = self.values();
         values.upload(now, db, step, UPLOADS.fetch_add(1, Ordering::Relaxed).into())

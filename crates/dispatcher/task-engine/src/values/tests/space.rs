@@ -4,10 +4,11 @@ use proto::api::ApiErrorKind;
 use proto::operate::Quota;
 use proto::task::TaskSpec;
 use proto::value::{Reference, UploadStep};
-use proto::worker::WorkerOutcome;
-use proto::{AttemptId, TaskId};
+use proto::worker::{SyncRequest, WorkerOutcome, hosted_session};
+use proto::{AttemptId, Incarnation, TaskId};
 
 use super::{Leader, cancel, inventory, rejection};
+use crate::WorkerSync;
 use crate::testing::LeaderCore;
 use crate::testing::values::{MINUTE_MS, begin, enable, task_with};
 use crate::testing::workers::{KIND, Worker, task};
@@ -68,6 +69,28 @@ fn a_backlog_leaves_room_for_other_kinds_and_for_results() {
 }
 
 #[test]
+fn only_the_worker_of_an_attempt_uses_the_space_for_outcomes() {
+    let embedded = hosted_session(&"n1".parse().unwrap(), Incarnation::from_u128(1)).principal.unwrap();
+    let rows = [("token:shop", "token:shop", true), ("token:shop", "bob", false), (&*embedded, "", true)];
+    for (principal, caller, is_admitted) in rows {
+        let mut leader = Leader::with_storage(800);
+        leader.submit(task(&[]));
+        let worker = Worker::of(principal, "w", 1);
+        let sync = WorkerSync {
+            id: worker.id.clone(),
+            principal: Some(principal.into()),
+            request: SyncRequest { seq: 1, ..worker.request.clone() },
+            bodies: [].into(),
+            rejected: [].into(),
+            uploads: [].into(),
+        };
+        leader.core.begin_sync(leader.now(), sync, leader.log_state).unwrap();
+        let attempt = leader.respond(&worker).unwrap().starts[0].attempt;
+        assert_eq!(leader.upload_step(step(700, None, Some(attempt), caller)).is_ok(), is_admitted);
+    }
+}
+
+#[test]
 fn one_caller_cannot_take_all_uploads() {
     for (bytes_max, bytes, expected) in [(800, 10, 40), (1 << 30, 1, UPLOADS_MAX)] {
         let mut leader = Leader::with_storage(bytes_max);
@@ -120,10 +143,16 @@ fn pressure_purges_successes_before_failures_and_respects_holds() {
     add(&mut leader, "c");
     assert_eq!(retained(&leader, &tasks), [false, true, true, false, false]);
 
-    assert_eq!(leader.upload_step(begin(80)).unwrap_err().kind, ApiErrorKind::Full);
+    let error = leader.upload_step(begin(80)).unwrap_err();
+    assert!(error.kind == ApiErrorKind::Full && error.message.contains("(300 are freed within"), "{error:?}");
+    let (now, (values, db)) = (leader.now(), leader.values());
+    let status = values.survey(now, db);
+    assert!(status.is_full && status.recent_bytes == 300, "{status:?}");
+    assert!(status.freed_in_ms.is_some_and(|ms| (8 * MINUTE_MS..9 * MINUTE_MS).contains(&ms)), "{status:?}");
     assert_eq!(leader.sweep().delete, []);
     leader.jump(10 * MINUTE_MS);
     assert!(leader.sweep().delete.contains(&tasks[4].1.id));
+    assert!(!leader.values().0.status().is_full);
     assert!(leader.upload_step(begin(80)).is_ok());
 }
 
@@ -151,6 +180,9 @@ fn a_small_disk_lowers_the_limit() {
     leader.values().0.next_sweep(Some(20));
     let error = leader.upload_step(step(10, None, None, "bob")).unwrap_err();
     assert!(error.kind == ApiErrorKind::Full && error.message.contains("disk"), "{error:?}");
+    let status = leader.values().0.status();
+    assert_eq!((status.is_full, status.disk_bytes_max), (true, Some(120)));
     leader.values().0.next_sweep(Some(1_000));
+    assert!(!leader.values().0.status().is_full);
     assert!(leader.upload_step(step(10, None, None, "bob")).is_ok());
 }

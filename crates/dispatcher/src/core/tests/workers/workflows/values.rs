@@ -1,5 +1,6 @@
 //! Large values in workflows, fan-ins, jobs and schedules.
 
+mod diagnostics;
 mod simulation;
 mod world;
 
