@@ -122,7 +122,7 @@ impl Sweeper {
                 let error = ApiError::new(ApiErrorKind::NoLeader, "this node is not the leader");
                 self.inventory.publish(self.inventory.begin(), Err(error));
                 if let Some(term) = storage.sources().term() {
-                    // The status shows whether tasks need the unavailable storage. The next round tries again.
+                    // The status shows whether tasks need the unavailable storage. The next round retries.
                     let _ = self.refresh(&*term).await;
                 }
                 sweep_at = Instant::now() + POLL_INTERVAL;

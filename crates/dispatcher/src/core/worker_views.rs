@@ -110,8 +110,8 @@ impl Core {
         let attempt = proto::AttemptId { task: task.id(), number };
         if self.engine.workers().get(worker).is_some_and(|it| it.transferring.contains(&attempt)) {
             let reason = format!(
-                "attempt {number} is transferring a large value on worker {worker}; an upload waits for up to \
-                 an hour while the storage is full or unavailable"
+                "attempt {number} is transferring a large value on worker {worker}; an upload waits for up \
+                 to an hour while the storage is full or unavailable"
             );
             return Explanation::new(reason, proto::hint::Hint::ClusterStatus);
         }

@@ -36,8 +36,8 @@ const CORRUPT_FILES_MAX: usize = 20;
 const SHARE: &str =
     "set archive.url on every node to the same S3 bucket or shared directory, and restart taskd";
 
-const REMOUNT: &str = "mount the shared volume or correct archive.url, and merge any new files of large values \
-                       from the stray copy into the archive";
+const REMOUNT: &str = "mount the shared volume or correct archive.url, and merge any new files of large \
+                       values from the stray copy into the archive";
 
 /// Returns the archive's state for the cluster status: the leader's figures, and the problems of all members that have responded.
 pub(crate) fn summary(input: &StatusInput) -> Option<ArchiveStatus> {

@@ -56,8 +56,9 @@ impl Engine {
                 )
             } else {
                 format!(
-                    "workflow {id} is suspended, and continues once its workers have corrected code; see taskd \
-                     task why {id}. To run a recorded step again, use taskd task retry --force --from STEP {id}"
+                    "workflow {id} is suspended, and continues once its workers have corrected code; see \
+                     taskd task why {id}. To run a recorded step again, use taskd task retry --force --from \
+                     STEP {id}"
                 )
             };
             return Err(ApiError::new(ApiErrorKind::Conflict, message));

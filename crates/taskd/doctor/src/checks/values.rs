@@ -30,8 +30,8 @@ pub(super) fn values(status: &ValuesStatus, is_failing: bool) -> Report {
             "values-missing",
             format!("the archive's storage lacks {count} that unfinished tasks need"),
             "these tasks fail, and workflows are suspended until the files are restored",
-            "restore the files from a backup, an earlier archive.url or a copy that a node has written to, or \
-             cancel the tasks; taskd archive check lists them",
+            "restore the files from a backup, an earlier archive.url or a copy that a node has written to, \
+             or cancel the tasks; taskd archive check lists them",
         )
     });
     let note = match status.missing.saturating_sub(status.missing_needed) {
