@@ -157,6 +157,7 @@ def test_a_replay_cannot_catch_a_failed_download(node: Node, kind: str) -> None:
     ends = [node.end_of(node.assign(kind, "{}", workflow=history(step))) for _ in range(3)]
     assert ends[0]["outcome"] == "declined"
     assert (ends[1]["outcome"], ends[1]["permanent"]) == ("failed", False)
+    assert [end["error"]["type"] for end in ends[:2]] == ["DownloadFailed"] * 2
     assert ends[2]["decision"]["outcome"] == {"result": "3"}
 
 

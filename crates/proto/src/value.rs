@@ -26,7 +26,8 @@ pub const VALUE_BYTES_MAX: u64 = 32 << 20;
 /// The size of each part of a value except the last, in bytes. Stored values depend on it.
 pub const PART_BYTES: u64 = 2 << 20;
 
-/// The error type with which a worker declines an attempt whose download has failed temporarily.
+/// The error type of a failed download. The worker declines the attempt if the cause is temporary, and fails
+/// it otherwise.
 pub const DOWNLOAD_FAILED: &str = "DownloadFailed";
 
 /// Returns the number of parts of a value with this size.
@@ -72,15 +73,6 @@ pub fn stale() -> ApiError {
 pub fn lost(cause: impl fmt::Display) -> ApiError {
     let message = format!("the value {cause}");
     ApiError { code: Some(ApiErrorCode::LostValue), ..ApiError::new(ApiErrorKind::NotFound, message) }
-}
-
-/// Returns true if the error of an attempt is a worker's report of a [`lost`] value. The workers of all SDKs
-/// prefix the cause with the action that has failed.
-pub fn reports_loss(error: &str) -> bool {
-    const ACTIONS: [&str; 2] = ["cannot read ", "cannot download "];
-    const CAUSES: [&str; 3] =
-        ["the value has expired", "the value is corrupt", "the value belongs to another cluster"];
-    ACTIONS.iter().any(|action| error.contains(action)) && CAUSES.iter().any(|cause| error.contains(cause))
 }
 
 /// Returns the error for a cluster that has no storage for large values.

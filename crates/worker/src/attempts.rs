@@ -28,7 +28,7 @@ use proto::worker::{
 };
 use proto::{AttemptId, TaskId};
 
-use self::ended::{Ended, declined_end, failed_end, plain_end};
+use self::ended::{Ended, declined_end, failed_end, plain_end, unavailable_end};
 use self::running::{Lease, Limits, Mark, Running, Upload, UploadLease};
 use crate::context::Shared;
 use crate::declines::Declines;
@@ -309,7 +309,7 @@ impl Attempts {
                 uploaded = Some(value);
                 WorkerEnd { result: Some(reference), ..plain_end(attempt, WorkerOutcome::Succeeded) }
             }
-            Ok(Returned::Unavailable(message)) => declined_end(attempt, TRANSFER_DELAY, &message),
+            Ok(Returned::Unavailable(message)) => unavailable_end(attempt, TRANSFER_DELAY, &message),
             Ok(Returned::Result(result)) => {
                 WorkerEnd { result, ..plain_end(attempt, WorkerOutcome::Succeeded) }
             }

@@ -5,7 +5,7 @@
 //! | an item is gone, or its signature, type or kind differs | breaks |
 //! | an item moved, and its old path still leads to it (`pub use`; for structs with named fields a type alias too) | fine |
 //! | a new item | fine here; `additions` checks it |
-//! | a new variant | breaks programs that match on the enum, unless it is `non_exhaustive` or they cannot name it |
+//! | a new variant | breaks programs that match on the enum, unless it is `non_exhaustive` or unnamed |
 //! | a new public field | breaks programs that can build the struct only by naming every field; others write `..base` |
 //! | a new private field | breaks `..base` as well |
 //! | a new required item of a trait | breaks programs that implement it; none implements a sealed trait or a `tarpc` service |

@@ -29,9 +29,16 @@ _INPUTS_BYTES_MAX = 1024 * 1024 * 1024
 
 _CACHE_ENTRIES_MAX = 100_000
 
+# The error type by which the leader recognizes a failed download.
+DOWNLOAD_FAILED = "DownloadFailed"
+
 
 class Unavailable(Declined):
     """A download has failed temporarily."""
+
+
+class Lost(TaskdError):
+    """A value that a decision needs is missing or corrupt."""
 
 
 class _Text(str):
@@ -101,7 +108,7 @@ class Downloads:
         self._context._start = start
 
     def read(self, reference: Reference, subject: str) -> str:
-        """Raises `Unavailable`. For a lost value, raises `Fail` in a task and `TaskdError` in a decision."""
+        """Raises `Unavailable`. For a lost value, raises `Fail` in a task and `Lost` in a decision."""
         cache, context = self._cache, self._context
         if cache and (text := cache.get(reference)) is not None:
             return text
@@ -115,7 +122,7 @@ class Downloads:
             message = f"cannot read {subject}: {error}"
             if not transfers.is_lost(error):
                 raise Unavailable(message) from None
-            raise (TaskdError if self._is_decision else Fail)(message) from None
+            raise (Lost if self._is_decision else Fail)(message) from None
         finally:
             context._on_transfer(False)
         return cache.put(reference, text) if cache else text

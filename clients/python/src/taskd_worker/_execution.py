@@ -90,6 +90,8 @@ def require_versions(app: App, context: Context) -> None:
 
 def type_name(error: BaseException) -> str:
     kind = type(error)
+    if kind is _downloads.Lost:
+        return _downloads.DOWNLOAD_FAILED
     return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
 
 
@@ -202,7 +204,9 @@ class _Attempt:
             self._fail(Fail(str(error)))
             return
         context = self._context
+        error_type = ""
         if isinstance(error, _downloads.Unavailable):
+            error_type = _downloads.DOWNLOAD_FAILED
             seconds = _downloads.RETRY_SECONDS
             if not context.cancelled:
                 logger().warning("%s %s.%d is postponed: %s", self._name, context.id, context.attempt, error)
@@ -212,7 +216,7 @@ class _Attempt:
         self.end = {
             "outcome": "declined",
             "retry_after_ms": 1000 * seconds,
-            "error": {"type": "", "message": _json.shortened(str(error), _MESSAGE_BYTES_MAX)},
+            "error": {"type": error_type, "message": _json.shortened(str(error), _MESSAGE_BYTES_MAX)},
         }
 
     def _fail(self, error: BaseException) -> None:

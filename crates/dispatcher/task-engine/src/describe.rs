@@ -7,7 +7,8 @@ use placement::Now;
 use proto::hint::Hint;
 use proto::operate::Annotation;
 use proto::task::{AttemptEnd, ExecPayload, TaskState};
-use task_store::Task;
+use proto::value::DOWNLOAD_FAILED;
+use task_store::{Returned, Task};
 pub use text::span;
 
 /// Maximum length of a task's name in a sentence, in bytes.
@@ -120,9 +121,9 @@ pub fn last_end(task: &Task) -> String {
     latest_end(task).map_or_else(|| "unknown".to_owned(), ToString::to_string)
 }
 
-/// Returns true if the latest attempt has failed because a large value is missing or corrupt.
+/// Returns true if a decision has last failed because a large value is missing or corrupt.
 pub fn lacks_value(task: &Task) -> bool {
-    proto::value::reports_loss(&last_end(task))
+    matches!(task.returned.as_deref(), Some(Returned::Error(error)) if error.type_name == DOWNLOAD_FAILED)
 }
 
 fn latest_end(task: &Task) -> Option<&AttemptEnd> {

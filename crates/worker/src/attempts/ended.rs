@@ -64,6 +64,13 @@ pub(super) fn declined_end(attempt: AttemptId, delay: Duration, message: &str) -
     }
 }
 
+/// Declines an attempt whose download has failed. The leader then prefers tasks without large values.
+pub(super) fn unavailable_end(attempt: AttemptId, delay: Duration, message: &str) -> WorkerEnd {
+    let mut end = declined_end(attempt, delay, message);
+    end.error.get_or_insert_default().type_name = proto::value::DOWNLOAD_FAILED.to_owned();
+    end
+}
+
 pub(super) fn failed_end(attempt: AttemptId, Raised { error, retry }: Raised) -> WorkerEnd {
     WorkerEnd {
         error: Some(error),

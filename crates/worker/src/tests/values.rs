@@ -132,6 +132,7 @@ async fn only_one_attempt_waits_for_a_failing_storage() {
     leader.assign(vec![measuring(1, &payload, &[])]).await;
     let end = leader.end(1, true).await;
     assert_eq!((end.outcome, end.retry_after_ms), (WorkerOutcome::Declined, Some(5_000)));
+    assert_eq!(end.error.as_ref().unwrap().type_name, proto::value::DOWNLOAD_FAILED);
     assert_eq!(message(&end), "cannot download the arguments: the storage is unavailable");
 
     let begun = Instant::now();

@@ -261,7 +261,7 @@ pub enum ExceededLimit {
     /// The history is larger than [`HISTORY_BYTES_MAX`].
     #[error(
         "the workflow's history is too large ({bytes} bytes, maximum {HISTORY_BYTES_MAX}): let its steps \
-         return references to large data, or set archive.url"
+         return the locations of large data, or set archive.url"
     )]
     History {
         /// The size of the history.

@@ -194,7 +194,7 @@ fn check_payload(bytes: usize) -> Result<(), String> {
     let max = proto::PAYLOAD_BYTES_MAX;
     if bytes > max {
         return Err(format!(
-            "the payload is too large ({bytes} bytes, maximum {max}): pass a reference to the data"
+            "the payload is too large ({bytes} bytes, maximum {max}): store the data and pass its location"
         ));
     }
     Ok(())

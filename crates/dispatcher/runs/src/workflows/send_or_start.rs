@@ -101,7 +101,7 @@ fn check_workflow(engine: &Engine, spec: &TaskSpec) -> Result<(), ApiError> {
     if bytes > PAYLOAD_BYTES_MAX {
         return Err(invalid(format!(
             "the payload of a workflow that a message starts is too large ({bytes} bytes, maximum \
-             {PAYLOAD_BYTES_MAX}): pass a reference to the data"
+             {PAYLOAD_BYTES_MAX}): store the data and pass its location"
         )));
     }
     spec.check().map_err(invalid)?;

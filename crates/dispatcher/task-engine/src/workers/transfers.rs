@@ -24,7 +24,7 @@ impl Workers {
         self.sessions.get(name).is_some_and(|it| it.has_references && it.references_paused_until <= now.at)
     }
 
-    /// Records that a worker has declined a task with large values for `delay_ms`.
+    /// Records that a worker has declined a task for `delay_ms`, because a download has failed.
     ///
     /// A declined task keeps its position in the queue. While the storage is unavailable, a backlog of such
     /// tasks would occupy every slot, so the worker gets only other tasks for half of the delay.

@@ -5,12 +5,12 @@ use placement::Now;
 use proto::AttemptId;
 use proto::progress::Checkpoint;
 use proto::task::{AttemptEnd, Rules};
+use proto::value::DOWNLOAD_FAILED;
 use proto::worker::{RESULT_BYTES_MAX, WorkerEnd, WorkerOutcome};
 use task_store::{Returned, Task};
 
 use crate::engine::Engine;
 use crate::values::ends;
-use crate::values::starts::has_references;
 use crate::workers::WorkerSync;
 use crate::workers::outcomes::{Verdict, fail_if_too_large, stored_error, task_of_end};
 
@@ -99,7 +99,7 @@ impl Engine {
         match Verdict::of(&end, progress_timeout_ms) {
             Verdict::Finished { outcome, budget } => self.finish_attempt(now, attempt, outcome, budget),
             Verdict::Declined { reason } => {
-                if self.db.get(attempt.task).is_some_and(|task| has_references(&self.db, task)) {
+                if end.error.as_ref().is_some_and(|error| error.type_name == DOWNLOAD_FAILED) {
                     self.workers.pause_references(now, &id.name, delay_ms.unwrap_or(0));
                 }
                 self.decline(now, id, attempt, delay_ms, &reason);

@@ -147,9 +147,14 @@ fn declined_large_tasks_use_no_retry_and_do_not_starve_small_ones() {
     let large = [(); 20].map(|()| leader.submit(task_with(&reference)));
     let small = leader.submit(task(&[]));
     let attempt = leader.starts(&mut worker)[0];
+    // A reason other than the storage concerns only that task.
     worker.end(attempt, WorkerOutcome::Declined).retry_after_ms = Some(5_000);
+    let second = leader.starts(&mut worker)[0];
+    let end = worker.end(second, WorkerOutcome::Declined);
+    end.retry_after_ms = Some(5_000);
+    end.error.get_or_insert_default().type_name = proto::value::DOWNLOAD_FAILED.to_owned();
     let next = leader.starts(&mut worker)[0];
-    assert_eq!((attempt.task, next.task), (large[0], small));
+    assert_eq!([attempt.task, second.task, next.task], [large[0], large[1], small]);
     worker.succeed(next, "1");
     assert_eq!(leader.starts(&mut worker), []);
     leader.pass(5_000);

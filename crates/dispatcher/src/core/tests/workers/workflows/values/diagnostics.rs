@@ -55,8 +55,9 @@ fn only_unfinished_tasks_need_their_payloads_inputs_and_step_results() {
 fn a_workflow_with_a_lost_value_is_not_blamed_on_its_code() {
     let mut shop = shop();
     let id = shop.submit(workflow());
-    let message = "cannot read the arguments: the value has expired, or is missing or truncated";
-    shop.end("?", WorkerOutcome::Failed).error = Some(error(message));
+    let mut failure = error("cannot read the payload");
+    failure.type_name = proto::value::DOWNLOAD_FAILED.to_owned();
+    shop.end("?", WorkerOutcome::Failed).error = Some(failure);
     shop.settle();
     let why = shop.leader.core.why(shop.leader.now(), shop.task(id), false);
     assert!(why.reason.contains("it continues automatically once the archive's files"), "{why:?}");
