@@ -112,19 +112,11 @@ fn reject(context: &Context, problem: &str, led: Option<ClusterId>) -> Error {
     };
     let alternative = led.map(|cluster| {
         format!(
-            "{ADOPTION} {cluster} to continue without its history and its large values, which fails the \
-             unfinished tasks that need them"
+            ", or run taskd archive adopt {cluster} to continue without its history and its large values, \
+             which fails the unfinished tasks that need them"
         )
     });
     Error::other(format!("{problem}: {hint}{}", alternative.unwrap_or_default()))
-}
-
-/// The beginning of the advice to abandon an archive.
-const ADOPTION: &str = ", or run taskd archive adopt";
-
-/// Removes the advice to abandon the archive from an error that applications receive.
-pub(crate) fn without_adoption(error: &str) -> &str {
-    error.split_once(ADOPTION).map_or(error, |(problem, _)| problem)
 }
 
 /// Records the archive in the marker, and in the task log if `backlog` is set.

@@ -18,7 +18,7 @@ const PAGE_TASKS_MAX: u32 = 1_000;
 
 /// The warning for a search that has examined a task whose payload was deleted or is a large value.
 pub const DISCARDED_WARNING: &str = "the search is incomplete, because some tasks have discarded their large \
-                                     payloads after they succeeded, or have large values, which it does not read";
+    payloads after they succeeded, or have large values, which it does not read";
 
 /// The conditions of a search. A task must match every condition that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,9 +9,8 @@ use proto::api::{ApiError, ApiErrorKind};
 use tokio::time::{Instant, sleep};
 
 use super::sources::ValueSources;
-use crate::context::Context;
+use crate::context::{Context, Trust};
 use crate::health::Activity;
-use crate::identity::without_adoption;
 use crate::lineage::Lineage;
 use crate::store::{Error, Store};
 
@@ -64,8 +63,15 @@ impl Storage {
             if let Some(lineage) = lineage(self) {
                 return Ok(lineage);
             }
+            // The status has the hints for operators, such as an adoption that would lose values.
+            if *self.context.trust.borrow() == Trust::Rejected {
+                let location = &self.context.options.location;
+                return Err(unavailable(format!(
+                    "{location} does not contain the cluster's archive; see taskd cluster status"
+                )));
+            }
             if let Some(error) = self.context.health.error(Activity::Manifest) {
-                return Err(unavailable(without_adoption(&error)));
+                return Err(unavailable(error));
             }
             if Instant::now() >= deadline {
                 return Err(unavailable(

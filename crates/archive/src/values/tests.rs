@@ -345,6 +345,6 @@ async fn only_operators_are_advised_to_abandon_an_unmounted_archive() {
     fs::create_dir(&fixture.root).unwrap();
     let node = Node::start(fixture);
     let error = node.values().check_writable().await.unwrap_err();
-    assert!(error.message.ends_with("mount its volume"), "{error}");
+    assert!(error.message.ends_with("archive; see taskd cluster status"), "{error}");
     assert!(node.handle.status().error.unwrap().contains("without its history and its large values"));
 }
