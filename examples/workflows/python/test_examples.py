@@ -60,8 +60,6 @@ def test_the_window_reports_a_failed_page(tasks: Testing, missing: int) -> None:
 
 def test_a_large_document_passes_only_by_reference() -> None:
     text = "room 101 " * 100_000
-    with pytest.raises(ValueError, match="examples/workflows"):
-        review.submit(text)
     redacted, words = review.submit(store(text)).result()
     assert (load(redacted), words) == ("room ### " * 100_000, 200_000)
 

@@ -46,10 +46,8 @@ async fn a_bucket_stores_lists_and_deletes_values_and_its_silence_delays_no_task
         })
         .await;
     };
-    tokio::select! {
-        response = node.read(&reference) => panic!("the first read has ended with {}", response.status),
-        () = meanwhile => {}
-    }
+    let (first, ()) = tokio::join!(node.read(&reference), meanwhile);
+    assert_eq!(first.status, 504, "{:.500}", first.body);
     proxy.replace(|_| ());
     until("the value is readable", SOON, async || {
         (node.read(&reference).await.body == payload).then_some(())
