@@ -125,6 +125,9 @@ def workflow_node(tmp_path_factory: pytest.TempPathFactory, taskd: Path, npm_pac
     settings = {"coordination.session_timeout": "20s"}
     with contextlib.closing(single_node(taskd, tmp_path_factory.mktemp("node"), settings)) as node:
         yield node
+        # The tests would report only refused connections, and later runs delete the log.
+        code = node.process.child.poll()
+        assert code is None, f"the shared node has exited with {code}:\n{node.process.output()[-8000:]}"
 
 
 @pytest.fixture(scope="session")
