@@ -8,8 +8,9 @@ use std::time::Duration;
 /// The prefix of each group's name. The ID of the test process follows.
 const PREFIX: &str = "taskdtest-cpu-";
 
-/// The period to which a quota applies. It is the default of both cgroup versions.
-const PERIOD_US: u32 = 100_000;
+/// The period to which a quota applies. The kernel's smallest quota is 1 ms, with which a fast machine can
+/// still renew a lease in the default period of 100 ms.
+const PERIOD_US: u32 = 200_000;
 
 /// A cgroup with the CPU controller. Dropping it releases its processes and removes it.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ impl CpuLimit {
         fs::write(self.dir.join("cgroup.procs"), pid.to_string())
     }
 
-    /// Limits the processes to a total of `quota` of CPU time per 100 ms. `None` lifts the limit.
+    /// Limits the processes to a total of `quota` of CPU time per 200 ms. `None` lifts the limit.
     pub(super) fn set(&self, quota: Option<Duration>) -> io::Result<()> {
         let quota_us = quota.map(|quota| quota.as_micros().to_string());
         if self.is_v2 {
@@ -46,6 +47,7 @@ impl CpuLimit {
                 format!("{} {PERIOD_US}", quota_us.as_deref().unwrap_or("max")),
             )
         } else {
+            fs::write(self.dir.join("cpu.cfs_period_us"), PERIOD_US.to_string())?;
             fs::write(self.dir.join("cpu.cfs_quota_us"), quota_us.as_deref().unwrap_or("-1"))
         }
     }

@@ -19,7 +19,7 @@ const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 const KEEPER: Ipv4Addr = Ipv4Addr::new(10, 97, 0, 100);
 const VIP: &str = "10.97.0.200";
 
-/// The CPU time per 100 ms that all nodes share while they are starved.
+/// The CPU time per 200 ms that all nodes share while they are starved.
 const QUOTA: Duration = Duration::from_millis(1);
 /// The guaranteed time from the end of the starvation to a healthy and quiet cluster.
 const RECOVERY_MAX: Duration = Duration::from_secs(15);
