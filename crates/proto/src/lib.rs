@@ -38,6 +38,7 @@ pub mod maintenance;
 pub mod message;
 pub mod notify;
 pub mod operate;
+pub mod output;
 pub mod permit;
 pub mod placement;
 pub mod progress;

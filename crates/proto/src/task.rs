@@ -393,6 +393,10 @@ pub struct Attempt {
     /// The resources that the command used. Omitted for other kinds of tasks, and if the node was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<Box<Usage>>,
+    /// The sizes of the log and the stream that a handler wrote. Omitted if it wrote neither, and if its
+    /// worker was lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Box<crate::output::OutputSizes>>,
 }
 
 /// A task with its current state and attempts. The JSON representation is stable.

@@ -171,6 +171,8 @@ impl Audited for proto::failures::FailureList {}
 impl Audited for proto::job::JobList {}
 impl Audited for proto::job::RunView {}
 impl Audited for proto::operate::Operations {}
+impl Audited for proto::output::OutputResponse {}
+impl Audited for proto::output::StreamResponse {}
 impl Audited for proto::runner::OutputChunk {}
 impl Audited for proto::schedule::SchedulePage {}
 impl Audited for proto::schedule::ScheduleView {}

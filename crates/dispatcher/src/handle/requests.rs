@@ -124,6 +124,8 @@ impl Handle {
             | Request::WriteValue { .. }
             | Request::ReadValue { .. }
             | Request::MissingValues { .. }
+            | Request::WriteOutput { .. }
+            | Request::ReadStreams { .. }
             | Request::Why { .. } => {
                 let message = "internal error: the request has no handler; this is a bug in taskd";
                 rejection(&request, ApiError::new(ApiErrorKind::Internal, message))

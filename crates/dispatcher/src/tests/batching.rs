@@ -30,6 +30,7 @@ async fn sync(handle: &Handle, slots: u32, ended: Option<AttemptId>) -> (SyncRes
         isolate: false,
         log: None,
         decision: None,
+        output: None,
         decided: None,
         checkpoint: None,
         started_ms: None,

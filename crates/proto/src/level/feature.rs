@@ -143,6 +143,8 @@ features! {
     AbsoluteDeadlines = 7, "sleeps and timeouts that end at a point in time";
     /// An earlier release would pass a reference to a handler, and would not protect its value.
     LargeValues = 7, "payloads and results above 256 KiB";
+    /// An earlier release would drop the sizes of the output, so that readers could not detect a gap.
+    LiveOutput = 7, "live logs and streams of handlers";
     /// An earlier release would not stop the removed steps before it repeats them.
     SuspendedRetries = 7, "forced retries of suspended workflows";
 }
@@ -195,7 +197,7 @@ mod tests {
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
         (6, &[BulkAuditFiles, CompactBoots, CompressedSegments, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SearchFilters, SendOrStart, WorkflowStartTimes]),
-        (7, &[AbsoluteDeadlines, LargeValues, SuspendedRetries]),
+        (7, &[AbsoluteDeadlines, LargeValues, LiveOutput, SuspendedRetries]),
     ];
 
     #[test]

@@ -74,7 +74,7 @@ pub struct ValuesStatus {
 pub struct MissingValues {
     /// The number of values that were checked.
     pub checked: u64,
-    /// One page of the tasks, sorted by ID.
+    /// The tasks on this page, sorted by ID.
     pub tasks: Vec<Missing>,
     /// The ID after which the next page begins. Not set on the last page.
     #[serde(default)]

@@ -321,6 +321,7 @@ mod tests {
             end: end.map(|(_, code)| AttemptEnd::Exited { code }),
             leftovers: None,
             usage: None,
+            output: None,
         }
     }
 

@@ -98,6 +98,7 @@ pub(super) fn plain_end(attempt: AttemptId, outcome: WorkerOutcome) -> WorkerEnd
         isolate: false,
         log: None,
         decision: None,
+        output: None,
         decided: None,
     }
 }

@@ -124,6 +124,7 @@ impl Worker {
             isolate: false,
             log: None,
             decision: None,
+            output: None,
             decided: None,
             checkpoint: self.rng.random_ratio(1, 4).then(|| "c".repeat(self.rng.random_range(1..1_500))),
             started_ms: None,

@@ -213,6 +213,7 @@ impl Engine {
                 end: None,
                 leftovers: None,
                 usage: None,
+                output: None,
             };
             task.transition(Transition::Start);
             if !task.has_not_run() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::history::Steps;
+use proto::output::OutputSizes;
 use proto::schedule::Origin;
 use proto::task::{Attempt, AttemptEnd, Leftovers, LostPolicy, Retries, Rules, TaskSpec, Usage};
 use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId};
@@ -82,6 +83,8 @@ struct Try {
     leftovers: Option<Box<Leftovers>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     usage: Option<Box<Usage>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output: Option<Box<OutputSizes>>,
 }
 
 /// An attempt as a list, in the order of [`Attempt`]'s fields.
@@ -105,12 +108,12 @@ enum Tried<'a> {
 }
 
 /// Encodes each attempt as a list without field names, which would be a third of most records. Every release reads both forms.
-/// Names are kept in JSON, and for an attempt with leftovers or usage: older releases skip unknown fields but reject longer
-/// lists.
+/// Names are kept in JSON, and for an attempt with leftovers, usage or output: older releases skip unknown
+/// fields but reject longer lists.
 pub(super) fn attempts<S: Serializer>(attempts: &[Attempt], to: S) -> Result<S::Ok, S::Error> {
     let names = to.is_human_readable();
     to.collect_seq(attempts.iter().map(|attempt| {
-        if names || attempt.leftovers.is_some() || attempt.usage.is_some() {
+        if names || attempt.leftovers.is_some() || attempt.usage.is_some() || attempt.output.is_some() {
             return Tried::Named(attempt);
         }
         let Attempt { number, incarnation, token, grant, assigned_ms, started_ms, ended_ms, .. } = *attempt;

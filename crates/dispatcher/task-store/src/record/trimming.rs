@@ -89,6 +89,7 @@ mod tests {
                 ended_ms: Some(assigned_ms),
                 end: Some(AttemptEnd::Failed { message: "no".to_owned() }),
                 usage: None,
+                output: None,
                 leftovers: None,
             });
         }

@@ -160,6 +160,7 @@ impl Fake {
                     end,
                     leftovers: None,
                     usage: None,
+                    output: None,
                 };
                 let view = TaskView {
                     id,

@@ -74,6 +74,7 @@ impl Worker {
             isolate: false,
             log: None,
             decision: None,
+            output: None,
             decided: None,
             checkpoint: None,
             started_ms: None,

@@ -93,6 +93,7 @@ fn stuffed(n: u64) -> Task {
             ended_ms: None,
             end: None,
             usage: Some(Box::default()),
+            output: None,
             leftovers: Some(Box::new(proto::task::leftovers(
                 u32::MAX,
                 (0..9).map(|n| n.to_string().repeat(99)),

@@ -193,6 +193,8 @@ whole! {
     proto::backfill::BackfillPlan,
     proto::bulk::BulkDone,
     proto::gate::SignalReceipt,
+    proto::output::OutputResponse,
+    proto::output::StreamResponse,
     proto::runner::OutputChunk,
     proto::value::Part,
     proto::value::Upload,
