@@ -59,7 +59,7 @@ pub(super) use self::task::{
     AckArgs, CancelArgs, LogsArgs, RetryArgs, SendArgs, SignalArgs, SubmitArgs, TaskArgs, TaskCommand,
     TaskId, ValueArgs, WaitArgs, WakeArgs,
 };
-pub(super) use self::token::{NewTokenArgs, TokenArgs, TokenCommand};
+pub(super) use self::token::{InstallTokenArgs, NewTokenArgs, TokenArgs, TokenCommand};
 use self::values::{duration, path};
 pub(super) use self::vip::{ApplyArgs, CheckArgs, ConfigArgs, ConfigCommand, Expect, VipArgs, VipCommand};
 pub(super) use self::work::{Value, WorkArgs};

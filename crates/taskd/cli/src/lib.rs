@@ -212,7 +212,15 @@ pub fn main() -> Exit {
             }
         }
         Command::Token(args) => match &args.command {
-            TokenCommand::New(new) => token::new(args.common.output.into(), new),
+            TokenCommand::New(new) => match &new.connection_file {
+                Some(path) => on_client(&args.common, async |client, output| {
+                    token::new_with_file(client, output, new, path).await
+                }),
+                None => token::new(args.common.output.into(), new),
+            },
+            TokenCommand::Install(install) => {
+                on_client(&args.common, async |client, output| token::install(client, output, install).await)
+            }
             TokenCommand::List => on_client(&args.common, token::list),
         },
         Command::Config(args) => match &args.command {

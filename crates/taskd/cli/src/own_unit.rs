@@ -1,4 +1,4 @@
-//! Suggests the command that starts the local node when a client cannot reach it.
+//! Finds the local node's systemd unit, and suggests starting it when a client cannot reach the node.
 
 use std::path::Path;
 
@@ -37,10 +37,18 @@ fn stopped(root: &Path) -> Option<&'static str> {
     let installed =
         |unit: &&str| UNIT_DIRS.iter().any(|dir| root.join(dir).join(format!("{unit}.service")).is_file());
     let unit = UNITS.into_iter().find(installed)?;
-    // This dangling link exists while a unit is active. The unit's control group is no indicator, because tasks outlive the
-    // daemon.
-    let invocation = root.join(format!("run/systemd/units/invocation:{unit}.service"));
-    invocation.symlink_metadata().is_err().then_some(unit)
+    (!is_active(root, unit)).then_some(unit)
+}
+
+/// Returns the daemon's unit if it is active.
+pub(super) fn running() -> Option<&'static str> {
+    UNITS.into_iter().find(|unit| is_active(Path::new("/"), unit))
+}
+
+fn is_active(root: &Path, unit: &str) -> bool {
+    // This dangling link exists while a unit is active. The unit's control group is no indicator, because
+    // tasks outlive the daemon.
+    root.join(format!("run/systemd/units/invocation:{unit}.service")).symlink_metadata().is_ok()
 }
 
 #[cfg(test)]

@@ -1,62 +1,120 @@
-//! `taskd token new` and `list`. Tokens are defined only in the access rules file, so creating one needs no node.
+//! `taskd token`. Tokens are defined only in the access rules file, so creating one needs no node.
 
-use access::Rules;
+mod connection;
+mod entry;
+mod install;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
 use client::Client;
+use node_config::Config;
 use proto::token::TokenSecret;
 use rand::RngExt as _;
 
+pub(super) use self::install::install;
 use super::args::NewTokenArgs;
 use super::failure::Failure;
 use super::output::{self, Output, Tone, ago_cell, clean, date, table};
+use super::store::NODE_FILE;
 use crate::exit::Exit;
 
-pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> {
-    let (secret, sha256) = access::new_token(rand::rng().random());
-    let name = &args.name;
-    let expires = args.expires.as_ref().map(|day| format!("expires = {day:?}\n")).unwrap_or_default();
-    let grants = [
-        ("work", &args.work),
-        ("submit", &args.submit),
-        ("run", &args.run),
-        ("approve", &args.approve),
-        ("view", &args.view),
-    ]
-    .into_iter()
-    .filter(|(_, kinds)| !kinds.is_empty());
-    let grants: String = grants.map(|(key, kinds)| format!("{key} = {kinds:?}\n")).collect();
-    let lines = format!("[token.{name}]\nsha256 = \"{sha256}\"\n{expires}{grants}");
-    let role =
-        if grants.is_empty() { format!(", and assign a role to \"token:{name}\"") } else { String::new() };
-    // Validate the entry now, because the nodes would reject the whole file if it were invalid.
-    let rules = Rules::parse(&format!("operator = [\"user:root\"]\n{lines}"))
-        .map_err(|error| Failure::new(Exit::Usage, error.message))?;
-    if !rules.has_valid_token(name, output::now_ms()) {
-        output::eprint_line("taskd: warning: the date of --expires has already passed");
-    }
-    let json = || {
-        serde_json::json!({
-            "name": name, "token": secret, "sha256": sha256, "expires": args.expires,
-            "work": args.work, "submit": args.submit, "run": args.run, "approve": args.approve,
-            "view": args.view,
-        })
-    };
-    output.either(json, || {
-        if args.rotate {
-            return rotation(args, &secret, &sha256);
+/// The maximum size of an access rules file, and therefore of an entry, in bytes.
+const BYTES_MAX: usize = 1 << 20;
+
+/// A token that no node knows yet.
+#[derive(Debug)]
+struct NewToken<'a> {
+    args: &'a NewTokenArgs,
+    secret: String,
+    sha256: String,
+    /// The token's table for the access rules.
+    entry: String,
+    has_grants: bool,
+}
+
+impl<'a> NewToken<'a> {
+    fn generate(args: &'a NewTokenArgs) -> Result<Self, Failure> {
+        let (secret, sha256) = access::new_token(rand::rng().random());
+        let name = &args.name;
+        let expires = args.expires.as_ref().map(|day| format!("expires = {day:?}\n")).unwrap_or_default();
+        let grants = [
+            ("work", &args.work),
+            ("submit", &args.submit),
+            ("run", &args.run),
+            ("approve", &args.approve),
+            ("view", &args.view),
+        ]
+        .into_iter()
+        .filter(|(_, kinds)| !kinds.is_empty());
+        let grants: String = grants.map(|(key, kinds)| format!("{key} = {kinds:?}\n")).collect();
+        let entry = if args.rotate {
+            format!("[token.{name}]\nsha256 = [{}]", additional_secret(args, &sha256))
+        } else {
+            format!("[token.{name}]\nsha256 = \"{sha256}\"\n{expires}{grants}").trim_end().to_owned()
+        };
+        // Validate the entry now, because the nodes would reject the whole file if it were invalid.
+        let rules = entry::with_operator(&entry).map_err(|error| Failure::new(Exit::Usage, error.message))?;
+        if !rules.has_valid_token(name, output::now_ms()) {
+            output::eprint_line("taskd: warning: the date of --expires has already passed");
         }
+        Ok(Self { args, secret, sha256, entry, has_grants: !grants.is_empty() })
+    }
+
+    fn json(&self) -> serde_json::Value {
+        let Self { args, secret, sha256, entry, .. } = self;
+        serde_json::json!({
+            "name": args.name, "token": secret, "sha256": sha256, "expires": args.expires,
+            "work": args.work, "submit": args.submit, "run": args.run, "approve": args.approve,
+            "view": args.view, "entry": entry,
+        })
+    }
+
+    fn instructions(&self) -> String {
+        let Self { args, secret, sha256, entry, has_grants } = self;
+        if args.rotate {
+            return rotation(args, secret, sha256);
+        }
+        let role = format!(", and assign a role to \"token:{}\"", args.name);
         format!(
             "{secret}\n\nThis token is shown only once. Add the following to access.toml on every \
-             node{role}:\n\n{}",
-            lines.trim_end()
+             node{}:\n\n{entry}",
+            if *has_grants { "" } else { &role }
         )
-    })?;
-    Ok(Exit::Ok)
+    }
+}
+
+pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> {
+    let token = NewToken::generate(args)?;
+    output.finish(|| token.json(), || token.instructions())
+}
+
+/// Writes the secret to the connection file `path`, and prints only the entry for `taskd token install`.
+pub(super) async fn new_with_file(
+    client: &Client,
+    output: Output,
+    args: &NewTokenArgs,
+    path: &Path,
+) -> Result<Exit, Failure> {
+    let token = NewToken::generate(args)?;
+    connection::write(client, args, path, &token.secret).await?;
+    output::eprint_line(
+        "taskd: pass the entry on standard output to `sudo taskd token install` on every node, and name the \
+         file in the application's TASKD_CONNECTION_FILE",
+    );
+    output.finish(|| token.json(), || token.entry.clone())
+}
+
+/// Returns the element of `sha256` for a second secret. Without an expiry of its own, it would expire together
+/// with the first one.
+fn additional_secret(args: &NewTokenArgs, sha256: &str) -> String {
+    format!("{{ value = \"{sha256}\", expires = {:?} }}", args.expires.as_deref().unwrap_or("never"))
 }
 
 /// Explains how to replace the secret of an existing token.
-fn rotation(NewTokenArgs { name, expires, .. }: &NewTokenArgs, secret: &str, sha256: &str) -> String {
-    // Without an expiry of its own, the new secret would expire together with the old one.
-    let entry = format!("{{ value = \"{sha256}\", expires = {:?} }}", expires.as_deref().unwrap_or("never"));
+fn rotation(args: &NewTokenArgs, secret: &str, sha256: &str) -> String {
+    let name = &args.name;
+    let entry = additional_secret(args, sha256);
     format!(
         "{secret}\n\nThis secret is shown only once. On every node, add its hash to the sha256 key of [token.{name}] in \
          access.toml, and reload taskd:\n\nsha256 = [\"CURRENT HASH\", {entry}]\n\nThe token's expires key applies to each hash \
@@ -94,4 +152,35 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
         text
     };
     output.finish(|| output::json(&list), text)
+}
+
+/// Reads the local node's configuration.
+fn node_config(path: Option<&Path>) -> Result<Config, Failure> {
+    let path = path.unwrap_or(Path::new(NODE_FILE));
+    read(path)
+        .map_err(|failure| failure.with_hint("run this command on a node, or name its file with --config"))?;
+    node_config::declared(path).ok_or_else(|| {
+        let path = path.display();
+        Failure::new(Exit::Failure, format!("{path} is invalid; see taskd config check {path}"))
+    })
+}
+
+fn read(path: &Path) -> Result<String, Failure> {
+    text::read_utf8(path, BYTES_MAX).map_err(|error| match error {
+        text::Unreadable::Io(error) => cannot("read", path)(error),
+        error => Failure::new(Exit::Failure, format!("{}: {error}", path.display())),
+    })
+}
+
+/// Returns a converter for the error of a file operation. `action` is a verb, such as "write".
+fn cannot(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| {
+        let hint =
+            if error.kind() == io::ErrorKind::PermissionDenied { "; run the command as root" } else { "" };
+        Failure::new(Exit::Failure, format!("cannot {action} {}: {error}{hint}", path.display()))
+    }
+}
+
+fn temporary(path: &Path) -> PathBuf {
+    path.with_added_extension("new")
 }

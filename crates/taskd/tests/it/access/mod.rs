@@ -11,6 +11,7 @@
 //! | `modes` | the options at startup and reload determine who may use a node |
 
 mod calls;
+mod connection_file;
 mod execution;
 mod local;
 mod modes;
