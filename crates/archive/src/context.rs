@@ -51,11 +51,14 @@ pub(crate) struct Context {
     pub(crate) cursor_file: Blocking,
     /// The dispatcher's backlog, while this node leads.
     pub(crate) backlog: watch::Sender<Option<Backlog>>,
-    pub(crate) backlog_outputs: AtomicU64,
+    /// The number of attempts with unarchived output, for each [`OutputSource`](crate::OutputSource).
+    pub(crate) backlog_outputs: [AtomicU64; 2],
     /// The last measurement of the archive's directory, in bytes.
     pub(crate) disk_bytes: lifecycle::Mutex<Option<u64>>,
     /// The time in the name of this node's latest gap file, in Unix milliseconds.
     pub(crate) gap_ms: lifecycle::Mutex<u64>,
+    /// The same for its latest output file.
+    pub(crate) output_ms: lifecycle::Mutex<u64>,
     pub(crate) flushes: watch::Sender<Flushes>,
     /// Wakes the loop that uploads tasks.
     pub(crate) flush_requested: Notify,
@@ -89,9 +92,10 @@ impl Context {
             blocking: Blocking::new(THREADS_MAX),
             cursor_file: Blocking::new(1),
             backlog: watch::Sender::new(None),
-            backlog_outputs: AtomicU64::new(0),
+            backlog_outputs: Default::default(),
             disk_bytes: lifecycle::Mutex::default(),
             gap_ms: lifecycle::Mutex::default(),
+            output_ms: lifecycle::Mutex::default(),
             flushes: watch::Sender::new(Flushes::default()),
             flush_requested: Notify::new(),
             manifest_turn: Mutex::new(()),
@@ -200,7 +204,7 @@ impl Context {
     pub(crate) fn status(&self) -> ArchiveStatus {
         let mut status = ArchiveStatus::default();
         status.url = self.options.location.to_string();
-        status.backlog_outputs = self.backlog_outputs.load(Ordering::Relaxed);
+        status.backlog_outputs = self.backlog_outputs.iter().map(|count| count.load(Ordering::Relaxed)).sum();
         status.retention_bytes = Some(self.options.retention_bytes);
         status.disk_bytes = *self.disk_bytes.lock();
         self.health.report(&mut status);

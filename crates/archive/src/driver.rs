@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use futures::future::{LocalBoxFuture, join_all};
+use futures::future::{LocalBoxFuture, join, join_all};
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -17,7 +17,7 @@ use crate::cleaner::Cleaner;
 use crate::context::Context;
 use crate::handle::{Call, Handle};
 use crate::health::Activity;
-use crate::options::Options;
+use crate::options::{Options, OutputSource};
 use crate::upload::{AuditUploader, OutputUploader, tasks};
 use crate::values::{self, Values};
 use crate::{disk_use, manifest};
@@ -133,13 +133,16 @@ async fn work(
     calls: mpsc::Receiver<Call>,
     stop: oneshot::Receiver<Instant>,
 ) -> Option<Instant> {
-    let (mut output, mut audit, mut cleaner) =
-        (OutputUploader::default(), AuditUploader::default(), Cleaner::default());
+    let mut output = OutputUploader::new(OutputSource::Runner);
+    let mut logs = OutputUploader::new(OutputSource::Workers);
+    let mut audit = AuditUploader::default();
+    let mut cleaner = Cleaner::default();
     let loops = [
         tasks::poll(context).boxed_local(),
         manifest::follow(context).boxed_local(),
         tasks::run(context).boxed_local(),
         output.run(context).boxed_local(),
+        logs.run(context).boxed_local(),
         audit.run(context).boxed_local(),
         cleaner.run(context).boxed_local(),
         disk_use::follow(context).boxed_local(),
@@ -153,8 +156,13 @@ async fn work(
     };
     context.options.failpoints.hold("archive.stop").await;
     if let Some(cluster) = context.cluster() {
-        let last = futures::future::join(output.drain(context, cluster), audit.drain(context, cluster));
-        match timeout(deadline.saturating_duration_since(Instant::now()), Box::pin(last)).await {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let durable = timeout(left, join(output.drain(context, cluster), audit.drain(context, cluster)));
+        let (durable, logs) = Box::pin(join(durable, timeout(left, logs.drain(context, cluster)))).await;
+        if !matches!(logs, Ok(Ok(()))) {
+            tracing::warn!("cannot archive the last logs of handlers before the node stops");
+        }
+        match durable {
             Ok((Ok(()), Ok(()))) => {}
             Ok((Err(error), _) | (_, Err(error))) => {
                 tracing::warn!(%error, "output or audit entries remain to be archived after the next start");

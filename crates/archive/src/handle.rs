@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::context::Context;
 use crate::health::Activity;
 use crate::manifest;
+use crate::options::OutputSource;
 use crate::query::{GAP_WARNING, Queries, Selector};
 use crate::upload::tasks;
 use crate::values::Values;
@@ -119,11 +120,13 @@ impl Handle {
         &self,
         attempt: AttemptId,
         record: Attempt,
+        source: OutputSource,
         offset: u64,
         bytes_max: usize,
     ) -> Result<Option<OutputChunk>, ApiError> {
         let queries = self.queries.clone();
-        self.query(async move { queries.output(attempt, record, offset, bytes_max).await }.boxed()).await
+        self.query(async move { queries.output(attempt, record, source, offset, bytes_max).await }.boxed())
+            .await
     }
 
     /// Returns the newest audit entries of all nodes that match `filter`.

@@ -26,6 +26,8 @@ pub(crate) enum Activity {
     Tasks,
     #[strum(to_string = "archive output")]
     Output,
+    #[strum(to_string = "archive the logs of handlers")]
+    Logs,
     #[strum(to_string = "archive the audit log")]
     Audit,
     #[strum(to_string = "delete old archive files")]

@@ -57,7 +57,7 @@ mod values;
 pub use handle::Handle;
 pub use location::{InvalidLocation, Location, S3Settings};
 pub use metrics::Metrics;
-pub use options::{Options, Sources};
+pub use options::{Options, OutputSource, Sources};
 pub use phase::{Archive, EDGES, Edge, MERMAID, Phase, PhaseId, Ready, Running, Stopped};
 pub use query::{Selector, run_view};
 pub use values::{Term, ValueSources, Values, Witnesses};

@@ -51,6 +51,16 @@ pub struct Options {
     pub failpoints: Failpoints,
 }
 
+/// The origin of output. Each origin has its own uploader, so that neither can delay the other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OutputSource {
+    /// The attempts that have run on this node.
+    #[default]
+    Runner,
+    /// The logs that workers have sent to this node while it was the leader.
+    Workers,
+}
+
 /// The dispatcher, the runner and the audit log, as the archive uses them.
 ///
 /// The futures are polled on the archive's thread, and are dropped if they take too long. The dispatcher's calls fail with
@@ -78,17 +88,21 @@ pub trait Sources: Debug + Send + Sync + 'static {
     /// Confirms that a batch is stored, except for the `rejected` tasks, which become a gap.
     fn batch_archived(&self, batch: BatchId, rejected: Vec<TaskId>) -> BoxFuture<'_, Result<(), ApiError>>;
 
-    /// Returns the output that waits to be archived, or `None` if the runner is not available.
-    fn output_backlog(&self) -> BoxFuture<'_, Option<OutputBacklog>>;
+    /// Returns the output that waits to be archived, or `None` if its source is not available.
+    fn output_backlog(&self, source: OutputSource) -> BoxFuture<'_, Option<OutputBacklog>>;
 
     /// Returns up to about `bytes_max` bytes of that output. The same output is returned until it is confirmed.
-    fn unarchived_output(&self, bytes_max: usize) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>>;
+    fn unarchived_output(
+        &self,
+        source: OutputSource,
+        bytes_max: usize,
+    ) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>>;
 
     /// Confirms output. Each item has the attempt, the offset up to which its output is stored, and whether that is its end.
-    fn output_archived(&self, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()>;
+    fn output_archived(&self, source: OutputSource, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()>;
 
     /// Returns the output that was deleted before it was archived, and resets the count.
-    fn take_output_gap(&self) -> BoxFuture<'_, Option<Gap>>;
+    fn take_output_gap(&self, source: OutputSource) -> BoxFuture<'_, Option<Gap>>;
 
     /// Returns up to about `bytes_max` bytes of audit entries after `cursor`, and the cursor that follows them. An empty cursor
     /// is the beginning of the log.

@@ -19,7 +19,7 @@ use proto::{AttemptId, ClusterId, Epoch, TaskId};
 use serde_json::json;
 
 use crate::layout::{DAY_MS, FileName, Stream, Writer};
-use crate::{Location, Metrics, Options, Sources, Term, ValueSources, Witnesses};
+use crate::{Location, Metrics, Options, OutputSource, Sources, Term, ValueSources, Witnesses};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_u128(0xc1);
 /// The time on the clock of a [`Fixture`].
@@ -42,7 +42,15 @@ pub(crate) fn finished(id: u128, state: TaskState, finished_ms: u64) -> Finished
 
 pub(crate) fn piece(id: u128, offset: u64, bytes: &[u8], is_last: bool) -> OutputPiece {
     let attempt = AttemptId { task: TaskId::from_u128(id), number: 1 };
-    OutputPiece { attempt, started_ms: NOW_MS - 8, offset, bytes: bytes.to_vec(), is_last, is_bulk: false }
+    OutputPiece {
+        attempt,
+        worker: None,
+        started_ms: NOW_MS - 8,
+        offset,
+        bytes: bytes.to_vec(),
+        is_last,
+        is_bulk: false,
+    }
 }
 
 pub(crate) fn audit_entry(at_ms: u64) -> AuditEntry {
@@ -72,12 +80,19 @@ pub(crate) struct Supply {
     /// Whether confirmations of batches fail, as they do when the leader is deposed.
     pub(crate) loses_confirmations: bool,
     pub(crate) pieces: Vec<OutputPiece>,
-    /// Whether reads of output fail, as they do on an unresponsive disk.
+    /// Whether reads of the runner's output fail, as they do on an unresponsive disk.
     pub(crate) fails_reads: bool,
     pub(crate) confirmed_output: Vec<(AttemptId, u64, bool)>,
     pub(crate) output_gap: Option<Gap>,
     /// The audit log. A cursor is an index.
     pub(crate) audit: Vec<AuditEntry>,
+}
+
+impl Supply {
+    fn pieces_of(&self, source: OutputSource) -> Vec<OutputPiece> {
+        let is_of_source = |piece: &&OutputPiece| piece.worker.is_some() == (source == OutputSource::Workers);
+        self.pieces.iter().filter(is_of_source).cloned().collect()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -153,21 +168,29 @@ impl Sources for Fake {
         })
     }
 
-    fn output_backlog(&self) -> BoxFuture<'_, Option<OutputBacklog>> {
-        ready(Some(OutputBacklog { attempts: self.supply().pieces.len() as u64, is_urgent: false })).boxed()
+    fn output_backlog(&self, source: OutputSource) -> BoxFuture<'_, Option<OutputBacklog>> {
+        ready(Some(OutputBacklog {
+            attempts: self.supply().pieces_of(source).len() as u64,
+            is_urgent: false,
+        }))
+        .boxed()
     }
 
-    fn unarchived_output(&self, _: usize) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>> {
+    fn unarchived_output(
+        &self,
+        source: OutputSource,
+        _: usize,
+    ) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>> {
         let supply = self.supply();
-        ready(if supply.fails_reads {
+        ready(if supply.fails_reads && source == OutputSource::Runner {
             Err(io::ErrorKind::TimedOut.into())
         } else {
-            Ok(supply.pieces.clone())
+            Ok(supply.pieces_of(source))
         })
         .boxed()
     }
 
-    fn output_archived(&self, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()> {
+    fn output_archived(&self, _: OutputSource, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()> {
         let mut supply = self.supply();
         supply.pieces.retain(|piece| {
             !ends.iter().any(|(attempt, end, _)| *attempt == piece.attempt && piece.offset < *end)
@@ -176,8 +199,8 @@ impl Sources for Fake {
         ready(()).boxed()
     }
 
-    fn take_output_gap(&self) -> BoxFuture<'_, Option<Gap>> {
-        ready(self.supply().output_gap.take()).boxed()
+    fn take_output_gap(&self, source: OutputSource) -> BoxFuture<'_, Option<Gap>> {
+        ready(self.supply().output_gap.take_if(|_| source == OutputSource::Runner)).boxed()
     }
 
     fn audit_after(&self, cursor: String, _: usize) -> BoxFuture<'_, io::Result<(Vec<AuditEntry>, String)>> {

@@ -33,7 +33,7 @@ use crate::level::{Feature, FinishUpgrade, UpgradeFinished};
 use crate::maintenance::{ExitRequest, MaintenanceRequest, MaintenanceStatus};
 use crate::notify::TargetStatus;
 use crate::operate::{Annotation, NodeReleased, OperateDone, OperateOrder, Operations};
-use crate::output::{OutputRequest, OutputResponse, StreamRequest, StreamResponse};
+use crate::output::{OutputAccess, OutputRequest, OutputResponse, StreamRequest, StreamResponse};
 use crate::permit::{Action, Permit};
 use crate::rollback::{AcceptRollback, RollbackAccepted};
 use crate::runner::OutputChunk;
@@ -555,7 +555,7 @@ declare_api! {
     async fn missing_values(via: Via, after: Option<TaskId>) -> Result<MissingValues, ApiError>;
 
     /// Appends to the logs and streams of a worker's attempts. Repeating the call is safe.
-    #[rpc(WriteOutput, need = Work, since = Cluster(Feature::LiveOutput), leader = Read, audit = None)]
+    #[rpc(WriteOutput, need = Work, since = Cluster(Feature::LiveOutput), leader = Output, audit = None)]
     async fn write_output(
         via: Via,
         session: Session,
@@ -564,12 +564,12 @@ declare_api! {
 
     /// Waits until one of the readers has an event, and returns the next events of all of them.
     #[rpc(
-        ReadStreams, need = ReadOwn, since = Cluster(Feature::LiveOutput), leader = Wait, audit = None,
+        ReadStreams, need = ReadOwn, since = Cluster(Feature::LiveOutput), leader = Stream, audit = None,
         denied = on(request.readers.iter().take(TASKS_MAX).map(|reader| reader.id))
     )]
     async fn read_streams(
         via: Via,
         request: StreamRequest,
-        access: ResultAccess,
+        access: OutputAccess,
     ) -> Result<StreamResponse, ApiError>;
 }

@@ -4,10 +4,12 @@
 //! output of a command. Its *stream* is for the application. All offsets count bytes, and lie on character
 //! boundaries. The JSON form of these types is part of the worker protocol.
 
+mod access;
 mod stream;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::access::OutputAccess;
 pub use self::stream::{
     CURSOR_BYTES_MAX, EventKind, READERS_MAX, StreamEvent, StreamPage, StreamPosition, StreamRequest,
     StreamResponse,

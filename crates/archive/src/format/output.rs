@@ -14,6 +14,7 @@ const ROW_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OutputRow {
     pub(crate) attempt: AttemptId,
+    /// The node or the worker that ran the attempt.
     pub(crate) node: NodeId,
     /// The start time of the attempt, in Unix milliseconds.
     pub(crate) started_ms: u64,
@@ -25,8 +26,10 @@ pub(crate) struct OutputRow {
 }
 
 impl OutputRow {
-    pub(crate) fn new(node: NodeId, piece: OutputPiece) -> Self {
-        let OutputPiece { attempt, started_ms, offset, bytes, is_last, is_bulk: _ } = piece;
+    /// Creates the row for a piece that the node `uploader` has collected.
+    pub(crate) fn new(uploader: &NodeId, piece: OutputPiece) -> Self {
+        let OutputPiece { attempt, worker, started_ms, offset, bytes, is_last, is_bulk: _ } = piece;
+        let node = worker.unwrap_or_else(|| uploader.clone());
         Self { attempt, node, started_ms, offset, bytes, is_last }
     }
 }

@@ -163,7 +163,7 @@ fn output_is_text_unless_it_is_not_utf_8() {
     ];
     for (bytes, is_text) in rows {
         let (_, lines) =
-            encode(Rows::Output(vec![OutputRow::new("n1".parse().unwrap(), piece(1, 5, bytes, true))]));
+            encode(Rows::Output(vec![OutputRow::new(&"n1".parse().unwrap(), piece(1, 5, bytes, true))]));
         assert_eq!(lines.iter().map(|line| line.contains("\"text\"")).collect::<Vec<_>>(), is_text);
         let mut joined = Vec::new();
         for (index, row) in lines.iter().map(|line| read_output(line).unwrap()).enumerate() {

@@ -20,7 +20,7 @@ pub(crate) enum Role {
     Released(u64),
 }
 
-/// One of the 256 directories among which a cluster's values are divided.
+/// A directory of values. A cluster's values are divided among 256 of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Shard {
     pub(crate) cluster: ClusterId,

@@ -12,6 +12,7 @@ use super::Queries;
 use crate::format::{self, OutputRow};
 use crate::index::{Author, Block, Error, Expression, Search};
 use crate::layout::{CLOCK_SKEW_MS, FileName, Stream, Writer};
+use crate::options::OutputSource;
 
 /// The size of a chunk, in bytes, as for output that a runner reads.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
@@ -35,6 +36,7 @@ impl Queries {
         &self,
         attempt: AttemptId,
         record: Attempt,
+        source: OutputSource,
         offset: u64,
         bytes_max: usize,
     ) -> Result<Option<OutputChunk>, ApiError> {
@@ -47,7 +49,9 @@ impl Queries {
         let writer = Writer::Node(record.node.clone());
         let since_ms = record.assigned_ms.saturating_sub(CLOCK_SKEW_MS);
         let is_relevant = |name: &FileName| {
-            name.stream == Stream::Output && name.writer == writer && name.at_ms >= since_ms
+            // Any node may have been the leader that uploaded a worker's log.
+            let may_contain = source == OutputSource::Workers || name.writer == writer;
+            name.stream == Stream::Output && may_contain && name.at_ms >= since_ms
         };
         let readable = self.index.check_readable(is_relevant);
         let read = self.read_output(attempt, &record, offset, bytes_max).await?;

@@ -12,7 +12,7 @@ pub(super) struct Latest<T> {
     result: watch::Sender<Option<(Round, T)>>,
 }
 
-/// One execution of the loop's work.
+/// A single execution of the loop's work.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Round {
     began: Instant,

@@ -18,6 +18,7 @@
 //! | `serve` | Serves the requests of one connection |
 //! | `budget` | [`Budget`]: bounds the memory of large requests across connections |
 //! | `metered` | Serves a connection whose large requests count against that budget |
+//! | `shares` | [`Shares`]: divides connections or bytes among callers |
 
 mod arrival;
 mod budget;
@@ -28,6 +29,7 @@ mod metered;
 mod places;
 mod rewound;
 mod serve;
+mod shares;
 mod socket_file;
 #[cfg(test)]
 mod tests;
@@ -39,3 +41,4 @@ pub use listener::{Limits, Listener};
 pub use metered::serve_metered;
 pub use rewound::first_byte;
 pub use serve::serve;
+pub use shares::{Share, Shares};

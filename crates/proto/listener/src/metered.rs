@@ -10,6 +10,7 @@ use client::net::Duplex;
 use client::net::codec::{decode_frame, encode, read_with};
 use futures::stream::{self, BoxStream};
 use futures::{Sink, SinkExt as _, Stream, StreamExt as _};
+use proto::api::{ApiRequest, CallKind, declaration};
 use serde::Deserialize;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use tarpc::context::Context;
@@ -36,8 +37,7 @@ const VALUES_MAX: usize = 1_000_000;
 /// Closes the connection if a request exceeds a limit, or if the budget does not become available in time.
 pub async fn serve_metered<S>(incoming: Incoming, service: S, budget: Budget, caller: String)
 where
-    S: Serve + Clone,
-    S::Req: DeserializeOwned + Send + 'static,
+    S: Serve<Req = ApiRequest> + Clone,
     S::Resp: serde::Serialize,
 {
     let Incoming { wire, permit, .. } = incoming;
@@ -93,12 +93,15 @@ impl<R: RequestName> RequestName for Metered<R> {
 #[derive(Clone)]
 struct Release<S>(S);
 
-impl<S: Serve> Serve for Release<S> {
+impl<S: Serve<Req = ApiRequest>> Serve for Release<S> {
     type Req = Metered<S::Req>;
     type Resp = S::Resp;
 
     async fn serve(self, context: Context, metered: Self::Req) -> Result<S::Resp, ServerError> {
-        let Metered { request, reservation: _held } = metered;
+        let Metered { request, reservation } = metered;
+        // Live output has its own limits, so that it cannot delay the large submissions of its caller.
+        let is_output = matches!(declaration(&request).leader, Some(CallKind::Output | CallKind::Stream));
+        let _held = (!is_output).then_some(reservation);
         self.0.serve(context, request).await
     }
 }

@@ -83,6 +83,10 @@ pub enum CallKind {
     Wait,
     /// Exchanges the state of a worker.
     Sync,
+    /// Appends to the output of a worker's attempts.
+    Output,
+    /// Waits for the events of streams.
+    Stream,
     /// Changes tasks.
     Write,
     /// Changes schedules.

@@ -6,7 +6,7 @@ use super::Gap;
 use crate::job::RunView;
 use crate::task::TaskView;
 use crate::worker::TaskError;
-use crate::{AttemptId, ClusterId, Epoch};
+use crate::{AttemptId, ClusterId, Epoch, NodeId};
 
 /// The finished tasks that wait in the task log to be archived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +83,8 @@ pub struct FinishedTask {
 pub struct OutputPiece {
     /// The attempt.
     pub attempt: AttemptId,
+    /// The worker that has written this log, or `None` for the output of the node's own runner.
+    pub worker: Option<NodeId>,
     /// The start time of the attempt, in Unix milliseconds. It distinguishes tasks that reuse an ID.
     pub started_ms: u64,
     /// The position of `bytes` in the whole output.

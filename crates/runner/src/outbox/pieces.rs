@@ -83,7 +83,15 @@ fn read(
         room -= bytes.len() as u64;
         offset = from.saturating_add(bytes.len() as u64);
         is_complete = has_ended && offset >= upload.end;
-        pieces.push(OutputPiece { attempt, started_ms, offset: from, bytes, is_last: is_complete, is_bulk });
+        pieces.push(OutputPiece {
+            attempt,
+            worker: None,
+            started_ms,
+            offset: from,
+            bytes,
+            is_last: is_complete,
+            is_bulk,
+        });
     }
     let offered = Progress { started_ms: Some(started_ms), offset, is_complete };
     outbox.queue().offered(attempt, offered, has_failed && has_ended);

@@ -21,6 +21,7 @@ mod leadership;
 mod levels;
 mod maintenance;
 mod members;
+mod output;
 mod restricted;
 mod rollback;
 mod stores;
@@ -50,6 +51,7 @@ use tarpc::context::Context;
 use tarpc::server::Serve;
 
 use self::history::BulkCall;
+pub(crate) use self::output::OutputLimits;
 use crate::config::Coordination;
 use crate::node_state::StateWatch;
 use crate::notifier::NotifierHandle;
@@ -87,6 +89,7 @@ pub(crate) struct Options {
     pub(crate) warm_standby: bool,
     /// True if this node may hold virtual IPs.
     pub(crate) holds_vips: bool,
+    pub(crate) output_limits: OutputLimits,
 }
 
 impl ApiServer {
@@ -149,6 +152,9 @@ impl ApiServer {
             }
             Request::WorkerSync { session, request, .. } => {
                 Response::WorkerSync(self.sync(context, via, session, request).await)
+            }
+            request @ (Request::WriteOutput { .. } | Request::ReadStreams { .. }) => {
+                Box::pin(self.serve_output(context, request)).await?
             }
             Request::WriteValue { id, index, part, .. } => {
                 Response::WriteValue(Box::pin(self.write_value(context, via, id, index, part)).await)

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use archive::{Location, S3Settings};
+use archive::{Location, OutputSource, S3Settings};
 use audit::Audit;
 use client::net::{Peers, evict_if_silent};
 use futures::future::BoxFuture;
@@ -128,18 +128,22 @@ impl archive::Sources for Sources {
         Box::pin(async move { self.dispatcher()?.batch_archived(batch, rejected).await })
     }
 
-    fn output_backlog(&self) -> BoxFuture<'_, Option<OutputBacklog>> {
+    fn output_backlog(&self, _source: OutputSource) -> BoxFuture<'_, Option<OutputBacklog>> {
         Box::pin(async { self.node_state.runner()?.output_backlog().await })
     }
 
-    fn unarchived_output(&self, bytes_max: usize) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>> {
+    fn unarchived_output(
+        &self,
+        _source: OutputSource,
+        bytes_max: usize,
+    ) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>> {
         Box::pin(async move {
             let Some(runner) = self.node_state.runner() else { return Ok(Vec::new()) };
             runner.unarchived_output(bytes_max).await
         })
     }
 
-    fn output_archived(&self, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()> {
+    fn output_archived(&self, _source: OutputSource, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(runner) = self.node_state.runner() {
                 runner.output_archived(ends).await;
@@ -147,7 +151,7 @@ impl archive::Sources for Sources {
         })
     }
 
-    fn take_output_gap(&self) -> BoxFuture<'_, Option<Gap>> {
+    fn take_output_gap(&self, _source: OutputSource) -> BoxFuture<'_, Option<Gap>> {
         Box::pin(async { self.node_state.runner()?.take_output_gap().await })
     }
 

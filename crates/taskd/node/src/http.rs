@@ -36,11 +36,17 @@ pub(crate) fn names(config: &Config) -> Vec<String> {
     names
 }
 
-/// Returns the limits of the HTTP server. Workers and waiting clients can each use a quarter of the process's file descriptors.
+/// Returns the limits of the HTTP server. Workers and waiting clients can each use a quarter of the process's
+/// file descriptors, and the writers and readers of live output an eighth each.
 pub(crate) fn limits() -> web::Limits {
     let limits = web::Limits::default();
-    let quarter = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files / 4).ok());
-    web::Limits { long_polls_max: limits.long_polls_max.min(quarter.unwrap_or(usize::MAX)), ..limits }
+    let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+    let files = files.unwrap_or(usize::MAX);
+    web::Limits {
+        long_polls_max: limits.long_polls_max.min(files / 4),
+        output_connections_max: limits.output_connections_max.min(files / 8),
+        ..limits
+    }
 }
 
 /// An HTTP connection that was accepted on the port or on the Unix socket.

@@ -297,6 +297,7 @@ impl Resources {
             notifier,
             warm_standby: config.election.head_start,
             holds_vips: self.vips.is_some(),
+            output_limits: api_server::OutputLimits::default(),
         };
         Servers {
             api: ApiServer {

@@ -1,14 +1,17 @@
-//! Separate connection limits for workers and for clients that wait for results.
+//! Separate connection limits for workers, for clients that wait for results, and for live output.
 //!
-//! A connection leaves the limit of its listener with its first authorized sync or wait. Workers, waiting clients and all other
-//! callers therefore cannot lock each other out, and an unauthenticated caller cannot use the larger limits.
+//! A connection leaves the limit of its listener with its first authorized sync, wait, write or read. These
+//! clients and all other callers therefore cannot lock each other out, and an unauthenticated caller cannot
+//! use the larger limits.
 
 use std::sync::Arc;
 
+use listener::Shares;
 use tokio::sync::Semaphore;
 
-use crate::activity::{Activity, Poller};
+use crate::activity::{Activity, Permit, Poller};
 use crate::problem::{ApiResult, Problem};
+use crate::server::Limits;
 
 /// The connection slots for long polls on all listeners of a node. Clones share them.
 #[derive(Clone, Debug)]
@@ -16,34 +19,54 @@ pub(crate) struct LongPolls {
     workers: Arc<Semaphore>,
     waiters: Arc<Semaphore>,
     max: usize,
+    writers: Shares,
+    readers: Shares,
 }
 
 impl LongPolls {
-    /// Creates `max` slots for each kind of client.
-    pub(crate) fn new(max: usize) -> Self {
-        Self { workers: Arc::new(Semaphore::new(max)), waiters: Arc::new(Semaphore::new(max)), max }
+    pub(crate) fn new(limits: Limits) -> Self {
+        let max = limits.long_polls_max;
+        Self {
+            workers: Arc::new(Semaphore::new(max)),
+            waiters: Arc::new(Semaphore::new(max)),
+            max,
+            writers: Shares::new(limits.output_connections_max),
+            readers: Shares::new(limits.output_connections_max),
+        }
     }
 
-    /// Moves a connection to the slots of `poller`, where it stays until it is closed or used by the other kind of client.
+    /// Moves a connection of `caller` to the slots of `poller`, where it stays until it is closed or used by
+    /// another kind of client.
     ///
     /// # Errors
-    /// All of these slots are in use.
-    pub(crate) fn admit(&self, connection: &Activity, poller: Poller) -> ApiResult<()> {
+    /// All of these slots, or the caller's share of them, are in use.
+    pub(crate) fn admit(&self, connection: &Activity, poller: Poller, caller: &str) -> ApiResult<()> {
         if connection.poller() == Some(poller) {
             return Ok(());
         }
-        let (slots, clients) = match poller {
-            Poller::Worker => (&self.workers, "workers"),
-            Poller::Waiter => (&self.waiters, "waiting clients"),
+        let permit = match poller {
+            Poller::Worker => self.slot(&self.workers, "workers"),
+            Poller::Waiter => self.slot(&self.waiters, "waiting clients"),
+            Poller::Writer => share(&self.writers, "workers that send output", caller),
+            Poller::Reader => share(&self.readers, "readers of streams", caller),
         };
-        let permit = Arc::clone(slots).try_acquire_owned().map_err(|_| {
-            Problem::full(format!(
-                "too many connections from {clients} (maximum {} for this node): retry later, or use \
-                 another node",
-                self.max
-            ))
-        })?;
-        connection.hold(Some(poller), permit);
+        connection.hold(Some(poller), permit?);
         Ok(())
     }
+
+    fn slot(&self, slots: &Arc<Semaphore>, clients: &str) -> ApiResult<Permit> {
+        let permit = Arc::clone(slots).try_acquire_owned();
+        Ok(Box::new(permit.map_err(|_| full(clients, &format!("{} for this node", self.max)))?))
+    }
+}
+
+fn share(slots: &Shares, clients: &str, caller: &str) -> ApiResult<Permit> {
+    let limits = || format!("{} for this node, {} for one caller", slots.max(), slots.caller_max());
+    Ok(Box::new(slots.take(caller, 1).ok_or_else(|| full(clients, &limits()))?))
+}
+
+fn full(clients: &str, limits: &str) -> Problem {
+    Problem::full(format!(
+        "too many connections from {clients} (maximum {limits}): retry later, or use another node"
+    ))
 }

@@ -18,7 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use listener::Budget;
+use listener::{Budget, Shares};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -26,10 +26,11 @@ use tokio_util::sync::CancellationToken;
 use crate::activity::{Activity, Poller};
 use crate::backend::Backend;
 use crate::browser::{self, Names};
+use crate::caller::Caller;
 use crate::hub::Hub;
 use crate::long_polls::LongPolls;
 use crate::problem::{ApiResult, Problem};
-use crate::read::Reserved;
+use crate::read::{Budgets, Reserved};
 use crate::repoll::repoll;
 use crate::slots::Slot;
 use crate::timeout_stream::TimeoutStream;
@@ -60,6 +61,10 @@ pub struct Limits {
     pub streams_max: usize,
     /// Upper bound on the connections of workers, and separately on those of clients that wait for results.
     pub long_polls_max: usize,
+    /// Upper bound on the connections that send output, and separately on those that read streams.
+    pub output_connections_max: usize,
+    /// Upper bound on the large responses to reads of streams that clients have yet to receive, in bytes.
+    pub unsent_events_bytes_max: usize,
 }
 
 impl Default for Limits {
@@ -72,6 +77,8 @@ impl Default for Limits {
             read_within: Duration::from_secs(30),
             streams_max: 64,
             long_polls_max: 4_096,
+            output_connections_max: 4_096,
+            unsent_events_bytes_max: 128 << 20,
         }
     }
 }
@@ -81,8 +88,8 @@ impl Default for Limits {
 pub struct Server {
     names: Names,
     limits: Limits,
-    budget: Budget,
-    sync_budget: Budget,
+    budgets: Budgets,
+    unsent_events: Shares,
     transfers: Arc<Transfers>,
     streams: Streams,
     long_polls: LongPolls,
@@ -101,9 +108,9 @@ pub(crate) struct Site {
     pub(crate) backend: Arc<dyn Backend>,
     names: Names,
     pub(crate) body_bytes_max: usize,
-    pub(crate) budget: Budget,
-    /// A separate budget for large syncs, so that a worker's lease does not expire while its sync waits behind submissions.
-    pub(crate) sync_budget: Budget,
+    pub(crate) budgets: Budgets,
+    /// The memory for the large responses to reads of streams.
+    pub(crate) unsent_events: Shares,
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) upload: Arc<OpenUpload>,
     /// True if the last request was rejected and has a body, which the client may still be sending.
@@ -131,8 +138,8 @@ impl Site {
     ///
     /// # Errors
     /// That limit has been reached.
-    pub(crate) fn admit(&self, poller: Poller) -> ApiResult<()> {
-        self.long_polls.admit(&self.activity, poller)
+    pub(crate) fn admit(&self, poller: Poller, caller: &Caller) -> ApiResult<()> {
+        self.long_polls.admit(&self.activity, poller, &caller.0.who)
     }
 }
 
@@ -164,11 +171,11 @@ impl Server {
         Self {
             names: Names::new(names),
             limits,
-            budget: Budget::default(),
-            sync_budget: Budget::default(),
+            budgets: Budgets::default(),
+            unsent_events: Shares::new(limits.unsent_events_bytes_max),
             transfers: Arc::default(),
             streams: Streams::new(limits.streams_max),
-            long_polls: LongPolls::new(limits.long_polls_max),
+            long_polls: LongPolls::new(limits),
             hub: Hub::default(),
             routes: tracked(routes()),
             overflow_routes: tracked(overflow_routes()),
@@ -184,7 +191,7 @@ impl Server {
 
     /// Returns the budget for large requests, which the node's RPC clients share.
     pub fn budget(&self) -> Budget {
-        self.budget.clone()
+        self.budgets.of(None).clone()
     }
 
     /// Starts a graceful shutdown: closes streams and idle connections, and lets other responses complete.
@@ -213,8 +220,8 @@ impl Server {
             backend,
             names: self.names.clone(),
             body_bytes_max: self.limits.body_bytes_max,
-            budget: self.budget(),
-            sync_budget: self.sync_budget.clone(),
+            budgets: self.budgets.clone(),
+            unsent_events: self.unsent_events.clone(),
             transfers: Arc::clone(&self.transfers),
             upload: Arc::default(),
             rejected_body: Arc::default(),
@@ -313,6 +320,7 @@ async fn track(Extension(site): Extension<Site>, request: Request, next: Next) -
     let responding = site.activity.respond();
     let has_body = !request.body().is_end_stream();
     let response = next.run(request).await;
+    responding.begin();
     site.rejected_body.store(has_body && !response.status().is_success(), Ordering::Relaxed);
     // The body owns the guard. Unlike `map_frame`, `map_err` preserves the length.
     response.map(|body| {

@@ -26,7 +26,7 @@ pub struct Slots {
 #[derive(Debug, Default)]
 pub struct Slot {
     pub(crate) activity: Arc<Activity>,
-    /// True if the connection may make a single health check, sync or wait, and gets 429 for any other request.
+    /// True if the connection may make a single health check or long poll, and gets 429 for any other request.
     pub(crate) is_overflow: bool,
 }
 
@@ -34,7 +34,7 @@ impl Slot {
     /// Creates a slot for a connection that its listener counts with `permit`. The slot is never evicted.
     pub fn holding(permit: OwnedSemaphorePermit) -> Self {
         let slot = Self::default();
-        slot.activity.hold(None, permit);
+        slot.activity.hold(None, Box::new(permit));
         slot
     }
 
@@ -77,7 +77,7 @@ struct Pool {
 
 impl Pool {
     fn try_acquire(&mut self) -> Option<Arc<Activity>> {
-        // Connections of workers and waiting clients have moved to limits of their own.
+        // Connections with long polls have moved to limits of their own.
         self.connections
             .retain(|connection| connection.upgrade().is_some_and(|open| open.poller().is_none()));
         if self.connections.len() >= self.max {

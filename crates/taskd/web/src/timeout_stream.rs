@@ -11,11 +11,14 @@ use tokio::time::{Sleep, sleep};
 
 use crate::activity::Activity;
 
+/// The maximum input that is read ahead of hyper during a response, in bytes.
+const AHEAD_BYTES_MAX: usize = 16 << 10;
+
 /// A stream whose writes fail if the peer reads nothing for too long.
 ///
 /// A client may shut down its write side after the request, as `nc -N` does, and still wait for the response. hyper would then
-/// close the connection, so the EOF is withheld until the response has started. A download has a deadline, so
-/// its EOF is withheld until it is complete.
+/// close the connection, so the EOF is withheld until the response has started. For a download and for
+/// output, it is withheld until the response is complete.
 #[derive(Debug)]
 pub(crate) struct TimeoutStream<S> {
     stream: S,
@@ -23,22 +26,24 @@ pub(crate) struct TimeoutStream<S> {
     activity: Arc<Activity>,
     /// The timer of a blocked write.
     waits: Option<Pin<Box<Sleep>>>,
-    /// True from the first byte of a request to the first byte of its response.
+    /// True from the first byte of a request to the first byte of its final response.
     owes: bool,
     /// Whether an EOF from the client is being withheld from hyper.
     closed: bool,
+    /// The input that was read ahead of hyper.
+    ahead: Vec<u8>,
 }
 
 impl<S> TimeoutStream<S> {
     pub(crate) const fn new(stream: S, within: Duration, activity: Arc<Activity>) -> Self {
-        Self { stream, within, activity, waits: None, owes: false, closed: false }
+        Self { stream, within, activity, waits: None, owes: false, closed: false, ahead: Vec::new() }
     }
 
     fn bounded<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if done.is_ready() {
             self.waits = None;
             // hyper also flushes without having written anything. Waking it then would start an endless loop.
-            if self.closed && !self.owes && !self.activity.has_deadline() {
+            if self.closed && !self.owes && !self.activity.withholds_eof() {
                 self.closed = false;
                 context.waker().wake_by_ref();
             }
@@ -50,6 +55,31 @@ impl<S> TimeoutStream<S> {
     }
 }
 
+impl<S: AsyncRead + Unpin> TimeoutStream<S> {
+    /// Watches for the client's EOF. hyper stops reading once it has a byte of a pipelined request, so a
+    /// response that writes nothing would never notice a disconnect.
+    fn read_ahead(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        while !self.closed {
+            let mut buffer = [0; 1 << 10];
+            let mut input = ReadBuf::new(&mut buffer);
+            if Pin::new(&mut self.stream).poll_read(context, &mut input)?.is_pending() {
+                break;
+            }
+            if input.filled().is_empty() {
+                self.closed = true;
+                self.activity.input_ended.cancel();
+            }
+            self.ahead.extend_from_slice(input.filled());
+            if self.ahead.len() > AHEAD_BYTES_MAX {
+                return Err(io::Error::other("the client has sent too much input during a response"));
+            }
+            // hyper may be waiting for this input.
+            context.waker().wake_by_ref();
+        }
+        Ok(())
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -57,11 +87,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(context, into))?;
+        if self.ahead.is_empty() {
+            ready!(Pin::new(&mut self.stream).poll_read(context, into))?;
+        } else {
+            let count = self.ahead.len().min(into.remaining());
+            into.put_slice(self.ahead.drain(..count).as_slice());
+        }
         if into.filled().len() > before {
             self.owes = true;
             self.activity.received();
-        } else if self.owes || self.waits.is_some() || self.activity.has_deadline() {
+        } else if self.owes || self.waits.is_some() || self.activity.withholds_eof() {
             self.closed = true;
             self.activity.input_ended.cancel();
             return Poll::Pending;
@@ -70,14 +105,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let done = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.owes &= done.is_pending();
+        self.owes &= done.is_pending() || self.activity.is_handling();
         self.bounded(context, done)
     }
 
@@ -87,7 +122,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let done = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
-        self.owes &= done.is_pending();
+        self.owes &= done.is_pending() || self.activity.is_handling();
         self.bounded(context, done)
     }
 
@@ -96,6 +131,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // hyper flushes whenever it is polled.
+        if self.activity.is_open_ended() {
+            self.read_ahead(context)?;
+        }
         let done = Pin::new(&mut self.stream).poll_flush(context);
         if done.is_ready() {
             self.activity.flushed();

@@ -44,7 +44,11 @@ async fn output_is_assembled_from_pieces() {
         (4, &ended, 0, 99, None),
     ];
     for (row, (number, record, offset, bytes_max, expected)) in rows.into_iter().enumerate() {
-        let chunk = node.queries.output(of(number), record.clone(), offset, bytes_max).await.unwrap();
+        let chunk = node
+            .queries
+            .output(of(number), record.clone(), crate::OutputSource::Runner, offset, bytes_max)
+            .await
+            .unwrap();
         let chunk =
             chunk.as_ref().map(|chunk| (chunk.offset, str::from_utf8(&chunk.bytes).unwrap(), chunk.complete));
         assert_eq!(chunk, expected, "row {row}");

@@ -48,7 +48,7 @@ pub use encrypted::{Dialing, Encrypted, encrypted_like, is_loopback};
 pub use handshake::{Identity, IdentityConflict, Peer};
 pub use lane::Lane;
 pub use origin::{OVERFLOW_USER, Origin};
-pub use peers::{NODE_IDLE_MAX, Peers, api_for_syncs, api_for_waits, evict_if_silent};
+pub use peers::{NODE_IDLE_MAX, Peers, api_for_output, api_for_streams, api_for_syncs, api_for_waits, evict_if_silent};
 pub use socket::{Accepted, Acceptor, Duplex, Network, SharedNetwork, Tcp, UrgentTcp};
 pub use unix::{DEFAULT_SOCKET, WithSockets};
 pub use wire::Wire;

@@ -33,6 +33,8 @@ struct Inner {
     api: Pool<ApiClient>,
     syncs: Pool<LongPollClient>,
     waits: Pool<LongPollClient>,
+    output: Pool<LongPollClient>,
+    streams: Pool<LongPollClient>,
     values: Pool<ApiClient>,
     runner: Pool<RunnerRpcClient>,
     leader: Pool<LeaderRpcClient>,
@@ -55,6 +57,8 @@ impl Peers {
             api: Pool::new(IDLE_MAX),
             syncs: Pool::new(IDLE_MAX),
             waits: Pool::new(IDLE_MAX),
+            output: Pool::new(IDLE_MAX),
+            streams: Pool::new(IDLE_MAX),
             values: Pool::new(IDLE_MAX),
             runner: Pool::new(NODE_IDLE_MAX),
             leader: Pool::new(NODE_IDLE_MAX),
@@ -89,6 +93,8 @@ impl Peers {
         let pool = match method {
             Method::WorkerSync => &self.0.syncs,
             Method::Wait => &self.0.waits,
+            Method::WriteOutput => &self.0.output,
+            Method::ReadStreams => &self.0.streams,
             Method::UploadValue | Method::WriteValue | Method::ReadValue => {
                 return self.client(&self.0.values, address).await;
             }
@@ -120,6 +126,8 @@ impl Peers {
         self.0.api.evict(address);
         self.0.syncs.evict(address);
         self.0.waits.evict(address);
+        self.0.output.evict(address);
+        self.0.streams.evict(address);
         self.0.values.evict(address);
         self.0.runner.evict(address);
         self.0.leader.evict(address);
@@ -131,6 +139,8 @@ impl Peers {
         self.0.api.evict_all();
         self.0.syncs.evict_all();
         self.0.waits.evict_all();
+        self.0.output.evict_all();
+        self.0.streams.evict_all();
         self.0.values.evict_all();
         self.0.runner.evict_all();
         self.0.leader.evict_all();
@@ -168,6 +178,8 @@ pub fn evict_if_silent(peers: &Peers, service: Service, address: &str) {
             peers.0.api.evict_if_silent(address);
             peers.0.syncs.evict_if_silent(address);
             peers.0.waits.evict_if_silent(address);
+            peers.0.output.evict_if_silent(address);
+            peers.0.streams.evict_if_silent(address);
             peers.0.values.evict_if_silent(address);
         }
         Service::Runner => peers.0.runner.evict_if_silent(address),
@@ -190,4 +202,20 @@ pub async fn api_for_syncs(peers: &Peers, address: &str) -> Result<ApiClient, Co
 /// See [`ConnectError`].
 pub async fn api_for_waits(peers: &Peers, address: &str) -> Result<ApiClient, ConnectError> {
     Ok(peers.client(&peers.0.waits, address).await?.0.0)
+}
+
+/// Like [`api_for_syncs`], for the output that workers send.
+///
+/// # Errors
+/// See [`ConnectError`].
+pub async fn api_for_output(peers: &Peers, address: &str) -> Result<ApiClient, ConnectError> {
+    Ok(peers.api_for(Method::WriteOutput, address).await?.0)
+}
+
+/// Like [`api_for_syncs`], for calls that read streams.
+///
+/// # Errors
+/// See [`ConnectError`].
+pub async fn api_for_streams(peers: &Peers, address: &str) -> Result<ApiClient, ConnectError> {
+    Ok(peers.api_for(Method::ReadStreams, address).await?.0)
 }

@@ -7,8 +7,9 @@ use clock::{Backoff, Jitter};
 use futures::future::{Either, select};
 use proto::api::{self, ApiClient, ApiError, ApiErrorKind, ApiRequest, ApiResponse, Call, CallKind, Via};
 use proto::hello::Service;
+use proto::output::StreamRequest;
 use proto::permit::Action;
-use proto::worker::WAIT_MS_MAX;
+use proto::worker::{WAIT_MS_MAX, WaitRequest};
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 
@@ -37,9 +38,10 @@ const LAST_RESPONSES: Duration = Duration::from_millis(500);
 /// Upper bound on the time that a call of this kind waits for the cluster to have a leader.
 const fn leader_timeout(kind: CallKind) -> Duration {
     match kind {
-        CallKind::Read | CallKind::Sync => LEADERLESS_READ_MAX,
+        CallKind::Read | CallKind::Sync | CallKind::Output => LEADERLESS_READ_MAX,
         CallKind::Watch
         | CallKind::Wait
+        | CallKind::Stream
         | CallKind::Write
         | CallKind::Schedule
         | CallKind::Lead
@@ -54,7 +56,9 @@ const fn leader_timeout(kind: CallKind) -> Duration {
 /// Returns the hint for a call whose response was lost after the leader may have executed it.
 const fn lost_response_hint(kind: CallKind) -> &'static str {
     match kind {
-        CallKind::Read | CallKind::Watch | CallKind::Wait => "try again",
+        CallKind::Read | CallKind::Watch | CallKind::Wait | CallKind::Stream | CallKind::Output => {
+            "try again"
+        }
         CallKind::Sync => "the request may have been executed. Send a new one with a higher seq",
         CallKind::Write => {
             "the request may have been executed. Check with taskd task list before retrying; \
@@ -170,6 +174,8 @@ impl ApiServer {
                     let client = match kind {
                         CallKind::Sync => Box::pin(client::net::api_for_syncs(peers, &address)).await,
                         CallKind::Wait => Box::pin(client::net::api_for_waits(peers, &address)).await,
+                        CallKind::Output => Box::pin(client::net::api_for_output(peers, &address)).await,
+                        CallKind::Stream => Box::pin(client::net::api_for_streams(peers, &address)).await,
                         _ => Box::pin(peers.api(&address)).await,
                     };
                     match client {
@@ -225,11 +231,14 @@ impl ApiServer {
         while node_state.leader_address().is_none_or(|leader| leader == address) {
             node_state.changed().await;
         }
-        tokio::time::sleep(LAST_RESPONSES).await;
+        // The new leader can repeat what the former one might still respond about live output.
+        if !matches!(kind, CallKind::Stream | CallKind::Output) {
+            tokio::time::sleep(LAST_RESPONSES).await;
+        }
         let replaced = "the leader was replaced before it responded";
         match kind {
             // This kind makes the caller repeat the call, which is safe for reads.
-            CallKind::Read | CallKind::Watch | CallKind::Wait => {
+            CallKind::Read | CallKind::Watch | CallKind::Wait | CallKind::Stream | CallKind::Output => {
                 ApiError::new(ApiErrorKind::NoLeader, replaced)
             }
             _ => ApiError::new(ApiErrorKind::Unknown, format!("{replaced}; {}", lost_response_hint(kind))),
@@ -252,12 +261,14 @@ pub(super) const fn kind_of_action(action: &Action) -> CallKind {
     }
 }
 
-/// Copies a request for an attempt. A wait for results lasts only for the time that remains of it.
+/// Copies a request for an attempt. A wait for results or streams lasts only for the time that remains of it.
 fn remainder(request: &ApiRequest, elapsed: Duration) -> ApiRequest {
     let mut copy = api::duplicate(request);
-    if let ApiRequest::Wait { request, .. } = &mut copy {
+    if let ApiRequest::Wait { request: WaitRequest { wait_ms, .. }, .. }
+    | ApiRequest::ReadStreams { request: StreamRequest { wait_ms, .. }, .. } = &mut copy
+    {
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
-        request.wait_ms = request.wait_ms.min(WAIT_MS_MAX).saturating_sub(elapsed_ms);
+        *wait_ms = WAIT_MS_MAX.min(*wait_ms).saturating_sub(elapsed_ms);
     }
     copy
 }
@@ -276,13 +287,14 @@ fn nothing_done(kind: CallKind, cause: &str) -> ApiError {
         CallKind::Write => "nothing was queued or changed. Try again, or run taskd cluster status",
         CallKind::Notify => "nothing was sent. Try again, or run taskd cluster status",
         CallKind::Sync
+        | CallKind::Output
         | CallKind::Lead
         | CallKind::Vip
         | CallKind::Schedule
         | CallKind::Operate
         | CallKind::Archive
         | CallKind::Config => "nothing was changed. Try again, or run taskd cluster status",
-        CallKind::Read | CallKind::Watch | CallKind::Wait => {
+        CallKind::Read | CallKind::Watch | CallKind::Wait | CallKind::Stream => {
             "tasks cannot be shown until a leader is available. See taskd cluster status"
         }
     };

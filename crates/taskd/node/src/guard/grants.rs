@@ -89,8 +89,7 @@ pub(super) fn check_decisions(permit: impl FnOnce() -> Permit, ends: &mut [Worke
 
 /// Returns the job of a run or of one of its steps.
 pub(super) fn job_of(spec: &TaskSpec) -> Option<&JobName> {
-    let rules = spec.rules();
-    rules.job.as_ref().or_else(|| rules.step.as_ref()?.job.as_ref())
+    proto::output::OutputAccess::job_of(spec)
 }
 
 /// Checks that a caller without a role lists only the runs of a job or the steps of a run. Conditions such as `name` are rejected,

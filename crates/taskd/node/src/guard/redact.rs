@@ -8,6 +8,7 @@ use proto::api::Why;
 use proto::failures::FailureGroup;
 use proto::gate::Gate;
 use proto::job::{self, JobName, JobView, RunSummary, RunView};
+use proto::output::OutputAccess;
 use proto::schedule::ScheduleView;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskView};
 use proto::workflow::WorkflowView;
@@ -78,6 +79,19 @@ impl Viewer<'_> {
             jobs: grants.view.iter().chain(grants.approve.iter()).map(str::to_owned).collect(),
             permit: proto::permit::Permit::default(),
         })
+    }
+
+    /// Describes the caller to the leader, which checks the rights to the output of each task that is read.
+    pub(super) fn for_output(self) -> OutputAccess {
+        let grants = &self.rights.grants;
+        OutputAccess {
+            is_operator: self.rights.role == Role::Operator,
+            owner: self.owner.map(Into::into),
+            has_role: self.has_role(),
+            can_submit: !grants.submit.is_empty(),
+            run: grants.run.iter().map(str::to_owned).collect(),
+            view: grants.view.iter().map(str::to_owned).collect(),
+        }
     }
 
     fn has_role(self) -> bool {

@@ -17,6 +17,7 @@ mod output;
 pub(crate) mod parse;
 mod route;
 mod schedules;
+mod streams;
 mod submit;
 mod tasks;
 mod trends;
@@ -58,6 +59,7 @@ fn all_routes() -> impl Iterator<Item = Route> {
         nodes::routes(),
         output::routes(),
         schedules::routes(),
+        streams::routes(),
         tasks::routes(),
         submit::routes(),
         trends::routes(),

@@ -41,7 +41,9 @@ struct Query {
     follow: Flag,
 }
 
-/// Returns the output of an attempt, with stdout and stderr interleaved.
+/// Returns the output of an attempt, with stdout and stderr interleaved, or the log of a handler.
+///
+/// The status is 404 if a handler's attempt has no log, unless `follow` waits for one.
 ///
 /// `Taskd-Attempt` contains the attempt number and `Taskd-Offset` the offset of the first byte. To resume an interrupted
 /// response, repeat the request with `offset` set to the next byte.
@@ -81,7 +83,9 @@ async fn read(
         ((attempt, offset), tail) = (events::position(last)?, None);
     }
     let place = follow.then(|| site.streams.begin()).transpose()?;
-    let mut reader = Reader::open(caller, id, attempt, follow).await?;
+    site.activity.outlast_eof(follow);
+    let input_ended = site.activity.input_ended.clone();
+    let mut reader = Reader::open(caller, id, attempt, follow, input_ended).await?;
     reader.seek(offset, tail).await?;
     let (attempt, offset) = (reader.attempt(), reader.offset());
     let position = [("taskd-attempt", attempt.to_string()), ("taskd-offset", offset.to_string())];

@@ -20,10 +20,10 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// Returns true for the syncs of workers and the waits for results.
+    /// Returns true for the syncs of workers, the waits for results and live output.
     pub(super) fn is_long_poll(&self) -> bool {
         let kind = self.body.and_then(|body| body.method?.declaration().leader);
-        matches!(kind, Some(CallKind::Sync | CallKind::Wait))
+        matches!(kind, Some(CallKind::Sync | CallKind::Wait | CallKind::Output | CallKind::Stream))
     }
 }
 

@@ -59,15 +59,13 @@ async fn sync(
     Named(id): Named<String>,
     body: Unread,
 ) -> ApiResult<Response> {
-    let id: Incarnation =
-        id.parse().map_err(|_| Problem::invalid("invalid session ID: expected 32 hexadecimal digits"))?;
-    site.admit(Poller::Worker)?;
+    let session = session(&id)?;
+    site.admit(Poller::Worker, &caller)?;
     let check = |request: &mut SyncRequest| request.check().map(|()| decisions::parse_all(&mut request.ends));
     let (request, reservation) = body.tolerant(check).await?;
     // A request that only waits must not delay the large requests of its caller.
     let _reservation = (!request.ends.is_empty() || !request.reports.is_empty()).then_some(reservation);
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
-    let session = Session { id, principal: None };
     let response = caller.call(within, call::worker_sync(session, request));
     let response: SyncResponse = response.await?;
     let start_bytes = |start: &WorkerStart| {
@@ -89,7 +87,7 @@ async fn sync(
     responses((status = 200, description = "The finished and the unknown tasks", body = WaitResponse)),
 ))]
 async fn wait(caller: Caller, Extension(site): Extension<Site>, body: Unread) -> ApiResult<Response> {
-    site.admit(Poller::Waiter)?;
+    site.admit(Poller::Waiter, &caller)?;
     let check = |request: &mut WaitRequest| match request.ids.len() {
         count if count > WAIT_TASKS_MAX => Err(format!("too many tasks ({count}, maximum {WAIT_TASKS_MAX})")),
         _ => Ok(()),
@@ -100,6 +98,13 @@ async fn wait(caller: Caller, Extension(site): Extension<Site>, body: Unread) ->
     let response = caller.call(within, call::wait(request, ResultAccess::None));
     let response: WaitResponse = response.await?;
     respond(result_bytes(&response.tasks), response).await
+}
+
+/// Returns the session with the ID from a path. The guard adds its principal.
+pub(super) fn session(id: &str) -> ApiResult<Session> {
+    let id: Incarnation =
+        id.parse().map_err(|_| Problem::invalid("invalid session ID: expected 32 hexadecimal digits"))?;
+    Ok(Session { id, principal: None })
 }
 
 fn result_bytes(tasks: &[TaskResult]) -> usize {
@@ -114,9 +119,15 @@ fn replay_bytes(replay: &Replay) -> usize {
     steps.chain(replay.values.values()).map(String::len).sum()
 }
 
-/// Serializes a response that contains `bytes` of text. A large one would block a thread that the node needs for its lease.
 async fn respond(bytes: usize, response: impl Serialize + Send + 'static) -> ApiResult<Response> {
-    let serialize = move || Json(response).into_response();
+    serialize(bytes, move || Json(response).into_response()).await
+}
+
+/// Serializes a response that contains `bytes` of text. A large one would block a thread that the node needs for its lease.
+pub(super) async fn serialize<T: Send + 'static>(
+    bytes: usize,
+    serialize: impl FnOnce() -> T + Send + 'static,
+) -> ApiResult<T> {
     if bytes <= INLINE_BYTES_MAX {
         return Ok(serialize());
     }

@@ -8,7 +8,7 @@ use axum::extract::{FromRequest, FromRequestParts as _, Request};
 use axum::http::{HeaderMap, StatusCode, header};
 use http_body_util::BodyExt as _;
 use listener::{Budget, Reservation};
-use proto::api::{ApiError, ApiErrorKind, Method};
+use proto::api::{ApiError, ApiErrorKind};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout_at};
@@ -87,13 +87,12 @@ impl FromRequest<()> for Unread {
         }
         let reserved = parts.extensions.remove().unwrap_or_default();
         let site = Site::of(&parts)?;
-        let budget = if method == Some(Method::WorkerSync) { &site.sync_budget } else { &site.budget };
         Ok(Self {
             body,
             is_json: has_type(&parts.headers, "application/json"),
             bytes_max: bytes_max.min(site.body_bytes_max),
             caller,
-            budget: budget.clone(),
+            budget: site.budgets.of(method).clone(),
             reserved,
         })
     }

@@ -2,6 +2,7 @@
 //! silently ignored.
 
 mod body;
+mod budgets;
 mod rule;
 mod strict;
 mod values;
@@ -16,6 +17,7 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::body::{Body, Reserved, Text, Unread, has_type};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::body::{json, receive};
+pub(crate) use self::budgets::Budgets;
 pub(crate) use self::rule::BodyRule;
 pub(crate) use self::strict::{field_names, read, read_fields};
 pub(crate) use self::values::{Flag, Labels, States};

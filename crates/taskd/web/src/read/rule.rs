@@ -15,6 +15,10 @@ const DOCUMENT_BYTES_MAX: usize = 512 << 10;
 /// Upper bound on the sync of a worker, in bytes. It leaves room for escaped results, and keeps a forwarded sync within one frame.
 const SYNC_BYTES_MAX: usize = 6 << 20;
 
+/// Upper bound on a write of output or a read of streams, in bytes. It leaves room for escaped text and for
+/// the largest cursors.
+const OUTPUT_BYTES_MAX: usize = 2 << 20;
+
 /// The conditions under which the body of a request is read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BodyRule {
@@ -55,5 +59,10 @@ impl BodyRule {
     /// Returns the rule for the sync of a worker. The session in its path is not recorded.
     pub(crate) const fn sync(method: Method) -> Self {
         Self { method: Some(method), names_object: false, bytes_max: SYNC_BYTES_MAX }
+    }
+
+    /// Returns the rule for a write of output or a read of streams.
+    pub(crate) const fn output(method: Method) -> Self {
+        Self { bytes_max: OUTPUT_BYTES_MAX, ..Self::sync(method) }
     }
 }

@@ -41,6 +41,8 @@ async fn every_route_checks_the_role_and_the_size_before_it_reads_a_body() {
                 ["schedules", _] => (2, 512 << 10),
                 ["schedules" | "jobs", ..] => (2, 64 << 10),
                 ["workers", _, "sync"] => (3, 6 * MIB),
+                ["workers", _, "output"] => (3, 2 * MIB),
+                ["streams", "read"] => (1, 2 * MIB),
                 ["config"] => (3, 512 << 10),
                 _ => (3, 64 << 10),
             };

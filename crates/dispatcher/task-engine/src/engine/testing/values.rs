@@ -13,7 +13,7 @@ use super::workers::{Leader, task};
 use super::{LeaderCore, levels};
 use crate::{Settings, ValueLimits, Values};
 
-/// One minute, in milliseconds.
+/// The length of a minute, in milliseconds.
 pub const MINUTE_MS: u64 = 60_000;
 
 /// The time for which a released value is retained.

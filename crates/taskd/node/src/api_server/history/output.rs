@@ -131,7 +131,10 @@ impl History {
             return Ok(None);
         }
         let id = AttemptId { task: task.id, number: attempt.number };
-        let chunk = timed(LOOKUP_TIMEOUT, archive.output(id, attempt.clone(), offset, bytes_max as usize));
+        let chunk = timed(
+            LOOKUP_TIMEOUT,
+            archive.output(id, attempt.clone(), archive::OutputSource::Runner, offset, bytes_max as usize),
+        );
         Ok(chunk.await?.and_then(|chunk| check_end(chunk, attempt, bytes_max)))
     }
 }

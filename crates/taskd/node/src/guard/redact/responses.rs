@@ -4,6 +4,7 @@ use proto::api::{ApiError, ApiErrorKind, ApiResponse, TaskPage};
 use proto::archive::Trends;
 use proto::failures::FailureList;
 use proto::job::{JobList, RunView};
+use proto::output::StreamResponse;
 use proto::schedule::{ScheduleDone, SchedulePage, ScheduleView};
 use proto::task::TaskView;
 use proto::with_result;
@@ -82,6 +83,19 @@ impl Redact for Vec<TaskView> {
 
     fn hide(result: &mut Result<Self, ApiError>, caller: Viewer<'_>) {
         conceal(result, |tasks| !tasks.iter().all(|task| caller.sees(task)), NO_TASK);
+    }
+}
+
+impl Redact for StreamResponse {
+    // The leader has checked each reader against the rights that `Guard::admit` has attached.
+    fn redact(&mut self, _: Viewer<'_>) {}
+
+    fn hide(result: &mut Result<Self, ApiError>, _: Viewer<'_>) {
+        let pages = result.iter_mut().flat_map(|response| &mut response.pages);
+        let errors = pages.filter_map(|page| page.error.as_mut());
+        for error in errors.filter(|error| error.kind == ApiErrorKind::NotFound) {
+            *error = ApiError::new(ApiErrorKind::NotFound, NO_TASK);
+        }
     }
 }
 
@@ -194,7 +208,6 @@ whole! {
     proto::bulk::BulkDone,
     proto::gate::SignalReceipt,
     proto::output::OutputResponse,
-    proto::output::StreamResponse,
     proto::runner::OutputChunk,
     proto::value::Part,
     proto::value::Upload,

@@ -167,10 +167,11 @@ where
                     grants::check_work(&rights.grants.work, self.who(), &request.kinds)?;
                     grants::check_decisions(|| self.permit(rights), &mut request.ends);
                 }
-                // An open node does not authenticate, so the caller's identity would vary with the route of each request.
-                let is_open = *self.gate.mode() == Mode::Open;
-                session.principal = if is_open { None } else { owner(&self.connection.caller) };
+                session.principal = self.principal();
             }
+            // The leader accepts only the output of attempts that it has given to this principal's session.
+            ApiRequest::WriteOutput { session, .. } => session.principal = self.principal(),
+            ApiRequest::ReadStreams { access, .. } => *access = self.viewer(rights).for_output(),
             ApiRequest::UploadValue { step, .. } => {
                 if let UploadStep::Begin { kind, attempt, caller, .. } = &mut **step {
                     grants::check_upload(rights, self.who(), kind.as_deref(), attempt.is_some())?;
@@ -204,6 +205,12 @@ where
             _ => {}
         }
         Ok(())
+    }
+
+    /// Returns the principal of the caller's worker sessions. An open node does not authenticate, so there
+    /// the caller's identity would vary with the route of each request.
+    fn principal(&self) -> Option<Box<str>> {
+        owner(&self.connection.caller).filter(|_| *self.gate.mode() != Mode::Open)
     }
 
     /// Checks that the caller may send signals and messages to a task, and returns the name under which they are stored.

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::{READ_WITHIN, tasks};
 use crate::caller::Caller;
-use crate::problem::ApiResult;
+use crate::problem::{ApiResult, Problem};
 
 /// The size of a chunk in bytes, which bounds the memory of one reader.
 const CHUNK_BYTES: u32 = 256 * 1024;
@@ -37,6 +37,8 @@ pub(super) struct Reader {
     attempt: u32,
     offset: u64,
     follow: bool,
+    /// Canceled when the client has closed its side of the connection, or all of it.
+    input_ended: CancellationToken,
     /// Whether the attempt's output exists. If not, the task is still waiting to start.
     begun: bool,
     complete: bool,
@@ -102,8 +104,14 @@ impl Reader {
     /// task that has not started.
     ///
     /// # Errors
-    /// The task does not exist, or the caller may not read its output.
-    pub(super) async fn open(caller: Caller, id: String, attempt: u32, follow: bool) -> ApiResult<Self> {
+    /// The task does not exist, the caller may not read its output, or a handler has sent no log.
+    pub(super) async fn open(
+        caller: Caller,
+        id: String,
+        attempt: u32,
+        follow: bool,
+        input_ended: CancellationToken,
+    ) -> ApiResult<Self> {
         let task = tasks::task(&caller, id).await?;
         let attempt = if attempt == 0 { task.attempt_count.max(1) } else { attempt };
         let mut reader = Self {
@@ -112,6 +120,7 @@ impl Reader {
             attempt,
             offset: 0,
             follow,
+            input_ended,
             begun: false,
             complete: false,
             polling: BACKOFF,
@@ -120,12 +129,38 @@ impl Reader {
             has_ended: false,
         };
         reader.has_ended = reader.is_over(&task);
+        let record = task.attempts.iter().find(|record| record.number == attempt);
+        let log_bytes = record.and_then(|record| record.output.as_ref()).map_or(0, |sizes| sizes.log_bytes);
+        if let Some(last) = log_bytes.checked_sub(1) {
+            reader.await_byte(last).await;
+        }
+        let needs_text = task.spec.rules().worker && log_bytes == 0 && (reader.has_ended || !follow);
         match reader.chunk(0, 1).await {
+            // Workers of earlier editions send no logs, and clients rely on this status for their tasks.
+            Ok(chunk) if needs_text && chunk.bytes.is_empty() => {
+                return Err(Problem::not_found(format!(
+                    "attempt {attempt} of task {id} has no log: its handler has logged nothing, or its worker \
+                     sends no logs, which requires edition 0.7 and log capture; see its result or its last \
+                     error with taskd task logs {id}",
+                    id = task.id
+                )));
+            }
             Ok(_) => reader.begun = true,
             Err(problem) if follow && problem.kind == "not_found" && !reader.is_over(&task) => {}
             Err(problem) => return Err(problem),
         }
         Ok(reader)
+    }
+
+    /// Waits up to [`REST_WITHIN`] for the byte at `offset`. The end of a handler's attempt can overtake the
+    /// last part of its log.
+    async fn await_byte(&self, offset: u64) {
+        let deadline = Instant::now() + REST_WITHIN;
+        let mut backoff = BACKOFF;
+        let is_pending = |chunk: OutputChunk| chunk.bytes.is_empty() && !chunk.complete;
+        while self.chunk(offset, 1).await.is_ok_and(is_pending) && Instant::now() < deadline {
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
     }
 
     pub(super) const fn attempt(&self) -> u32 {
@@ -263,7 +298,14 @@ impl Reader {
                 }
             }
             if !self.complete {
+                let closed = async {
+                    self.input_ended.cancelled().await;
+                    // The connection first sends the chunks that it has buffered.
+                    tokio::task::yield_now().await;
+                };
                 tokio::select! {
+                    // Only a write would show whether the client is still reading.
+                    () = closed, if self.follow && !self.has_ended => return broken("the client has closed"),
                     () = ending.cancelled() => return broken("the node is stopping"),
                     () = tokio::time::sleep(self.polling.next_delay()) => {}
                 }
