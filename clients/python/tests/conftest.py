@@ -14,8 +14,8 @@ from taskd_worker import App, Testing
 def isolated_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Keeps tests away from any cluster that the developer uses."""
     monkeypatch.setenv("TASKD_URL", f"unix:{tmp_path}/absent.sock")
-    monkeypatch.delenv("TASKD_BEARER", raising=False)
-    monkeypatch.delenv("TASKD_CA_FILE", raising=False)
+    for name in ("TASKD_BEARER", "TASKD_CA_FILE", "TASKD_CONNECTION_FILE"):
+        monkeypatch.delenv(name, raising=False)
 
 
 @pytest.fixture

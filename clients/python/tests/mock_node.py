@@ -1,14 +1,15 @@
-"""A node with storage for large values, whose failures a test scripts. It leads one worker."""
+"""A node with storage for large values and for output, whose failures a test scripts. It leads one worker."""
 
 from __future__ import annotations
 
 import hashlib
 import json
 import os
+import ssl
 import threading
 import time
-from collections import deque
-from collections.abc import Iterator
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
@@ -56,6 +57,12 @@ class Node:
         self.upload_rounds: dict[str, int] = {}
         """The number of times that each task's end is still to be listed in `upload`."""
         self.ends: dict[str, Json] = {}
+        self.output: dict[tuple[str, str], bytes] = defaultdict(bytes)
+        """The text of each task and channel. A gap is filled with zeros."""
+        self.output_requests = 0
+        self.output_fault: Reply | None = None
+        self.is_new_leader = False
+        self.read_streams: Callable[[Json], Reply] = lambda _: (404, {"detail": "no such route"})
 
     def store(self, data: bytes) -> str:
         digest = hashlib.sha256(data).hexdigest()
@@ -103,6 +110,11 @@ class Node:
         request = json.loads(body)
         if path.endswith("/sync"):
             return self._sync(request) if self.is_leading else OUTAGE
+        if path.endswith("/output"):
+            self.output_requests += 1
+            return self.output_fault or (200, {"next": list(map(self._append, request["pieces"]))})
+        if path == "/v1/streams/read":
+            return self.read_streams(request)
         if path == "/v1/tasks/wait":
             assert request["references"]
             tasks = [{"id": id, "state": "succeeded", "result": self.results[id]} for id in request["ids"]]
@@ -111,6 +123,14 @@ class Node:
             return 200, {"tasks": [self._submit(task["id"], task) for task in request["tasks"]]}
         response = self._submit(path.rpartition("/")[2], request)
         return STALE if "error" in response else (201, response)
+
+    def _append(self, piece: Json) -> int:
+        key, offset = (piece["attempt"]["task"], piece["channel"]), piece["offset"]
+        data = self.output[key].ljust(offset if piece.get("oldest") else 0, b"\0")
+        if offset <= len(data):
+            data += piece["text"].encode()[len(data) - offset :]
+        self.output[key] = data
+        return len(data)
 
     def _transfer(self, faults: deque[Reply], success: Reply) -> Reply:
         reply = faults.popleft() if faults else success
@@ -130,6 +150,7 @@ class Node:
     def _sync(self, request: Json) -> Reply:
         self.syncs.append(request)
         response: Json = {"lease_ms": self.lease_ms, "from_leader": True, "acknowledged": [], "upload": []}
+        response["registered"] = self.is_new_leader
         for end in request["ends"]:
             task = end["attempt"]["task"]
             if self.upload_rounds.get(task) and end["outcome"] == "succeeded":
@@ -153,7 +174,7 @@ class Node:
 
 
 @contextmanager
-def running_node() -> Iterator[Node]:
+def running_node(tls: ssl.SSLContext | None = None) -> Iterator[Node]:
     node = Node()
 
     class Handler(BaseHTTPRequestHandler):
@@ -181,7 +202,9 @@ def running_node() -> Iterator[Node]:
             pass
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        node.url = f"http://127.0.0.1:{server.server_port}"
+        node.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:

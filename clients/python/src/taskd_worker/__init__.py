@@ -22,6 +22,7 @@ from ._handle import Handle, Status
 from ._handler import Failure
 from ._job import Job
 from ._outbox import Outbox
+from ._stream import StreamEvent
 from ._task import Task
 from ._testing import Testing
 
@@ -53,6 +54,7 @@ __all__ = [
     "Snooze",
     "Status",
     "Step",
+    "StreamEvent",
     "Task",
     "TaskFailed",
     "TaskdError",

@@ -69,9 +69,10 @@ class App:
     """A set of tasks. It connects on first use, and can be shared between threads and forked processes.
 
     `edition` selects the recommended defaults of a release, which the other options override.
-    `url`, `token` and `ca_file` default to `TASKD_URL`, `TASKD_BEARER` and `TASKD_CA_FILE`. `typed`
-    converts arguments and results according to their annotations, and requires pydantic. `qualified_names`
-    includes the module in each kind. `capture_logs` stores the last log records of a failed attempt.
+    `url`, `token` and `ca_file` default to `TASKD_URL`, `TASKD_BEARER` and `TASKD_CA_FILE`, and then to the
+    file that `TASKD_CONNECTION_FILE` names. `typed` converts arguments and results according to their
+    annotations, and requires pydantic. `qualified_names` includes the module in each kind. `capture_logs`
+    sends the logs of attempts to the cluster: live with edition 0.7, and otherwise only the end of a failure.
     """
 
     def __init__(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -19,6 +20,8 @@ _MESSAGE_BYTES_MAX = 512
 
 # The error type of an attempt that has exceeded the limit of `Context._set_time_limit`.
 TIME_LIMIT_ERROR = "TimeLimit"
+
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
 
 Report = Callable[["Context", dict[str, Any]], None]
 
@@ -88,6 +91,8 @@ class Context:
         self._on_span: Callable[[Any], None] = _ignore
         # Receives true before a download and false after it, so that it counts toward no timeout.
         self._on_transfer: Callable[[bool], None] = _ignore
+        # Receives the text of the stream in UTF-8.
+        self._on_write: Callable[[bytes], None] = _ignore
 
     def __repr__(self) -> str:
         return f"<Context {self.kind} {self.id}.{self.attempt}>"
@@ -136,6 +141,21 @@ class Context:
         if message is not None:
             message = " ".join(_json.shortened(message, _MESSAGE_BYTES_MAX).splitlines())
         self._report(self, {"percent": None if percent is None else int(percent), "message": message})
+
+    def write(self, text: str) -> None:
+        """Appends text to the task's stream, which `Handle.stream` reads. Never waits for the cluster."""
+        if not isinstance(text, str):
+            raise TypeError(f"write expects a str, but got {type(text).__name__}")
+        if self._start.get("workflow"):
+            raise RuntimeError(
+                "a workflow function cannot write to its stream, because it is replayed: write from a step"
+            )
+        try:
+            data = text.encode()
+        except UnicodeEncodeError:
+            data = _SURROGATE.sub("\ufffd", text).encode()
+        if data:
+            self._on_write(data)
 
     def _set_time_limit(self, seconds: float) -> None:
         """Makes the worker stop the attempt after this time. Unlike a timeout, that fails the task."""

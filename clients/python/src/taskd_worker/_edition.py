@@ -29,6 +29,8 @@ class Defaults(NamedTuple):
     """True if a step fails, and a workflow is suspended, when its result does not decode."""
     decision_slots: bool = False
     """True if the decisions of workflows do not share the slots of tasks."""
+    live_logs: bool = False
+    """True if captured logs are sent to the cluster while an attempt runs, and remain after a success."""
 
 
 _EDITIONS = {
@@ -45,7 +47,9 @@ _EDITIONS = {
     )
 }
 _EDITIONS["0.6"] = _EDITIONS["0.5"]._replace(discard_arguments=True, strict_restart=True)
-_EDITIONS["0.7"] = _EDITIONS["0.6"]._replace(strict_threads=True, validate_results=True, decision_slots=True)
+_EDITIONS["0.7"] = _EDITIONS["0.6"]._replace(
+    strict_threads=True, validate_results=True, decision_slots=True, live_logs=True
+)
 
 
 def defaults_of(edition: object) -> Defaults:

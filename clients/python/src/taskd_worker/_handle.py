@@ -7,7 +7,7 @@ import math
 import os
 import re
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, NoReturn, TypeVar
@@ -22,6 +22,7 @@ from ._encoding import json as _json
 from ._encoding import references
 from ._encoding import results as _results
 from ._errors import RequestError, ResultExpired, TaskdError, failure_of
+from ._stream import Follower, StreamEvent
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -97,6 +98,22 @@ class Handle(Generic[R_co]):
                 self._outcome = await _waiting.shared_outcome(self._transport, self.id, remaining)
         await self._transport.arun(wait_for_all([self], deadline))
         return self._value()
+
+    def stream(
+        self, after: str | None = None, timeout: Duration | None = None
+    ) -> Generator[StreamEvent, None, None]:
+        """Yields what the task, or the steps of a workflow or a run, pass to `Context.write`.
+
+        `after` is the cursor of an earlier event. The last event is `end`, also if the task has failed.
+        `timeout` limits the whole iteration. Raises `TimeoutError`, `ResultExpired` or `RequestError`.
+        """
+        return Follower(self._transport, self.id, after, deadline_after(timeout)).events()
+
+    def astream(
+        self, after: str | None = None, timeout: Duration | None = None
+    ) -> AsyncGenerator[StreamEvent, None]:
+        """The async variant of `stream`."""
+        return Follower(self._transport, self.id, after, deadline_after(timeout)).aevents()
 
     def status(self) -> Status:
         """Returns the state and the progress. Raises `ResultExpired` if the task is unknown."""

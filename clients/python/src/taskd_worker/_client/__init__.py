@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import ssl
 import threading
@@ -15,8 +16,10 @@ from .._errors import RequestError
 from .backoff import Backoff
 from .connections import Connections
 from .http import Connection, Response
+from .polls import Polls
+from .reader import Event, Reader
 from .transfers import Transfers
-from .transport import Request, Transfer, Transport, Upload
+from .transport import Abandoned, Request, Transfer, Transport, Upload
 
 # A node that has not responded in this time is skipped. The time doubles whenever all nodes have exceeded it,
 # because a timeout closes the connection, and makes a slow node repeat its work.
@@ -35,6 +38,9 @@ _CONNECTIONS_MAX = 32
 
 # Bounds the transfers of one event loop. Each occupies a thread of its executor, which has at least five.
 _TRANSFERS_MAX = 4
+
+# The interval at which a request checks whether it is abandoned. Abandoning it closes its connection.
+_ABANDON_SECONDS = 0.025
 
 # An event loop that cannot watch sockets checks them at an interval that grows between these bounds.
 _POLL_SECONDS_MIN = 0.001
@@ -55,6 +61,7 @@ class Client(Transport):
         self._connections = Connections(_CONNECTIONS_MAX)
         self._limits = _Limits(_CONNECTIONS_MAX)
         self._transfer_limits = _Limits(_TRANSFERS_MAX)
+        self._polls: dict[int, Polls] = {}
 
     @property
     def direct(self) -> Transport:
@@ -66,6 +73,20 @@ class Client(Transport):
 
     async def arequest(self, request: Request) -> dict[str, Any]:
         return await (self.router.arequest(request) if self.router else self._arequest(request))
+
+    def read(self, reader: Reader) -> list[Event]:
+        return self._own_polls().read(reader)
+
+    async def aread(self, reader: Reader) -> list[Event]:
+        return await self._own_polls().aread(reader)
+
+    def _own_polls(self) -> Polls:
+        pid = os.getpid()
+        if (polls := self._polls.get(pid)) is None:
+            # Threads that race here must agree on one instance, or a reader could join two polls.
+            polls = self._polls.setdefault(pid, Polls(self._request, lambda: self.skip(self._endpoint())))
+            self._polls = {pid: polls}
+        return polls
 
     def transfer(self, transfer: Transfer) -> str:
         return self._transfer(transfer, threading.Event())
@@ -102,6 +123,8 @@ class Client(Transport):
             if isinstance(result, dict):
                 return result
             time.sleep(result)
+            if request.is_abandoned and request.is_abandoned():
+                raise Abandoned
 
     async def _arequest(self, request: Request) -> dict[str, Any]:
         # The timeout includes the time in this queue, so that an outage fails all requests together.
@@ -125,7 +148,7 @@ class Client(Transport):
     def skip(self, endpoint: Endpoint) -> int:
         """Prefers the node after `endpoint`, and returns the number of nodes."""
         endpoints = self._endpoints
-        if not self.settings.configured_url():
+        if not self.settings.has_url():
             # A development node may have been started in the meantime.
             self._endpoints = []
         elif endpoint in endpoints:
@@ -152,11 +175,14 @@ class Client(Transport):
 
     def _exchange(self, connection: Connection, request: Request, deadline: float) -> Response:
         response = None
+        slice_seconds = _ABANDON_SECONDS if request.is_abandoned else math.inf
         try:
             connection.send(request.method, request.path, request.body, request.idempotency_key)
             while response is None:
-                if connection.wait(_remaining(deadline)):
+                if connection.wait(min(_remaining(deadline), slice_seconds)):
                     response = connection.advance()
+                elif request.is_abandoned and request.is_abandoned():
+                    raise Abandoned
             return response
         finally:
             self._connections.release(connection, response is not None)
@@ -272,7 +298,7 @@ class _Tries:
             raise RequestError(
                 f"no response from taskd at {endpoint.url}: {outcome} "
                 f"(retried for {time.monotonic() - self._start:.1f} s). Is the node running? "
-                "Check TASKD_URL, or run `taskd-worker dev` in the project directory"
+                "Check TASKD_URL or TASKD_CONNECTION_FILE, or run `taskd-worker dev` in the project directory"
             ) from outcome
         return self._next_try(endpoint, connection is not None and isinstance(outcome, TimeoutError))
 

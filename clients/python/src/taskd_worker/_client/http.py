@@ -25,7 +25,7 @@ _READ_BYTES = 64 * 1024
 _NO_OUTPUT = memoryview(b"")
 
 _HINTS = {
-    401: "check the token in TASKD_BEARER",
+    401: "check the token in TASKD_BEARER or in the connection file",
     403: "check TASKD_BEARER and the grants in the cluster's access rules",
 }
 

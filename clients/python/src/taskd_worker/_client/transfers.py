@@ -211,7 +211,7 @@ class Transfers:
                 is_final = isinstance(error, ssl.SSLCertVerificationError)
             may_repeat = True
             position = self._preferred = position + 1
-            if not self._settings.configured_url():
+            if not self._settings.has_url():
                 # A development node may have been started in the meantime.
                 self._endpoints = []
             failures += 1

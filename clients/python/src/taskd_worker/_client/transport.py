@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar
 
 from .._encoding.references import Reference
 from .._errors import RequestError
+from .reader import PATH, Event, Reader, request_body
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -36,6 +37,12 @@ class Request(NamedTuple):
     timeout: float | None = None
     """Replaces the request timeout. Among several nodes, the first try gets at most half of it."""
     once_per_node: bool = False
+    is_abandoned: Callable[[], bool] | None = None
+    """Is called regularly while a blocking request waits. A true result raises `Abandoned`."""
+
+
+class Abandoned(Exception):
+    """The response to a request is no longer needed."""
 
 
 class Upload(NamedTuple):
@@ -100,6 +107,18 @@ class Transport(ABC):
         """The async variant of `transfer`."""
         return self.transfer(transfer)
 
+    def read(self, reader: Reader) -> list[Event]:
+        """Waits for events of a stream. Raises `RequestError`, and can return early without an event."""
+        for page in self.request(_read_request(reader))["pages"]:
+            reader.accept(page)
+        return reader.take()
+
+    async def aread(self, reader: Reader) -> list[Event]:
+        """The async variant of `read`."""
+        for page in (await self.arequest(_read_request(reader)))["pages"]:
+            reader.accept(page)
+        return reader.take()
+
     def run(self, operation: Operation[T]) -> T:
         reject_in_workflow()
         return drive(operation, self._perform_step)
@@ -113,6 +132,11 @@ class Transport(ABC):
 
     def _aperform_step(self, step: Request | Transfer) -> Awaitable[object]:
         return self.arequest(step) if isinstance(step, Request) else self.atransfer(step)
+
+
+def _read_request(reader: Reader) -> Request:
+    wait = min(reader.remaining(), 1)
+    return Request("POST", PATH, request_body([reader], wait), wait)
 
 
 def drive(steps: Generator[S, Any, T], perform: Callable[[S], object]) -> T:

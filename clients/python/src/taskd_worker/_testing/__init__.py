@@ -12,10 +12,12 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ContextDecorator
 from contextvars import copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import unquote
 
 from .. import _execution
+from .._client import reader
 from .._client.transport import Request, Transport
 from .._context import Context, current
 from .._duration import Duration, milliseconds
@@ -148,7 +150,7 @@ class _LocalTransport(Transport):
         response = self._respond(request)
         if self._runs_tasks(request):
             self.drain(wake=False)
-        elif request.wait and not (response["tasks"] or response["unknown"]):
+        elif request.wait and not any(response.values()):
             time.sleep(_POLL_SECONDS)
         return response
 
@@ -158,7 +160,7 @@ class _LocalTransport(Transport):
         response = self._respond(request)
         if self._runs_tasks(request):
             await self.adrain(wake=False)
-        elif request.wait and not (response["tasks"] or response["unknown"]):
+        elif request.wait and not any(response.values()):
             await asyncio.sleep(_POLL_SECONDS)
         return response
 
@@ -193,10 +195,14 @@ class _LocalTransport(Transport):
         self.queue.now_ms = max(self.queue.now_ms, until_ms)
 
     def _rounds(self, request: Request) -> Iterator[None]:
-        """Like `advance`, but for as long as a wait for results or for a published value needs it."""
+        """Like `advance`, but for as long as a wait for results, a published value or events needs it."""
         queue, path = self.queue, request.path.split("/")[3:]
+        position = None
         if request.path == "/v1/tasks/wait":
             ids, name, may_wait = json.loads(request.body)["ids"], None, bool(request.wait)
+        elif request.path == reader.PATH:
+            (position,) = json.loads(request.body)["readers"]
+            ids, name, may_wait = [position["id"]], None, bool(request.wait)
         elif path[1:2] == ["published"]:
             ids, name = path[:1], unquote(path[2])
             may_wait = request.deadline is None or request.deadline > time.monotonic()
@@ -208,6 +214,8 @@ class _LocalTransport(Transport):
             with self._lock:
                 unfinished = [record for record in awaited if record and _is_awaited(record, name)]
                 if len(unfinished) < len(awaited) or not (may_wait and queue.is_idle):
+                    return
+                if position and not queue.streams.is_exhausted(position):
                     return
                 if not queue.fire_timer(math.inf):
                     break
@@ -240,7 +248,13 @@ class _LocalTransport(Transport):
                 context = self.queue.start()
             if context is None:
                 return
+            context._on_write = partial(self._write, context)
             yield context, None if context._start["workflow"] else self.queue.stubs.get(context.kind)
+
+    def _write(self, context: Context, data: bytes) -> None:
+        with self._lock:
+            if (record := self.queue.records[context.id]).context is context:
+                self.queue.streams.write(record, data.decode())
 
     def _finish(self, context: Context, end: _execution.End) -> None:
         with self._lock:
@@ -265,6 +279,9 @@ class _LocalTransport(Transport):
         body, path = json.loads(request.body or "{}"), request.path.split("/")[3:]
         records = self.queue.records
         with self._lock:
+            if request.path == reader.PATH:
+                page = self.queue.streams.read(body["readers"][0])
+                return {"pages": [page] if any(page.values()) else []}
             if request.path.startswith("/v1/messages/"):
                 series = self.queue.series_of(body["task"])
                 return {"run": series.send(body["task"], unquote(path[0]), body["value"], body["key"])}

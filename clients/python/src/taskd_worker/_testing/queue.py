@@ -16,6 +16,7 @@ from .._context import Context
 from .._duration import milliseconds
 from .._handler import Handler
 from .series import Series
+from .streams import Streams
 from .workflow import Run
 
 UNFINISHED = ("blocked", "queued", "scheduled", "running")
@@ -90,6 +91,7 @@ class Queue:
 
     def __init__(self) -> None:
         self.records: dict[str, Record] = {}
+        self.streams = Streams(self.records)
         self.stubs: dict[str, Handler] = {}
         self._series: dict[tuple[str, str], Series] = {}
         self._ready: list[tuple[int, int, str]] = []
@@ -208,6 +210,8 @@ class Queue:
                 "inputs": [self.records[id].outcome() for id in record.spec.get("after", ())],
             }
             record.context = Context(start, self._report)
+            if not start["workflow"]:
+                self.streams.start(record)
             return record.context
         return None
 

@@ -59,6 +59,7 @@ class Attempt:
         self.stack = ""
         """The handler's position when it was asked to stop."""
         self.log = b""
+        """The end of the captured text, which a failure stores."""
         self.span: Outline | None = None
         """Describes a span that the handler process has started, until that process ends it early."""
         self.values: dict[int, bytes] = {}
@@ -105,10 +106,26 @@ class Attempt:
         end = ended("lost", message, process.dump) if is_culprit else ended("released", message)
         return {**end, "isolate": True}
 
+    def add_to_log(self, data: bytes) -> None:
+        self.log = (self.log + data[-TEXT_BYTES_MAX:])[-TEXT_BYTES_MAX:]
+
     def with_log(self, end: End) -> End:
-        if self.log and end["outcome"] in ("failed", "lost", *TIMEOUTS) and not end.get("snoozed"):
-            return {**end, "log": self.log.decode(errors="ignore")}
-        return end
+        return {**end, "log": self.log.decode(errors="ignore")} if self.log and _is_failure(end) else end
+
+    def log_ending(self, end: End) -> bytes:
+        """Returns the traceback of a failure for the live log, unless the handler has just logged it."""
+        text = (end.get("error") or {}).get("traceback") if _is_failure(end) else None
+        if not text:
+            return b""
+        data: bytes = text.rstrip().encode(errors="backslashreplace")
+        # A logged traceback can start at another frame.
+        if self.log.rstrip().endswith(b"\n".join(data.split(b"\n")[-3:])):
+            return b""
+        return (b"" if self.log[-1:] in (b"", b"\n") else b"\n") + data + b"\n"
+
+
+def _is_failure(end: End) -> bool:
+    return end["outcome"] in ("failed", "lost", *TIMEOUTS) and not end.get("snoozed")
 
 
 def ended(outcome: str, message: str, traceback: str = "") -> End:

@@ -15,11 +15,13 @@ from .attempt import STOP_REASONS, TIMEOUTS, Attempt, ended
 from .channel import Key, Message
 from .guard import clock
 from .histories import CachedHistory, Histories
+from .journal import Chunk
 from .logs import log
 from .placement import Placement
 from .pool import Pool
 from .process import Process
 from .session import Session
+from .tails import Tails
 from .uploads import Uploads
 
 # The stop signal is repeated until the process confirms it. Python misses a signal that arrives just before
@@ -47,6 +49,7 @@ class Attempts:
         placement: Placement,
         histories: Histories,
         uploads: Uploads,
+        tails: Tails,
         kill_grace: float,
     ) -> None:
         self._session = session
@@ -54,6 +57,7 @@ class Attempts:
         self._placement = placement
         self._histories = histories
         self._uploads = uploads
+        self._tails = tails
         self._kill_grace = kill_grace
         self._running: dict[Key, Attempt] = {}
         # For a killed process, the end of its attempts that were not asked to stop.
@@ -118,7 +122,7 @@ class Attempts:
                 attempt.progress_deadline = clock() + attempt.progress_timeout
                 self._session.report(key, value)
             case "log":
-                attempt.log = (attempt.log + value)[-channel.TEXT_BYTES_MAX :]
+                attempt.add_to_log(value)
             case "transfer":
                 attempt.set_transferring(value, clock())
                 (self._session.transferring.add if value else self._session.transferring.discard)(key)
@@ -155,6 +159,13 @@ class Attempts:
                 if value is not None and attempt.outcome and not attempt.is_complete:
                     children.kill_groups(value)
                     self._end_on_exit(attempt)
+
+    def on_output(self, chunks: Iterable[Chunk]) -> None:
+        for chunk in chunks:
+            if attempt := self._running.get(chunk.key):
+                self._tails.append(chunk)
+                if chunk.is_log:
+                    attempt.add_to_log(chunk.data)
 
     def on_exit(self, process: Process, cause: str) -> None:
         """Ends the attempts of a process that no longer runs."""
@@ -299,12 +310,20 @@ class Attempts:
         self._pool.vacate(attempt.process, attempt.key)
         if attempt.history:
             members = self._retain(attempt, attempt.history, members)
+        else:
+            members += self._end_output(attempt, members)
         if attempt.values and members.startswith(channel.SUCCEEDED):
             end = {**channel.decode_end(members), "started_ms": attempt.started_ms}
             self._uploads.add(attempt.key, attempt.kind, end, attempt.values, clock())
         else:
             self._session.end(attempt.key, members, attempt.started_ms)
         self._exit_if_drained(attempt.process)
+
+    def _end_output(self, attempt: Attempt, members: bytes) -> bytes:
+        """Completes the live log, and returns the member of the end that states the sizes of the output."""
+        if attempt.process.sends_logs and not members.startswith(channel.SUCCEEDED):
+            self._tails.append(Chunk(attempt.key, True, 0, attempt.log_ending(channel.decode_end(members))))
+        return self._tails.end(attempt.key, clock()) if self._tails else b""
 
     def _retain(self, attempt: Attempt, history: CachedHistory, members: bytes) -> bytes:
         """Retains the history of a decision that waits, and returns the end that reports this."""

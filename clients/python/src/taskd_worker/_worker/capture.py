@@ -15,9 +15,8 @@ from typing import BinaryIO
 
 from .._client.transport import replaying
 from . import offloading, streams
-from .channel import TEXT_BYTES_MAX
 from .logs import log
-from .work import current
+from .work import Work, current
 
 _FORMATTER = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
 
@@ -38,8 +37,11 @@ class _ReplayedOutput(logging.Logger):
 _replayed_output = _ReplayedOutput("taskd_worker.output")
 
 
-def install(send: Callable[..., None] | None, *, with_output: bool) -> None:
-    """Starts observing the log records, and optionally the output. Without `send`, nothing is stored."""
+def install(send: Callable[[Work, BinaryIO | None, bytes], None] | None, *, with_output: bool) -> None:
+    """Starts observing the log records, and optionally the output. Without `send`, nothing is stored.
+
+    `send` receives the attempt, the stream or None for a log record, and the data.
+    """
 
     def call_handlers(
         original: Callable[..., None], logger: logging.Logger, record: logging.LogRecord
@@ -55,12 +57,12 @@ def install(send: Callable[..., None] | None, *, with_output: bool) -> None:
                 line = _FORMATTER.format(record) + "\n"
             except Exception:  # noqa: BLE001 - logging never raises for a malformed record
                 return
-            send("log", work.key, line[-TEXT_BYTES_MAX:].encode(errors="backslashreplace"))
+            send(work, None, line.encode(errors="backslashreplace"))
 
     def write(buffer: BinaryIO, data: bytes) -> None:
         buffer.write(data)
         if send and data and (work := current()):
-            send("log", work.key, _COLORS.sub(b"", data[-TEXT_BYTES_MAX:]))
+            send(work, buffer, _COLORS.sub(b"", data))
 
     def write_replayed(buffer: BinaryIO, data: bytes) -> None:
         write(buffer, data)

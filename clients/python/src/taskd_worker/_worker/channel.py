@@ -11,7 +11,8 @@
 | Fork parent     | `exited, serial, code`              | A forked process has exited                       |
 | Handler process | `forked, pid`                       | The process has its own group and guard           |
 |                 | `report, key, fields`               | Progress, a checkpoint or a time limit            |
-|                 | `log, key, line`                    | A captured log record, or captured output         |
+|                 | `log, key, line`                    | Captured text that is not part of a live log      |
+|                 | `output, page, parts`               | Live logs and streams; see `journal`              |
 |                 | `span, key, outline`                | A span has started, or with None, has ended early |
 |                 | `stopping, key, stack`              | The handler has received the request to stop      |
 |                 | `returned, key, end`                | The attempt is waiting for other threads          |
@@ -29,6 +30,7 @@
 
 import json
 import marshal
+import os
 import signal
 import socket
 import threading
@@ -92,10 +94,23 @@ class Sender:
         self._lock = threading.RLock()
         self._is_writing = False
         self._pending: deque[bytes] = deque()
+        self._descriptor: int | None = None
 
     def send(self, *message: object) -> None:
         """Returns when the message has been written."""
+        self.queue(*message)
+        self.drain()
+
+    def queue(self, *message: object) -> None:
+        """Fixes the position of a message without writing it."""
         self._pending.append(encode(*message))
+
+    def attach(self, descriptor: int) -> None:
+        """Passes a descriptor with the next write, and then closes it."""
+        self._descriptor = descriptor
+
+    def drain(self) -> None:
+        """Returns when the queued messages have been written."""
         with self._lock:
             self._write()
         self._flush()
@@ -118,13 +133,27 @@ class Sender:
             return
         try:
             self._is_writing = True
-            if messages := [self._pending.popleft() for _ in range(len(self._pending))]:
-                self._socket.sendall(b"".join(messages))
+            messages = [self._pending.popleft() for _ in range(len(self._pending))]
+            if messages and (data := self._pass_descriptor(b"".join(messages))):
+                self._socket.sendall(data)
         except ConnectionError:
             # The supervisor is gone, so this process is about to be killed.
             pass
         finally:
             self._is_writing = False
+
+    def _pass_descriptor(self, data: bytes) -> bytes:
+        """Sends an attached descriptor with the first bytes of `data`, and returns the other bytes."""
+        if (descriptor := self._descriptor) is None:
+            return data
+        self._descriptor = None
+        try:
+            return data[socket.send_fds(self._socket, [data], [descriptor]) :]
+        except OSError:
+            # The system limits the descriptors in transit. If the socket has failed, the next write does too.
+            return data
+        finally:
+            os.close(descriptor)
 
 
 class Decoder:

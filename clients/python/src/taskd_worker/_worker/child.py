@@ -107,7 +107,13 @@ def _serve(
     with _reporting_errors(sock):
         executor.prepare()
         loading.reject_green_threads(config)
-        description = {**loading.describe(app, config), "settings": tuple(settings), "reads_references": True}
+        description = {
+            **loading.describe(app, config),
+            "reads_references": True,
+            "sends_logs": executor.sends_logs,
+        }
+        # A supervisor of release 0.6 that has reloaded this code accepts only the first three settings.
+        description.update(settings=settings[:3], more_settings=settings[3:])
     incidents.report(config["incidents"])
     executor.sender.send("ready", description)
     executor.serve()

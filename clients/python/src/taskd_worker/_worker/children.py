@@ -25,12 +25,17 @@ _ENTRY = struct.Struct("i")
 _FILE_BYTES_MAX = 256 * 1024
 
 
-def create_file() -> int:
+def create_anonymous_file(name: str) -> int:
+    """Returns the descriptor of an empty file, which is in memory if possible. Raises `OSError`."""
     with suppress(AttributeError, OSError):
-        return os.memfd_create("taskd-children")  # type: ignore[attr-defined, unused-ignore]
+        return os.memfd_create(name)  # type: ignore[attr-defined, unused-ignore]
+    with tempfile.TemporaryFile() as file:
+        return os.dup(file.fileno())
+
+
+def create_file() -> int:
     try:
-        with tempfile.TemporaryFile() as file:
-            return os.dup(file.fileno())
+        return create_anonymous_file("taskd-children")
     except OSError as error:
         log.warning("cannot track subprocesses that leave their process group: %s", error)
         return os.open(os.devnull, os.O_RDWR)

@@ -114,8 +114,9 @@ def _run(args: argparse.Namespace) -> int:
         stack.enter_context(logs.in_background(args.log_level.upper()))
         if node:
             output.write(f"Web UI: {node.web_url}\nCLI:    {node.cli} task list\n")
-            if os.environ.get("TASKD_URL"):
-                logs.log.warning("TASKD_URL is set: unset it so that clients use the development node")
+            for name in ("TASKD_URL", "TASKD_CONNECTION_FILE"):
+                if os.environ.pop(name, None):
+                    logs.log.warning("%s is set: unset it so that clients use the development node", name)
             os.environ["TASKD_URL"] = node.url
             os.environ.pop("TASKD_BEARER", None)
         child = {
@@ -151,7 +152,9 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="taskd-worker", description="Run Python functions as taskd tasks.")
     parser.add_argument("--version", action="version", version=f"taskd-worker {__version__}")
     commands = parser.add_subparsers(dest="command", required=True)
-    environment = "The cluster is configured with TASKD_URL, TASKD_BEARER and TASKD_CA_FILE."
+    environment = (
+        "Set TASKD_CONNECTION_FILE, or TASKD_URL, TASKD_BEARER and TASKD_CA_FILE, to select the cluster."
+    )
     run = commands.add_parser("run", help="run a worker", epilog=environment)
     dev = commands.add_parser("dev", help="run a worker and a private node, with its state in .taskd")
     relay = commands.add_parser("relay", help="run only the relay of the app's outbox", epilog=environment)

@@ -165,7 +165,8 @@ def _spawn(binary: str, directory: Path) -> subprocess.Popen[bytes]:
 
 
 def _wait_until_ready(process: subprocess.Popen[bytes], url: str, log: Path) -> None:
-    client, deadline = Client(Settings(url, "", None), 0.2), time.monotonic() + _START_SECONDS_MAX
+    client = Client(Settings(url, "", None, is_resolved=True), 0.2)
+    deadline = time.monotonic() + _START_SECONDS_MAX
     problem = "it exited"
     while process.poll() is None:
         try:

@@ -32,7 +32,7 @@ from .._execution import End
 from .._log import logger
 from .._replay.parking import Parking
 from .._span import AttemptSpan
-from . import capture, channel, ends, histories, scopes, subprocesses, telemetry
+from . import capture, channel, ends, histories, journal, scopes, subprocesses, telemetry
 from .channel import Key, Message
 from .children import Children
 from .work import Hold, Work, owner
@@ -69,6 +69,9 @@ class Executor(ABC):
         # A supervisor of release 0.6 that has reloaded this code passes no size, and uploads nothing.
         cache_bytes = config.get("cache_bytes", histories.DEFAULT_BYTES)
         self._has_uploads: bool = config.get("has_uploads", False)
+        # Nor does it read a journal.
+        self._journal = journal.Writer(self.sender, self._uninterrupted) if config.get("has_output") else None
+        self.sends_logs = bool(self._journal and app._capture_logs and app._defaults.live_logs)
         app._parking = Parking(cache_bytes, time.monotonic)
         app._downloaded = Cache(cache_bytes)
 
@@ -78,7 +81,7 @@ class Executor(ABC):
             self._call_hook(hook)
         scopes.separate_flask_contexts(self._app)
         if self._app._capture_logs or self._app._defaults.log_once:
-            send = self._send if self._app._capture_logs else None
+            send = self._log if self._app._capture_logs else None
             capture.install(send, with_output=self._app._defaults.capture_output)
         # The guard, and helpers that the application has started, belong to no attempt.
         self._initial_members = {self._pid, *(subprocesses.members(os.getpgrp()) or ())}
@@ -112,6 +115,7 @@ class Executor(ABC):
         work = Work(Context(start, self._report), self.children, self._initial_members)
         self.running[work.key] = work
         work.context._on_transfer = partial(self._send, "transfer", work.key)
+        work.context._on_write = partial(self._write, work.key, False)
         if not self._has_uploads and start.get("workflow"):
             start["workflow"]["has_storage"] = False
         if self._app._defaults.spans:
@@ -156,9 +160,24 @@ class Executor(ABC):
     def _report(self, context: Context, fields: dict[str, Any]) -> None:
         self._send("report", (context.id, context.attempt), fields)
 
+    def _log(self, work: Work, stream: object, data: bytes) -> None:
+        if not self.sends_logs or work.context._start.get("workflow"):
+            self._send("log", work.key, data[-channel.TEXT_BYTES_MAX :])
+        elif text := work.complete_text(stream, data):
+            self._write(work.key, True, text)
+
+    def _write(self, key: Key, is_log: bool, data: bytes) -> None:
+        if self._journal and (work := self.running.get(key)) and os.getpid() == self._pid:
+            work.has_output = True
+            self._journal.write(key, is_log, data)
+
     def _send(self, *message: object) -> None:
         if os.getpid() == self._pid:
-            self.sender.send(*message)
+            self._uninterrupted(self.sender.send, *message)
+
+    def _uninterrupted(self, function: Callable[..., None], *args: object) -> None:
+        """Calls a function that writes to the channel."""
+        function(*args)
 
     def _must_wait(self, work: Work, end: End) -> bool:
         """Returns true if an attempt whose handler has returned cannot end immediately."""
@@ -225,6 +244,8 @@ class Executor(ABC):
         """Removes an attempt, and returns the messages that report its end."""
         work.has_ended = True
         del self.running[work.key]
+        if work.has_output and self._journal:
+            self._journal.queue_page()
         messages: list[Message] = []
         is_stopped = work.context.cancelled
         if not work.is_alone() and (work.hold() or (work.has_spawned and not is_stopped)):

@@ -77,7 +77,7 @@ def configure(app: App, config: dict[str, Any]) -> Settings:
     if config["dev_url"]:
         if client.settings.url:
             logs.log.warning("the app sets its own URL, so other processes will not use the development node")
-        client.reconfigure(Settings(config["dev_url"], "", None))
+        client.reconfigure(Settings(config["dev_url"], "", None, is_resolved=True))
     try:
         settings = client.settings.resolved()
         settings.endpoints()

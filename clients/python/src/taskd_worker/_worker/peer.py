@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import selectors
 import socket
+import struct
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from . import channel
 from .channel import Message
+
+_DESCRIPTOR = struct.Struct("i")
+_ANCILLARY_BYTES = socket.CMSG_LEN(_DESCRIPTOR.size)
 
 
 class Peer:
@@ -28,6 +33,7 @@ class Peer:
         self._on_close = on_close
         self._decoder = channel.Decoder()
         self._output = bytearray()
+        self._descriptor: int | None = None
         self._events = selectors.EVENT_READ
         sock.setblocking(False)
         selector.register(sock, self._events, self._on_event)
@@ -49,6 +55,11 @@ class Peer:
         self._output += data[socket.send_fds(self._socket, [data], descriptors) :]
         self._flush()
 
+    def take_descriptor(self) -> int | None:
+        """Returns the descriptor that the process has passed, if any. The caller closes it."""
+        descriptor, self._descriptor = self._descriptor, None
+        return descriptor
+
     def finish(self) -> None:
         """Signals the end of the messages, upon which the process exits."""
         with suppress(OSError):
@@ -60,6 +71,8 @@ class Peer:
             pass
         self._watch(0)
         self._socket.close()
+        if (descriptor := self.take_descriptor()) is not None:
+            os.close(descriptor)
 
     def _on_event(self, events: int) -> None:
         if events & selectors.EVENT_WRITE:
@@ -69,7 +82,10 @@ class Peer:
 
     def _read(self) -> bool:
         try:
-            data = self._socket.recv(channel.READ_BYTES)
+            data, ancillary, _, _ = self._socket.recvmsg(channel.READ_BYTES, _ANCILLARY_BYTES)
+            # The descriptor is missing if this process has too many open files.
+            if ancillary and len(ancillary[0][2]) == _DESCRIPTOR.size:
+                (self._descriptor,) = _DESCRIPTOR.unpack(ancillary[0][2])
         except BlockingIOError:
             return False
         except OSError as error:

@@ -435,6 +435,7 @@ class Pool:
             case ("ready", description):
                 process.versions = description["versions"] if description else {}
                 process.reads_references = bool(description and description.get("reads_references"))
+                process.sends_logs = bool(description and description.get("sends_logs"))
                 if not process.retired:
                     if process.role is Role.REGULAR and not process.outdated:
                         self._set_decision_slots(process, description.get("has_decision_slots", False))

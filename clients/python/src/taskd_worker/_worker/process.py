@@ -64,6 +64,8 @@ class Process:
         """The version of each workflow that the process has imported."""
         self.reads_references = False
         """False if the process has imported an SDK of release 0.6."""
+        self.sends_logs = False
+        """True if the attempts have live logs."""
         self.served = 0
         """The number of attempts that the process has been given."""
         self.stopping = 0

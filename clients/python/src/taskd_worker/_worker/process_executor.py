@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from types import FrameType
 from typing import Any
@@ -136,18 +136,18 @@ class ProcessExecutor(Executor):
         if self._task:
             task.cancel()
 
-    def _send(self, *message: object) -> None:
+    def _uninterrupted(self, function: Callable[..., None], *args: object) -> None:
         if self._is_sending or threading.current_thread() is not threading.main_thread():
-            super()._send(*message)
+            function(*args)
             return
         # An exception in the middle of a message would corrupt the channel, so it is raised afterwards.
         self._is_sending = True
         try:
-            super()._send(*message)
+            function(*args)
         finally:
             self._is_sending = False
         if not self._is_cancelling:
-            self._interrupt(sys._getframe(1))
+            self._interrupt(sys._getframe(2))
 
     def _event_loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:

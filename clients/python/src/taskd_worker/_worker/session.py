@@ -74,7 +74,9 @@ class Update:
 
 class Session:
     def __init__(self, name: str, labels: Mapping[str, str]) -> None:
-        self.path = f"/v1/workers/{os.urandom(16).hex()}/sync"
+        resource = f"/v1/workers/{os.urandom(16).hex()}"
+        self.path = f"{resource}/sync"
+        self.output_path = f"{resource}/output"
         self.kinds: Sequence[str] = ()
         self.slots = 0
         self.decision_slots: int | None = None
@@ -248,7 +250,10 @@ class Session:
         if too_large and len(sent.ends) == 1 and len(sent.reports) <= 1:
             key = sent.ends[0]
             if len(self.ends[key]) > _REPLACEABLE_END_BYTES:
-                self.end(key, _REJECTED_RESULT)
+                sizes = _json.loads(self.ends[key].decode()).get("output")
+                self.end(
+                    key, _REJECTED_RESULT + (b',"output":' + _json.dumps(sizes).encode() if sizes else b"")
+                )
         self._divisor = min(4 * self._divisor, _ENTRIES_MAX)
         self._shrunk_until = now + _SHRUNK_SECONDS
 

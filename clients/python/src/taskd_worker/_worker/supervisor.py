@@ -21,22 +21,28 @@ from .._endpoints import Endpoint, Settings
 from . import sources
 from .attempts import Attempts
 from .channel import Message
+from .collector import Collector
 from .guard import CLOCK_CHECK_SECONDS, clock
 from .histories import Histories
 from .link import Link
 from .logs import log
+from .output_sender import OutputSender
 from .placement import Placement
 from .pool import Pool
 from .process import Process, Role, describe_exit
 from .relay_process import RelayProcess
 from .schedules import Schedules
 from .session import LABELS_MAX, Session
+from .tails import Tails
 from .uploader import Uploader
 from .uploads import Uploads
 
 # The time allowed for the last request of a shutdown. The default timeouts total less than the 30 s after
 # which Kubernetes kills a container.
 _LEAVE_SECONDS = 2.0
+
+# The time for which a shutdown continues to send output.
+_FLUSH_SECONDS = 2.0
 
 # The time that idle handler processes have to exit, without and with shutdown hooks.
 _EXIT_SECONDS = 2.0
@@ -72,16 +78,25 @@ class Supervisor:
         self._started_at = time.time()
         self._selector = selectors.DefaultSelector()
         self._session = Session(config.name, config.labels)
-        child = {**config.child, "has_uploads": True}
+        child = {**config.child, "has_uploads": True, "has_output": True}
         self._pool = Pool(self._selector, config.processes, child, self._on_message, self._on_exit)
         self._pool.exit_seconds = _EXIT_SECONDS
         self._placement = Placement(self._session, self._pool)
         histories = Histories(config.cache_bytes)
         self._uploader = Uploader(self._wake)
         self._uploads = Uploads(self._session, self._uploader, config.kill_grace)
+        self._tails = Tails()
         self._attempts = Attempts(
-            self._session, self._pool, self._placement, histories, self._uploads, config.kill_grace
+            self._session,
+            self._pool,
+            self._placement,
+            histories,
+            self._uploads,
+            self._tails,
+            config.kill_grace,
         )
+        self._collector = Collector(self._attempts.on_output)
+        self._output: OutputSender | None = None
         self._schedules: Schedules | None = None
         self._relay = RelayProcess(config.child, config.name)
         # Under `nohup`, the worker outlives its terminal.
@@ -151,7 +166,11 @@ class Supervisor:
                 link.send(session.path, body, wait, now)
                 deadline = min(deadline, session.due())
             deadline = min(deadline, link.deadline(now))
-        return deadline
+        # Output comes last, so that it never delays a sync.
+        return min(deadline, self._advance_output(now))
+
+    def _advance_output(self, now: float) -> float:
+        return min(self._collector.advance(now), self._output.advance(now)) if self._output else math.inf
 
     def _update_slots(self) -> None:
         session = self._session
@@ -242,10 +261,13 @@ class Supervisor:
                 name = "fork parent" if process.role is Role.PARENT else "handler process"
                 running = f" while running {self._attempts.describe(process)}" if process.attempts else ""
                 log.error("%s %d %s%s%s", name, process.pid, cause, running, dump)
+        self._collector.on_exit(process)
         self._attempts.on_exit(process, cause)
 
     def _on_message(self, process: Process, message: Message) -> None:
-        if message[0] != "ready":
+        if message[0] == "output":
+            self._collector.on_message(process, message, clock())
+        elif message[0] != "ready":
             self._attempts.on_message(message)
         elif process.role is Role.REGULAR and not process.outdated:
             description = self._description = message[1]
@@ -270,16 +292,25 @@ class Supervisor:
             if description["has_shutdown_hooks"]:
                 self._pool.exit_seconds = _HOOK_SECONDS
             if self._link is None:
-                settings = Settings(*description["settings"])
-                self._link = Link(self._selector, settings.endpoints(), self._wake, self._on_response)
-                self._uploader.connect(settings)
+                self._connect(self._settings())
             elif self._schedules and self._schedules.declared != description["schedules"]:
                 self._schedules.abandon()
                 self._apply_schedules()
 
+    def _connect(self, settings: Settings) -> None:
+        endpoints = settings.endpoints()
+        self._link = Link(self._selector, endpoints, self._wake, self._on_response)
+        self._output = OutputSender(
+            self._tails, self._session.output_path, self._config.name, self._selector, endpoints, self._wake
+        )
+        self._uploader.connect(settings)
+
     def _apply_schedules(self) -> None:
         app = self._description
-        self._schedules = Schedules(Settings(*app["settings"]), app["schedules"], app["retains_schedules"])
+        self._schedules = Schedules(self._settings(), app["schedules"], app["retains_schedules"])
+
+    def _settings(self) -> Settings:
+        return Settings(*self._description["settings"], *self._description.get("more_settings", ()))
 
     def _on_response(self, endpoint: Endpoint, outcome: Response | OSError) -> None:
         if isinstance(outcome, Response) and outcome.status == 200:
@@ -306,6 +337,8 @@ class Supervisor:
             self._attempts.stop(key, "cancelled", now)
         self._attempts.start(update.starts, now)
         self._link.succeeded()
+        if self._output and response.get("registered"):
+            self._output.on_new_leader()
         if self._schedules and response.get("registered") and response.get("from_leader"):
             self._schedules.verify()
         if is_first:
@@ -361,14 +394,22 @@ class Supervisor:
                 process.kill()
             elif process.role is not Role.PARENT:
                 pool.retire(process)
+        flush_until = clock() + _FLUSH_SECONDS
         # A fork parent exits after its children. The second round waits for the processes that were killed.
         for seconds in (pool.exit_seconds, _EXIT_SECONDS):
             deadline = clock() + seconds
             while clock() < deadline and (pool.processes or pool.parents):
-                self._poll(min(deadline, pool.advance(clock())))
+                self._poll(min(deadline, pool.advance(clock()), self._advance_output(clock())))
             for process in [*pool.processes, *pool.parents]:
                 process.kill()
+        self._flush_output(flush_until)
         self._relay.close()
+
+    def _flush_output(self, deadline: float) -> None:
+        if output := self._output:
+            while clock() < deadline and output.is_busy(clock()):
+                self._poll(min(deadline, output.advance(clock())))
+            output.close()
 
 
 def _has_terminal() -> bool:

@@ -47,6 +47,9 @@ _DENIED_STATUSES = (401, 403)
 
 _MESSAGE_BYTES_MAX = 512
 
+# The fields of an end that do not depend on its outcome.
+_KEPT_FIELDS = ("checkpoint", "started_ms", "output")
+
 
 class _Entry:
     def __init__(self, kind: str, end: End, values: Mapping[int, bytes], now: float) -> None:
@@ -219,7 +222,7 @@ class Uploads:
     def _abandon(self, key: Key, end: End) -> None:
         entry = self._entries.pop(key)
         entry.stop.set()
-        kept: End = {name: entry.end[name] for name in ("checkpoint", "started_ms") if name in entry.end}
+        kept = {name: value for name, value in entry.end.items() if name in _KEPT_FIELDS}
         self._session.end(key, channel.encode_end({**end, **kept}))
 
 

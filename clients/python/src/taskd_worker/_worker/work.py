@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import enum
 import functools
 import threading
@@ -41,13 +42,25 @@ class Work:
         self.is_lock_known = "isolate" in context._start
         """False for nodes before 0.4, which send neither `isolate` nor `locked`."""
         self.is_locked: bool = context._start.get("locked", not self.is_lock_known)
-        self.has_spawned = self.is_lingering = self.has_ended = False
+        self.has_spawned = self.has_output = self.is_lingering = self.has_ended = False
         self.span: AttemptSpan | None = None
         self._children = children
         self._initial_members = initial_members
         self._probes: dict[Callable[[], object], tuple[Hold, str]] = {}
         self._pids: dict[Callable[[], object], int] = {}
         self._purge_at = _PURGE_JOBS_MIN
+        # The first bytes of a character, for each standard stream whose last write has split one.
+        self._incomplete: dict[object, bytes] = {}
+
+    def complete_text(self, stream: object, data: bytes) -> bytes:
+        """Returns the valid UTF-8 that a write to `stream` completes. Invalid bytes become U+FFFD."""
+        if not self._incomplete and data.isascii():
+            return data
+        data = self._incomplete.pop(stream, b"") + data
+        text, size = codecs.utf_8_decode(data, "replace", False)
+        if size < len(data):
+            self._incomplete[stream] = data[size:]
+        return text.encode()
 
     def add(self, is_running: Callable[[], object], hold: Hold, name: str = "a job of an executor") -> None:
         if threading.current_thread() in service_threads:

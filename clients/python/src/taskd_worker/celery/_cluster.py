@@ -22,6 +22,7 @@ from .. import _context, _kinds
 from .._app import App
 from .._client import transfers
 from .._client.transport import Request
+from .._edition import Defaults, defaults_of
 from .._encoding import json as _json
 from .._encoding import references
 from .._errors import RequestError
@@ -30,7 +31,7 @@ from .._outbox import Outbox, admission, rows
 from . import _codec
 
 # The keys of `broker_transport_options`.
-OPTIONS = ("name", "url", "token", "ca_file", "priorities", "outbox", "beat")
+OPTIONS = ("name", "url", "token", "ca_file", "priorities", "outbox", "beat", "edition")
 
 # The time for which a task or a waiting client retries a request. Abandoning it would break a chain.
 OUTAGE_SECONDS = 300.0
@@ -64,6 +65,7 @@ class Cluster:
         priorities: str | None = None,
         outbox: Any = None,
         beat: bool = True,
+        edition: str | None = None,
     ) -> None:
         if not (isinstance(name, str) and _NAME.fullmatch(name)):
             raise ValueError(f"invalid name {name!r}: expected up to 32 letters, digits, '.', '_' or '-'")
@@ -73,6 +75,8 @@ class Cluster:
         self.priorities = priorities
         self.runs_beat = beat
         self.app = App(name, url=url, token=token, ca_file=ca_file, capture_logs=True)
+        # Celery's own settings determine everything else that an edition selects.
+        self.app._defaults = Defaults(live_logs=defaults_of(edition).live_logs)
         self.beat_kind = self.kind("taskd.beat")
         self.callback_kind = self.kind("taskd.on_failure")
         self.chord_kind = self.kind("taskd.chord")

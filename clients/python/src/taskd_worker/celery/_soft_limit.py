@@ -17,6 +17,8 @@ _SIGNAL = signal.SIGVTALRM
 # The signal is repeated until it has raised the exception.
 _REPEAT_SECONDS = 0.01
 
+_REPORTING_MODULES = frozenset({"taskd_worker._worker.channel", "taskd_worker._worker.journal"})
+
 
 @contextmanager
 def soft_limit(seconds: float, expire: Callable[[], NoReturn]) -> Iterator[None]:
@@ -48,4 +50,4 @@ def soft_limit(seconds: float, expire: Callable[[], NoReturn]) -> Iterator[None]
 def _is_reporting(frame: FrameType | None) -> bool:
     """Returns true during a message to the supervisor, which an exception would leave incomplete."""
     callers = (each.f_globals.get("__name__") for each, _ in traceback.walk_stack(frame))
-    return frame is not None and "taskd_worker._worker.channel" in callers
+    return frame is not None and not _REPORTING_MODULES.isdisjoint(callers)

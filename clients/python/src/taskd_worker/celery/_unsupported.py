@@ -16,7 +16,7 @@ from ._cluster import OPTIONS
 from ._loader import Loader, uses_taskd
 
 _WEB_UI = "use the web UI or the metrics of taskd"
-_CONNECTION = "set TASKD_URL, TASKD_BEARER and TASKD_CA_FILE"
+_CONNECTION = "set TASKD_CONNECTION_FILE, or TASKD_URL, TASKD_BEARER and TASKD_CA_FILE"
 _RETENTION = "the cluster's retention settings apply"
 
 _SETTINGS = {
