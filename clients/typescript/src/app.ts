@@ -25,11 +25,12 @@ import { RUNTIME, type Runtime } from "./runtime.js";
 import { hasTracer } from "./span.js";
 import { documentOf, Group, Step } from "./steps.js";
 import { createTask, type Task } from "./task.js";
-import { TestBackend, type Testing } from "./testing/backend.js";
+import type { Testing } from "./testing/api.js";
+import { TestBackend } from "./testing/backend.js";
 import type { Duration } from "./time.js";
 import { versionProblem } from "./versions.js";
 
-/** The settings of an app. */
+/** The settings of an app. `TASKD_CONNECTION_FILE` supplies the URLs, token and CA that are not set. */
 export interface AppOptions {
   /** Selects the recommended defaults of a release, which the other options override. */
   edition?: "0.5" | "0.6" | "0.7" | undefined;
@@ -43,7 +44,7 @@ export interface AppOptions {
   requestTimeout?: Duration | undefined;
   /** Converts the arguments and results that are not JSON values. */
   codec?: Codec | undefined;
-  /** Stores the last 4 KiB of the output of a failed attempt with its task. */
+  /** Stores the last 4 KiB of a failed attempt's output. With edition 0.7, all output is also a live log. */
   captureLogs?: boolean | undefined;
 }
 
@@ -230,6 +231,7 @@ export class App {
   /** @internal */
   [RUNTIME](): Runtime {
     const environment = { client: this.#client, hooks: this.#aroundHooks, defaults: this.#defaults };
+    const captureLogs = this.#options.captureLogs ?? this.#defaults.captureLogs;
     return {
       outbox: this.#outbox,
       describe: () => ({
@@ -240,7 +242,8 @@ export class App {
         ),
         queues: Object.fromEntries(Array.from(this.#definitions, ([kind, { queue }]) => [kind, queue])),
         atMostOnce: [...this.#definitions].flatMap(([kind, { onLost }]) => (onLost === "fail" ? kind : [])),
-        captureLogs: this.#options.captureLogs ?? this.#defaults.captureLogs,
+        captureLogs,
+        hasLiveLogs: captureLogs && this.#defaults.liveLogs,
         hasSpans: this.#defaults.spans && hasTracer(),
         hasOutbox: this.#outbox !== undefined,
         hasLargeValues: true,

@@ -4,6 +4,7 @@ import type { Status } from "./handle.js";
 import type { Json } from "./json.js";
 import type { Message } from "./message.js";
 import type { NewRun, Payload, Published, Submission, TaskDocument, TaskResult } from "./protocol.js";
+import type { Follow } from "./stream.js";
 
 /** The destination of an app's requests: a cluster, or the test mode. */
 export interface Backend {
@@ -17,6 +18,8 @@ export interface Backend {
   startRun(job: string, run: NewRun): Promise<string>;
   /** Calls `listener` once, when the task has finished or the wait has failed. Returns a function that ends the wait. */
   watch(id: string, listener: (outcome: TaskResult | Error) => void): () => void;
+  /** Opens a reader of a task's stream. */
+  readonly follow: Follow;
   /** Returns the outcome of the task if it has finished. */
   peek(id: string): Promise<TaskResult | undefined>;
   status(id: string): Promise<Status>;

@@ -63,6 +63,8 @@ export interface Context {
   progress(percent?: number, message?: string): void;
   /** Saves a JSON value of up to 4 KiB in the background, for the next attempt. */
   saveCheckpoint(value: unknown): void;
+  /** Appends text to the stream that `handle.stream()` reads. Does not wait for the cluster. */
+  write(text: string): void;
 }
 
 /**

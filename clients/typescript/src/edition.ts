@@ -19,6 +19,8 @@ export interface Defaults {
   readonly decisionSlots: boolean;
   /** True if the results of workflows and their steps must be decodable. */
   readonly validatesResults: boolean;
+  /** True if captured logs are sent to the cluster while their attempts run. */
+  readonly liveLogs: boolean;
 }
 
 const NO_EDITION: Defaults = {
@@ -30,10 +32,17 @@ const NO_EDITION: Defaults = {
   parks: false,
   decisionSlots: false,
   validatesResults: false,
+  liveLogs: false,
 };
 const EDITION_0_5: Defaults = { ...NO_EDITION, captureLogs: true, strictReplay: true, spans: true };
 const EDITION_0_6: Defaults = { ...EDITION_0_5, unwindOnRestart: true, discardArguments: true };
-const EDITION_0_7: Defaults = { ...EDITION_0_6, parks: true, decisionSlots: true, validatesResults: true };
+const EDITION_0_7: Defaults = {
+  ...EDITION_0_6,
+  parks: true,
+  decisionSlots: true,
+  validatesResults: true,
+  liveLogs: true,
+};
 
 const EDITIONS = new Map<unknown, Defaults>([
   ["0.5", EDITION_0_5],

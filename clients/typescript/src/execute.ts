@@ -19,6 +19,7 @@ import {
   type Start,
   type StopReason,
 } from "./protocol.js";
+import { warnOnce } from "./replay/output.js";
 import { CheckComplete } from "./replay/replay.js";
 import { decodingProblem } from "./replay/results.js";
 import type { Parking } from "./runtime.js";
@@ -35,6 +36,8 @@ export interface Controls {
   /** Equals `signal.aborted`, without the cost of creating the signal. */
   readonly isAborted?: boolean;
   report(report: Report): void;
+  /** Appends text to the attempt's stream. An older worker does not have this method. */
+  write?: ((text: string) => void) | undefined;
   /** Registers the function that is called before the signal is aborted. */
   onStop?(listener: (reason: StopReason) => void): void;
   /** Set if the outcome can contain large values. An older worker does not set it. */
@@ -236,6 +239,15 @@ function createContext(
       const text = encode(value, "checkpoint", CHECKPOINT_BYTES_MAX);
       checkpoint = JSON.parse(text) as Json;
       controls.report({ checkpoint: text });
+    },
+    write(text) {
+      if (start.workflow)
+        throw new Error(
+          "a workflow function cannot write to a stream, because it is replayed: write from a step",
+        );
+      if (typeof text !== "string") throw new TypeError(`write expects a string, not ${typeof text}`);
+      if (controls.write) controls.write(text);
+      else warnOnce("streams are discarded until the worker is restarted with taskd-worker 0.7");
     },
   };
 }

@@ -4,6 +4,7 @@ import { checkStepName } from "./definition.js";
 import { RequestError, ResultExpired, TaskdError, TaskFailed } from "./errors.js";
 import { createMessage } from "./message.js";
 import { type Published, type TaskResult, VALUE_BYTES_MAX } from "./protocol.js";
+import { openStream, type StreamEvent, type StreamOptions } from "./stream.js";
 import { type Duration, milliseconds, startTimer } from "./time.js";
 
 /** Limits on a wait for results. Neither of them cancels the task. */
@@ -74,6 +75,14 @@ export class Handle<R = unknown> {
     if (unavailable && (state === "succeeded" || state === "unknown")) throw new ResultExpired(id);
     if (state !== "succeeded") throw new TaskFailed(id, state, error);
     return decodeResult(id, result, this.#codec) as R;
+  }
+
+  /**
+   * Iterates over the text that the task, or the steps of a workflow or a run, write with `context().write`.
+   * The last event has the type `end`, also if the task has failed. Leaving the loop releases the reader.
+   */
+  stream(options: StreamOptions = {}): AsyncIterableIterator<StreamEvent> {
+    return openStream(this.#backend.follow, this.id, options);
   }
 
   /** Returns the task's current state and progress. */

@@ -23,5 +23,6 @@ export type { TaskOptions } from "./options.js";
 export type { OutboxExecutor } from "./outbox/insertion.js";
 export { Outbox, type OutboxOptions } from "./outbox/outbox.js";
 export { chain, group, type Group, type Step } from "./steps.js";
+export type { StreamEvent, StreamOptions } from "./stream.js";
 export type { Task } from "./task.js";
-export type { SubmittedTask, Testing } from "./testing/backend.js";
+export type { SubmittedTask, Testing } from "./testing/api.js";

@@ -21,6 +21,8 @@ export const CHECKPOINT_BYTES_MAX = 4096;
 /** The limit for a signal and for a value of a workflow. */
 export const VALUE_BYTES_MAX = 4096;
 export const LOG_BYTES_MAX = 4096;
+/** The number of most recent bytes that a worker retains of a log or a stream. */
+export const CHANNEL_BYTES_MAX = 1024 * 1024;
 export const SLOTS_MAX = 4096;
 export const VERSIONS_MAX = 1024;
 
@@ -196,6 +198,24 @@ export interface End extends Outcome {
   checkpoint?: string;
   started_ms?: number;
   log?: string;
+  output?: OutputSizes | undefined;
+}
+
+export type Channel = "log" | "stream";
+
+export interface OutputSizes {
+  log_bytes: number;
+  stream_bytes: number;
+}
+
+/** A contiguous part of a log or a stream. */
+export interface Piece {
+  attempt: AttemptId;
+  channel: Channel;
+  offset: number;
+  text: string;
+  /** Set if the worker no longer has the bytes before `offset`. */
+  oldest?: true | undefined;
 }
 
 export interface SyncResponse {
@@ -256,4 +276,9 @@ export interface NewRun {
 
 export function attemptKey(attempt: AttemptId): string {
   return `${attempt.task}.${attempt.number}`;
+}
+
+export function parseAttemptKey(key: string): AttemptId {
+  const dot = key.lastIndexOf(".");
+  return { task: key.slice(0, dot), number: Number(key.slice(dot + 1)) };
 }

@@ -20,6 +20,8 @@ export interface Description {
   /** The kinds that are defined with `onLost: "fail"`. */
   atMostOnce?: string[];
   captureLogs?: boolean;
+  /** True if the captured logs are sent to the cluster while their attempts run. */
+  hasLiveLogs?: boolean;
   /** True if each attempt has a span. */
   hasSpans?: boolean;
   hasOutbox?: boolean;

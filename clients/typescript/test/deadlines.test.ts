@@ -34,6 +34,7 @@ async function startPool(
     end: (_, end) => ends.set(end.attempt.task, end),
     report: (key) => reporters.add(key),
     transfer() {},
+    output() {},
     resize() {},
   };
   pool.setDeadline(Number.MAX_SAFE_INTEGER);

@@ -23,7 +23,13 @@ async function startPool(t: TestContext, processes: number, cacheBytesMax: numbe
   });
   t.after(() => pool.close(30_000));
   const ends = new Map<string, End>();
-  pool.listener = { end: (key, end) => ends.set(key, end), report() {}, transfer() {}, resize() {} };
+  pool.listener = {
+    end: (key, end) => ends.set(key, end),
+    report() {},
+    transfer() {},
+    output() {},
+    resize() {},
+  };
   pool.setDeadline(Number.MAX_SAFE_INTEGER);
   await pool.start();
   let count = 0;

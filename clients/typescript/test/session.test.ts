@@ -49,8 +49,7 @@ async function startSession(t: TestContext, ...tasks: string[]) {
   const pool = { offer: { slots: 8 }, run: () => true, setDeadline() {}, expire: () => Infinity };
   const identity = { name: "test", kinds: ["a.b"], labels: {} };
   const session = new Session(
-    { send } as unknown as Connection,
-    {} as Transfers,
+    { sync: { send } as unknown as Connection, output: {} as Connection, transfers: {} as Transfers },
     pool as unknown as Pool,
     identity,
   );

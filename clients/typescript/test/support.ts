@@ -73,6 +73,7 @@ export class Program {
       TASKD_URL: "",
       TASKD_BEARER: "",
       TASKD_CA_FILE: "",
+      TASKD_CONNECTION_FILE: "",
       NODE_TEST_CONTEXT: undefined,
       // Node.js parses these certificates at each start, and only npm needs them.
       NODE_EXTRA_CA_CERTS: file === process.execPath ? undefined : process.env["NODE_EXTRA_CA_CERTS"],

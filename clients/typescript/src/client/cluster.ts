@@ -5,11 +5,14 @@ import { RequestError, ResultExpired } from "../errors.js";
 import type { Status } from "../handle.js";
 import { randomId } from "../id.js";
 import type { Message } from "../message.js";
+import { followRows } from "../outbox/following.js";
 import type { NewRun, Published, Submission, TaskDocument, TaskResult } from "../protocol.js";
 import { isReference } from "../reference.js";
+import type { Follow } from "../stream.js";
 import { backoffMs } from "../time.js";
 import { type Caller, Connection, type Request } from "./connection.js";
 import type { Settings } from "./settings.js";
+import { Streams } from "./streams.js";
 import { Submitter } from "./submitter.js";
 import { isLost, Transfers } from "./transfers.js";
 import { Waiter } from "./waiter.js";
@@ -19,6 +22,7 @@ const POLL_MS_MIN = 50;
 const POLL_MS_MAX = 1000;
 
 interface TaskView {
+  id: string;
   state: string;
   attempt_count: number;
   progress?: { percent?: number | null; message?: string | null } | null;
@@ -27,11 +31,13 @@ interface TaskView {
 /** The backend that uses a cluster's HTTP API. */
 export class Cluster implements Backend {
   readonly hasOutbox: boolean;
+  readonly follow: Follow;
   readonly #connection: Caller;
   readonly #submitter: Submitter;
   readonly #waiter: Waiter;
   readonly #settings: Settings;
   #transfers: Transfers | undefined;
+  #streams: Streams | undefined;
 
   constructor(settings: Settings, router?: Caller) {
     this.hasOutbox = router !== undefined;
@@ -39,6 +45,9 @@ export class Cluster implements Backend {
     this.#settings = settings;
     this.#submitter = new Submitter(this.#connection, () => this.#useTransfers(), settings.requestTimeoutMs);
     this.#waiter = new Waiter(this.#connection);
+    const follow: Follow = (...args) =>
+      (this.#streams ??= new Streams(new Connection(settings))).follow(...args);
+    this.follow = router ? followRows(follow, (id, signal) => this.#view(id, signal)) : follow;
   }
 
   async submit(tasks: Submission[]): Promise<(string | RequestError)[]> {
@@ -78,20 +87,13 @@ export class Cluster implements Backend {
   }
 
   async status(id: string): Promise<Status> {
-    try {
-      const { state, attempt_count, progress } = await this.#connection.call<TaskView>({
-        method: "GET",
-        path: `/v1/tasks/${id}`,
-      });
-      return {
-        state,
-        attempts: attempt_count,
-        percent: progress?.percent ?? undefined,
-        message: progress?.message ?? undefined,
-      };
-    } catch (error) {
-      throw error instanceof RequestError && error.status === 404 ? new ResultExpired(id) : error;
-    }
+    const { state, attempt_count, progress } = await this.#view(id);
+    return {
+      state,
+      attempts: attempt_count,
+      percent: progress?.percent ?? undefined,
+      message: progress?.message ?? undefined,
+    };
   }
 
   async signal(id: string, name: string, value: string): Promise<void> {
@@ -147,6 +149,14 @@ export class Cluster implements Backend {
       // An uncommitted row is also unknown, and its task would still run.
       const [outcome] = await this.#waiter.fetch([id], 0);
       if ((outcome?.state ?? "unknown") === "unknown") throw new ResultExpired(id);
+    }
+  }
+
+  async #view(id: string, signal?: AbortSignal): Promise<TaskView> {
+    try {
+      return await this.#connection.call<TaskView>({ method: "GET", path: `/v1/tasks/${id}`, signal });
+    } catch (error) {
+      throw error instanceof RequestError && error.status === 404 ? new ResultExpired(id) : error;
     }
   }
 

@@ -54,6 +54,11 @@ export function isTransient({ status }: RequestError): boolean {
   return status === undefined || status === 408 || status === 429 || status >= 500;
 }
 
+/** Returns true if the node is too old for the request, or if the cluster's upgrade has not finished. */
+export function isUnsupported({ status }: RequestError): boolean {
+  return status === 404 || status === 405 || status === 409;
+}
+
 /**
  * A pool of connections. It uses one node until that node fails. Idle connections do not keep the process
  * alive, and are all closed when a request receives no response.
@@ -63,11 +68,22 @@ export class Connection {
   readonly #timeoutMs: number;
   readonly #headers: Record<string, string>;
   #current = 0;
+  /** The index of the node that each rejection came from. */
+  readonly #rejecters = new WeakMap<RequestError, number>();
 
   constructor(settings: Settings) {
     this.#headers = authorizationOf(settings);
     this.#endpoints = endpointsOf(settings);
     this.#timeoutMs = settings.requestTimeoutMs;
+  }
+
+  get nodeCount(): number {
+    return this.#endpoints.length;
+  }
+
+  /** Sends later requests to another node than the one that has rejected a request with `error`. */
+  avoid(error: RequestError): void {
+    this.#leave(this.#rejecters.get(error) ?? this.#current);
   }
 
   /** Sends a request that is safe to repeat, and retries it on all nodes in turn until the request timeout expires. */
@@ -123,10 +139,13 @@ export class Connection {
       // Whatever has dropped this connection, such as a NAT or a failed machine, has also hit the others.
       if (!request.signal?.aborted) closeIdle(this.#endpoints);
     }
-    if (isTransient(error) && !request.signal?.aborted && this.#current === index) {
-      this.#current = (index + 1) % this.#endpoints.length;
-    }
+    if (!isTransient(error)) this.#rejecters.set(error, index);
+    else if (!request.signal?.aborted) this.#leave(index);
     throw error;
+  }
+
+  #leave(index: number): void {
+    if (this.#current === index) this.#current = (index + 1) % this.#endpoints.length;
   }
 }
 

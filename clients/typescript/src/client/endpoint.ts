@@ -3,7 +3,9 @@
 import { openSync, readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
+import { isIP } from "node:net";
 import { basename, dirname } from "node:path";
+import { checkServerIdentity } from "node:tls";
 import { urlToHttpOptions } from "node:url";
 
 import { messageOf } from "../errors.js";
@@ -18,6 +20,9 @@ const IDLE_TIMEOUT_MS = 50_000;
  */
 const SOCKETS_MAX = 32;
 
+/** The name for which the certificates of all nodes of a cluster are valid. */
+const NODE_NAME = "node.taskd";
+
 export interface Endpoint {
   url: string;
   prefix: string;
@@ -25,8 +30,9 @@ export interface Endpoint {
   options: https.RequestOptions & { agent: http.Agent };
 }
 
-export function endpointsOf({ urls, caFile }: Settings): Endpoint[] {
-  return (urls.length > 0 ? urls : [""]).map((url) => endpointOf(url, caFile));
+export function endpointsOf(settings: Settings): Endpoint[] {
+  const { urls } = settings;
+  return (urls.length > 0 ? urls : [""]).map((url) => endpointOf(url, settings));
 }
 
 /** Returns the headers that identify the caller. */
@@ -41,7 +47,7 @@ export function closeIdle(endpoints: readonly Endpoint[]): void {
     for (const socket of Object.values(options.agent.freeSockets).flat()) socket?.destroy();
 }
 
-function endpointOf(url: string, caFile: string | undefined): Endpoint {
+function endpointOf(url: string, settings: Settings): Endpoint {
   const pool = { keepAlive: true, timeout: IDLE_TIMEOUT_MS, maxSockets: SOCKETS_MAX };
   const socketPath = /^unix:(?:\/\/)?(.+)$/.exec(url)?.[1];
   if (socketPath) {
@@ -62,9 +68,25 @@ function endpointOf(url: string, caFile: string | undefined): Endpoint {
   }
   const { hostname, port } = urlToHttpOptions(parsed);
   const secure = parsed.protocol === "https:";
-  const agent = secure ? new https.Agent({ ...pool, ca: caFile && readCa(caFile) }) : new http.Agent(pool);
+  const agent = secure
+    ? new https.Agent({ ...pool, ...trustOf(hostname ?? "", settings) })
+    : new http.Agent(pool);
   const prefix = parsed.pathname.replace(/\/+$/, "");
   return { url, prefix, request: secure ? https.request : http.request, options: { hostname, port, agent } };
+}
+
+/** Returns the options with which the certificate of `host` is verified. */
+function trustOf(host: string, { caFile, ca: fileCa, serverName }: Settings): https.AgentOptions {
+  const ca = caFile ? readCa(caFile) : fileCa;
+  // Only a configured CA may vouch for the name that all clusters use.
+  const otherName = serverName ?? (ca && isIP(host) ? NODE_NAME : undefined);
+  const options: https.AgentOptions = { ca };
+  // NODE_TLS_REJECT_UNAUTHORIZED must not expose the token of a connection file.
+  if (fileCa || serverName) options.rejectUnauthorized = true;
+  if (otherName)
+    options.checkServerIdentity = (name, certificate) =>
+      checkServerIdentity(otherName, certificate) && checkServerIdentity(name, certificate);
+  return options;
 }
 
 function readCa(file: string): Buffer {

@@ -11,7 +11,7 @@ import type { Caller } from "./connection.js";
 /** The protocol's limit. */
 export const IDS_MAX = 1000;
 /** The time for which a node holds a request. Proxies often close a connection that is silent for 15 s. */
-const WAIT_MS_MAX = 10_000;
+export const WAIT_MS_MAX = 10_000;
 
 const POLLS_MAX = 4;
 /** The wait of a full request. It is short so that tasks beyond `POLLS_MAX * IDS_MAX` get their turn. */

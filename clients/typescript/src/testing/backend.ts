@@ -22,7 +22,10 @@ import type {
 } from "../protocol.js";
 import type { Runtime } from "../runtime.js";
 import type { Storage } from "../storage.js";
-import { createStub, type Implementation, type Task } from "../task.js";
+import type { Follow } from "../stream.js";
+import { createStub, type Implementation } from "../task.js";
+import type { SubmittedTask, Testing } from "./api.js";
+import { failing, Recordings } from "./streams.js";
 import { type Final, type Role, Run } from "./workflow.js";
 import { type Duration, milliseconds } from "../time.js";
 
@@ -33,37 +36,6 @@ const TIMERS_MAX = 100_000;
 
 /** Large values stay inline, so nothing is downloaded. */
 const STORAGE: Storage = { download: () => Promise.reject(new RequestError("test mode has no values", 404)) };
-
-/** A task that was submitted in test mode. */
-export interface SubmittedTask {
-  id: string;
-  kind: string;
-  /** The arguments after serialization, without a piped argument. */
-  args: unknown[];
-  state: string;
-  attempts: number;
-}
-
-/** A function with the signature of a task. The task alone determines the types. */
-type Stub<T> = [T] extends [Task<infer A, infer R>] ? (...args: A) => R | Promise<R> : never;
-
-/** The test mode of an app. */
-export interface Testing {
-  /** The tasks, workflows and steps in submission order. */
-  readonly submitted: SubmittedTask[];
-  /**
-   * Runs all waiting tasks, including those that they submit. A task that snoozes waits for the next call.
-   * `advance` is the time that passes for the sleeps and timeouts of workflows.
-   */
-  run(options?: { advance?: Duration }): Promise<void>;
-  /**
-   * Runs `handler` in place of a task or a workflow until test mode ends. It receives the arguments, without
-   * a flow. The task can belong to another app, if it is a step of a workflow or a chain of this one.
-   */
-  stub<A extends unknown[], R>(task: Task<A, R>, handler: Stub<Task<A, R>>): void;
-  /** Leaves test mode immediately, and runs the shutdown hooks if the startup hooks have run. Waiting tasks are not run. */
-  close(): Promise<void>;
-}
 
 interface Entry {
   task: Submission;
@@ -100,6 +72,7 @@ export class TestBackend implements Backend, Testing {
   /** The waiting tasks that are skipped until the next call of `run`. */
   readonly #snoozed = new Set<Entry>();
   readonly #byKey = new Map<string, Entry>();
+  readonly #recordings = new Recordings();
   readonly #stubs = new Map<string, Implementation>();
   /** The workflows of each business key that `sendOrStart` has used. They run one at a time. */
   readonly #byBusinessKey = new Map<string, Entry[]>();
@@ -223,6 +196,12 @@ export class TestBackend implements Backend, Testing {
     }
     return () => entry?.listeners.delete(listener);
   }
+
+  readonly follow: Follow = (id, after, sink) => {
+    const entry = this.#entries.get(id);
+    if (!entry) return failing(sink, new ResultExpired(id));
+    return this.#recordings.follow(id, after, sink, (isDone) => this.#runUntil(entry, isDone));
+  };
 
   async peek(id: string): Promise<TaskResult | undefined> {
     await this.run();
@@ -358,6 +337,7 @@ export class TestBackend implements Backend, Testing {
     const attach = (entry: Entry, role: Role, onFinished: (final: Final) => void): (() => void) => {
       const { delay } = entry.task;
       entry.step = { run: workflow.task.id, workflow: workflow.task.kind, ...role };
+      this.#recordings.link(entry.task.id, workflow.task.id);
       if (delay) this.#defer(entry, milliseconds(delay, "delay"));
       entry.listeners.add(onFinished);
       return () => this.#cancel(entry);
@@ -447,8 +427,10 @@ export class TestBackend implements Backend, Testing {
       else entry.checkpoint = report.checkpoint;
     };
     const stub = entry.history ? undefined : this.#stubs.get(kind);
+    const stream = entry.history ? undefined : this.#recordings.begin(start);
     const { outcome, result, decision, error, permanent, snoozed, retry_after_ms } =
-      await this.#runtime.execute(start, { signal, report, storage: STORAGE }, stub);
+      await this.#runtime.execute(start, { signal, report, write: stream?.write, storage: STORAGE }, stub);
+    stream?.close();
     entry.running = undefined;
     entry.progress = {};
     if (signal.aborted) this.#finish(entry, { state: "cancelled" });
@@ -477,6 +459,7 @@ export class TestBackend implements Backend, Testing {
   #finish(entry: Entry, outcome: Final): void {
     entry.outcome = { ...outcome, id: entry.task.id };
     this.#waiting.delete(entry);
+    this.#recordings.end(entry.task.id, outcome.state);
     entry.stubbed?.concludeStub(outcome);
     for (const listener of entry.listeners) listener(entry.outcome);
   }

@@ -41,7 +41,8 @@ Options:
   -h, --help                   Print this help
   --version                    Print the version
 
-Environment: TASKD_URL, TASKD_BEARER, TASKD_CA_FILE, TASKD_WORKFLOW_CACHE_BYTES; for dev, TASKD_BIN
+Environment: TASKD_CONNECTION_FILE, TASKD_URL, TASKD_BEARER, TASKD_CA_FILE, TASKD_WORKFLOW_CACHE_BYTES;
+for dev, TASKD_BIN
 `;
 
 export type Invocation =

@@ -82,7 +82,22 @@ export function endOf(attempt: Attempt, natural: Outcome): End {
     log: attempt.log && isFailure(outcome) ? tail(attempt.log, LOG_BYTES_MAX) : undefined,
     checkpoint: attempt.checkpoint,
     started_ms: attempt.startedMs,
+    output: undefined,
   };
+}
+
+/** Retains the end of an attempt's log, in case the attempt fails. */
+export function noteLog(attempt: Attempt, text: string): void {
+  // A slice of a large text would keep all of it in memory.
+  const last = text.length > LOG_BYTES_MAX ? tail(text, LOG_BYTES_MAX) : text;
+  attempt.log = ((attempt.log ?? "") + last).slice(-LOG_BYTES_MAX);
+}
+
+/** Returns the lines with which the live log of a failed attempt ends. */
+export function failureLines(end: End): string | undefined {
+  const details = isFailure(end) && (end.error?.traceback || end.error?.message);
+  if (!details) return undefined;
+  return `${end.log && !end.log.endsWith("\n") ? "\n" : ""}${details}\n`;
 }
 
 /** Describes the span of an attempt whose process has died, unless that process has ended it. */

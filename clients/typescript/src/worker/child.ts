@@ -19,6 +19,7 @@ import { type DownloadFailed, downloadInputs } from "../storage.js";
 import { Activity } from "./activity.js";
 import { Addons } from "./addons.js";
 import { mayOverlap } from "./attempt.js";
+import { boundBacklog } from "./backlog.js";
 import { captureOutput } from "./capture.js";
 import { Decisions } from "./decisions.js";
 import { Downloader } from "./downloader.js";
@@ -45,6 +46,7 @@ import { extractLarge } from "./texts.js";
 import { Threads } from "./threads.js";
 import { ValueCache } from "./value-cache.js";
 import { currentWork, type Finish, followContext, type Work } from "./work.js";
+import { type Source, Writer } from "./writer.js";
 
 /** An unchanged progress report is repeated at most this often, so that a handler can report from a tight loop. */
 const REPEAT_PROGRESS_MS = 20;
@@ -67,6 +69,9 @@ const memoryBytesMax = Number(memoryLimit);
 /** Set by the end of the first attempt, so that a limit below the size of the app cannot prevent all work. */
 let checksMemory = false;
 let lingers = false;
+/** False if a reload has started this process from the supervisor of an older release. */
+const isSupervisorCurrent = supervisorFeature === UPLOADS;
+let hasLiveLogs = false;
 
 const decisions = new Decisions(cacheBytesMax());
 const values = new ValueCache(cacheBytesMax());
@@ -100,6 +105,8 @@ class Attempt implements Controls {
   #progress: Report | undefined;
   #progressAt = 0;
   #stopListener: ((reason: StopReason) => void) | undefined;
+  /** Created by the first output. */
+  #writer: Writer | undefined;
 
   constructor(start: Work, olderThreads: string[] | undefined) {
     this.#olderThreads = olderThreads;
@@ -120,6 +127,16 @@ class Attempt implements Controls {
 
   get isAborted(): boolean {
     return this.#controller?.signal.aborted ?? false;
+  }
+
+  get write(): Controls["write"] {
+    return isSupervisorCurrent ? (text) => this.output("stream", text) : undefined;
+  }
+
+  /** Passes text to the supervisor, where it survives a crash. A timer can still write after the end. */
+  output(source: Source, chunk: string | Uint8Array): void {
+    if (this.start.hasEnded) return;
+    (this.#writer ??= new Writer(this.key, hasLiveLogs && !this.start.workflow, emit)).write(source, chunk);
   }
 
   onStop(listener: (reason: StopReason) => void): void {
@@ -224,6 +241,7 @@ class Attempt implements Controls {
   }
 
   end(outcome: Outcome): void {
+    this.#writer?.flush();
     releaseRequests(this.start);
     releasePromises(this.start);
     lingers = this.start.isolate === true && !this.isAborted;
@@ -262,6 +280,12 @@ function emitCrash(error: unknown): void {
   const { type, message, traceback = "" } = describeError(error);
   if (error instanceof LoadError) emit({ type: "crash", message: error.message, details: "" });
   else emit({ type: "crash", message: `${type}: ${message}`, details: traceback });
+}
+
+/** Adds an uncaught error to the live log of the attempt whose code has thrown it. */
+function logUncaught(error: unknown): void {
+  const { message, traceback = message } = describeError(error);
+  attempts.get(currentKey() ?? "")?.output("record", `Uncaught ${traceback}\n`);
 }
 
 function checkMemory(): void {
@@ -378,15 +402,16 @@ try {
   await runtime.startUp();
   const description = runtime.describe();
   if (description.kinds.length === 0) throw new LoadError("the app defines no tasks");
-  description.hasTransfers = description.hasLargeValues && supervisorFeature === UPLOADS;
+  description.hasTransfers = description.hasLargeValues && isSupervisorCurrent;
   let transfers: Transfers | undefined;
   if (description.hasTransfers) useTransfers = () => (transfers ??= new Transfers(description.settings));
+  hasLiveLogs = description.hasLiveLogs === true && isSupervisorCurrent;
+  if (hasLiveLogs) {
+    for (const stream of [process.stdout, process.stderr]) boundBacklog(stream);
+    process.on("uncaughtExceptionMonitor", logUncaught);
+  }
   if (description.captureLogs)
-    captureOutput((text) => {
-      const key = currentKey();
-      // The supervisor keeps the output, so that it survives a crash.
-      if (key && attempts.has(key)) emit({ type: "log", key, text });
-    });
+    captureOutput(({ attempt }, source, chunk) => attempts.get(attemptKey(attempt))?.output(source, chunk));
   Object.defineProperty(globalThis, Symbol.for(PROBE), { value: onProbe });
   process.on("uncaughtExceptionMonitor", emitCrash);
   process.on("exit", () => heldEnds && emit());

@@ -69,10 +69,11 @@ export async function withDevNode(
     }
     log("info", `web UI: http://127.0.0.1:${httpPort}/`);
     log("info", `command line: ${binary} task list --addr unix:${DEV.directory}/${DEV.socket}`);
-    if (process.env.TASKD_URL)
-      log("warning", "TASKD_URL is set: unset it so that clients use the development node");
+    for (const name of ["TASKD_URL", "TASKD_CONNECTION_FILE"])
+      if (process.env[name])
+        log("warning", `${name} is set: unset it so that clients use the development node`);
     // An empty value, unlike a missing one, is not replaced by tools that read .env files.
-    Object.assign(process.env, { TASKD_URL: url, TASKD_BEARER: "" });
+    Object.assign(process.env, { TASKD_URL: url, TASKD_BEARER: "", TASKD_CONNECTION_FILE: "" });
     node.once("exit", abort);
     await work(url);
     if (hasExited()) throw failure("the development node exited");

@@ -120,6 +120,7 @@ export class Ledger {
         outcome: "failed",
         permanent: true,
         error: { message: REJECTED_RESULT },
+        output: withoutLog.output,
       });
     // A single oversized end must not block the others.
     this.#postpone(key);
@@ -188,10 +189,13 @@ export class Ledger {
 
 /** Formats a plain success directly, which is five times faster than `JSON.stringify`. */
 function serialize(end: End): string {
-  const { attempt, outcome, result, decision, checkpoint, started_ms: startedMs } = end;
+  const { attempt, outcome, result, decision, checkpoint, started_ms: startedMs, output } = end;
   if (outcome !== "succeeded" || decision || checkpoint !== undefined || startedMs === undefined)
     return JSON.stringify(end);
   const id = `{"task":${JSON.stringify(attempt.task)},"number":${attempt.number}}`;
   const rest = result === undefined ? "" : `,"result":${JSON.stringify(result)}`;
-  return `{"attempt":${id},"outcome":"succeeded","started_ms":${startedMs}${rest}}`;
+  const sizes = output
+    ? `,"output":{"log_bytes":${output.log_bytes},"stream_bytes":${output.stream_bytes}}`
+    : "";
+  return `{"attempt":${id},"outcome":"succeeded","started_ms":${startedMs}${rest}${sizes}}`;
 }

@@ -4,7 +4,7 @@
 
 import type { Readable } from "node:stream";
 
-import type { Outcome, Report, Start, StopReason } from "../protocol.js";
+import type { Channel, Outcome, Report, Start, StopReason } from "../protocol.js";
 import type { Description } from "../runtime.js";
 import type { Incident } from "../sentry.js";
 import type { LostSpan } from "../span.js";
@@ -34,7 +34,7 @@ export type Probe = "sample" | "identify" | "close";
 /** The name of the registered symbol under which the main thread provides the function that responds to a probe. */
 export const PROBE = "taskd-worker.probe";
 
-/** The argument with which a supervisor that uploads values starts a handler process. */
+/** The argument by which a handler process learns that its supervisor uploads values and sends output. */
 export const UPLOADS = "uploads";
 
 export type TransferEvent =
@@ -42,8 +42,19 @@ export type TransferEvent =
   /** A large text of the outcome that follows, with its position in `textsOf`. */
   | { type: "value"; key: string; position: number; content: Buffer };
 
+/** Text for the cluster. */
+export interface OutputEvent {
+  type: "output";
+  key: string;
+  channel: Channel;
+  text: string;
+  /** The number of bytes that were dropped before the text. */
+  skipped?: number | undefined;
+}
+
 export type Event =
   | TransferEvent
+  | OutputEvent
   | { type: "ready"; description: Description }
   | { type: "crash"; message: string; details: string }
   | { type: "retire"; reason: string }

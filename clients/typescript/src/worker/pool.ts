@@ -9,12 +9,13 @@ import { isDeepStrictEqual } from "node:util";
 import type { Decision, End, History, Report, Start, StopReason, Versions } from "../protocol.js";
 import type { Description } from "../runtime.js";
 import { lowestVersions } from "../versions.js";
+import { failureLines } from "./attempt.js";
 import { Failures } from "./failures.js";
 import { Histories, historyMissing, isWaiting, merge } from "./histories.js";
 import { Isolation } from "./isolation.js";
 import { log } from "./log.js";
 import type { MergedHistory } from "./merged-history.js";
-import type { TransferEvent } from "./messages.js";
+import type { OutputEvent, TransferEvent } from "./messages.js";
 import type { HandlerProcess } from "./process.js";
 import { type PoolOptions, Processes } from "./processes.js";
 import { type Offer, Slots } from "./slots.js";
@@ -27,6 +28,7 @@ const CHECK_MS = 100;
 export interface PoolListener {
   report(key: string, report: Report): void;
   transfer(event: TransferEvent): void;
+  output(event: OutputEvent): void;
   end(key: string, end: End): void;
   /** The number of slots or the versions may have changed. */
   resize(): void;
@@ -48,6 +50,7 @@ export class Pool {
   readonly #slots: Slots;
   /** True if a process can hold a parked function, so that it is also preferred for a short history. */
   #parks = false;
+  #hasLiveLogs = false;
   #atMostOnce = new Set<string>();
   #versions: Versions | undefined;
   #timer: NodeJS.Timeout | undefined;
@@ -60,9 +63,12 @@ export class Pool {
     this.#processes = new Processes(options, {
       report: (key, report) => this.listener?.report(key, report),
       transfer: (event) => this.listener?.transfer(event),
+      output: (event) => this.listener?.output(event),
       end: (key, end, start) => {
         this.#failures.record(key, end, start);
         if (start.workflow && isWaiting(end)) this.#retain(start, end.decision as Decision);
+        const text = this.#hasLiveLogs && !start.workflow && failureLines(end);
+        if (text) this.listener?.output({ type: "output", key, channel: "log", text });
         this.listener?.end(key, end);
       },
       change: () => this.#reconcile(),
@@ -183,9 +189,10 @@ export class Pool {
     await Promise.all(this.#processes.members.map(({ process }) => process.exit(timeoutMs)));
   }
 
-  #adopt({ atMostOnce, parks = false, hasDecisionSlots = false }: Description): void {
+  #adopt({ atMostOnce, parks = false, hasDecisionSlots = false, hasLiveLogs = false }: Description): void {
     this.#atMostOnce = new Set(atMostOnce);
     this.#parks = parks;
+    this.#hasLiveLogs = hasLiveLogs;
     this.#slots.areSeparate = hasDecisionSlots;
   }
 

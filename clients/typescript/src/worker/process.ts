@@ -4,14 +4,7 @@ import type { ChildProcess } from "node:child_process";
 import type { Duplex } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import {
-  type End,
-  LOG_BYTES_MAX,
-  type Outcome,
-  type Report,
-  type Start,
-  type StopReason,
-} from "../protocol.js";
+import type { End, Outcome, Report, Start, StopReason } from "../protocol.js";
 import { hasReference } from "../reference.js";
 import type { Description } from "../runtime.js";
 import type { Incident } from "../sentry.js";
@@ -25,6 +18,7 @@ import {
   isTimeout,
   lostSpanOf,
   mayOverlap,
+  noteLog,
   outcomeOf,
   survivesKill,
 } from "./attempt.js";
@@ -35,6 +29,7 @@ import {
   type Event,
   FD,
   HEARTBEAT_MS,
+  type OutputEvent,
   readEvents,
   readMessages,
   type TransferEvent,
@@ -74,6 +69,7 @@ export interface ProcessListener {
   ready(description: Description): void;
   report(key: string, report: Report): void;
   transfer(event: TransferEvent): void;
+  output(event: OutputEvent): void;
   /** No code of the attempt is running any more. */
   end(key: string, end: End, start: Start): void;
   /** The process has stopped or resumed accepting attempts, or responding. */
@@ -446,9 +442,10 @@ export class HandlerProcess {
       else attempt.timeouts?.resume();
     }
     if (event.type === "download" || event.type === "value") return this.#listener.transfer(event);
-    if (event.type === "log") {
-      attempt.log = ((attempt.log ?? "") + event.text).slice(-LOG_BYTES_MAX);
-      return;
+    if (event.type === "log") return noteLog(attempt, event.text);
+    if (event.type === "output") {
+      if (event.channel === "log") noteLog(attempt, event.text);
+      return this.#listener.output(event);
     }
     if (event.type === "aborted" || event.type === "held" || event.type === "end")
       attempt.hasSpanEnded = true;

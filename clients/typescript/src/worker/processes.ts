@@ -46,7 +46,7 @@ interface Member {
   isStuck?: boolean;
 }
 
-type Listener = Pick<ProcessListener, "report" | "transfer" | "end" | "change">;
+type Listener = Pick<ProcessListener, "report" | "transfer" | "output" | "end" | "change">;
 
 export class Processes {
   /** The deadline for the watchdogs of new processes. */
@@ -169,6 +169,7 @@ export class Processes {
       },
       report: this.#listener.report,
       transfer: this.#listener.transfer,
+      output: this.#listener.output,
       end: (key, end, start) => {
         const hasSettled = end.outcome === "succeeded" || end.outcome === "failed";
         if (hasSettled || role === "isolated") this.#restarts[role].failures = 0;

@@ -18,8 +18,9 @@ import { backoffMs } from "../time.js";
 import { Lease } from "./lease.js";
 import { Ledger, type Statement } from "./ledger.js";
 import { log } from "./log.js";
-import type { TransferEvent } from "./messages.js";
+import type { OutputEvent, TransferEvent } from "./messages.js";
 import type { Pool, PoolListener } from "./pool.js";
+import { OutputSender } from "./sender.js";
 import type { Offer } from "./slots.js";
 import { leaseClockMs } from "./system.js";
 import { Uploads } from "./uploads.js";
@@ -56,6 +57,13 @@ export interface Identity {
   labels: Record<string, string>;
 }
 
+/** The separate connections of a session, so that no kind of request delays another. */
+export interface Connections {
+  sync: Connection;
+  output: Connection;
+  transfers: Transfers;
+}
+
 export class Session implements PoolListener {
   /** Resolves when the worker has left the cluster. Rejects if the cluster rejects the worker before it has ever accepted it. */
   readonly finished: Promise<void>;
@@ -63,9 +71,11 @@ export class Session implements PoolListener {
   readonly #pool: Pool;
   #identity = "";
   #kinds = new Set<string>();
-  readonly #path = `/v1/workers/${randomBytes(16).toString("hex")}/sync`;
+  readonly #id = randomBytes(16).toString("hex");
+  readonly #path = `/v1/workers/${this.#id}/sync`;
   readonly #ledger = new Ledger();
   readonly #uploads: Uploads;
+  readonly #sender: OutputSender;
   readonly #lease: Lease;
   #settle: (error?: Error) => void = () => undefined;
   #seq = 0;
@@ -84,8 +94,9 @@ export class Session implements PoolListener {
   #problems: string[] = [];
   #relayProblem: string | undefined;
 
-  constructor(connection: Connection, transfers: Transfers, pool: Pool, identity: Identity) {
-    this.#connection = connection;
+  constructor({ sync, output, transfers }: Connections, pool: Pool, identity: Identity) {
+    this.#connection = sync;
+    this.#sender = new OutputSender(output, this.#id, identity.name);
     this.#pool = pool;
     this.identify(identity);
     this.#uploads = new Uploads(transfers, pool.killGraceMs, (key, end) => this.#report(key, end));
@@ -115,7 +126,12 @@ export class Session implements PoolListener {
     else this.#setTransferring(event.key, event.isRunning);
   }
 
+  output(event: OutputEvent): void {
+    this.#sender.write(event);
+  }
+
   end(key: string, end: End): void {
+    end.output = this.#sender.end(key);
     if (!this.#uploads.begin(key, end)) return this.#report(key, end);
     this.#setTransferring(key, true);
     this.resize();
@@ -157,6 +173,11 @@ export class Session implements PoolListener {
     this.#isLeaving = true;
     this.#uploads.retryNow();
     this.#interrupt();
+  }
+
+  /** Sends the remaining output for a limited time, unless not even the ends could be reported. */
+  flushOutput(): Promise<void> {
+    return this.#sender.close(this.unfinished > 0 ? 0 : undefined);
   }
 
   close(error?: Error): void {
@@ -287,6 +308,7 @@ export class Session implements PoolListener {
   #apply(response: SyncResponse, statement: Statement, sentAt: number): boolean {
     if (this.#leaseMs === undefined || this.#loggedError) log("info", `connected as ${response.worker}`);
     if (this.#failures > 0) this.#uploads.retryNow();
+    if (response.registered) this.#sender.resend();
     this.#leaseMs = response.lease_ms;
     this.#failures = 0;
     this.#loggedError = undefined;

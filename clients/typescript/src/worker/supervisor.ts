@@ -73,11 +73,12 @@ async function serve(
   const { name, labels, processes, concurrency, killGraceMs } = options;
   const { settings } = description;
   const kinds = selectKinds(description, options.queues);
-  const session = new Session(new Connection(settings), new Transfers(settings), pool, {
-    name,
-    kinds,
-    labels,
-  });
+  const connections = {
+    sync: new Connection(settings),
+    output: new Connection(settings),
+    transfers: new Transfers(settings),
+  };
+  const session = new Session(connections, pool, { name, kinds, labels });
   const shown = kinds.length > 8 ? `${kinds.length} kinds` : kinds.join(", ");
   log("info", `running ${shown} with ${processes} × ${concurrency} slots`);
 
@@ -153,7 +154,7 @@ async function serve(
     done.abort();
     relay.abort();
     finished.abort();
-    await Promise.all([declared, relayed, watched]);
+    await Promise.all([declared, relayed, watched, session.flushOutput()]);
   }
 }
 

@@ -213,9 +213,9 @@ export class Uploads {
     this.#replace(key, end, { outcome: "failed", permanent: !end.decision, error });
   }
 
-  #replace(key: string, { attempt, checkpoint, started_ms }: End, outcome: Outcome): void {
+  #replace(key: string, { attempt, checkpoint, started_ms, output }: End, outcome: Outcome): void {
     this.release(key);
-    this.#onEnd(key, { attempt, checkpoint, started_ms, ...outcome });
+    this.#onEnd(key, { attempt, checkpoint, started_ms, output, ...outcome });
   }
 }
 
