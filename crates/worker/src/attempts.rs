@@ -35,10 +35,11 @@ use crate::declines::Declines;
 use crate::download::Downloads;
 use crate::failure::{Raised, Retry, task_error};
 use crate::handler::{Handlers, Returned};
+use crate::output::{Outbox, Output};
 use crate::upload::{Content, Uploads, extra_slots};
 
-/// The space in a request that an end needs besides its result, if it has an error or a checkpoint.
-const DETAILS_BYTES_MAX: usize = 10 * 1024;
+/// The space in a request that an end needs besides its result, if it has an error, a checkpoint or a log.
+const DETAILS_BYTES_MAX: usize = 14 * 1024;
 
 /// The number of times that a result is uploaded. Every change of leader can require another upload.
 const UPLOAD_ROUNDS_MAX: u32 = 8;
@@ -62,6 +63,7 @@ pub(crate) struct Attempts {
     declines: Declines,
     downloads: Arc<Downloads>,
     uploads: Uploads,
+    outbox: Arc<Outbox>,
 }
 
 impl Attempts {
@@ -69,6 +71,7 @@ impl Attempts {
         handlers: Handlers,
         executor: Executor,
         transfers: Transfers,
+        outbox: Arc<Outbox>,
         clock: SharedClock,
         stop_grace: Duration,
     ) -> Self {
@@ -84,6 +87,7 @@ impl Attempts {
             declines: Declines::default(),
             downloads: Arc::new(Downloads::new(transfers.clone())),
             uploads: Uploads::new(transfers),
+            outbox,
         }
     }
 
@@ -100,7 +104,7 @@ impl Attempts {
         let entries_max = if minimal { 0 } else { ENTRIES_MAX };
         let mut bytes = 0;
         for Ended { end, .. } in &self.ends {
-            let has_details = end.error.is_some() || end.checkpoint.is_some();
+            let has_details = end.error.is_some() || end.checkpoint.is_some() || end.log.is_some();
             bytes += if has_details { DETAILS_BYTES_MAX } else { end.result.as_ref().map_or(0, String::len) };
             if request.ends.len() < entries_max && bytes <= SYNC_RESULTS_BYTES_MAX {
                 request.ends.push(end.clone());
@@ -150,6 +154,9 @@ impl Attempts {
             if response.registered {
                 running.delivered.count = 0;
             }
+        }
+        if response.registered {
+            self.outbox.resend();
         }
         let ended: HashSet<AttemptId> = self.ends.iter().map(|ended| ended.end.attempt).collect();
         let acknowledged: HashSet<AttemptId> = response.acknowledged.into_iter().collect();
@@ -229,6 +236,7 @@ impl Attempts {
             clock: Arc::clone(&self.clock),
             expiry: Mutex::new(self.lease.expiry_with(limits.tolerance)),
             reports: Mutex::default(),
+            output: Output::new(attempt, Arc::clone(&self.outbox)),
             started: OnceLock::new(),
         });
         let downloads = Arc::clone(&self.downloads);
@@ -340,6 +348,7 @@ impl Attempts {
         if end.outcome != WorkerOutcome::Succeeded {
             end.checkpoint.clone_from(&running.shared.reports.lock().checkpoint);
         }
+        running.shared.output.finish(&mut end);
         if matches!(end.outcome, WorkerOutcome::Released | WorkerOutcome::Cancelled) {
             tracing::info!(target: "taskd_worker", outcome = ?end.outcome, "{} was stopped", running.shared);
         } else if end.outcome != WorkerOutcome::Succeeded && !end.snoozed {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use client::values::Transfers;
-use client::{Addresses, Task};
+use client::{Addresses, Task, connection_file};
 use proto::TaskId;
 use proto::task::{TaskSpec, TaskState, TaskView};
 use proto::value::Reference;
@@ -17,7 +17,12 @@ use crate::context::TRACEPARENT;
 use crate::error::{Error, ErrorKind, FailedTask};
 use crate::kind::Kind;
 use crate::payload;
-use crate::waits::{SILENCE_MAX, Waits};
+use crate::polls::SILENCE_MAX;
+use crate::stream::StreamReader;
+use crate::waits::Waits;
+
+/// The environment variable with the path of a connection file.
+const CONNECTION_FILE: &str = "TASKD_CONNECTION_FILE";
 
 /// Submits tasks through any node of a cluster. It connects on first use, and fails over to the other nodes.
 /// Clones share their connections.
@@ -27,21 +32,27 @@ pub struct Client(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     rpc: client::Client,
-    waits: Waits,
+    waits: Arc<Waits>,
 }
 
 impl Client {
-    /// Like [`new`](Self::new), for the nodes in `TASKD_ADDR`, or else the node on this machine.
+    /// Creates a client for the nodes in `TASKD_ADDR`, like [`new`](Self::new). Without that variable, uses
+    /// the [connection file](Self::from_connection_file) in `TASKD_CONNECTION_FILE`, whose entries
+    /// `TASKD_URL`, `TASKD_BEARER` and `TASKD_CA_FILE` override. Without either, uses the local node.
     ///
     /// # Errors
-    /// `TASKD_ADDR` is invalid, or the certificate cannot be loaded.
+    /// `TASKD_ADDR` or the connection file is invalid, or the certificate cannot be loaded.
     pub async fn from_env() -> Result<Self, Error> {
-        let addresses = match std::env::var_os("TASKD_ADDR").filter(|text| !text.is_empty()) {
-            Some(text) => text
+        let variable = |name| std::env::var_os(name).filter(|text| !text.is_empty());
+        let addresses = match (variable("TASKD_ADDR"), variable(CONNECTION_FILE)) {
+            (Some(text), _) => text
                 .to_string_lossy()
                 .parse()
                 .map_err(|error| Error::invalid(format!("invalid TASKD_ADDR: {error}")))?,
-            None => Addresses::of_this_machine().await,
+            (None, Some(path)) => {
+                return Self::over_file(CONNECTION_FILE, path.as_ref(), &|name| std::env::var(name).ok());
+            }
+            (None, None) => Addresses::of_this_machine().await,
         };
         client::certificate::client(addresses).map(Self::over).map_err(Error::invalid)
     }
@@ -66,6 +77,15 @@ impl Client {
     pub fn with_certificate(addresses: &str, bundle: impl AsRef<Path>) -> Result<Self, Error> {
         let addresses = addresses.parse().map_err(Error::invalid)?;
         client::Client::with_certificate(addresses, bundle).map(Self::over).map_err(Error::invalid)
+    }
+
+    /// Creates a client from the file that `taskd token new --connection-file` writes. It connects to the
+    /// nodes' HTTP ports, and authenticates with the file's token.
+    ///
+    /// # Errors
+    /// The file cannot be read or is invalid.
+    pub fn from_connection_file(path: impl AsRef<Path>) -> Result<Self, Error> {
+        Self::over_file("the connection file", path.as_ref(), &|_| None)
     }
 
     /// Submits a task, and returns once it is stored durably. Without a leader, the request is repeated with
@@ -121,7 +141,16 @@ impl Client {
     }
 
     fn over(rpc: client::Client) -> Self {
-        Self(Arc::new(Inner { rpc, waits: Waits::new() }))
+        Self(Arc::new(Inner { waits: Arc::new(Waits::new(&rpc)), rpc }))
+    }
+
+    fn over_file(
+        source: &str,
+        path: &Path,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, Error> {
+        let invalid = |error| Error::invalid(format!("cannot use {source} ({}): {error}", path.display()));
+        connection_file::client(path, variable).map(Self::over).map_err(invalid)
     }
 }
 
@@ -155,7 +184,7 @@ impl<K: Kind> Handle<K> {
     /// Cancel safe.
     pub async fn result(&self) -> Result<K::Output, Error> {
         let id = self.id;
-        let task = self.client.0.waits.finished(self.client.rpc(), id).await?;
+        let task = self.client.0.waits.finished(id).await?;
         match task.unavailable {
             _ if task.state != TaskState::Succeeded => Err(Error::of_task(FailedTask::new(task))),
             Some(Unavailable::Forbidden) => Err(Error::new(
@@ -177,6 +206,12 @@ impl<K: Kind> Handle<K> {
                 None => parse(id, task.result.as_deref().unwrap_or("null").as_bytes()),
             },
         }
+    }
+
+    /// Returns a reader of the text that the task [writes](crate::Context::write), in all of its attempts.
+    /// It starts after the event whose [cursor](crate::StreamEvent::cursor) is `after`, or at the beginning.
+    pub fn stream(&self, after: Option<&str>) -> StreamReader {
+        StreamReader::new(Arc::clone(&self.client.0.waits), self.id, after)
     }
 
     async fn download(&self, reference: Reference) -> Result<K::Output, Error> {

@@ -17,13 +17,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::FailedTask;
 use crate::failure::Failure;
+use crate::output::Output;
 
 tokio::task_local! {
     /// The trace context of the current attempt, which its submissions inherit.
     pub(crate) static TRACEPARENT: Option<String>;
+    /// The attempt whose log receives the records of the current code.
+    pub(crate) static ATTEMPT: Arc<Shared>;
 }
 
-/// Gives a handler access to its attempt's identity, cancellation, progress and checkpoints. Cheap to clone.
+/// Gives a handler access to its attempt's identity, cancellation, progress, checkpoints and output. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct Context {
     pub(crate) shared: Arc<Shared>,
@@ -39,6 +43,7 @@ pub(crate) struct Shared {
     pub(crate) clock: SharedClock,
     pub(crate) expiry: Mutex<Instant>,
     pub(crate) reports: Mutex<Reports>,
+    pub(crate) output: Output,
     /// Set once the attempt has all of its values.
     pub(crate) started: OnceLock<Started>,
 }
@@ -209,13 +214,34 @@ impl Context {
         checkpoint.map_err(|error| Failure::retryable(format!("cannot read the checkpoint: {error}")))
     }
 
+    /// Appends text to the attempt's stream, which clients follow with [`stream`](crate::Handle::stream).
+    ///
+    /// The call never waits for the cluster. The last 1 MiB is retained, and readers receive a gap in place
+    /// of older text that they have missed. Text is ignored once the attempt has ended.
+    pub fn write(&self, text: &str) {
+        self.shared.output.write(text);
+    }
+
+    /// Appends a line to the attempt's log, from any thread. The records of a logger get there through
+    /// [`log_writer`](crate::log_writer).
+    pub fn log(&self, line: impl fmt::Display) {
+        self.shared.output.log(format!("{line}\n").as_bytes());
+    }
+
+    /// Makes [`log_writer`](crate::log_writer) attribute the records of `future` to this attempt. Use it for
+    /// a future that the handler spawns.
+    pub fn capture_logs<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+        ATTEMPT.scope(Arc::clone(&self.shared), future)
+    }
+
     /// Runs `work` on a thread, and returns its result or resumes its panic. Unlike with Tokio's
     /// `spawn_blocking`, the attempt and its locks last until `work` has returned.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop `work`, which should therefore call [`check`](Self::check).
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        self.scope.blocking(work).await
+        let shared = Arc::clone(&self.shared);
+        self.scope.blocking(move || ATTEMPT.sync_scope(shared, work)).await
     }
 
     /// Returns the context of a new task's first attempt, for calling a handler without a cluster.
@@ -227,10 +253,16 @@ impl Context {
             clock: Arc::new(ManualClock::default()),
             expiry: Mutex::new(Instant::default() + Duration::from_secs(30)),
             reports: Mutex::default(),
+            output: Output::new(attempt, Arc::default()),
             started: OnceLock::new(),
         };
         let details = Details { token: format!("{:032x}:1:{attempt}", 0), ..Details::default() };
         Self { shared: Arc::new(shared), details: Arc::new(details), scope: Scope::default() }
+    }
+
+    /// Returns the last 1 MiB of the text that the handler has [written](Self::write), for a test.
+    pub fn written(&self) -> String {
+        self.shared.output.written()
     }
 
     /// Sets the checkpoint of an earlier attempt, for a test.

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use crate::attempts::Attempts;
 use crate::error::Error;
 use crate::handler::Handlers;
+use crate::output::Outbox;
 
 /// The interval at which the limits of running attempts are checked.
 const TICK: Duration = Duration::from_millis(50);
@@ -136,12 +137,20 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(crate) fn new(options: Options, executor: Executor, link: Link, transfers: Transfers) -> Self {
+    pub(crate) fn new(
+        options: Options,
+        executor: Executor,
+        link: Link,
+        transfers: Transfers,
+        outbox: Arc<Outbox>,
+    ) -> Self {
+        let template = options.request();
+        let Options { handlers, clock, stop_grace, .. } = options;
         Self {
             link,
-            clock: Arc::clone(&options.clock),
-            template: options.request(),
-            attempts: Attempts::new(options.handlers, executor, transfers, options.clock, options.stop_grace),
+            clock: Arc::clone(&clock),
+            template,
+            attempts: Attempts::new(handlers, executor, transfers, outbox, clock, stop_grace),
             mode: Mode::Running,
             pending: None,
             lease: Duration::MAX,
@@ -176,8 +185,13 @@ impl Driver {
         }
     }
 
-    /// Runs until the worker has stopped, and publishes the attempts that it holds.
-    pub(crate) async fn run(mut self, mut mode: watch::Receiver<Mode>, report: watch::Sender<Report>) {
+    /// Runs until the worker has stopped, and publishes the attempts that it holds. Returns the time that is
+    /// left of the shutdown.
+    pub(crate) async fn run(
+        mut self,
+        mut mode: watch::Receiver<Mode>,
+        report: watch::Sender<Report>,
+    ) -> Duration {
         loop {
             let now = self.clock.now();
             if now >= self.tick_at {
@@ -186,8 +200,11 @@ impl Driver {
             let held =
                 Report { running: self.attempts.running(), unacknowledged: self.attempts.unacknowledged() };
             report.send_replace(held);
-            if self.is_finished(held, now) {
-                return;
+            if let Mode::Stopping { since, exit_at, .. } = self.mode
+                && (now >= exit_at
+                    || held == Report::default() && (self.has_left || now >= since + LEAVE_TIMEOUT))
+            {
+                return exit_at.since(now);
             }
             if self.is_request_due(now) {
                 self.send(now);
@@ -214,11 +231,6 @@ impl Driver {
             self.attempts.release_all(now, drop_at.since(now));
         }
         self.attempts.enforce_limits(now);
-    }
-
-    fn is_finished(&self, held: Report, now: Instant) -> bool {
-        let Mode::Stopping { since, exit_at, .. } = self.mode else { return false };
-        now >= exit_at || held == Report::default() && (self.has_left || now >= since + LEAVE_TIMEOUT)
     }
 
     fn is_leaving(&self) -> bool {

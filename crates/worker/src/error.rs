@@ -120,7 +120,7 @@ impl Error {
         }
     }
 
-    fn of_response(error: ApiError) -> Self {
+    pub(crate) fn of_response(error: ApiError) -> Self {
         let kind = match error.kind {
             _ if error.is_forbidden() => ErrorKind::Forbidden,
             ApiErrorKind::Invalid | ApiErrorKind::Ambiguous => ErrorKind::Invalid,

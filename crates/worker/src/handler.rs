@@ -11,7 +11,7 @@ use proto::worker::WorkerStart;
 use serde::Serialize;
 use tracing::Instrument;
 
-use crate::context::{Context, Details, Shared, TRACEPARENT};
+use crate::context::{ATTEMPT, Context, Details, Shared, TRACEPARENT};
 use crate::download::{DownloadError, Downloads};
 use crate::error::FailedTask;
 use crate::failure::{BoxError, Raised, Retry};
@@ -167,8 +167,9 @@ async fn run(
         headers: payload.headers.take().unwrap_or_default(),
         failed_task: start.failure.map(|task| FailedTask::new(*task)),
     };
-    let context = Context { shared, details: Arc::new(details), scope };
-    TRACEPARENT.scope(traceparent, async { handler(context, payload).await }).instrument(span).await
+    let context = Context { shared: Arc::clone(&shared), details: Arc::new(details), scope };
+    let handled = TRACEPARENT.scope(traceparent, async { handler(context, payload).await });
+    ATTEMPT.scope(shared, handled.instrument(span)).await
 }
 
 fn succeeded(output: &impl Serialize) -> Returned {

@@ -8,7 +8,8 @@
 //!      attempts   the running attempts with their leases and timeouts, and the unacknowledged ends
 //!        handler  parses the `payload` and calls the application's function, on the `executor`
 //!        download, upload  transfer large values before and after the handler, on the `executor`
-//!  Client         submits tasks; its handles share long polls (`waits`)
+//!      output     the tails of logs and streams, and their sender, which uses an `OutputLink`
+//!  Client         submits tasks; its handles and streams share long polls (`waits`, `polls`)
 //! ```
 //!
 //! **Invariant:** the end of an attempt is reported only when none of its code is running.
@@ -25,10 +26,14 @@ mod error;
 mod failure;
 mod handler;
 mod kind;
+mod log;
+mod output;
 mod payload;
 mod phase;
+mod polls;
 mod remote;
 mod session;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -41,5 +46,8 @@ pub use crate::error::{Error, ErrorKind, FailedTask};
 pub use crate::failure::Failure;
 pub use crate::handler::Handlers;
 pub use crate::kind::Kind;
+pub use crate::log::log_writer;
+pub use crate::output::OutputLink;
 pub use crate::phase::{Booting, Draining, Running, Stopped, Worker};
-pub use crate::session::{Session, Shutdown};
+pub use crate::session::{Links, Session, Shutdown};
+pub use crate::stream::{StreamEvent, StreamEventKind, StreamReader};

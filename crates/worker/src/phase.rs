@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use client::values::Transfers;
 use executor::{Executor, OnOverrun};
 use proto::Incarnation;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -35,8 +34,8 @@ async fn connect(client: Client, options: Options, OnHang(on_hang): OnHang) -> R
     let on_overrun =
         move |what: &str| on_hang(&format!("{what} did not stop before the worker's lease expired"));
     let executor = Executor::start(Arc::clone(&options.clock), Box::new(on_overrun)).map_err(system_error)?;
-    let link = crate::remote::link(client.rpc().clone(), Incarnation::from_u128(rand::random()));
-    Session::connect(options, executor, link, Transfers::over(client.rpc()), START_TIMEOUT).await
+    let links = crate::remote::links(client.rpc(), Incarnation::from_u128(rand::random()));
+    Session::connect(options, executor, links, START_TIMEOUT).await
 }
 
 fn system_error(error: io::Error) -> Error {

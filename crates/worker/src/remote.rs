@@ -1,4 +1,4 @@
-//! The link of a worker that connects as a client.
+//! The links of a worker that connects as a client.
 //!
 //! A session belongs to the authenticated caller, which can differ between addresses: it is the user over
 //! loopback, and the certificate otherwise. A leader discards the ends that another caller reports, so a
@@ -7,12 +7,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::output::OutputCalls;
+use client::values::Transfers;
 use lifecycle::Mutex;
 use proto::Incarnation;
 use proto::worker::Session;
 use tokio::time::Instant;
 
 use crate::driver::Link;
+use crate::output::OutputLink;
+use crate::session::Links;
 
 /// The name in the latest response, and the approximate expiry of its lease.
 #[derive(Clone)]
@@ -21,8 +25,20 @@ struct Identity {
     until: Instant,
 }
 
-/// Returns the link of the session `id`.
-pub(crate) fn link(rpc: client::Client, id: Incarnation) -> Link {
+/// Returns the links of the session `id`.
+pub(crate) fn links(rpc: &client::Client, id: Incarnation) -> Links {
+    Links { sync: sync_link(rpc.clone(), id), output: output_link(rpc, id), transfers: Transfers::over(rpc) }
+}
+
+fn output_link(rpc: &client::Client, id: Incarnation) -> OutputLink {
+    let calls = OutputCalls::new(rpc);
+    Box::new(move |request, timeout| {
+        let calls = calls.clone();
+        Box::pin(async move { calls.write(Session { id, principal: None }, request, timeout).await })
+    })
+}
+
+fn sync_link(rpc: client::Client, id: Incarnation) -> Link {
     let identity = Arc::new(Mutex::new(None::<Identity>));
     Box::new(move |request, timeout| {
         let rpc = rpc.clone();

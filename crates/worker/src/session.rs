@@ -1,5 +1,6 @@
 //! The owner of a worker's loop.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +9,30 @@ use clock::SharedClock;
 use executor::Executor;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use crate::driver::{Driver, Link, Mode, Options, Report};
 use crate::error::Error;
+use crate::output::{Outbox, OutputLink, Sender};
+
+/// The longest time for which a worker that has left the cluster sends the rest of its output.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The paths on which a worker reaches the cluster. None of them can delay another.
+pub struct Links {
+    /// Sends syncs.
+    pub sync: Link,
+    /// Sends logs and streams.
+    pub output: OutputLink,
+    /// Transfers large values.
+    pub transfers: Transfers,
+}
+
+impl fmt::Debug for Links {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Links")
+    }
+}
 
 /// The time limits of the consecutive stages of a shutdown.
 #[derive(Clone, Copy, Debug)]
@@ -34,30 +56,30 @@ pub struct Session {
 
 impl Session {
     /// Starts a worker, whether or not the cluster has a leader.
-    pub fn start(options: Options, executor: Executor, link: Link, transfers: Transfers) -> Self {
+    pub fn start(options: Options, executor: Executor, links: Links) -> Self {
         let clock = Arc::clone(&options.clock);
-        Self::spawn(Driver::new(options, executor, link, transfers), clock)
+        let (driver, sender) = assemble(options, executor, links);
+        Self::spawn(driver, sender, clock)
     }
 
     /// Starts a worker once a leader has accepted it.
     pub(crate) async fn connect(
         options: Options,
         executor: Executor,
-        link: Link,
-        transfers: Transfers,
+        links: Links,
         timeout: Duration,
     ) -> Result<Self, Error> {
         let clock = Arc::clone(&options.clock);
-        let mut driver = Driver::new(options, executor, link, transfers);
+        let (mut driver, sender) = assemble(options, executor, links);
         driver.register(timeout).await?;
-        Ok(Self::spawn(driver, clock))
+        Ok(Self::spawn(driver, sender, clock))
     }
 
-    fn spawn(driver: Driver, clock: SharedClock) -> Self {
+    fn spawn(driver: Driver, sender: Sender, clock: SharedClock) -> Self {
         let mode = watch::Sender::new(Mode::Running);
         let (publisher, report) = watch::channel(Report::default());
         let mut task = JoinSet::new();
-        task.spawn(lifecycle::boxed(driver.run(mode.subscribe(), publisher)));
+        task.spawn(lifecycle::boxed(run(driver, sender, mode.subscribe(), publisher)));
         Self { mode, report, task, clock }
     }
 
@@ -87,5 +109,26 @@ impl Session {
         });
         self.task.join_next().await;
         self.report()
+    }
+}
+
+fn assemble(options: Options, executor: Executor, links: Links) -> (Driver, Sender) {
+    let outbox = Arc::<Outbox>::default();
+    let sender = Sender::new(options.name.clone(), links.output, Arc::clone(&outbox));
+    (Driver::new(options, executor, links.sync, links.transfers, outbox), sender)
+}
+
+/// Runs the loop and the sender until the loop has stopped, and the output is sent or its time is over.
+async fn run(driver: Driver, sender: Sender, mode: watch::Receiver<Mode>, report: watch::Sender<Report>) {
+    let stopped = CancellationToken::new();
+    let syncs = async {
+        let time_left = driver.run(mode, report).await;
+        stopped.cancel();
+        tokio::time::sleep(time_left.min(FLUSH_TIMEOUT)).await;
+    };
+    tokio::select! {
+        biased;
+        () = syncs => {}
+        () = sender.run(&stopped) => {}
     }
 }

@@ -1,12 +1,15 @@
 //! The rules of the protocol that a real leader rarely exercises. The test acts as the leader.
 
+mod output;
 mod storage;
 mod values;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::CallError;
 use clock::BootClock;
+use futures::future::BoxFuture;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::worker::{SyncRequest, SyncResponse, WorkerOutcome, WorkerStart};
 use proto::{AttemptId, TaskId};
@@ -14,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use self::storage::Storage;
-use crate::{Context, Failure, Handlers, Kind, Link, Options, Session};
+use crate::{Context, Failure, Handlers, Kind, Link, Links, Options, Session};
 
 /// Returns a text of this length, or else waits for its cancellation.
 #[derive(Serialize, Deserialize)]
@@ -34,8 +37,19 @@ async fn work(context: Context, Work(bytes): Work) -> Result<String, Failure> {
 
 type Exchange = (SyncRequest, oneshot::Sender<SyncResponse>);
 
+/// Passes a request to the test, and returns its response. Dropping the request fails it.
+fn exchange<Q, R: Send + 'static>(
+    requests: &mpsc::UnboundedSender<(Q, oneshot::Sender<R>)>,
+    request: Q,
+) -> BoxFuture<'static, Result<R, CallError>> {
+    let (reply, response) = oneshot::channel();
+    requests.send((request, reply)).unwrap();
+    Box::pin(async { Ok(response.await.map_err(|_| ApiError::new(ApiErrorKind::Unknown, "lost"))?) })
+}
+
 struct Leader {
     requests: mpsc::UnboundedReceiver<Exchange>,
+    writes: output::Writes,
     session: Session,
     storage: Storage,
     worker: &'static str,
@@ -44,14 +58,11 @@ struct Leader {
 impl Leader {
     fn new() -> Self {
         let (sender, requests) = mpsc::unbounded_channel();
-        let link: Link = Box::new(move |request, _| {
-            let (reply, response) = oneshot::channel();
-            sender.send((request, reply)).unwrap();
-            Box::pin(async { Ok(response.await.map_err(|_| ApiError::new(ApiErrorKind::Unknown, "lost"))?) })
-        });
+        let link: Link = Box::new(move |request, _| exchange(&sender, request));
         let mut handlers = Handlers::default();
         handlers.add(work);
         handlers.add(values::measure);
+        handlers.add(output::talk);
         let clock = BootClock::shared();
         let executor = executor::Executor::start(Arc::clone(&clock), Box::new(|_| {})).unwrap();
         let options = Options {
@@ -63,8 +74,10 @@ impl Leader {
             clock,
         };
         let storage = Storage::default();
-        let session = Session::start(options, executor, link, storage.transfers());
-        Self { requests, session, storage, worker: "w-1" }
+        let (output, writes) = output::link();
+        let links = Links { sync: link, output, transfers: storage.transfers() };
+        let session = Session::start(options, executor, links);
+        Self { requests, writes, session, storage, worker: "w-1" }
     }
 
     fn renewal(&self) -> SyncResponse {

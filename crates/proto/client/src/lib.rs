@@ -4,9 +4,11 @@
 
 pub mod certificate;
 pub mod compare;
+pub mod connection_file;
 pub mod incidents;
 pub mod maintenance;
 pub mod net;
+pub mod output;
 pub mod search;
 pub mod values;
 pub mod workers;
@@ -451,7 +453,8 @@ impl Client {
     /// Connects to any of the nodes, starting with the address that worked last. Tries every address once, then all of them again
     /// until `deadline`.
     ///
-    /// Fails immediately if every address has a permanent error, such as a different server on the port.
+    /// Fails immediately if every address has a permanent error, such as a different server on the port or a
+    /// rejected token.
     async fn reach(&self, method: Method, deadline: Instant) -> Result<Reached, CallError> {
         let mut backoff = backoff();
         let mut known = None;
@@ -478,6 +481,9 @@ impl Client {
                     },
                 }
                 self.next_address(turn);
+            }
+            if let Some(denials) = failures.iter().map(net::upgrade::denial).collect::<Option<Vec<_>>>() {
+                return Err(ApiError::forbidden(denials.join("; ")).into());
             }
             let hopeless = failures.iter().all(|failure| {
                 matches!(failure, ConnectError::Stranger { .. } | ConnectError::Closed { .. })

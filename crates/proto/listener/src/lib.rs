@@ -18,6 +18,7 @@
 //! | `serve` | Serves the requests of one connection |
 //! | `budget` | [`Budget`]: bounds the memory of large requests across connections |
 //! | `metered` | Serves a connection whose large requests count against that budget |
+//! | `upgraded` | The handshake of an HTTP connection that was upgraded to RPC |
 //! | `shares` | [`Shares`]: divides connections or bytes among callers |
 
 mod arrival;
@@ -34,11 +35,13 @@ mod socket_file;
 #[cfg(test)]
 mod tests;
 mod unix;
+mod upgraded;
 
 pub use arrival::{Admission, Applicant, Arrival, Door, Incoming, Unread};
 pub use budget::{Budget, Busy, Reservation};
 pub use listener::{Limits, Listener};
-pub use metered::serve_metered;
+pub use metered::{serve_metered, serve_wire};
 pub use rewound::first_byte;
 pub use serve::serve;
 pub use shares::{Share, Shares};
+pub use upgraded::accept_upgraded;

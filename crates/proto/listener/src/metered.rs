@@ -6,8 +6,8 @@ use std::pin::Pin;
 use std::task::{self, Poll};
 use std::time::Duration;
 
-use client::net::Duplex;
 use client::net::codec::{decode_frame, encode, read_with};
+use client::net::{Duplex, Wire};
 use futures::stream::{self, BoxStream};
 use futures::{Sink, SinkExt as _, Stream, StreamExt as _};
 use proto::api::{ApiRequest, CallKind, declaration};
@@ -41,12 +41,21 @@ where
     S::Resp: serde::Serialize,
 {
     let Incoming { wire, permit, .. } = incoming;
+    serve_wire(wire, service, budget, caller).await;
+    drop(permit);
+}
+
+/// Like [`serve_metered`], for a connection that no [`Listener`](crate::Listener) counts.
+pub async fn serve_wire<S>(wire: Wire, service: S, budget: Budget, caller: String)
+where
+    S: Serve<Req = ApiRequest> + Clone,
+    S::Resp: serde::Serialize,
+{
     BaseChannel::with_defaults(Transport::<S::Req>::new(into_stream(wire), budget, caller))
         .max_concurrent_requests(REQUESTS_MAX)
         .execute(Release(service))
         .for_each_concurrent(None, |request| request)
         .await;
-    drop(permit);
 }
 
 /// Reads and decodes a frame of `length` bytes.

@@ -9,13 +9,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::values::Transfers;
 use clock::SharedClock;
 use executor::{Executor, OnOverrun};
 use futures::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use worker::{Handlers, Link, Session, Shutdown};
+use worker::{Handlers, Links, Session, Shutdown};
 
 use self::leader::{Function, LeaderService};
 use crate::config::Config;
@@ -64,13 +63,7 @@ pub(crate) struct Prepared {
 
 impl Prepared {
     /// Starts the worker and the leader services. Both wait until the node has joined the cluster.
-    pub(crate) fn start(
-        self,
-        link: Link,
-        transfers: Transfers,
-        node_state: &StateWatch,
-        clock: &SharedClock,
-    ) -> Application {
+    pub(crate) fn start(self, links: Links, node_state: &StateWatch, clock: &SharedClock) -> Application {
         let stopping = watch::Sender::new(None);
         let mut leader_services = JoinSet::new();
         for function in self.leader_services {
@@ -83,7 +76,7 @@ impl Prepared {
             };
             leader_services.spawn(lifecycle::boxed(service.run()));
         }
-        let worker = self.worker.map(|options| Session::start(options, self.executor, link, transfers));
+        let worker = self.worker.map(|options| Session::start(options, self.executor, links));
         Application { worker, leader_services, stopping }
     }
 }

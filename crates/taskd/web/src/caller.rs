@@ -12,7 +12,7 @@ use headers::{Authorization, HeaderMapExt as _};
 use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Call};
 use tarpc::client::RpcError;
 
-use crate::backend::Session;
+use crate::backend::{Backend, Session};
 use crate::problem::{ApiResult, Problem};
 use crate::proxy::Proxied;
 use crate::server::Site;
@@ -74,13 +74,24 @@ impl FromRequestParts<()> for Caller {
             return Ok(known.clone());
         }
         let (backend, token) = (&Site::of(parts)?.backend, token(&parts.headers));
-        let proxied = Proxied::of(parts);
-        let checked = backend.check_proxy(proxied, token.is_some()).await;
-        checked.map_err(|error| Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", error.to_string()))?;
-        let caller = Self(backend.enter(token, proxied).await?);
+        let caller = Self(authenticate(&**backend, token, Proxied::of(parts)).await?);
         parts.extensions.insert(caller.clone());
         Ok(caller)
     }
+}
+
+/// Opens the session of a request.
+///
+/// # Errors
+/// The token is invalid, or the request needs one because it may have come through a proxy.
+pub(crate) async fn authenticate(
+    backend: &dyn Backend,
+    token: Option<String>,
+    proxied: Proxied,
+) -> ApiResult<Session> {
+    let checked = backend.check_proxy(proxied, token.is_some()).await;
+    checked.map_err(|error| Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", error.to_string()))?;
+    Ok(backend.enter(token, proxied).await?)
 }
 
 /// Returns the bearer token of a request, from its header or cookie. Other authorization schemes are meant for proxies, and are

@@ -26,6 +26,7 @@
 //! | `problem` | errors as `application/problem+json` |
 //! | `read` | extractors for a request's path, query and body |
 //! | `api` | the endpoints under `/v1` |
+//! | `rpc` | `/v1/rpc`: upgrades a connection to the RPC protocol |
 //! | `sse` | responses as server-sent events, with keep-alives |
 //! | `hub` | distributes events to listeners |
 //! | `health` | `/livez`, `/readyz`, `/leader`, `/holds/SERVICE` |
@@ -49,6 +50,7 @@ mod problem;
 mod proxy;
 mod read;
 mod repoll;
+mod rpc;
 mod server;
 mod slots;
 mod sse;

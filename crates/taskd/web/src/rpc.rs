@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::activity::Poller;
 use crate::backend::{Backend, Session};
+use crate::caller::{Caller, authenticate};
 use crate::problem::{ApiResult, Problem};
 use crate::proxy::Proxied;
 use crate::server::Site;
@@ -54,7 +55,7 @@ async fn upgrade(request: Parts) -> ApiResult<Response> {
     }
     // The purpose of the connection is unknown, but a caller that cannot be a worker must not displace one.
     let may_work = session.role == Role::Operator || !grants.work.is_empty();
-    site.admit(if may_work { Poller::Worker } else { Poller::Waiter })?;
+    site.admit(if may_work { Poller::Worker } else { Poller::Waiter }, &Caller(session.clone()))?;
     // As on the RPC port, the callers that may not submit share one part of the budget.
     let may_submit = session.role >= Role::Submitter || !grants.is_empty();
     let account = if may_submit { session.who } else { String::new() };
@@ -90,7 +91,7 @@ struct Credentials {
 
 impl Credentials {
     async fn enter(&self) -> ApiResult<Session> {
-        crate::caller::authenticate(&*self.backend, Some(self.token.clone()), self.proxied).await
+        authenticate(&*self.backend, Some(self.token.clone()), self.proxied).await
     }
 }
 

@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use lifecycle::Mutex;
 use listener::{Budget, Shares};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -32,6 +33,7 @@ use crate::long_polls::LongPolls;
 use crate::problem::{ApiResult, Problem};
 use crate::read::{Budgets, Reserved};
 use crate::repoll::repoll;
+use crate::rpc::{self, Upgrade};
 use crate::slots::Slot;
 use crate::timeout_stream::TimeoutStream;
 use crate::transfers::{OpenUpload, Transfers};
@@ -113,6 +115,8 @@ pub(crate) struct Site {
     pub(crate) unsent_events: Shares,
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) upload: Arc<OpenUpload>,
+    /// Set if the last response has switched the connection to RPC.
+    pub(crate) upgrade: Arc<Mutex<Option<Upgrade>>>,
     /// True if the last request was rejected and has a body, which the client may still be sending.
     rejected_body: Arc<AtomicBool>,
     pub(crate) activity: Arc<Activity>,
@@ -210,7 +214,11 @@ impl Server {
         let site = self.site(backend, slot);
         self.run(&mut stream, site.clone(), slot).await;
         self.ending.run_until_cancelled(site.upload.abort()).await;
-        if site.rejected_body.load(Ordering::Relaxed) {
+        let upgrade = site.upgrade.lock().take();
+        if let Some(upgrade) = upgrade {
+            let served = Box::pin(upgrade.serve(Box::new(stream), self.budget(), self.limits.idle_max));
+            self.ending.run_until_cancelled(served).await;
+        } else if site.rejected_body.load(Ordering::Relaxed) {
             self.ending.run_until_cancelled(tokio::time::timeout(LINGER_WITHIN, linger(stream))).await;
         }
     }
@@ -224,6 +232,7 @@ impl Server {
             unsent_events: self.unsent_events.clone(),
             transfers: Arc::clone(&self.transfers),
             upload: Arc::default(),
+            upgrade: Arc::default(),
             rejected_body: Arc::default(),
             activity: Arc::clone(&slot.activity),
             streams: self.streams.clone(),
@@ -287,7 +296,7 @@ fn tracked(routes: Router) -> Router {
 
 fn overflow_routes() -> Router {
     // Workers must be able to renew their leases while other callers occupy all slots.
-    let long_polls = api::long_poll_routes().route_layer(middleware::from_fn(guard));
+    let long_polls = api::long_poll_routes().merge(rpc::routes()).route_layer(middleware::from_fn(guard));
     health::routes().merge(long_polls).fallback(async || {
         Problem::full("too many connections to this node: retry later, or use another node")
     })
@@ -298,6 +307,7 @@ fn routes() -> Router {
         .merge(metrics::routes())
         .merge(page::routes())
         .merge(api::routes())
+        .merge(rpc::routes())
         .fallback(async || {
             Problem::not_found(
                 "path not found: the web UI is at /, and /openapi.json lists the API endpoints",

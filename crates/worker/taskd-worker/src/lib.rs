@@ -34,6 +34,8 @@
 //! | define a task | [`Kind`], with the options of [`Task`] |
 //! | submit tasks and wait for results | [`Client`] and [`Handle`] |
 //! | write a handler | [`Context`] and [`Failure`] |
+//! | stream text to a client | [`Context::write`] and [`Handle::stream`] |
+//! | show logs to operators | [`log_writer`] |
 //! | run handlers | [`Worker`], or `Builder::handler` of the crate `taskd` |
 //! | test a handler | [`Context::for_test`] |
 //!
@@ -47,7 +49,7 @@ pub use proto::task::{Condition, LostPolicy, Rate, TaskState, TaskView};
 pub use tokio_util::sync::CancellationToken;
 pub use worker::{
     Booting, Client, Context, Draining, Error, ErrorKind, FailedTask, Failure, Handle, Kind, Running,
-    Stopped, Worker,
+    Stopped, StreamEvent, StreamEventKind, StreamReader, Worker, log_writer,
 };
 
 // Compiles the examples of the guide as doctests.

@@ -14,6 +14,7 @@ use tarpc::client::{Config, NewClient};
 
 use super::handshake::{HandshakeError, introduce};
 use super::unix::SCHEME;
+use super::upgrade::Denied;
 use super::wire::{self, NODE_REQUESTS_MAX};
 use super::{Duplex, Identity, Peer, SharedNetwork, Wire};
 
@@ -103,7 +104,10 @@ pub enum ConnectError {
 pub(super) fn duplicate(error: &ConnectError) -> ConnectError {
     let copy = |source: &io::Error| match (source.raw_os_error(), source.get_ref()) {
         (Some(code), _) => io::Error::from_raw_os_error(code),
-        (None, Some(cause)) => io::Error::new(source.kind(), cause.to_string()),
+        (None, Some(cause)) => match cause.downcast_ref::<Denied>() {
+            Some(denied) => io::Error::other(denied.clone()),
+            None => io::Error::new(source.kind(), cause.to_string()),
+        },
         (None, None) => source.kind().into(),
     };
     match error {

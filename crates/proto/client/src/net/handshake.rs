@@ -151,6 +151,6 @@ fn is_closed(error: &io::Error) -> bool {
 }
 
 /// Removes control characters from a peer's text and shortens it, because the text may be printed on a terminal.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     text::shorten_chars(&text.replace(char::is_control, ""), 400)
 }

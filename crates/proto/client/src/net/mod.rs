@@ -9,6 +9,7 @@
 //! | `address` | The syntax of node addresses |
 //! | `socket` | [`Network`], the trait that a simulation implements with its own sockets; the only file that uses TCP |
 //! | `unix` | Connects to a node's Unix socket |
+//! | `upgrade` | Connects through a node's HTTP port, with a bearer token |
 //! | `own_node` | The address of the local node |
 //! | `codec` | MessagePack with named fields |
 //! | `wire` | [`Wire`]: frames, and the limits on which both ends agree |
@@ -36,6 +37,7 @@ mod socket;
 pub(crate) mod tests;
 mod traffic;
 mod unix;
+pub mod upgrade;
 pub mod wire;
 
 pub use address::parse_address;
@@ -48,7 +50,9 @@ pub use encrypted::{Dialing, Encrypted, encrypted_like, is_loopback};
 pub use handshake::{Identity, IdentityConflict, Peer};
 pub use lane::Lane;
 pub use origin::{OVERFLOW_USER, Origin};
-pub use peers::{NODE_IDLE_MAX, Peers, api_for_output, api_for_streams, api_for_syncs, api_for_waits, evict_if_silent};
+pub use peers::{
+    NODE_IDLE_MAX, Peers, api_for_output, api_for_streams, api_for_syncs, api_for_waits, evict_if_silent,
+};
 pub use socket::{Accepted, Acceptor, Duplex, Network, SharedNetwork, Tcp, UrgentTcp};
 pub use unix::{DEFAULT_SOCKET, WithSockets};
 pub use wire::Wire;

@@ -120,8 +120,15 @@ impl Network for Tcp {
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
         let address = address.to_owned();
-        Box::pin(async move { tuned(connect_persistently(&address).await?, OUTGOING) })
+        Box::pin(async move { Ok(Box::new(connect_tuned(&address).await?) as Box<dyn Duplex>) })
     }
+}
+
+/// Connects to `address` like [`Tcp`], and returns the socket itself.
+pub(super) async fn connect_tuned(address: &str) -> io::Result<TcpStream> {
+    let stream = connect_persistently(address).await?;
+    tune(&stream, OUTGOING)?;
+    Ok(stream)
 }
 
 /// Connects to `address`. The kernel repeats a lost SYN at growing intervals, so further attempts run alongside the first one, and

@@ -65,7 +65,18 @@ impl Trust {
         roots.retain(|root| store.add(root.clone()).is_ok());
         let standard =
             WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider()).build().ok()?;
-        let verifier = Arc::new(Verifier { standard, roots });
+        Self::with_verifier(key, Verifier { standard, roots, alias: None })
+    }
+
+    /// Returns a copy that also accepts a certificate for the name `alias` from any host. Returns `None` if
+    /// the name is invalid.
+    pub fn with_alias(&self, alias: &str) -> Option<Self> {
+        let alias = Some(server_name(alias).ok()?);
+        Self::with_verifier(self.key, Verifier { alias, ..Verifier::clone(&self.verifier) })
+    }
+
+    fn with_verifier(key: &'static str, verifier: Verifier) -> Option<Self> {
+        let verifier = Arc::new(verifier);
         let builder =
             ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().ok()?;
         let config =

@@ -1,4 +1,4 @@
-//! Accepts a self-signed server certificate that is itself trusted.
+//! Accepts a self-signed server certificate that is itself trusted, and one for a configured second name.
 
 use std::sync::Arc;
 
@@ -10,14 +10,16 @@ use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, Signa
 
 /// The standard verifier with one exception. `openssl req -x509` marks its certificates as CAs, which webpki never accepts from a
 /// server. Such a certificate is accepted if it is identical to one of `roots`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Verifier {
     pub(super) standard: Arc<WebPkiServerVerifier>,
     pub(super) roots: Vec<CertificateDer<'static>>,
+    /// A name that a certificate may have instead of the host's.
+    pub(super) alias: Option<ServerName<'static>>,
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
+impl Verifier {
+    fn verify_for(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -38,6 +40,20 @@ impl ServerCertVerifier for Verifier {
             }
             result => result,
         }
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verify = |name: &ServerName<'_>| self.verify_for(certificate, intermediates, name, ocsp, now);
+        verify(name).or_else(|error| self.alias.as_ref().map_or(Err(error), verify))
     }
 
     fn verify_tls12_signature(

@@ -23,7 +23,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 impl ApiServer {
     /// Returns the link of the worker inside this node, which needs no authorization.
-    pub(crate) fn worker_link(self) -> worker::Link {
+    pub(super) fn worker_link(self) -> worker::Link {
         Box::new(move |mut request, timeout| {
             // A node that is excluded because of its TLS settings receives no tasks.
             if self
