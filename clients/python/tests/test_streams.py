@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import groupby
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import talk
@@ -130,10 +131,15 @@ class Scripted:
         self.app = App("reader", url=node.url, request_timeout=0.2)
         self.polls: list[list[Json]] = []
         self.fault: Reply | None = None
+        self.unknown = ""
         node.read_streams = self._respond
 
     def _respond(self, request: Json) -> Reply:
         self.polls.append(request["readers"])
+        if request["readers"][0]["id"] == self.unknown:
+            return 200, {
+                "pages": [{"reader": 0, "events": [], "error": {"kind": "not_found", "message": ""}}]
+            }
         pages = [
             {"reader": index, "events": [{"type": "later", "cursor": "0", "task": ID}, _next_event(reader)]}
             for index, reader in enumerate(request["readers"])
@@ -219,6 +225,20 @@ def test_an_outage_is_retried_until_the_timeout(scripted: Scripted) -> None:
         until(lambda: len(scripted.polls) > count + 2, "retries")
         scripted.fault = None
         assert event.result().cursor == "1"
+
+
+@pytest.mark.parametrize(
+    ("row", "expected"),
+    [({"id": "b" * 32, "spec": {}}, ("text", "b" * 32)), ({"state": "cancelled"}, ("end", ID))],
+)
+def test_a_reader_follows_a_row_of_the_outbox(
+    scripted: Scripted, row: Json, expected: tuple[str, str]
+) -> None:
+    views = [{"id": ID, "state": "queued"}, {"id": ID, **row}]
+    scripted.unknown = ID
+    scripted.app._client.router = Mock(request=lambda _: views.pop(0))
+    event = next(scripted.app.handle(ID).stream(timeout=60))
+    assert (event.type, event.task) == expected
 
 
 def test_nodes_without_streams_are_skipped_or_explained() -> None:

@@ -56,6 +56,7 @@ class Follower:
         self._reader = Reader(id, after or None, deadline)
         self._pauses = Backoff(_PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX)
         self._outage: RequestError | None = None
+        self._may_be_row = getattr(transport, "router", None) is not None
         self._has_ended = False
 
     def events(self) -> Generator[StreamEvent, None, None]:
@@ -108,7 +109,7 @@ class Follower:
         """Returns events that replace the failed read, or raises the error if it is final."""
         reader = self._reader
         if error.status == 404:
-            if getattr(self._transport, "router", None):
+            if self._may_be_row:
                 return (yield from self._find_in_outbox())
             raise ResultExpired(reader.id) from error
         is_temporary = error.status is None or error.status >= 500 or error.status == 429
@@ -127,6 +128,8 @@ class Follower:
                 raise ResultExpired(reader.id) from error
             raise
         reader.id = task["id"]
-        if "spec" in task or task["state"] == "queued":
+        # The description of a row has no specification.
+        self._may_be_row = "spec" not in task
+        if "spec" in task or task["state"] not in ("cancelled", "failed"):
             return []
         return [{"type": "end", "cursor": "end", "task": reader.id, "state": task["state"]}]
