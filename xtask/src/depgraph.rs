@@ -23,7 +23,7 @@ const COMPONENTS: [&str; 4] = ["quorum", "runner", "dispatcher", "vip"];
 const CONTROLLERS: [&str; 3] = ["notices", "runs", "schedules"];
 /// The dispatcher and its parts, lowest layer first. A crate may depend only on lower layers.
 const DISPATCHER_LAYERS: [&[&str]; 4] =
-    [&["attempts", "placement"], &["task-engine"], &CONTROLLERS, &["dispatcher"]];
+    [&["attempts", "placement"], &["live-output", "task-engine"], &CONTROLLERS, &["dispatcher"]];
 /// Crates that every other crate may use, and that use none, except that `proto` uses `text`.
 const LEAVES: [&str; 4] = ["clock", "proto", "text", "typestate-derive"];
 /// Examples that users would write: they may depend on taskd.

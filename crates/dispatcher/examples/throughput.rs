@@ -72,6 +72,7 @@ async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: 
         on_failure: OnFailure::default(),
         levels: watch::channel(Arc::default()).1,
         absent: watch::channel(Default::default()).1,
+        output: dispatcher::LiveOutput::default(),
         guards_reboots: false,
         verified_clock: Default::default(),
         append_bytes_max: coord::log::LogOptions::default().segment_bytes_max / 4 * 3,

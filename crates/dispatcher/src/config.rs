@@ -15,6 +15,7 @@ use task_store::Retention;
 use tokio::sync::watch;
 
 use crate::metrics::Metrics;
+use crate::output::LiveOutput;
 
 /// Options of a dispatcher.
 #[derive(Clone, Debug)]
@@ -53,6 +54,8 @@ pub struct Config {
     pub archive_backlog_bytes: Option<u64>,
     /// The limits on large values. `None` if the node has no storage for them.
     pub values: Option<ValueLimits>,
+    /// The node's buffers for the output of handlers.
+    pub output: LiveOutput,
     /// Upper bound on the number of tasks that wait or run at the same time.
     pub queue_tasks_max: usize,
     /// Size in bytes up to which a payload is stored inside its task's record. Larger payloads are stored separately. If the

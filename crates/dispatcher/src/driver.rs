@@ -7,6 +7,7 @@ mod bulk;
 mod commits;
 mod events;
 mod feed;
+mod output;
 mod progress;
 mod purging;
 mod restore;
@@ -110,6 +111,7 @@ pub(crate) struct Parts {
     pub(crate) log: Arc<dyn Log>,
     pub(crate) append_bytes_max: usize,
     pub(crate) clients: Arc<Clients>,
+    pub(crate) output: crate::output::Owner,
     pub(crate) members: watch::Receiver<Arc<Vec<MemberInfo>>>,
     pub(crate) events: mpsc::Receiver<Event>,
     /// Heartbeats and outcomes from runners. They have a separate channel, because a heartbeat that waited behind many
@@ -147,6 +149,7 @@ pub(crate) struct Driver {
     body_batches: usize,
     bodies_named: u64,
     watchers: Watchers<Watching>,
+    pub(crate) tracker: live_output::Tracker,
     syncs: Syncs,
     postponed: Batch<(Box<WorkerSync>, SyncReply)>,
     bulks: Bulks,
@@ -182,6 +185,7 @@ impl Driver {
         let journal = Journal::new(parts.token.epoch, core.initial_feed());
         Self {
             progress: Progress::new(parts.clock.now()),
+            tracker: live_output::Tracker::new(parts.clock.now()),
             core,
             parts,
             log_failure,
@@ -237,6 +241,7 @@ impl Driver {
         self.spawn("payload garbage collection", async move {
             Done::BodiesCollected(log.collect_bodies(referenced).await)
         });
+        self.start_output_jobs();
         let mut tick = tokio::time::interval(TICK);
         let (mut reported, mut taken) = (Vec::with_capacity(TURN_MAX), Vec::with_capacity(TURN_MAX));
         let (stop, drain) = (self.parts.stop.clone(), self.parts.drain.clone());
@@ -382,6 +387,7 @@ impl Driver {
             self.send_queries(now);
         }
         self.respond_to_workers(now);
+        self.behind |= self.tracker.scan(self.core.db(), now);
         self.write();
         // Tasks may just have finished, so that their hooks are due or their runs can continue.
         self.behind |= decides && self.unwritten.is_empty() && self.core.has_follow_ups(now);
@@ -419,6 +425,7 @@ impl Driver {
             self.core.engine.maintain_fences(now);
         }
         self.expire_followers(now);
+        self.tracker.expire(now.at);
         self.drop_closed_syncs(now);
         for (tasks, watching) in self.watchers.expire(now.at) {
             self.respond_to_watcher(&tasks, watching);

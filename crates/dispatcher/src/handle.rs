@@ -4,6 +4,7 @@ mod archive;
 mod jobs;
 mod maintenance;
 mod operations;
+mod output;
 mod requests;
 pub(crate) mod restore;
 mod search;
@@ -29,6 +30,7 @@ use crate::clients::Clients;
 use crate::core::{Gauges, RunnerSeen};
 use crate::driver::{Class, Driver, Event};
 use crate::event::{Reply, not_leading};
+use crate::output::Term;
 use crate::storage::Log;
 
 /// Time limit for the dispatcher's response to a request.
@@ -54,6 +56,7 @@ pub struct Handle {
     pub(crate) clients: Arc<Clients>,
     /// The log, for reading large payloads and results. A handle can outlive its term, and must not keep the log open.
     pub(crate) log: Weak<dyn Log>,
+    pub(crate) output: Arc<Term>,
     /// Admits one [`restore`](Self::restore) at a time.
     pub(crate) restoring: Arc<Semaphore>,
     /// Admits one piece of a [`search`](Self::search) at a time.

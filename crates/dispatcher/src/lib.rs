@@ -41,6 +41,9 @@ mod event;
 mod metrics;
 pub use crate::metrics::Metrics;
 
+mod output;
+pub use output::LiveOutput;
+
 mod clients;
 pub use clients::{ConnectError, Runners};
 
@@ -63,6 +66,7 @@ mod core;
 pub use crate::core::{Configuration, Examined, Gauges, NodeGauge, RunnerSeen};
 
 pub use attempts::worker_name;
+pub use live_output::{OutputUsage, archived_stream};
 pub use placement::{MemberInfo, requires_capabilities};
 pub use schedules::StallCause;
 pub use task_engine::{Maintenance, OnFailure, Reboots, RestoreOptions, ValueLimits, dependencies_first};

@@ -185,6 +185,9 @@ async fn begin(
     let (progressed, progress_at) = watch::channel(config.clock.now());
     let (drain, stop) = (CancellationToken::new(), CancellationToken::new());
     let bodies = Arc::downgrade(&log);
+    let archives = config.archive_backlog_bytes.is_some();
+    let output = config.output.begin_term(Arc::clone(&config.clock), &lease, archives);
+    let output_term = Arc::clone(&output.0);
     let parts = Parts {
         node: config.node.clone(),
         token,
@@ -193,6 +196,7 @@ async fn begin(
         log,
         append_bytes_max: config.append_bytes_max,
         clients: Arc::clone(&clients),
+        output,
         members,
         events,
         reports,
@@ -217,6 +221,7 @@ async fn begin(
         progress_at,
         clients,
         log: bodies,
+        output: output_term,
         permit: None,
         restoring: Arc::new(Semaphore::new(1)),
         searching: Arc::new(Semaphore::new(1)),

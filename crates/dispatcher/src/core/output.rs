@@ -1,27 +1,36 @@
-//! Finds the node that has an attempt's output.
+//! Finds the place that has an attempt's output.
 
 use attempts::{Sent, attempt_id};
+use live_output::{LogQuery, Tracker};
 use proto::api::{ApiError, ApiErrorKind};
 use proto::{AttemptId, NodeId};
+use task_engine::Now;
 use task_store::READER;
 
 use super::Core;
 
-/// Node from which the output of an attempt can be read.
+/// The place from which the output of an attempt can be read.
 #[derive(Debug)]
-pub(crate) struct Located {
-    pub(crate) node: NodeId,
-    pub(crate) address: String,
-    pub(crate) attempt: AttemptId,
+pub(crate) enum Located {
+    /// The runner of a node.
+    Node { node: NodeId, address: String, attempt: AttemptId },
+    /// The leader's buffers, because the attempt is a worker's.
+    Buffer(LogQuery),
 }
 
 impl Core {
-    /// Returns the node that has the output of an attempt. Number 0 represents the newest attempt. The task is retained for a
+    /// Returns the place that has the output of an attempt. Number 0 represents the newest attempt. The task is retained for a
     /// while, so that the caller can continue reading.
     ///
     /// # Errors
     /// The task or the attempt does not exist, or its node is not known.
-    pub(crate) fn locate(&mut self, prefix: &str, number: u32) -> Result<Located, ApiError> {
+    pub(crate) fn locate(
+        &mut self,
+        now: Now,
+        tracker: &Tracker,
+        prefix: &str,
+        number: u32,
+    ) -> Result<Located, ApiError> {
         let id = self.db().find(prefix)?.id();
         self.engine.hold(id, READER);
         let task = self.engine.task(id)?;
@@ -30,11 +39,6 @@ impl Core {
         if task.run.is_some() {
             return missing(format!(
                 "task {id} is a run, whose steps have their own output; see taskd job status {id}"
-            ));
-        }
-        if task.is_for_worker() {
-            return missing(format!(
-                "task {id} runs on a worker, which keeps its own logs; see its result or its last error with taskd task logs {id}"
             ));
         }
         if task.attempt_count == 0 {
@@ -53,11 +57,16 @@ impl Core {
         };
         // The node may have output under this ID from an earlier task.
         let sent = self.engine.attempts().get(attempt_id(id, number)).map(|open| open.sent);
-        if matches!(sent, Some(Sent::Unsent | Sent::InFlight)) || task.never_started(number) {
+        // A worker writes output before its next request confirms the start.
+        let is_unconfirmed = sent == Some(Sent::InFlight) && !task.is_for_worker();
+        if sent == Some(Sent::Unsent) || is_unconfirmed || task.never_started(number) {
             return missing(format!("attempt {number} of task {id} has not started, so it has no output"));
         }
+        if task.is_for_worker() {
+            return Ok(Located::Buffer(tracker.log_query(now, task, attempt)));
+        }
         match self.engine.fleet().get(&attempt.node).filter(|runner| !runner.address.is_empty()) {
-            Some(runner) => Ok(Located {
+            Some(runner) => Ok(Located::Node {
                 node: attempt.node.clone(),
                 address: runner.address.clone(),
                 attempt: attempt_id(task.id(), number),

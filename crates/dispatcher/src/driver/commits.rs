@@ -37,6 +37,8 @@ pub(super) enum Release {
     FeedEvent(u64),
     /// Allows the next heartbeat response to instruct a node to remove these workspaces.
     Obsolete(Vec<WorkspaceId>),
+    /// Passes committed facts to the buffers and readers of live output.
+    Output(crate::output::Job),
 }
 
 pub(super) struct Group {
@@ -54,7 +56,10 @@ impl Driver {
         if self.write_limit.is_some() {
             // The next commit may take hours. Runners repeat their reports, and clients will have timed out by then.
             self.held.retain(|release| {
-                matches!(release, Release::Effect(_) | Release::Failure(_) | Release::Count(_))
+                matches!(
+                    release,
+                    Release::Effect(_) | Release::Failure(_) | Release::Count(_) | Release::Output(_)
+                )
             });
         }
         self.journal.add(self.core.take_feed());
@@ -72,6 +77,7 @@ impl Driver {
                     self.parts.log.enable_compression();
                 }
                 self.decided_ms = self.core.db().wall_ms();
+                self.observe_output();
                 split(self.core.take_changes(), self.parts.append_bytes_max, &mut self.unwritten);
             }
             let Some(changes) = self.unwritten.front() else { break };
@@ -91,6 +97,7 @@ impl Driver {
             }
         }
         self.room = None;
+        self.defer_output_updates();
         let mut held = std::mem::take(&mut self.held);
         held.extend(self.journal.uncommitted().map(Release::FeedEvent));
         let waits = !self.parts.failpoints.injects(Bug::AckUncommitted);
@@ -141,6 +148,7 @@ impl Driver {
                 }
                 self.obsolete.extend(ids);
             }
+            Release::Output(job) => self.parts.output.0.enqueue(job),
             Release::Count(counted) => self.parts.metrics.count(counted),
             Release::FeedEvent(turn) => self.journal.committed(turn),
             Release::Effect(Effect::Start(attempt)) => self.core.engine.may_send(attempt),
@@ -175,6 +183,7 @@ impl Driver {
         self.held.clear();
         self.unwritten.clear();
         self.watchers = Watchers::default();
+        self.parts.output.0.end();
         self.dismiss_followers();
         self.dismiss_workers();
         self.abort_bulks("the leader has failed");

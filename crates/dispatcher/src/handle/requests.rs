@@ -37,6 +37,12 @@ impl Handle {
             Request::WorkerSync { session, request, .. } => {
                 Response::WorkerSync(self.worker_sync(session, request).await)
             }
+            Request::WriteOutput { session, request, .. } => {
+                Response::WriteOutput(self.write_output(session, request).await)
+            }
+            Request::ReadStreams { request, access, .. } => {
+                Response::ReadStreams(self.read_streams(request, access).await)
+            }
             Request::Workers { .. } => Response::Workers(self.workers().await),
             Request::Changes { after, patience_ms, .. } => {
                 Response::Changes(self.changes(after, Duration::from_millis(patience_ms)).await)
@@ -124,8 +130,6 @@ impl Handle {
             | Request::WriteValue { .. }
             | Request::ReadValue { .. }
             | Request::MissingValues { .. }
-            | Request::WriteOutput { .. }
-            | Request::ReadStreams { .. }
             | Request::Why { .. } => {
                 let message = "internal error: the request has no handler; this is a bug in taskd";
                 rejection(&request, ApiError::new(ApiErrorKind::Internal, message))

@@ -244,7 +244,8 @@ impl Handle {
         .await
     }
 
-    /// Reads part of an attempt's output from the node on which the attempt ran. Attempt 0 selects the newest.
+    /// Reads part of an attempt's output from the node on which the attempt ran, or the log of a worker's
+    /// attempt from the buffers. Attempt 0 selects the newest.
     ///
     /// # Errors
     /// The attempt does not exist or has no output, or its node does not respond.
@@ -255,9 +256,13 @@ impl Handle {
         offset: u64,
         bytes_max: u32,
     ) -> Result<OutputChunk, ApiError> {
-        let located = self.query(move |driver, _| driver.core.locate(&id, attempt)).await?;
-        let Located { node, address, attempt } = located;
+        let located =
+            self.query(move |driver, now| driver.core.locate(now, &driver.tracker, &id, attempt)).await?;
         let bytes_max = bytes_max.min(OUTPUT_BYTES_MAX);
+        let (node, address, attempt) = match located {
+            Located::Node { node, address, attempt } => (node, address, attempt),
+            Located::Buffer(query) => return self.read_log(&query, offset, bytes_max),
+        };
         match self.clients.output(&node, &address, attempt, offset, bytes_max).await {
             Ok(Ok(chunk)) => Ok(chunk),
             Ok(Err(removed @ RunnerError::OutputRemoved { .. })) => Err(ApiError::new(

@@ -78,6 +78,7 @@ pub(super) async fn lead_on(
         on_failure: crate::OnFailure { command: None, retries: 2 },
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: 2, members: Vec::new() })).1,
         absent: tokio::sync::watch::channel(Default::default()).1,
+        output: crate::LiveOutput::default(),
         guards_reboots: false,
         verified_clock: Default::default(),
         append_bytes_max: 2_048,

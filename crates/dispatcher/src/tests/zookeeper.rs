@@ -63,6 +63,7 @@ pub(super) fn options(hosts: String) -> Options {
         on_failure: Default::default(),
         levels: watch::channel(Default::default()).1,
         absent: watch::channel(Default::default()).1,
+        output: crate::LiveOutput::default(),
         guards_reboots: false,
         verified_clock: Default::default(),
         append_bytes_max: usize::MAX,

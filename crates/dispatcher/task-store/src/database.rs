@@ -26,6 +26,7 @@ mod runs;
 mod schedules;
 mod settings;
 mod slices;
+mod streams;
 mod table;
 mod tasks;
 #[cfg(test)]

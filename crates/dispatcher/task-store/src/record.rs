@@ -12,6 +12,7 @@ mod history;
 mod hook;
 mod keys;
 mod meta;
+mod output;
 mod page;
 mod queries;
 mod references;
@@ -44,6 +45,7 @@ pub use self::hook::{has_own_hook, hook_key, hook_of};
 pub use self::keys::{backfill_task, boot_task, hook_task, node_key, schedule_key, tick_task, unique_key};
 pub(crate) use self::keys::{configured_key, key_alias, key_key, pause_key, quota_key};
 pub use self::meta::{Meta, Revocation};
+pub use self::output::output_sizes;
 pub(crate) use self::page::Page;
 pub use self::page::{record_bytes, rules_bytes};
 pub use self::references::{

@@ -36,7 +36,9 @@ fn a_client_holds_its_task_also_over_a_leader_change_and_then_gets_the_final_sta
     assert_eq!((cluster.shown(1), cluster.shown(2)), (Some(Succeeded), None));
     cluster.fail_over(true);
     cluster.flood(100);
-    assert!(cluster.core.locate(&id(1).to_string(), 0).is_err(), "it has no attempt, but the read holds it");
+    let now = cluster.now;
+    let located = cluster.core.locate(now, &live_output::Tracker::new(now.at), &id(1).to_string(), 0);
+    assert!(located.is_err(), "it has no attempt, but the read holds it");
     cluster.pass(2 * WAITER);
     assert_eq!(cluster.shown(1), Some(Succeeded));
     cluster.pass(Duration::from_secs(300));

@@ -1,7 +1,7 @@
 //! The index of the large values that records and entries name.
 //!
-//! It follows the state in memory, so it is ahead of the log. A standby indexes only records, and the entries
-//! follow when its term begins.
+//! The index follows the state in memory, so it is ahead of the log. A standby indexes only records, and the
+//! entries follow when its term begins.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

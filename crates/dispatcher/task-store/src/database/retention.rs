@@ -187,6 +187,7 @@ impl Database {
     pub(super) fn purge(&mut self, (at, id): End, retention: &Retention, now_ms: u64) -> Option<Task> {
         let task = self.bury(id)?;
         self.summarize(&task);
+        self.mark_purged_stream(&task);
         self.unarchived.iter_mut().for_each(|backlog| backlog.purged(&task, at));
         let account = Account::of(&task);
         let is_within = |age| at >= now_ms.saturating_sub(millis(age));

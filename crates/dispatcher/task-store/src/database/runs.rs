@@ -73,6 +73,11 @@ impl Runs {
         self.steps.range((run, 0)..(run, until)).rev().map(|((_, order), id)| (*order, *id))
     }
 
+    /// Returns the IDs of the tasks that name this run, from the position `from` on.
+    pub(super) fn steps_from(&self, run: TaskId, from: u64) -> impl Iterator<Item = TaskId> + use<'_> {
+        self.steps.range((run, from)..=(run, u64::MAX)).map(|(_, id)| *id)
+    }
+
     /// Returns the positions and IDs of a job's runs that precede the position `until`, newest first.
     pub(super) fn runs_before(
         &self,
@@ -98,8 +103,7 @@ impl Database {
     /// Like [`steps_of`](Self::steps_of), from a position in the order of submission.
     pub fn steps_from(&self, run: &Task, order: u64) -> impl Iterator<Item = &Task> + use<'_> {
         // Older tasks precede a restart, or belong to a purged run that had the same ID.
-        let ids = self.runs.steps.range((run.id, order.max(run.history_order()))..=(run.id, u64::MAX));
-        ids.filter_map(|(_, id)| self.get(*id))
+        self.runs.steps_from(run.id, order.max(run.history_order())).filter_map(|id| self.get(id))
     }
 
     /// Returns the run that has created a task, if it is retained and has not restarted since.

@@ -137,7 +137,8 @@ impl Database {
                 self.finished.remove((at, id));
             }
             if task.finished_ms.is_some() {
-                if task.outcome_order == 0 && task.is_in_workflow() {
+                let is_ordered = task.is_in_workflow() || task.step_of().is_some() && task.is_for_worker();
+                if task.outcome_order == 0 && is_ordered {
                     task.outcome_order = self.order_next;
                     self.order_next += 1;
                 }
@@ -231,6 +232,13 @@ impl Database {
     pub fn note_usage(&mut self, attempt: AttemptId, usage: proto::task::Usage) {
         if let Some(task) = self.tasks.get_mut(attempt.task.as_u128()) {
             task.note_usage(attempt.number, usage);
+        }
+    }
+
+    /// Stores the sizes of a worker attempt's output. They are committed with the attempt's outcome.
+    pub fn note_output(&mut self, attempt: AttemptId, sizes: proto::output::OutputSizes) {
+        if let Some(task) = self.tasks.get_mut(attempt.task.as_u128()) {
+            task.note_output(attempt.number, sizes);
         }
     }
 

@@ -42,7 +42,7 @@ pub(super) struct Scan {
 
 /// The next step toward purging a finished task.
 enum Verdict {
-    /// This task can be purged. It is the visited one, or one that has to be purged before it.
+    /// The task to purge now: the visited one, or one that has to be purged before it.
     Purge(End),
     /// A client or the archive needs the task for a short time.
     Delay,

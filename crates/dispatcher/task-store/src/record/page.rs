@@ -39,6 +39,7 @@ impl Page {
             bytes += ATTEMPT + attempt.node.as_str().len();
             bytes += LEFTOVERS * usize::from(attempt.leftovers.is_some());
             bytes += USAGE * usize::from(attempt.usage.is_some());
+            bytes += OUTPUT * usize::from(attempt.output.is_some());
             if let Some(
                 AttemptEnd::Lost { reason: text }
                 | AttemptEnd::Failed { message: text }
@@ -85,6 +86,8 @@ const PROGRESS: usize = 300;
 const LEFTOVERS: usize = 120;
 /// Bytes that an attempt's resource usage needs.
 const USAGE: usize = 80;
+/// Bytes that the sizes of an attempt's live output need.
+const OUTPUT: usize = 50;
 
 /// Bytes that one dependency on another task needs in a record.
 const DEPENDENCY: usize = 80;

@@ -188,8 +188,8 @@ impl Task {
         }
     }
 
-    /// Returns the position of the first outcome of a workflow's task, in the same sequence as [`order`](Self::order). Unlike a
-    /// timestamp, it is unique and monotonic.
+    /// Returns the position of the first outcome of a workflow's task or of a job's step on a worker, in the
+    /// same sequence as [`order`](Self::order). Unlike a timestamp, it is unique and monotonic.
     pub const fn outcome_order(&self) -> u64 {
         self.outcome_order
     }

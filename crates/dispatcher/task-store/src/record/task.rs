@@ -116,6 +116,9 @@ pub struct Task {
     /// See [`outcome_order`](Self::outcome_order). Zero for other tasks.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub(crate) outcome_order: u64,
+    /// See [`purged_stream_position`](Self::purged_stream_position). Zero if there is none.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub(crate) purged_stream: u64,
     /// Progress that the running attempt has reported. It is kept in memory only.
     #[serde(skip)]
     pub(crate) progress: Option<Box<progress::Progress>>,
@@ -164,6 +167,7 @@ impl Task {
             retried_ms: 0,
             archive: 0,
             outcome_order: 0,
+            purged_stream: 0,
             progress: None,
             held_until_ms: 0,
             charge: Charge::default(),

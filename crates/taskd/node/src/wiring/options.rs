@@ -54,6 +54,7 @@ impl Resources {
             sources: Arc::new(archiving::Sources {
                 node_state: node_state.clone(),
                 audit: self.audit.audit(),
+                logs: self.live_output.clone(),
                 node: self.config.node.id.clone(),
                 peers: Peers::new(
                     self.encryption.network(),
@@ -252,6 +253,7 @@ impl Resources {
             },
             levels: membership.levels(),
             absent: membership.absent(),
+            output: self.live_output.clone(),
             guards_reboots: !self.config.coordination.embedded,
             verified_clock,
             payload_inline_max: PAYLOAD_INLINE_MAX,

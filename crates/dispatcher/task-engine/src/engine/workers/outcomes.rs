@@ -3,6 +3,7 @@
 use attempts::{Budget, Sent, WorkerId};
 use placement::Now;
 use proto::AttemptId;
+use proto::level::Feature;
 use proto::progress::Checkpoint;
 use proto::task::{AttemptEnd, Rules};
 use proto::value::DOWNLOAD_FAILED;
@@ -94,6 +95,9 @@ impl Engine {
         let checkpoint = end.checkpoint.take().and_then(|text| Checkpoint::new(text).ok());
         self.close_checkpoint(attempt, checkpoint);
         self.db.note_start(attempt, end.started_ms);
+        if let Some(sizes) = end.output.filter(|_| self.has_feature(Feature::LiveOutput)) {
+            self.db.note_output(attempt, sizes);
+        }
         let delay_ms = end.retry_after_ms.map(|ms| ms.min(Rules::DELAY_MS_MAX));
         self.attempts.set_retry_after(attempt, delay_ms);
         match Verdict::of(&end, progress_timeout_ms) {

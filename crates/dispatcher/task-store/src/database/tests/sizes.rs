@@ -64,6 +64,7 @@ fn stuffed(n: u64) -> Task {
         acknowledged: None,
         archive: u64::MAX,
         outcome_order: u64::MAX / 2,
+        purged_stream: u64::MAX / 2,
         hook_due: true,
         progress: None,
         charge: Default::default(),
@@ -93,7 +94,7 @@ fn stuffed(n: u64) -> Task {
             ended_ms: None,
             end: None,
             usage: Some(Box::default()),
-            output: None,
+            output: proto::output::sizes(u64::MAX, u64::MAX).map(Box::new),
             leftovers: Some(Box::new(proto::task::leftovers(
                 u32::MAX,
                 (0..9).map(|n| n.to_string().repeat(99)),
