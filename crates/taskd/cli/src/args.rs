@@ -49,7 +49,7 @@ pub(super) use self::incident::{FailureCommand, GroupArgs, KindCommand};
 pub(super) use self::job::{
     JobArgs, JobCommand, ResumeArgs, RunArgs, RunName, RunsArgs, StatusArgs, StepLogsArgs,
 };
-pub(super) use self::machines::{MachineCommand, Wait};
+pub(super) use self::machines::{MachineCommand, RunOptions};
 pub(super) use self::maintenance::{MaintenanceArgs, MaintenanceCommand, NodeWait};
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,

@@ -2,27 +2,33 @@
 
 use setup::cluster::{self, Event, Options};
 
-use super::args::{MachineCommand, Wait};
+use super::args::{MachineCommand, RunOptions};
 use super::failure::Failure;
 use super::output::{self, Output, Tone, clean, json};
 use crate::exit::Exit;
 
 pub(super) async fn run(output: Output, command: &MachineCommand) -> Result<Exit, Failure> {
-    let options = |wait: &Wait| Options { timeout: wait.timeout, now_ms: output::now_ms(), report };
+    let options = |run: &RunOptions| Options {
+        timeout: run.timeout,
+        is_dry_run: run.dry_run,
+        now_ms: output::now_ms(),
+        report,
+    };
     let outcome = match command {
-        MachineCommand::Init { machines, storage, wait } => {
-            Box::pin(cluster::init(machines.clone(), storage.storage(), options(wait))).await?
+        MachineCommand::Init { machines, storage, run } => {
+            Box::pin(cluster::init(machines.clone(), storage.storage(), options(run))).await?
         }
-        MachineCommand::Join { file, wait } => Box::pin(cluster::join(file, options(wait))).await?,
-        MachineCommand::Invite { machine, replaces, wait } => {
-            Box::pin(cluster::invite(machine.clone(), replaces.clone(), options(wait))).await?
+        MachineCommand::Join { file, run } => Box::pin(cluster::join(file, options(run))).await?,
+        MachineCommand::Invite { machine, replaces, run } => {
+            Box::pin(cluster::invite(machine.clone(), replaces.clone(), options(run))).await?
         }
-        MachineCommand::Update { machines, wait } => {
-            Box::pin(cluster::update(machines.clone(), options(wait))).await?
+        MachineCommand::Update { machines, run } => {
+            Box::pin(cluster::update(machines.clone(), options(run))).await?
         }
     };
     let text = || {
         let mut lines = vec![Tone::Good.paint(&outcome.summary)];
+        lines.extend(outcome.plan.iter().map(|step| format!("  {}", clean(step))));
         lines.extend(outcome.next.iter().map(|step| format!("next: {step}")));
         lines.join("\n")
     };

@@ -7,7 +7,18 @@
 //!  update ─► applies a new server list on one machine
 //! ```
 //!
-//! **Invariant:** each step observes the machine and does only what is missing, so any command can be repeated.
+//! Each command has three phases, which it repeats until its plan is complete:
+//!
+//! ```text
+//!  Locked ──observe──► Observed ──plan──► Planned ──finish, describe──► Finished
+//!    ▲                                       │
+//!    └─────────────────apply─────────────────┘
+//! ```
+//!
+//! **Invariant:** a plan is computed without I/O from the machine's state, so any command can be repeated.
+//!
+//! **Invariant:** the machine is observed again after every wait, and before a vote is granted or a service is
+//! restarted.
 //!
 //! **Invariant:** a server with an empty disk votes only while the cluster is being created.
 //!
@@ -17,6 +28,11 @@ mod init;
 mod invite;
 mod join;
 mod update;
+
+mod action;
+mod facts;
+mod phase;
+mod plan;
 
 mod admission;
 mod archive;
@@ -30,6 +46,8 @@ mod server;
 mod servers;
 mod settings;
 mod survey;
+#[cfg(test)]
+mod tests;
 
 use std::path::{Path, PathBuf};
 
@@ -56,6 +74,9 @@ pub struct Outcome {
     pub files: Vec<PathBuf>,
     /// The remaining steps for the operator.
     pub next: Vec<String>,
+    /// The changes and waits that a dry run has planned.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub plan: Vec<String>,
 }
 
 /// Returns true if `init` or `join` has configured this machine.

@@ -90,9 +90,9 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Writes `text` to a private file beside `path`.
-    pub(crate) fn beside(path: &str, text: &str) -> Result<Self, Error> {
-        let path = beside(Path::new(path), ".pending");
+    /// Writes `text` to a private file in `/run`, so that even a dry run may use one.
+    pub(crate) fn new(name: &str, text: &str) -> Result<Self, Error> {
+        let path = PathBuf::from(format!("/run/taskd-setup-{name}"));
         write_secret(&path, text, None)?;
         Ok(Self(path))
     }

@@ -38,7 +38,7 @@ The command is safe to repeat, and never overwrites a cluster.")]
         #[command(flatten)]
         storage: Box<StorageArgs>,
         #[command(flatten)]
-        wait: Wait,
+        run: RunOptions,
     },
     /// Add this machine to a cluster with a join file
     #[command(after_help = "\
@@ -53,7 +53,7 @@ Delete the file afterward, because it contains the node's private key.")]
         #[arg(value_name = "FILE", value_parser = path())]
         file: PathBuf,
         #[command(flatten)]
-        wait: Wait,
+        run: RunOptions,
     },
     /// Write the join file for an additional machine or a replacement
     #[command(after_help = "\
@@ -73,7 +73,7 @@ directory. A new machine runs a ZooKeeper server only if it replaces one.")]
         #[arg(long, value_name = "NODE")]
         replaces: Option<NodeId>,
         #[command(flatten)]
-        wait: Wait,
+        run: RunOptions,
     },
     /// Apply a changed server address, log budget or ZooKeeper package on this machine
     #[command(after_help = "\
@@ -89,7 +89,7 @@ waits until the other servers form a quorum. Tasks keep running.")]
         #[arg(value_name = "NAME=ADDRESS", value_delimiter = ',')]
         machines: Vec<Machine>,
         #[command(flatten)]
-        wait: Wait,
+        run: RunOptions,
     },
 }
 
@@ -134,8 +134,11 @@ impl StorageArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Wait {
+pub(crate) struct RunOptions {
     /// Maximum duration of each wait for other machines or for running tasks. The initial checks fail within a minute
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
     pub(crate) timeout: Duration,
+    /// Check this machine and the cluster, and print the planned steps without changing anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }

@@ -19,7 +19,7 @@ pub(super) enum Admission {
 
 /// Decides for the server at `own`. `founder` is the index of the server that wrote the join file with `init`,
 /// provided that no node has ever belonged to the cluster.
-pub(super) fn decide(survey: &Survey<'_>, own: usize, founder: Option<usize>) -> Result<Admission, Error> {
+pub(super) fn decide(survey: &Survey, own: usize, founder: Option<usize>) -> Result<Admission, Error> {
     if let Some(founder) = founder
         && !survey.has_quorum()
     {
@@ -42,7 +42,7 @@ pub(super) fn decide(survey: &Survey<'_>, own: usize, founder: Option<usize>) ->
 
 /// Fails if a serving server disagrees with the list about any entry but `own`. Returns its host for that entry,
 /// if it differs.
-pub(super) fn compare_lists(survey: &Survey<'_>, own: usize) -> Result<Option<String>, Error> {
+pub(super) fn compare_lists(survey: &Survey, own: usize) -> Result<Option<String>, Error> {
     let wanted = survey.servers.members().hosts();
     let mut predecessor = None;
     for index in survey.others(own).filter(|index| survey.is_serving(*index)) {
@@ -67,27 +67,11 @@ pub(super) fn compare_lists(survey: &Survey<'_>, own: usize) -> Result<Option<St
 
 #[cfg(test)]
 mod tests {
-    use ensemble::{Conf, MemberResponse, Silence, Srvr};
-
     use super::*;
-
-    /// Parses a state: `off`, `looking`, or the hosts of a serving server as one letter each.
-    fn response(state: &str) -> MemberResponse {
-        let peers: String =
-            (1..).zip(state.chars()).map(|(id, host)| format!("server.{id}={host}:1:2\n")).collect();
-        match state {
-            "off" => MemberResponse { srvr: Err(Silence::Late), conf: None },
-            "looking" => MemberResponse { srvr: Ok(Srvr::NoQuorum), conf: None },
-            _ => MemberResponse {
-                srvr: Ok(Srvr::parse("Zookeeper version: 3.9.6\nZxid: 0x1\nMode: follower\n")),
-                conf: Conf::parse(&format!("serverId=1\ntickTime=1000\n{peers}")),
-            },
-        }
-    }
+    use crate::cluster::tests::survey;
 
     #[test]
     fn an_empty_server_votes_only_beside_the_founder_of_a_new_cluster() {
-        let servers = "a=x b=y c=z".parse().unwrap();
         let synchronize =
             |host: Option<&str>| Some(Admission::Synchronize { predecessor: host.map(Into::into) });
         for (first, second, founder, expected) in [
@@ -101,7 +85,7 @@ mod tests {
             ("xvw", "xyw", None, None),
             ("xyzvw", "xyzvw", None, None),
         ] {
-            let survey = Survey { servers: &servers, responses: [first, second, "off"].map(response).into() };
+            let survey = survey("a=x b=y c=z", [first, second, "off"]);
             assert_eq!(decide(&survey, 2, founder).ok(), expected, "{first} {second} {founder:?}");
         }
     }

@@ -7,6 +7,7 @@ use node_config::Config;
 use proto::level::Feature;
 use serde::{Deserialize, Serialize};
 
+use super::action::Action;
 use super::node;
 use super::settings::{self, Settings};
 use crate::{Error, files};
@@ -145,6 +146,11 @@ impl Files {
             credentials: read(&archive.credentials_file, CREDENTIALS)?,
             ca: read(&archive.ca_file, CA)?,
         })
+    }
+
+    /// Returns the action that installs the files, if there are any.
+    pub(super) fn install_action(&self) -> Option<Action> {
+        (*self != Self::default()).then(|| Action::InstallArchiveFiles(self.clone()))
     }
 
     /// Writes the files that this machine lacks. It may have credentials of its own.

@@ -38,32 +38,55 @@ pub struct Options {
     pub timeout: Duration,
     /// The time at which the command began, in milliseconds since 1970.
     pub now_ms: u64,
+    /// Whether the command only reports its plan.
+    pub is_dry_run: bool,
     /// Receives the progress.
     pub report: fn(Event<'_>),
 }
 
-impl Options {
-    async fn wait<T>(self, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
+/// A bounded wait for a condition.
+#[derive(Debug)]
+pub(super) struct Wait {
+    options: Options,
+    begun: Instant,
+    reported_at: Instant,
+    reported: Option<Error>,
+}
+
+impl Wait {
+    fn begin(options: Options) -> Self {
         let begun = Instant::now();
-        let mut reported_at = begun;
-        let mut reported = None;
+        Self { options, begun, reported_at: begun, reported: None }
+    }
+
+    /// Pauses after an attempt that failed for `reason`. Fails once the timeout or `limit` has expired.
+    pub(super) async fn pause(&mut self, reason: Error, limit: Duration) -> Result<(), Error> {
+        let timeout = self.options.timeout.min(limit);
+        if self.begun.elapsed() >= timeout {
+            return Err(Error::Failed(format!(
+                "timed out after {}: {reason}\nhint: repeat this command to continue",
+                text::span(timeout)
+            )));
+        }
+        if self.reported_at.elapsed() >= REPORT_INTERVAL && self.reported.as_ref() != Some(&reason) {
+            (self.options.report)(Event::Detail(&reason.to_string()));
+            self.reported_at = Instant::now();
+            self.reported = Some(reason);
+        }
+        sleep(POLL_INTERVAL).await;
+        Ok(())
+    }
+
+    async fn repeat<T>(
+        mut self,
+        limit: Duration,
+        mut attempt: impl AsyncFnMut() -> Result<T, Error>,
+    ) -> Result<T, Error> {
         loop {
-            let reason = match attempt().await {
+            match attempt().await {
                 Ok(value) => return Ok(value),
-                Err(reason) => reason,
-            };
-            if begun.elapsed() >= self.timeout {
-                return Err(Error::Failed(format!(
-                    "timed out after {}: {reason}\nhint: repeat this command to continue",
-                    text::span(self.timeout)
-                )));
+                Err(reason) => self.pause(reason, limit).await?,
             }
-            if reported_at.elapsed() >= REPORT_INTERVAL && reported.as_ref() != Some(&reason) {
-                (self.report)(Event::Detail(&reason.to_string()));
-                reported_at = Instant::now();
-                reported = Some(reason);
-            }
-            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -84,7 +107,8 @@ impl Host {
             return Err(Error::Failed(message.to_owned()));
         }
         (options.report)(Event::Step("Checking this machine"));
-        let lock = options.wait(async || files::lock(Path::new("/etc"))).await?;
+        let lock =
+            Wait::begin(options).repeat(Duration::MAX, async || files::lock(Path::new("/etc"))).await?;
         Ok(Self { options, lock })
     }
 
@@ -100,9 +124,13 @@ impl Host {
         (self.options.report)(Event::Detail(text));
     }
 
+    pub(super) fn begin_wait(&self) -> Wait {
+        Wait::begin(self.options)
+    }
+
     /// Repeats `attempt` until it succeeds or the timeout expires. Its error is the reason for the wait.
     pub(super) async fn wait<T>(&self, attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
-        self.options.wait(attempt).await
+        self.wait_up_to(Duration::MAX, attempt).await
     }
 
     /// Like [`wait`](Self::wait), for a condition that needs the operator unless it passes within `limit`.
@@ -111,7 +139,7 @@ impl Host {
         limit: Duration,
         attempt: impl AsyncFnMut() -> Result<T, Error>,
     ) -> Result<T, Error> {
-        Options { timeout: self.options.timeout.min(limit), ..self.options }.wait(attempt).await
+        self.begin_wait().repeat(limit, attempt).await
     }
 
     /// Prepares another command of this binary. The caller's `TASKD_*` variables do not affect it.
@@ -153,14 +181,33 @@ pub(super) fn require_root() -> Result<(), Error> {
     Err(Error::Failed("this command requires root: run it with sudo".to_owned()))
 }
 
-/// Returns true if `unit` is running, and one of `paths` has changed since it started.
-pub(super) fn is_stale(unit: &str, paths: &[&str]) -> bool {
-    // Unlike the modification time, the change time is not preserved by package managers.
-    let changed = |file: fs::Metadata| (file.ctime(), file.ctime_nsec());
-    let Ok(started) = fs::symlink_metadata(format!("/run/systemd/units/invocation:{unit}.service")) else {
-        return false;
-    };
-    paths.iter().filter_map(|path| fs::metadata(path).ok()).map(changed).max() > Some(changed(started))
+/// The state of a unit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Service {
+    #[default]
+    Stopped,
+    Current,
+    /// One of the unit's files has changed since it started.
+    Stale,
+}
+
+impl Service {
+    /// Observes `unit`, which has read `paths` at its start.
+    pub(super) fn observe(unit: &str, paths: impl IntoIterator<Item: AsRef<Path>>) -> Self {
+        // Unlike the modification time, the change time is not preserved by package managers.
+        let changed = |file: fs::Metadata| (file.ctime(), file.ctime_nsec());
+        let Ok(started) = fs::symlink_metadata(format!("/run/systemd/units/invocation:{unit}.service"))
+        else {
+            return Self::Stopped;
+        };
+        let latest = paths.into_iter().filter_map(|path| fs::metadata(path).ok()).map(changed).max();
+        if latest > Some(changed(started)) { Self::Stale } else { Self::Current }
+    }
+
+    /// Returns true if the unit must restart. `changes` tells whether the plan changes one of its files.
+    pub(super) fn is_outdated(self, changes: bool) -> bool {
+        self == Self::Stale || (self == Self::Current && changes)
+    }
 }
 
 /// Fails if another process is listening on one of `ports` at this machine's address `host`.

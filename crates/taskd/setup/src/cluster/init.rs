@@ -1,22 +1,22 @@
 //! `taskd cluster init`: creates a cluster on its first machine.
 
-use std::path::Path;
-
 use node_config::Config;
 
+use super::action::Action;
 use super::archive::{self, Location};
+use super::facts::{Facts, Observation};
 use super::host::{self, Host, Options, START_OVER};
 use super::join_file::JoinFile;
+use super::phase::Command;
+use super::plan::{Plan, Progress, Stage};
 use super::server::{self, Disk};
 use super::servers::{Machine, Servers};
 use super::settings::{self, Settings};
-use super::survey::{self, Survey};
-use super::{Outcome, bundle, migration, node};
-use crate::node_file::BUNDLE;
-use crate::{Error, files};
+use super::{Outcome, bundle, migration, node, survey};
+use crate::Error;
 
 /// The choices about the archive of a new cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Storage {
     /// The location of the archive. `None` retains that of the node's settings, or of an unfinished `init`.
     pub location: Option<Location>,
@@ -30,93 +30,230 @@ pub struct Storage {
 /// # Errors
 /// A check or a step failed, or a wait timed out. The command can then be repeated.
 pub async fn init(machines: Vec<Machine>, storage: Storage, options: Options) -> Result<Outcome, Error> {
-    let servers = Servers::try_from(machines)?;
-    let host = Host::lock(options).await?;
-    node::check(&host).await?;
-    let own = servers.local().await?;
-    let me = &servers.machines()[own];
-    let current = settings::current()?;
-    let disk = server::disk()?;
-    check(&servers, me, &current, disk).await?;
-    server::check(&host, &servers, own).await?;
-
-    let migrates = node::has_keeper_data(&current) || migration::has_begun();
-    let location = choose_location(storage.location, &current, disk)?;
-    let target = archive_settings(&current, location.as_ref());
-    let protects_values = !storage.abandons_values && archive::is_left_behind(&current, &target);
-    if migrates {
-        migration::check(&current, &target)?;
-        if protects_values && !migration::has_begun() {
-            match archive::count_live_values(&current).await {
-                Ok(count) => archive::require_no_live_values(count)?,
-                Err(error) => host.detail(&format!("large values will be checked before the move: {error}")),
-            }
-        }
-    }
-    let mut settings = Settings::read()?;
-    if current.coordination.embedded || disk != Disk::Used {
-        settings.set_identity(me)?;
-        settings.set_ensemble(&servers)?;
-    }
-    if let Some(location) = &location {
-        location.apply(&mut settings)?;
-    }
-    let mut outcome = Outcome::default();
-    if disk != Disk::Used {
-        location.as_ref().map_or_else(Location::clear_pending, Location::install)?;
-        outcome = prepare(&host, &servers, own, &settings, migrates).await?;
-    }
-    let config = settings.validate()?;
-
-    host.step("Starting ZooKeeper");
-    host.start(server::NAME, disk != Disk::Used && server::is_stale()).await?;
-    let tls = bundle::tls(Path::new(BUNDLE))?;
-    host.wait(async || {
-        let survey = Survey::take(&servers, &tls).await;
-        if survey.responses[own].srvr.is_ok() { Ok(()) } else { survey.require_serving(own) }
-    })
-    .await?;
-
-    if migrates {
-        host.step("Waiting for the other machines to join");
-        outcome.next.extend(archive::missing_instruction(&config));
-        outcome.next.drain(..).for_each(|instruction| host.detail(&instruction));
-        host.wait(async || Survey::take(&servers, &tls).await.require_serving(own)).await?;
-        migration::migrate(&host, &current, &settings, protects_values).await?;
-    } else {
-        settings.store()?;
-    }
-    Location::clear_pending()?;
-
-    host.step("Starting the node");
-    host.start(node::NAME, disk != Disk::Used && node::is_stale()).await?;
-    if migrates || disk == Disk::Used {
-        node::await_member(&host, &config).await?;
-        outcome.next.extend(migration::finish(&host, &config).await?);
-        outcome.summary = format!("the cluster is running, and {} is a member", me.name);
-    } else {
-        outcome.summary = format!(
-            "{} is ready; the cluster starts when {} of its machines have joined, including this one",
-            me.name,
-            servers.majority()
-        );
-    }
-    outcome.next.extend(archive::missing_instruction(&config));
-    outcome.next.push("back up /etc/taskd/ca securely: adding and replacing machines requires it".to_owned());
-    Ok(outcome)
+    Command::Init(Request { servers: machines.try_into()?, storage }).run(options).await
 }
 
-/// Returns the location that replaces the one in the node's settings, if any.
-fn choose_location(given: Option<Location>, current: &Config, disk: Disk) -> Result<Option<Location>, Error> {
-    // An abandoned migration leaves the pending location behind, but not the list of servers.
-    let pending = if Servers::read()?.is_some() { Location::pending()? } else { None };
-    let Some(given) = given else { return Ok(pending) };
-    if disk == Disk::Used {
-        given.require_unchanged(pending.as_ref(), current)?;
-        return Ok(pending);
+#[derive(Clone)]
+pub(super) struct Request {
+    pub(super) servers: Servers,
+    pub(super) storage: Storage,
+}
+
+pub(super) struct Observed {
+    pub(super) request: Request,
+    pub(super) facts: Facts,
+    /// The index of this machine in the requested list.
+    pub(super) own: usize,
+    pub(super) now_ms: u64,
+    /// Whether this machine has the CA of its bundle.
+    pub(super) ca: Result<(), Error>,
+    /// Another listed machine that runs a server. Observed only if this machine's disk is empty.
+    pub(super) running: Option<Machine>,
+    /// Whether the port of a node that has never run is free.
+    pub(super) node_port: Result<(), Error>,
+    pub(super) server_prerequisites: Result<(), Error>,
+    /// Whether the requested location of the archive is usable.
+    pub(super) location: Result<(), Error>,
+    /// The location that an earlier step or command has installed.
+    pub(super) pending: Option<Location>,
+    pub(super) migration: migration::State,
+}
+
+impl Request {
+    pub(super) async fn observe(&self, host: &Host, progress: &Progress) -> Result<Observed, Error> {
+        node::check(host).await?;
+        let own = self.servers.local().await?;
+        let me = &self.servers.machines()[own];
+        let facts = Facts::observe()?;
+        let mut running = None;
+        for other in self.servers.machines().iter().filter(|machine| *machine != me) {
+            if facts.server.disk == Disk::Empty
+                && running.is_none()
+                && survey::is_listening(&other.host).await
+            {
+                running = Some(other.clone());
+            }
+        }
+        let has_run = facts.servers.is_some() || facts.has_keeper_data;
+        let given = self.storage.location.as_ref().filter(|_| !progress.has_begun());
+        let counts_values = !progress.has_begun() && !self.storage.abandons_values;
+        Ok(Observed {
+            request: self.clone(),
+            own,
+            now_ms: host.now_ms(),
+            ca: bundle::require_ca(),
+            running,
+            node_port: if has_run {
+                Ok(())
+            } else {
+                host::require_free_ports(&me.host, &[proto::DEFAULT_PORT])
+            },
+            server_prerequisites: server::check_prerequisites(host, &me.host).await,
+            location: given.map_or(Ok(()), Location::check),
+            // An abandoned migration leaves the pending location behind, but not the list of servers.
+            pending: if facts.servers.is_some() { Location::pending()? } else { None },
+            migration: migration::State::observe(&facts, counts_values).await?,
+            facts,
+        })
     }
-    given.check()?;
-    Ok(Some(given))
+}
+
+impl Observation for Observed {
+    fn plan(&self, progress: &Progress) -> Result<Plan, Error> {
+        let Self { request: Request { servers, storage }, facts, own, .. } = self;
+        let me = &servers.machines()[*own];
+        let disk = facts.server.disk;
+        self.check(me)?;
+        server::check(facts, *own, &self.server_prerequisites)?;
+
+        // Other machines can form a quorum with this one while the command runs.
+        let is_new = disk != Disk::Used || progress.has_completed(Stage::Certificates);
+        let migrates = facts.has_keeper_data || facts.is_node_blocked;
+        let location = self.choose_location(progress)?;
+        let target = archive_settings(&facts.config, location);
+        let mut settings = facts.settings.clone();
+        if facts.config.coordination.embedded || is_new {
+            settings.set_identity(me)?;
+            settings.set_ensemble(servers)?;
+        }
+        if let Some(location) = location {
+            location.apply(&mut settings)?;
+        }
+        let protects_values = !storage.abandons_values && archive::is_left_behind(&facts.config, &target);
+        let missing_archive = || archive::missing_instruction(&target).map(Action::Remind);
+        let await_server =
+            |needs_quorum| Action::AwaitServer { servers: servers.clone(), own: *own, needs_quorum };
+
+        let mut plan = Plan::default();
+        if migrates {
+            plan.step(Stage::Check, "").then(self.migration.check(facts, &target, protects_values)?);
+        }
+        let server = facts.server.configure(servers, *own, &settings)?;
+        let votes = disk == Disk::Empty;
+        let restart = is_new && facts.server.service.is_outdated(server.changes || votes);
+        if is_new {
+            plan.step(Stage::Certificates, "Creating the certificates").then([
+                location.cloned().map_or(Action::ClearLocation, Action::InstallLocation),
+                Action::CreateCa,
+                Action::Issue(me.name.clone()),
+                Action::InstallIssued(me.name.clone()),
+                Action::CheckSettings(settings.clone()),
+            ]);
+            plan.step(Stage::JoinFiles, "Writing the join files")
+                .then(self.join_files(&settings, &target, migrates)?);
+            plan.step(Stage::Configuration, "Configuring ZooKeeper")
+                .then(facts.store_servers(servers))
+                .then(server.actions);
+        }
+        plan.step(Stage::ServerStart, "Starting ZooKeeper")
+            .then(votes.then_some(Action::GrantVote))
+            .then([Action::Start { unit: server::NAME, restart }, await_server(false)]);
+
+        if migrates {
+            plan.step(Stage::Cluster, "Waiting for the other machines to join")
+                .then(missing_archive())
+                .then([Action::CheckSettings(settings.clone()), Action::ShowReminders, await_server(true)]);
+            self.migration.plan(&mut plan, facts, &settings, &target, protects_values);
+        } else {
+            plan.step(Stage::Switch, "").then(facts.store_settings(&settings)).then([Action::ClearLocation]);
+        }
+
+        let has_cluster = migrates || disk == Disk::Used;
+        // A migration has stopped the node.
+        let restart = is_new && !migrates && facts.is_node_outdated(&settings);
+        plan.step(Stage::NodeStart, "Starting the node")
+            .then([Action::Start { unit: node::NAME, restart }])
+            .then(has_cluster.then_some(Action::AwaitMember));
+        if has_cluster {
+            self.migration.plan_resumption(&mut plan, migrates, &target);
+            plan.summary = format!("the cluster is running, and {} is a member", me.name);
+        } else {
+            plan.summary = format!(
+                "{} is ready; the cluster starts when {} of its machines have joined, including this one",
+                me.name,
+                servers.majority()
+            );
+        }
+        let backup = "back up /etc/taskd/ca securely: adding and replacing machines requires it";
+        plan.step(Stage::Report, "").then(missing_archive()).then([Action::Remind(backup.to_owned())]);
+        Ok(plan)
+    }
+}
+
+impl Observed {
+    /// Fails if the command would replace a cluster, or create a second one.
+    fn check(&self, me: &Machine) -> Result<(), Error> {
+        let invite = "To add or replace a machine, run `taskd cluster invite` on the machine that has the CA";
+        let Facts { config: current, servers: stored, .. } = &self.facts;
+        let disk = self.facts.server.disk;
+        if let Some(stored) = stored.as_ref().filter(|it| disk == Disk::Used && **it != self.request.servers)
+        {
+            return Err(Error::Failed(format!(
+                "this machine already belongs to the cluster {stored}. {invite}"
+            )));
+        }
+        // The node's settings are stored after its server has started, so an empty disk has lost its data.
+        if !current.coordination.embedded && (stored.is_none() || disk == Disk::Empty) {
+            return Err(Error::Failed(format!(
+                "this node already belongs to the cluster on {}. {invite}. {START_OVER}",
+                current.coordination.servers()
+            )));
+        }
+        if stored.is_some() {
+            // A machine that has begun to join must not create the cluster.
+            self.ca.clone()?;
+        }
+        if self.facts.has_keeper_data && current.node.id != me.name {
+            return Err(Error::Usage(format!(
+                "this machine's node must keep its name, because tasks and settings can refer to it: list it \
+                 as {}={}",
+                current.node.id, me.host
+            )));
+        }
+        if let Some(Machine { name, host }) = &self.running {
+            return Err(Error::Failed(format!(
+                "{name} ({host}) already runs a ZooKeeper server. Run `taskd cluster init` on only one \
+                 machine, and `taskd cluster join` on the others. {invite}"
+            )));
+        }
+        self.node_port.clone()
+    }
+
+    /// Returns the location that replaces the one in the node's settings, if any.
+    fn choose_location(&self, progress: &Progress) -> Result<Option<&Location>, Error> {
+        let pending = self.pending.as_ref();
+        let given = self.request.storage.location.as_ref().filter(|_| !progress.has_begun());
+        let Some(given) = given else { return Ok(pending) };
+        if self.facts.server.disk == Disk::Used {
+            given.require_unchanged(pending, &self.facts.config)?;
+            return Ok(pending);
+        }
+        self.location.clone()?;
+        Ok(Some(given))
+    }
+
+    fn join_files(&self, settings: &Settings, target: &Config, migrates: bool) -> Result<Vec<Action>, Error> {
+        let servers = &self.request.servers;
+        let me = &servers.machines()[self.own];
+        let mut actions = Vec::new();
+        if self.facts.servers.as_ref().is_some_and(|stored| stored != servers) {
+            let reminder = "replace all earlier join files, because the list has changed";
+            actions.push(Action::Remind(reminder.to_owned()));
+        }
+        actions.extend(settings::archive_instruction(target).map(Action::Remind));
+        for machine in servers.machines().iter().filter(|machine| *machine != me) {
+            let others = servers.machines().iter().filter(|other| *other != machine);
+            let nodes = others.map(Machine::node_address).collect();
+            let file = JoinFile {
+                founder: Some(me.name.clone()),
+                migration_ms: migrates.then_some(self.now_ms),
+                ..JoinFile::draft(machine, Some(servers), nodes, settings)?
+            };
+            actions.push(Action::Issue(machine.name.clone()));
+            actions.push(Action::WriteJoinFile { file: Box::new(file), settings: settings.clone() });
+        }
+        Ok(actions)
+    }
 }
 
 /// Returns the node's configuration with the archive that it will have in the cluster.
@@ -128,92 +265,4 @@ fn archive_settings(current: &Config, location: Option<&Location>) -> Config {
         target.archive.endpoint.clone_from(&location.endpoint);
     }
     target
-}
-
-/// Fails if the command would replace a cluster, or create a second one.
-async fn check(servers: &Servers, me: &Machine, current: &Config, disk: Disk) -> Result<(), Error> {
-    let invite = "To add or replace a machine, run `taskd cluster invite` on the machine that has the CA";
-    let stored = Servers::read()?;
-    if let Some(stored) = stored.as_ref().filter(|stored| disk == Disk::Used && *stored != servers) {
-        return Err(Error::Failed(format!("this machine already belongs to the cluster {stored}. {invite}")));
-    }
-    // The node's settings are stored after its server has started, so an empty disk has lost its data.
-    if !current.coordination.embedded && (stored.is_none() || disk == Disk::Empty) {
-        return Err(Error::Failed(format!(
-            "this node already belongs to the cluster on {}. {invite}. {START_OVER}",
-            current.coordination.servers()
-        )));
-    }
-    if stored.is_some() {
-        // A machine that has begun to join must not create the cluster.
-        bundle::require_ca()?;
-    }
-    if node::has_keeper_data(current) && current.node.id != me.name {
-        return Err(Error::Usage(format!(
-            "this machine's node must keep its name, because tasks and settings can refer to it: list it as {}={}",
-            current.node.id, me.host
-        )));
-    }
-    if disk == Disk::Empty {
-        for other in servers.machines().iter().filter(|machine| *machine != me) {
-            if survey::is_listening(&other.host).await {
-                return Err(Error::Failed(format!(
-                    "{} ({}) already runs a ZooKeeper server. Run `taskd cluster init` on only one machine, and \
-                     `taskd cluster join` on the others. {invite}",
-                    other.name, other.host
-                )));
-            }
-        }
-    }
-    if stored.is_none() && !node::has_keeper_data(current) {
-        host::require_free_ports(&me.host, &[proto::DEFAULT_PORT])?;
-    }
-    Ok(())
-}
-
-/// Writes the certificates, the join files and the server's configuration.
-async fn prepare(
-    host: &Host,
-    servers: &Servers,
-    own: usize,
-    settings: &Settings,
-    migrates: bool,
-) -> Result<Outcome, Error> {
-    let me = &servers.machines()[own];
-    host.step("Creating the certificates");
-    bundle::create_ca(host).await?;
-    let issued = bundle::issue(host, &me.name).await?;
-    bundle::install(&bundle::newest(&me.name, files::read(Path::new(BUNDLE))?, &issued)?)?;
-    let config = settings.validate()?;
-
-    host.step("Writing the join files");
-    let mut outcome = Outcome::default();
-    if Servers::read()?.is_some_and(|stored| stored != *servers) {
-        outcome.next.push("replace all earlier join files, because the list has changed".to_owned());
-    }
-    outcome.next.extend(settings::archive_instruction(&config));
-    for machine in servers.machines().iter().filter(|machine| *machine != me) {
-        let others = servers.machines().iter().filter(|other| *other != machine);
-        let file = JoinFile {
-            machine: machine.clone(),
-            servers: Some(servers.clone()),
-            founder: Some(me.name.clone()),
-            migration_ms: migrates.then(|| host.now_ms()),
-            nodes: others.map(Machine::node_address).collect(),
-            settings: settings.shared()?,
-            access: config.access.file.as_deref().map(files::read_existing).transpose()?,
-            archive: archive::Files::of(&config)?,
-            bundle: bundle::issue(host, &machine.name).await?,
-        };
-        outcome.files.push(file.write()?);
-        outcome.next.push(file.instruction());
-    }
-
-    host.step("Configuring ZooKeeper");
-    servers.store()?;
-    server::configure(servers, own, &config).await?;
-    if server::disk()? == Disk::Empty {
-        server::initialize()?;
-    }
-    Ok(outcome)
 }

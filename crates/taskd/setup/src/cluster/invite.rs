@@ -1,25 +1,22 @@
 //! `taskd cluster invite`: writes the join file of an additional machine, or of a replacement.
 
 use std::path::Path;
-use std::time::Duration;
 
-use client::{CallError, Client};
-use node_config::Config;
+use client::Client;
 use proto::NodeId;
-use proto::api::ApiErrorKind;
-use proto::status::ClusterStatus;
 
-use super::host::{Host, Options};
+use super::action::Action;
+use super::facts::{Facts, Observation};
+use super::host::Options;
 use super::join_file::JoinFile;
+use super::node::{self, FAILOVER_TIMEOUT};
+use super::phase::Command;
+use super::plan::{Plan, Progress, Stage};
 use super::servers::{Machine, Servers};
-use super::settings::{self, Settings};
 use super::survey::{self, Survey};
-use super::{Outcome, admission, bundle, node};
+use super::{Outcome, admission, bundle, settings};
+use crate::Error;
 use crate::node_file::BUNDLE;
-use crate::{Error, files};
-
-/// The time within which the cluster notices that a machine was powered off, and has a leader again.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The maximum number of node addresses in a join file.
 const NODES_MAX: usize = 7;
@@ -29,106 +26,168 @@ const NODES_MAX: usize = 7;
 /// # Errors
 /// A check or a step failed, or a wait timed out. The command can then be repeated.
 pub async fn invite(machine: Machine, replaces: Option<NodeId>, options: Options) -> Result<Outcome, Error> {
-    let host = Host::lock(options).await?;
-    let config = settings::current()?;
-    check(&config, replaces.as_ref())?;
-    let stored = if replaces.is_some() { Some(Servers::require()?) } else { Servers::read()? };
-    let servers =
-        stored.as_ref().map(|stored| substitute(stored, &machine, replaces.as_ref())).transpose()?;
-    let server = servers.as_ref().and_then(|servers| Some((servers, servers.position(&machine.name)?)));
-
-    host.step("Checking the cluster");
-    let tls = bundle::tls(Path::new(BUNDLE))?;
-    let check_cluster = async || {
-        node::call(&config, Client::operations).await?;
-        let status = node::call(&config, Client::status).await?;
-        if let Some(old) = &replaces {
-            require_off(old, &status, stored.as_ref()).await?;
-        }
-        if let Some((servers, index)) = server {
-            admission::decide(&Survey::take(servers, &tls).await, index, None)?;
-        }
-        Ok(status)
-    };
-    let status = host.wait_up_to(FAILOVER_TIMEOUT, check_cluster).await?;
-    let address = machine.node_address();
-    if let Some(other) = status.members.iter().find(|it| (it.node == machine.name) != (it.address == address))
-    {
-        return Err(Error::Usage(format!(
-            "the cluster already has the node {} at {}",
-            other.node, other.address
-        )));
-    }
-    let bundle = bundle::issue(&host, &machine.name).await?;
-
-    if let Some(old) = &replaces {
-        host.step(&format!("Removing {old} from the cluster"));
-        host.wait_up_to(FAILOVER_TIMEOUT, async || remove(&config, old).await).await?;
-        if *old != machine.name {
-            bundle::mark_replaced(old)?;
-        }
-    }
-
-    host.step("Writing the join file");
-    let mut rename = None;
-    let mut settings = Settings::read()?;
-    if let Some((servers, stored)) = servers.as_ref().zip(stored.as_ref()) {
-        settings.set_servers(servers)?;
-        // `join` detects only a changed address.
-        if servers != stored && servers.members() == stored.members() {
-            servers.store()?;
-            rename = Some(format!("then run on the other nodes: sudo taskd cluster update {servers}"));
-        }
-    }
-    let mut next = Vec::from_iter(settings::archive_instruction(&config));
-    if let Some(servers) = servers.as_ref().filter(|_| server.is_none()) {
-        let survey = Survey::take(servers, &tls).await;
-        for (index, other) in servers.machines().iter().enumerate().filter(|(it, _)| !survey.is_serving(*it))
-        {
-            let state = survey.describe(index);
-            next.push(format!(
-                "{state}; to replace that server, repeat this command with --replaces {}",
-                other.name
-            ));
-        }
-    }
-    let role = if server.is_some() { "with" } else { "without" };
-    let summary = format!("invited {} as a node {role} a ZooKeeper server", machine.name);
-    let file = JoinFile {
-        machine,
-        servers,
-        founder: None,
-        migration_ms: None,
-        nodes: status.members.into_iter().map(|member| member.address).take(NODES_MAX).collect(),
-        settings: settings.shared()?,
-        access: config.access.file.as_deref().map(files::read_existing).transpose()?,
-        archive: super::archive::Files::of(&config)?,
-        bundle,
-    };
-    next.push(file.instruction());
-    next.extend(rename);
-    Ok(Outcome { summary, files: vec![file.write()?], next })
+    Command::Invite(Request { machine, replaces }).run(options).await
 }
 
-/// Checks that a bundle from this machine's CA is all that a new node needs.
-fn check(config: &Config, replaces: Option<&NodeId>) -> Result<(), Error> {
-    if config.coordination.embedded {
-        let message = "this is a single-node cluster: grow it to three machines with `taskd cluster init`";
-        return Err(Error::Failed(message.to_owned()));
-    }
-    let auth_file = config.coordination.auth_file.as_deref();
-    if config.tls.cert.is_none() || auth_file.is_some_and(|path| path != Path::new(BUNDLE)) {
-        return Err(Error::Failed(format!(
-            "this command requires that tls.cert, and coordination.auth_file if it is set, are {BUNDLE}; see \
-             /usr/share/doc/taskd-node/guides/own-zookeeper.md"
-        )));
-    }
-    bundle::require_ca()?;
-    match replaces {
-        Some(old) if !bundle::is_issued(old) && Servers::require()?.position(old).is_none() => {
-            Err(Error::Usage(format!("the cluster has no machine named {old}; see taskd cert show")))
+#[derive(Clone)]
+pub(super) struct Request {
+    pub(super) machine: Machine,
+    pub(super) replaces: Option<NodeId>,
+}
+
+/// A running node of the cluster.
+#[derive(Clone)]
+pub(super) struct Member {
+    pub(super) node: NodeId,
+    pub(super) address: String,
+}
+
+pub(super) struct Observed {
+    pub(super) request: Request,
+    pub(super) facts: Facts,
+    /// Whether this machine has the CA of its bundle.
+    pub(super) ca: Result<(), Error>,
+    /// Whether the CA has issued a certificate for the replaced node.
+    pub(super) is_old_known: bool,
+    /// Whether the server of the replaced machine is running.
+    pub(super) is_old_server_running: bool,
+    /// The members, or the reason why the cluster has no leader.
+    pub(super) members: Result<Vec<Member>, Error>,
+    /// The servers of the new list, if `init` created the ensemble.
+    pub(super) survey: Option<Survey>,
+}
+
+impl Request {
+    pub(super) async fn observe(&self) -> Result<Observed, Error> {
+        let mut observed = Observed {
+            request: self.clone(),
+            facts: Facts::observe()?,
+            ca: bundle::require_ca(),
+            is_old_known: self.replaces.as_ref().is_some_and(bundle::is_issued),
+            is_old_server_running: false,
+            members: Ok(Vec::new()),
+            survey: None,
+        };
+        let servers = observed.new_servers()?;
+        let tls = bundle::tls(Path::new(BUNDLE))?;
+        observed.members = node::call(&observed.facts.config, async |client: &Client| {
+            client.operations().await?;
+            let members = client.status().await?.members.into_iter();
+            Ok(members.map(|member| Member { node: member.node, address: member.address }).collect())
+        })
+        .await;
+        let mut stored = observed.facts.servers.iter().flat_map(Servers::machines);
+        if let Some(old) = stored.find(|machine| Some(&machine.name) == self.replaces.as_ref()) {
+            observed.is_old_server_running = survey::is_listening(&old.host).await;
         }
-        _ => Ok(()),
+        if let Some(servers) = &servers {
+            observed.survey = Some(Survey::take(servers, &tls).await);
+        }
+        Ok(observed)
+    }
+}
+
+impl Observation for Observed {
+    fn plan(&self, _: &Progress) -> Result<Plan, Error> {
+        let Self { request: Request { machine, replaces }, facts, .. } = self;
+        let servers = self.new_servers()?;
+        let own = servers.as_ref().and_then(|servers| servers.position(&machine.name));
+        let ready = self.check_cluster(own);
+        let members = ready.clone().unwrap_or_default();
+        let address = machine.node_address();
+        if let Some(other) = members.iter().find(|it| (it.node == machine.name) != (it.address == address)) {
+            return Err(Error::Usage(format!(
+                "the cluster already has the node {} at {}",
+                other.node, other.address
+            )));
+        }
+
+        let mut plan = Plan::default();
+        plan.step(Stage::Check, "Checking the cluster")
+            .require(ready.clone(), FAILOVER_TIMEOUT)
+            .then([Action::Issue(machine.name.clone())]);
+        if let Some(old) = replaces {
+            plan.step(Stage::Removal, &format!("Removing {old} from the cluster"))
+                .then([Action::RemoveNode(old.clone())]);
+        }
+
+        let step = plan.step(Stage::JoinFiles, "Writing the join file");
+        step.require(ready, FAILOVER_TIMEOUT)
+            .then(replaces.clone().filter(|old| *old != machine.name).map(Action::MarkReplaced));
+        let mut rename = None;
+        let mut settings = facts.settings.clone();
+        if let Some((servers, stored)) = servers.as_ref().zip(facts.servers.as_ref()) {
+            settings.set_servers(servers)?;
+            // `join` detects only a changed address.
+            if servers != stored && servers.members() == stored.members() {
+                step.then([servers.store()]);
+                rename = Some(format!("then run on the other nodes: sudo taskd cluster update {servers}"));
+            }
+        }
+        step.then(settings::archive_instruction(&facts.config).map(Action::Remind));
+        if let Some(survey) = self.survey.as_ref().filter(|_| own.is_none()) {
+            let machines = survey.servers.machines().iter().enumerate();
+            step.then(machines.filter(|(index, _)| !survey.is_serving(*index)).map(|(index, other)| {
+                Action::Remind(format!(
+                    "{}; to replace that server, repeat this command with --replaces {}",
+                    survey.describe(index),
+                    other.name
+                ))
+            }));
+        }
+        let nodes = members.into_iter().map(|member| member.address).take(NODES_MAX).collect();
+        let file = Box::new(JoinFile::draft(machine, servers.as_ref(), nodes, &settings)?);
+        step.then([Action::WriteJoinFile { file, settings }]).then(rename.map(Action::Remind));
+        let role = if own.is_some() { "with" } else { "without" };
+        plan.summary = format!("invited {} as a node {role} a ZooKeeper server", machine.name);
+        Ok(plan)
+    }
+}
+
+impl Observed {
+    /// Checks that a bundle from this machine's CA is all that a new node needs. Returns the new server list.
+    fn new_servers(&self) -> Result<Option<Servers>, Error> {
+        let Request { machine, replaces } = &self.request;
+        let config = &self.facts.config;
+        if config.coordination.embedded {
+            let message =
+                "this is a single-node cluster: grow it to three machines with `taskd cluster init`";
+            return Err(Error::Failed(message.to_owned()));
+        }
+        let auth_file = config.coordination.auth_file.as_deref();
+        if config.tls.cert.is_none() || auth_file.is_some_and(|path| path != Path::new(BUNDLE)) {
+            return Err(Error::Failed(format!(
+                "this command requires that tls.cert, and coordination.auth_file if it is set, are {BUNDLE}; \
+                 see /usr/share/doc/taskd-node/guides/own-zookeeper.md"
+            )));
+        }
+        self.ca.clone()?;
+        if let Some(old) = replaces
+            && self.facts.require_servers()?.position(old).is_none()
+            && !self.is_old_known
+        {
+            return Err(Error::Usage(format!("the cluster has no machine named {old}; see taskd cert show")));
+        }
+        self.facts.servers.as_ref().map(|stored| substitute(stored, machine, replaces.as_ref())).transpose()
+    }
+
+    /// Returns the members if the replaced machine is off, and a new server at `own` could receive the data.
+    fn check_cluster(&self, own: Option<usize>) -> Result<Vec<Member>, Error> {
+        let members = self.members.clone()?;
+        if let Some(name) = &self.request.replaces {
+            let is_member = members.iter().any(|member| member.node == *name);
+            if is_member || self.is_old_server_running {
+                let running = if is_member { "node" } else { "ZooKeeper server" };
+                return Err(Error::Failed(format!(
+                    "the {running} on {name} is running. If that is the new machine, the replacement is \
+                     complete; otherwise, power it off"
+                )));
+            }
+        }
+        if let Some((survey, own)) = self.survey.as_ref().zip(own) {
+            admission::decide(survey, own, None)?;
+        }
+        Ok(members)
     }
 }
 
@@ -145,31 +204,6 @@ fn substitute(servers: &Servers, new: &Machine, replaces: Option<&NodeId>) -> Re
         )));
     }
     machines.try_into()
-}
-
-/// Fails if the node `name` or its server is running.
-async fn require_off(name: &NodeId, status: &ClusterStatus, servers: Option<&Servers>) -> Result<(), Error> {
-    let server = servers.into_iter().flat_map(Servers::machines).find(|machine| machine.name == *name);
-    let running = match server {
-        _ if status.members.iter().any(|member| member.node == *name) => "node",
-        Some(server) if survey::is_listening(&server.host).await => "ZooKeeper server",
-        _ => return Ok(()),
-    };
-    Err(Error::Failed(format!(
-        "the {running} on {name} is running. If that is the new machine, the replacement is complete; \
-         otherwise, power it off"
-    )))
-}
-
-/// Reschedules the attempts of a powered-off node, and removes it from the roster and the known nodes.
-async fn remove(config: &Config, name: &NodeId) -> Result<(), Error> {
-    let unless_gone =
-        |error: CallError| if error.kind() == Some(ApiErrorKind::NotFound) { Ok(()) } else { Err(error) };
-    node::call(config, async |client| {
-        client.release_node(name.clone()).await.map(drop).or_else(unless_gone)?;
-        client.forget_node(name.clone()).await.or_else(unless_gone)
-    })
-    .await
 }
 
 #[cfg(test)]

@@ -1,22 +1,24 @@
 //! `taskd cluster join`: adds this machine to a cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use node_config::Config;
-use tls::Tls;
-
+use super::action::Action;
 use super::admission::{self, Admission};
+use super::facts::{Facts, Observation};
 use super::host::{self, Host, Options, START_OVER};
 use super::join_file::JoinFile;
+use super::peers::Reports;
+use super::phase::Command;
+use super::plan::{Plan, Progress, Stage};
 use super::server::{self, Disk};
-use super::servers::{Machine, Servers};
-use super::settings::{self, Settings};
+use super::servers::Servers;
+use super::settings::Settings;
 use super::survey::{self, Survey};
-use super::{Outcome, bundle, node, peers};
+use super::{Outcome, bundle, node};
 use crate::Error;
-use crate::files::{self, Planned, Scratch};
-use crate::node_file::{ACCESS, BUNDLE};
+use crate::files::Scratch;
+use crate::node_file::ACCESS;
 
 /// The time for which a failed check of the cluster is repeated. It covers an election or a restart.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
@@ -26,156 +28,229 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
 /// # Errors
 /// A check or a step failed, or a wait timed out. The command can then be repeated.
 pub async fn join(path: &Path, options: Options) -> Result<Outcome, Error> {
-    let file = JoinFile::read(path)?;
-    let name = &file.machine.name;
-    let host = Host::lock(options).await?;
-    node::check(&host).await?;
-    let current = settings::current()?;
-    check(&file.machine, &current).await?;
-    let bundle = bundle::newest(name, files::read(Path::new(BUNDLE))?, &file.bundle)?;
-    let own = file.servers.as_ref().and_then(|servers| servers.position(name));
-    if let Some((servers, own)) = file.servers.as_ref().zip(own) {
-        server::check(&host, servers, own).await?;
-    }
-
-    // The settings of a machine that has joined may be newer than the file.
-    let has_joined = !current.coordination.embedded && (own.is_none() || server::disk()? == Disk::Used);
-    let settings =
-        if has_joined { Settings::read()? } else { configure(&host, &file, &bundle, &current).await? };
-    let config = settings.validate()?;
-
-    let mut next = Vec::new();
-    if let Some(own) = own {
-        host.step("Starting ZooKeeper, and waiting for its quorum");
-        host.start(server::NAME, !has_joined && server::is_stale()).await?;
-        next.extend(await_server(&host, own).await?);
-    }
-    if !has_joined {
-        host.step("Waiting for the cluster");
-        let tls = bundle::tls(Path::new(BUNDLE))?;
-        host.wait(async || peers::require_cluster(&file, &tls).await).await?;
-        // The node may have been started with its embedded keeper during the wait.
-        check(&file.machine, &current).await?;
-        settings.store()?;
-    } else if files::read_existing(Path::new(BUNDLE))? != bundle {
-        bundle::install(&bundle)?;
-    }
-
-    host.step("Starting the node");
-    host.start(node::NAME, node::is_stale()).await?;
-    node::await_member(&host, &config).await?;
-    next.push(format!("delete all copies of {}, because it contains secrets", path.display()));
-    Ok(Outcome { summary: format!("{name} is a member of the cluster"), files: Vec::new(), next })
+    Command::Join(Box::new(Request { file: JoinFile::read(path)?, path: path.to_owned() })).run(options).await
 }
 
-/// Checks that this is the invited machine, and that it has no cluster of its own.
-async fn check(machine: &Machine, current: &Config) -> Result<(), Error> {
-    machine.require_local().await?;
-    if node::has_keeper_data(current) {
-        let data = current.node.data_dir.display();
-        return Err(Error::Failed(format!(
-            "this machine has a single-node cluster, whose tasks would not be migrated. To give them up, run \
-             `sudo systemctl disable --now {} && sudo mv -T {data} {data}.old`, and repeat this command",
-            node::NAME
-        )));
-    }
-    if current.coordination.embedded {
-        return host::require_free_ports(&machine.host, &[proto::DEFAULT_PORT]);
-    }
-    if current.tls.cert.is_none() {
-        let hosts = current.coordination.servers();
-        return Err(Error::Failed(format!(
-            "this node already belongs to the cluster on {hosts}. {START_OVER}"
-        )));
-    }
-    Ok(())
+#[derive(Clone)]
+pub(super) struct Request {
+    pub(super) file: JoinFile,
+    pub(super) path: PathBuf,
 }
 
-/// Checks the cluster, and writes all files except the node's settings, which it returns.
-async fn configure(host: &Host, file: &JoinFile, bundle: &str, current: &Config) -> Result<Settings, Error> {
-    host.step("Checking the cluster");
-    let tls = bundle::tls(Scratch::beside(BUNDLE, bundle)?.path())?;
-    let server =
-        file.servers.as_ref().and_then(|servers| Some((servers, servers.position(&file.machine.name)?)));
-    let disk = server::disk()?;
-    let votes = host
-        .wait_up_to(CHECK_TIMEOUT, async || match server {
-            Some((servers, own)) if disk == Disk::Empty => admit(host, file, servers, own, &tls).await,
-            Some(_) => Ok(false),
-            None => peers::require_cluster(file, &tls).await.map(|()| false),
-        })
-        .await?;
+pub(super) struct Observed {
+    pub(super) request: Request,
+    pub(super) facts: Facts,
+    pub(super) now_ms: u64,
+    /// Whether the port of a node that has never run is free.
+    pub(super) node_port: Result<(), Error>,
+    pub(super) server_prerequisites: Result<(), Error>,
+    /// The servers. Observed until this machine's server has joined them.
+    pub(super) survey: Option<Survey>,
+    /// Whether the host that the quorum still lists under this server's ID runs a server.
+    pub(super) is_predecessor_running: bool,
+    /// The other nodes. Observed until one of them has reported the cluster.
+    pub(super) peers: Reports,
+}
 
-    host.step("Installing the certificate and the configuration");
-    bundle::install(bundle)?;
-    let mut settings = Settings::read()?;
-    if current.coordination.embedded {
-        if let Some(rules) = &file.access {
-            Planned::new(current.access.file.clone().unwrap_or(ACCESS.into()), rules.clone())?.write()?;
+/// The conclusions from the local checks.
+struct Role<'a> {
+    /// The bundle that the node should use.
+    bundle: String,
+    /// The server list and the index in it, if this machine runs a server.
+    server: Option<(&'a Servers, usize)>,
+    /// Whether an earlier command has stored the settings, which may now be newer than the file.
+    has_joined: bool,
+}
+
+impl Request {
+    pub(super) async fn observe(&self, host: &Host, progress: &Progress) -> Result<Observed, Error> {
+        let machine = &self.file.machine;
+        node::check(host).await?;
+        let facts = Facts::observe()?;
+        machine.require_local().await?;
+        let is_unused = facts.config.coordination.embedded && !facts.has_keeper_data;
+        let mut observed = Observed {
+            request: self.clone(),
+            facts,
+            now_ms: host.now_ms(),
+            node_port: match is_unused {
+                true => host::require_free_ports(&machine.host, &[proto::DEFAULT_PORT]),
+                false => Ok(()),
+            },
+            server_prerequisites: match self.file.server() {
+                Some(_) => server::check_prerequisites(host, &machine.host).await,
+                None => Ok(()),
+            },
+            survey: None,
+            is_predecessor_running: false,
+            peers: Reports::default(),
+        };
+        if !progress.is_pending(Stage::Cluster) {
+            return Ok(observed);
         }
-        file.archive.install()?;
-        settings.set_identity(&file.machine)?;
-        settings.set_shared(&file.settings)?;
-    }
-    if let Some(servers) = &file.servers {
-        settings.set_servers(servers)?;
-    }
-    let config = settings.validate()?;
-    file.servers.iter().try_for_each(Servers::store)?;
-    if let Some((servers, own)) = server {
-        server::configure(servers, own, &config).await?;
-    }
-    if votes {
-        server::initialize()?;
-    }
-    Ok(settings)
-}
-
-/// Checks that the empty server at `own` may start. Returns true if it may vote immediately.
-async fn admit(
-    host: &Host,
-    file: &JoinFile,
-    servers: &Servers,
-    own: usize,
-    tls: &Tls,
-) -> Result<bool, Error> {
-    let survey = Survey::take(servers, tls).await;
-    let mut founder = file.founder.as_ref().and_then(|name| servers.position(name));
-    if let Some(index) = founder
-        && !survey.has_quorum()
-        && !peers::is_new_cluster(file, &servers.machines()[index], tls, host.now_ms()).await?
-    {
-        founder = None;
-    }
-    match admission::decide(&survey, own, founder)? {
-        Admission::Synchronize { predecessor: Some(other) } if survey::is_listening(&other).await => {
-            Err(Error::Failed(format!(
-                "{other} is running as the server that this machine would replace: power it off, or create a new \
-                 join file with `taskd cluster invite`"
-            )))
+        let Role { bundle, server, has_joined } = observed.role(progress)?;
+        let tls = bundle::tls(Scratch::new("node.pem", &bundle)?.path())?;
+        if let Some((servers, own)) = server.filter(|_| progress.is_pending(Stage::Quorum)) {
+            let survey = Survey::take(servers, &tls).await;
+            if let Ok(Some(other)) = admission::compare_lists(&survey, own)
+                && observed.facts.server.disk == Disk::Empty
+            {
+                observed.is_predecessor_running = survey::is_listening(&other).await;
+            }
+            observed.survey = Some(survey);
         }
-        admission => Ok(admission == Admission::Vote),
+        if !has_joined {
+            observed.peers = Reports::collect(&self.file, &tls).await;
+        }
+        Ok(observed)
     }
 }
 
-/// Waits until the local server has the data. Returns the instruction for updating other machines, if needed.
-async fn await_server(host: &Host, own: usize) -> Result<Option<String>, Error> {
-    let servers = Servers::require()?;
-    if own >= servers.machines().len() {
-        return Err(Error::Usage(format!("the join file does not match this machine's servers, {servers}")));
+impl Observation for Observed {
+    fn plan(&self, progress: &Progress) -> Result<Plan, Error> {
+        let Self { request: Request { file, path }, facts, .. } = self;
+        let Role { bundle, server, has_joined } = self.role(progress)?;
+        let settings = if has_joined { facts.settings.clone() } else { self.new_settings()? };
+        let surveyed = self.survey.as_ref().zip(server.map(|(_, own)| own));
+        let may_vote = match surveyed {
+            Some((survey, own)) if facts.server.disk == Disk::Empty => self.admit(survey, own),
+            _ => Ok(false),
+        };
+        let cluster = self.peers.require_cluster(file);
+
+        let mut plan = Plan::default();
+        let mut changes_server = false;
+        if !has_joined {
+            let admitted = if server.is_some() { may_vote.clone().map(drop) } else { cluster.clone() };
+            plan.step(Stage::Check, "Checking the cluster").require(admitted, CHECK_TIMEOUT);
+            let step = plan.step(Stage::Configuration, "Installing the certificate and the configuration");
+            step.then([Action::InstallBundle(bundle.clone())]);
+            if facts.config.coordination.embedded {
+                let path = facts.config.access.file.clone().unwrap_or(ACCESS.into());
+                step.then(file.access.clone().map(|text| Action::Write { path, text }));
+                step.then(file.archive.install_action());
+            }
+            step.then([Action::CheckSettings(settings.clone())]);
+            step.then(file.servers.as_ref().and_then(|servers| facts.store_servers(servers)));
+            if let Some((servers, own)) = server {
+                let files = facts.server.configure(servers, own, &settings)?;
+                changes_server = files.changes;
+                step.then(files.actions);
+            }
+        }
+        if let Some((servers, own)) = server {
+            let votes = may_vote == Ok(true);
+            let restart = !has_joined && facts.server.service.is_outdated(changes_server || votes);
+            plan.step(Stage::ServerStart, "Starting ZooKeeper, and waiting for its quorum")
+                .require(may_vote, CHECK_TIMEOUT)
+                .then(votes.then_some(Action::GrantVote))
+                .then([
+                    Action::Start { unit: server::NAME, restart },
+                    Action::AwaitServer { servers: servers.clone(), own, needs_quorum: true },
+                ]);
+        }
+        // A founder reports its list only when it has a quorum.
+        if let Some((survey, own)) = surveyed.filter(|_| progress.has_completed(Stage::ServerStart)) {
+            let agreed = survey.require_serving(own).and_then(|()| admission::compare_lists(survey, own));
+            plan.step(Stage::Quorum, "")
+                .require(agreed, CHECK_TIMEOUT)
+                .then(update_instruction(survey, own).map(Action::Remind));
+        }
+        if has_joined {
+            let is_renewed = facts.bundle.as_ref() != Some(&bundle);
+            plan.step(Stage::Switch, "").then(is_renewed.then_some(Action::InstallBundle(bundle)));
+        } else {
+            plan.step(Stage::Cluster, "Waiting for the cluster").require(cluster, Duration::MAX);
+            plan.step(Stage::Switch, "").then(facts.store_settings(&settings));
+        }
+        plan.step(Stage::NodeStart, "Starting the node").then([
+            Action::Start { unit: node::NAME, restart: facts.is_node_outdated(&settings) },
+            Action::AwaitMember,
+            Action::Remind(format!("delete all copies of {}, because it contains secrets", path.display())),
+        ]);
+        plan.summary = format!("{} is a member of the cluster", file.machine.name);
+        Ok(plan)
     }
-    let tls = bundle::tls(Path::new(BUNDLE))?;
-    let survey = host
-        .wait(async || {
-            let survey = Survey::take(&servers, &tls).await;
-            survey.require_serving(own).map(|()| survey)
-        })
-        .await?;
-    // A founder reports its list only now that it has a quorum.
-    host.wait_up_to(CHECK_TIMEOUT, async || {
-        admission::compare_lists(&Survey::take(&servers, &tls).await, own)
-    })
-    .await?;
+}
+
+impl Observed {
+    /// Checks that this machine has no other cluster, and determines its part in this one.
+    fn role(&self, progress: &Progress) -> Result<Role<'_>, Error> {
+        let file = &self.request.file;
+        let facts = &self.facts;
+        let current = &facts.config;
+        if facts.has_keeper_data {
+            let data = current.node.data_dir.display();
+            return Err(Error::Failed(format!(
+                "this machine has a single-node cluster, whose tasks would not be migrated. To give them up, \
+                 run `sudo systemctl disable --now {} && sudo mv -T {data} {data}.old`, and repeat this command",
+                node::NAME
+            )));
+        }
+        self.node_port.clone()?;
+        if !current.coordination.embedded && current.tls.cert.is_none() {
+            let hosts = current.coordination.servers();
+            return Err(Error::Failed(format!(
+                "this node already belongs to the cluster on {hosts}. {START_OVER}"
+            )));
+        }
+        let bundle = bundle::newest(&file.machine.name, facts.bundle.clone(), &file.bundle)?;
+        let mut server = file.server();
+        let has_joined = !current.coordination.embedded
+            && (server.is_none() || facts.server.disk == Disk::Used)
+            && !progress.has_completed(Stage::Configuration);
+        if let Some((servers, own)) = &mut server {
+            server::check(facts, *own, &self.server_prerequisites)?;
+            if has_joined {
+                *servers = facts.require_servers()?;
+            }
+            if *own >= servers.machines().len() {
+                return Err(Error::Usage(format!(
+                    "the join file does not match this machine's servers, {servers}"
+                )));
+            }
+        }
+        Ok(Role { bundle, server, has_joined })
+    }
+
+    fn new_settings(&self) -> Result<Settings, Error> {
+        let file = &self.request.file;
+        let mut settings = self.facts.settings.clone();
+        if self.facts.config.coordination.embedded {
+            settings.set_identity(&file.machine)?;
+            settings.set_shared(&file.settings)?;
+        }
+        if let Some(servers) = &file.servers {
+            settings.set_servers(servers)?;
+        }
+        Ok(settings)
+    }
+
+    /// Checks that the empty server at `own` may start. Returns true if it may vote immediately.
+    fn admit(&self, survey: &Survey, own: usize) -> Result<bool, Error> {
+        let file = &self.request.file;
+        let mut founder = file.founder.as_ref().and_then(|name| survey.servers.position(name));
+        if let Some(index) = founder
+            && !survey.has_quorum()
+            && !self.peers.is_new_cluster(file, &survey.servers.machines()[index], self.now_ms)?
+        {
+            founder = None;
+        }
+        match admission::decide(survey, own, founder)? {
+            Admission::Synchronize { predecessor: Some(other) } if self.is_predecessor_running => {
+                Err(Error::Failed(format!(
+                    "{other} is running as the server that this machine would replace: power it off, or \
+                     create a new join file with `taskd cluster invite`"
+                )))
+            }
+            admission => Ok(admission == Admission::Vote),
+        }
+    }
+}
+
+/// Returns the instruction for updating the other machines, if their servers use another list.
+fn update_instruction(survey: &Survey, own: usize) -> Option<String> {
+    let servers = &survey.servers;
     let is_outdated =
         |index: &usize| survey.running_list(*index).is_some_and(|list| list != servers.members().hosts());
     // With the leader last, there is only one election, and all voters know each other by then.
@@ -183,10 +258,10 @@ async fn await_server(host: &Host, own: usize) -> Result<Option<String>, Error> 
         survey.others(own).filter(is_outdated).partition(|index| survey.is_leader(*index));
     let names: Vec<_> =
         followers.into_iter().chain(leader).map(|index| servers.machines()[index].name.to_string()).collect();
-    Ok((!names.is_empty()).then(|| {
+    (!names.is_empty()).then(|| {
         format!(
             "run on {}, and then on any nodes without a server: sudo taskd cluster update {servers}",
             names.join(", then on ")
         )
-    }))
+    })
 }

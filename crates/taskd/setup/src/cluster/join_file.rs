@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::archive::Files;
 use super::servers::{Machine, Servers};
+use super::settings::Settings;
 use crate::Error;
 use crate::files::{self, Owner};
 
@@ -38,6 +39,32 @@ pub(super) struct JoinFile {
 }
 
 impl JoinFile {
+    /// Returns the file that invites `machine`, without the bundle and the other files that it will contain.
+    pub(super) fn draft(
+        machine: &Machine,
+        servers: Option<&Servers>,
+        nodes: Vec<String>,
+        settings: &Settings,
+    ) -> Result<Self, Error> {
+        Ok(Self {
+            machine: machine.clone(),
+            servers: servers.cloned(),
+            founder: None,
+            migration_ms: None,
+            nodes,
+            settings: settings.shared()?,
+            access: None,
+            archive: Files::default(),
+            bundle: String::new(),
+        })
+    }
+
+    /// Returns the server list and the machine's index in it, if the machine runs a server.
+    pub(super) fn server(&self) -> Option<(&Servers, usize)> {
+        let servers = self.servers.as_ref()?;
+        Some((servers, servers.position(&self.machine.name)?))
+    }
+
     pub(super) fn read(path: &Path) -> Result<Self, Error> {
         Self::parse(&files::read_existing(path)?).map_err(|reason| {
             Error::Usage(format!(

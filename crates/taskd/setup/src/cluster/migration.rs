@@ -10,16 +10,19 @@
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use client::Client;
 use node_config::Config;
 use proto::operate::{Annotation, OperateOrder};
 
+use super::action::Action as Change;
+use super::facts::Facts;
 use super::host::{COMMAND_TIMEOUT, Host};
+use super::plan::{Plan, Stage};
 use super::settings::{self, Settings};
 use super::{archive, node};
-use crate::files::{self, Planned, cannot};
+use crate::files::{self, cannot};
 use crate::node_file::FILE;
 use crate::{Error, process};
 
@@ -50,6 +53,11 @@ const OLD_ENTRIES: [&str; 13] = [
 /// The reason of the migration's pause. The migration does not end a pause with another reason.
 const PAUSE_REASON: &str = "moving to ZooKeeper; if `taskd cluster init` was interrupted, repeat it";
 
+/// The snapshot of the old cluster, in the data directory.
+const SNAPSHOT: &str = "migration.snapshot";
+
+const ROLL_BACK: &str = "see \"Roll back\" in /usr/share/doc/taskd-node/guides/grow-a-cluster.md";
+
 /// The exit code of `taskd db` if there is no cluster.
 const NOT_FOUND: i32 = 4;
 
@@ -58,22 +66,139 @@ pub(super) fn has_begun() -> bool {
     Path::new(BLOCK).exists()
 }
 
-/// Fails if the old data cannot be moved aside.
-pub(super) fn check(config: &Config, target: &Config) -> Result<(), Error> {
-    let data = &config.node.data_dir;
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let resolved = fs::canonicalize(data).map_err(cannot("read", data))?;
-    for name in old_entries(data, retained_archive(config, target)).map_err(cannot("read", data))? {
-        let path = resolved.join(name);
-        if mounts.lines().filter_map(|line| line.split(' ').nth(4)).any(|mount| Path::new(mount) == path) {
+/// The state of the node's old data.
+#[derive(Default)]
+pub(super) struct State {
+    /// Whether [`OLD_DATA`] exists.
+    pub(super) is_restored: bool,
+    /// Whether [`OLD_DATA`] contains an archive.
+    pub(super) has_old_archive: bool,
+    /// The names and resolved paths of the [`OLD_ENTRIES`] that are mount points.
+    pub(super) mounts: Vec<(OsString, PathBuf)>,
+    /// The number of large values that tasks refer to, if the node was queried.
+    pub(super) live_values: Option<Result<u64, Error>>,
+}
+
+impl State {
+    pub(super) async fn observe(facts: &Facts, counts_values: bool) -> Result<Self, Error> {
+        let data = &facts.config.node.data_dir;
+        let old = data.join(OLD_DATA);
+        let mut state = Self {
+            is_restored: old.exists(),
+            has_old_archive: old.join("archive").exists(),
+            ..Self::default()
+        };
+        if !facts.has_keeper_data && !facts.is_node_blocked {
+            return Ok(state);
+        }
+        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let resolved = fs::canonicalize(data).map_err(cannot("read", data))?;
+        for name in old_entries(data, None).map_err(cannot("read", data))? {
+            let path = resolved.join(&name);
+            if mounts.lines().filter_map(|line| line.split(' ').nth(4)).any(|mount| Path::new(mount) == path)
+            {
+                state.mounts.push((name, path));
+            }
+        }
+        if counts_values && !facts.is_node_blocked {
+            state.live_values = Some(archive::count_live_values(&facts.config).await);
+        }
+        Ok(state)
+    }
+
+    /// Fails if the migration to the archive of `target` would fail later. Returns a note on a postponed check.
+    pub(super) fn check(
+        &self,
+        facts: &Facts,
+        target: &Config,
+        protects_values: bool,
+    ) -> Result<Option<Change>, Error> {
+        let data = &facts.config.node.data_dir;
+        let retained = retained_archive(&facts.config, target);
+        let is_moved =
+            |name: &OsString| !retained.is_some_and(|archive| archive.starts_with(data.join(name)));
+        if let Some((_, path)) = self.mounts.iter().find(|(name, _)| is_moved(name)) {
             return Err(Error::Failed(format!(
                 "{} is a mount point, which the migration cannot move aside: mount it elsewhere, and leave a \
                  symbolic link in its place",
                 path.display()
             )));
         }
+        // After a partial rollback, the ensemble may have newer data.
+        if self.is_restored && !facts.is_node_blocked {
+            let old = data.join(OLD_DATA);
+            return Err(Error::Failed(format!(
+                "{} remains from an earlier migration; {ROLL_BACK}",
+                old.display()
+            )));
+        }
+        match self.live_values.as_ref().filter(|_| protects_values) {
+            Some(Ok(count)) => archive::require_no_live_values(*count).map(|()| None),
+            Some(Err(error)) => {
+                Ok(Some(Change::Note(format!("large values will be checked before the move: {error}"))))
+            }
+            None => Ok(None),
+        }
     }
-    Ok(())
+
+    /// Plans to stop the node, move its data, and store the new `settings`. With `protects_values`, the migration
+    /// fails if tasks still need large values after the pause.
+    pub(super) fn plan(
+        &self,
+        plan: &mut Plan,
+        facts: &Facts,
+        settings: &Settings,
+        target: &Config,
+        protects_values: bool,
+    ) {
+        let mut stop = Vec::new();
+        if !facts.is_node_blocked {
+            plan.step(Stage::Pause, "Pausing the cluster, and waiting for running tasks")
+                .then([Action::RequireEmptyTarget(settings.clone()), Action::Pause].map(Change::Migrate));
+            stop.extend(protects_values.then_some(Change::Migrate(Action::RequireNoLiveValues)));
+            let text = format!(
+                "# `taskd cluster init` is moving this node's data. If it was interrupted, repeat it.\n\
+                 [Unit]\nAssertPathExists=!{BLOCK}\n"
+            );
+            stop.push(Change::Write { path: BLOCK.into(), text });
+        }
+        plan.step(Stage::NodeStop, "Stopping the node").then(stop).then([Change::Migrate(Action::Stop)]);
+        if !self.is_restored {
+            plan.step(Stage::Save, "Saving a snapshot").then([Change::Migrate(Action::Save)]);
+            plan.step(Stage::Restore, "Restoring the snapshot to ZooKeeper")
+                .then([Change::Migrate(Action::Restore(settings.clone()))]);
+        }
+        let retained = retained_archive(&facts.config, target).map(Path::to_owned);
+        plan.step(Stage::Switch, "Switching the node to ZooKeeper")
+            .then([Change::Migrate(Action::MoveData { retained })])
+            .then(facts.store_settings(settings))
+            .then([Change::Migrate(Action::Unblock), Change::ClearLocation]);
+    }
+
+    /// Plans to resume the cluster, if this command `migrates` the node or an earlier one did.
+    pub(super) fn plan_resumption(&self, plan: &mut Plan, migrates: bool, config: &Config) {
+        if !migrates && !self.is_restored {
+            return;
+        }
+        let old = config.node.data_dir.join(OLD_DATA);
+        let old = old.display();
+        let mut next = Vec::new();
+        if self.has_old_archive {
+            next.push(format!(
+                "the old archive and its large values remain in {old}/archive; to continue it, see \
+                 /usr/share/doc/taskd-node/guides/grow-a-cluster.md"
+            ));
+        }
+        if archive::is_configured(config) {
+            next.push(
+                "run taskd archive check, which lists the tasks whose large values are missing".to_owned(),
+            );
+        }
+        next.push(format!("delete {old} when you no longer need the old output and audit log"));
+        plan.step(Stage::Resume, "Resuming the cluster")
+            .then([Change::Migrate(Action::Resume)])
+            .then(next.into_iter().map(Change::Remind));
+    }
 }
 
 /// Returns the directory of an archive that must stay in its place.
@@ -82,81 +207,105 @@ fn retained_archive<'a>(current: &'a Config, target: &'a Config) -> Option<&'a P
     settings::archive_directory(target).filter(is_inside).or_else(|| settings::archive_directory(current))
 }
 
-/// Stops the node, which runs with `current`, moves its data, and stores the new `settings`. With
-/// `protects_values`, fails instead if tasks still need large values after the pause.
-pub(super) async fn migrate(
-    host: &Host,
-    current: &Config,
-    settings: &Settings,
-    protects_values: bool,
-) -> Result<(), Error> {
-    let target = settings.validate()?;
-    let data = &current.node.data_dir;
-    let old = data.join(OLD_DATA);
-    let staged = settings.stage()?;
-    if !has_begun() {
-        require_empty_target(host, staged.path(), &old).await?;
-        pause(host, current).await?;
-        if protects_values {
-            let count = archive::count_live_values(current).await;
-            if let Err(error) = count.and_then(archive::require_no_live_values) {
-                resume(current).await?;
-                return Err(error);
+/// An operation of a migration. The settings are those for the new ensemble.
+pub(super) enum Action {
+    RequireEmptyTarget(Settings),
+    Pause,
+    /// Resumes the cluster and fails if tasks need large values.
+    RequireNoLiveValues,
+    Stop,
+    Save,
+    Restore(Settings),
+    MoveData {
+        retained: Option<PathBuf>,
+    },
+    Unblock,
+    Resume,
+}
+
+impl Action {
+    pub(super) fn waits(&self) -> bool {
+        matches!(self, Self::Pause | Self::Resume)
+    }
+
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Self::RequireEmptyTarget(_) => "check that ZooKeeper contains no cluster".to_owned(),
+            Self::Pause => "pause the cluster, and wait for running tasks".to_owned(),
+            Self::RequireNoLiveValues => {
+                "check that no task needs a large value in the old archive".to_owned()
             }
+            Self::Stop => format!("stop {}", node::NAME),
+            Self::Save => "save a snapshot".to_owned(),
+            Self::Restore(_) => "restore the snapshot to ZooKeeper".to_owned(),
+            Self::MoveData { .. } => format!("move the old data to {OLD_DATA} in the data directory"),
+            Self::Unblock => format!("remove {BLOCK}"),
+            Self::Resume => "resume the cluster".to_owned(),
         }
-        let block = format!(
-            "# `taskd cluster init` is moving this node's data. If it was interrupted, repeat it.\n\
-             [Unit]\nAssertPathExists=!{BLOCK}\n"
-        );
-        Planned::new(BLOCK, block)?.write()?;
     }
 
-    host.step("Stopping the node");
-    host.systemctl(&["daemon-reload"]).await?;
-    // Unlike a stop, SIGINT also terminates any remaining tasks. The command fails if the node is not running.
-    let _ = host.systemctl(&["kill", "--kill-who=main", "--signal=SIGINT", node::NAME]).await;
-    host.systemctl(&["stop", node::NAME]).await?;
-
-    if !old.exists() {
-        host.step("Saving a snapshot");
-        let snapshot = data.join("migration.snapshot");
-        files::remove(&snapshot)?;
-        let mut save = host.taskd(&["snapshot", "save", "--config", FILE])?;
-        process::run(save.arg(&snapshot), COMMAND_TIMEOUT).await?;
-
-        host.step("Restoring the snapshot to ZooKeeper");
-        let mut restore = host.taskd(&["snapshot", "restore", "--force", "--stopped", "--config"])?;
-        process::run(restore.arg(staged.path()).arg(&snapshot), COMMAND_TIMEOUT).await?;
+    /// Applies the action to the node whose stored configuration is `current`.
+    pub(super) async fn apply(self, host: &Host, current: &Config) -> Result<(), Error> {
+        let data = &current.node.data_dir;
+        let snapshot = data.join(SNAPSHOT);
+        match self {
+            Self::RequireEmptyTarget(settings) => require_empty_target(host, settings.stage()?.path()).await,
+            Self::Pause => pause(host, current).await,
+            Self::RequireNoLiveValues => {
+                let result =
+                    archive::count_live_values(current).await.and_then(archive::require_no_live_values);
+                if result.is_err() {
+                    resume(current).await?;
+                }
+                result
+            }
+            Self::Stop => {
+                host.systemctl(&["daemon-reload"]).await?;
+                // Unlike a stop, SIGINT also terminates any remaining tasks. The command fails if the node is
+                // not running.
+                let _ = host.systemctl(&["kill", "--kill-who=main", "--signal=SIGINT", node::NAME]).await;
+                host.systemctl(&["stop", node::NAME]).await
+            }
+            Self::Save => {
+                files::remove(&snapshot)?;
+                let mut save = host.taskd(&["snapshot", "save", "--config", FILE])?;
+                process::run(save.arg(&snapshot), COMMAND_TIMEOUT).await
+            }
+            Self::Restore(settings) => {
+                let staged = settings.stage()?;
+                let mut restore = host.taskd(&["snapshot", "restore", "--force", "--stopped", "--config"])?;
+                process::run(restore.arg(staged.path()).arg(&snapshot), COMMAND_TIMEOUT).await
+            }
+            Self::MoveData { retained } => {
+                move_contents(data, retained.as_deref()).map_err(cannot("move the contents of", data))?;
+                if !current.coordination.embedded {
+                    return Ok(());
+                }
+                let copy = data.join(OLD_DATA).join("taskd.toml");
+                files::write_secret(&copy, &files::read_existing(Path::new(FILE))?, None)
+            }
+            Self::Unblock => {
+                files::remove(Path::new(BLOCK))?;
+                host.systemctl(&["daemon-reload"]).await
+            }
+            Self::Resume => host.wait(async || resume(current).await).await,
+        }
     }
-
-    host.step("Switching the node to ZooKeeper");
-    move_contents(data, retained_archive(current, &target)).map_err(cannot("move the contents of", data))?;
-    if current.coordination.embedded {
-        files::write_secret(&old.join("taskd.toml"), &files::read_existing(Path::new(FILE))?, None)?;
-    }
-    settings.store()?;
-    files::remove(Path::new(BLOCK))?;
-    host.systemctl(&["daemon-reload"]).await
 }
 
 /// Fails if an earlier migration was undone only in part, because the ensemble may then have newer data.
-async fn require_empty_target(host: &Host, settings: &Path, old: &Path) -> Result<(), Error> {
-    let hint = "see \"Roll back\" in /usr/share/doc/taskd-node/guides/grow-a-cluster.md";
-    if old.exists() {
-        return Err(Error::Failed(format!("{} remains from an earlier migration; {hint}", old.display())));
-    }
+async fn require_empty_target(host: &Host, settings: &Path) -> Result<(), Error> {
     let mut stats = host.taskd(&["db", "stats", "--config"])?;
     let output = process::output(stats.arg(settings), COMMAND_TIMEOUT).await?;
     if output.status.code() == Some(NOT_FOUND) {
         return Ok(());
     }
     process::check(&stats, &output)?;
-    Err(Error::Failed(format!("ZooKeeper already contains a cluster, so nothing was migrated; {hint}")))
+    Err(Error::Failed(format!("ZooKeeper already contains a cluster, so nothing was migrated; {ROLL_BACK}")))
 }
 
 /// Pauses the cluster, and waits until no attempt is running. Resumes it if that takes too long.
 async fn pause(host: &Host, config: &Config) -> Result<(), Error> {
-    host.step("Pausing the cluster, and waiting for running tasks");
     // A stopped node may have left tasks running.
     host.systemctl(&["start", node::NAME]).await?;
     let count_running = async |client: &Client| {
@@ -193,29 +342,6 @@ async fn resume(config: &Config) -> Result<(), Error> {
         Ok(())
     })
     .await
-}
-
-/// Resumes the cluster if this node was migrated. Returns the operator's remaining steps.
-pub(super) async fn finish(host: &Host, config: &Config) -> Result<Vec<String>, Error> {
-    let old = config.node.data_dir.join(OLD_DATA);
-    if !old.exists() {
-        return Ok(Vec::new());
-    }
-    host.step("Resuming the cluster");
-    host.wait(async || resume(config).await).await?;
-    let mut next = Vec::new();
-    if old.join("archive").exists() {
-        next.push(format!(
-            "the old archive and its large values remain in {}/archive; to continue it, see \
-             /usr/share/doc/taskd-node/guides/grow-a-cluster.md",
-            old.display()
-        ));
-    }
-    if archive::is_configured(config) {
-        next.push("run taskd archive check, which lists the tasks whose large values are missing".to_owned());
-    }
-    next.push(format!("delete {} when you no longer need the old output and audit log", old.display()));
-    Ok(next)
 }
 
 /// Lists the [`OLD_ENTRIES`] of `data`, except for the one that contains the configured archive `retained`.

@@ -1,16 +1,23 @@
 //! The local node, from the package `taskd-node`.
 
+use std::time::Duration;
+
 use client::net::DEFAULT_SOCKET;
 use client::{Addresses, CallError, Client};
 use node_config::Config;
+use proto::NodeId;
+use proto::api::ApiErrorKind;
 use proto::operate::NodeState;
 
-use super::host::{self, Host};
+use super::host::{Host, Service};
 use crate::Error;
 use crate::node_file::FILE;
 
 /// The name of the package and its unit.
 pub(super) const NAME: &str = "taskd-node";
+
+/// The time within which the cluster notices that a machine was powered off, and has a leader again.
+pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Checks that the package's unit is the only one that starts the node.
 pub(super) async fn check(host: &Host) -> Result<(), Error> {
@@ -26,14 +33,8 @@ pub(super) async fn check(host: &Host) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns true if the node has run as a single-node cluster.
-pub(super) fn has_keeper_data(config: &Config) -> bool {
-    config.coordination.embedded && config.node.data_dir.join("keeper").exists()
-}
-
-/// Returns true if the node is running with an outdated configuration.
-pub(super) fn is_stale() -> bool {
-    host::is_stale(NAME, &[FILE])
+pub(super) fn service() -> Service {
+    Service::observe(NAME, [FILE])
 }
 
 /// Sends requests to the node that runs with `config`.
@@ -73,4 +74,15 @@ pub(super) async fn await_member(host: &Host, config: &Config) -> Result<(), Err
     };
     let with_hint = |error| Error::Failed(format!("{error}; see journalctl -u {NAME}"));
     host.wait(async || attempt().await.map_err(with_hint)).await
+}
+
+/// Reschedules the attempts of the powered-off node `name`, and removes it from the roster and the known nodes.
+pub(super) async fn remove(host: &Host, config: &Config, name: &NodeId) -> Result<(), Error> {
+    let unless_gone =
+        |error: CallError| if error.kind() == Some(ApiErrorKind::NotFound) { Ok(()) } else { Err(error) };
+    let requests = async |client: &Client| {
+        client.release_node(name.clone()).await.map(drop).or_else(unless_gone)?;
+        client.forget_node(name.clone()).await.or_else(unless_gone)
+    };
+    host.wait_up_to(FAILOVER_TIMEOUT, async || call(config, &requests).await).await
 }

@@ -19,8 +19,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const MIGRATION_WINDOW_MS: u64 = 3_600_000;
 
 /// The state of another node.
-#[derive(Debug)]
-enum State {
+#[derive(Clone, Debug)]
+pub(super) enum State {
     /// The node is not running, or still uses its embedded keeper.
     Absent(String),
     /// The node has never been a member of the cluster.
@@ -30,66 +30,69 @@ enum State {
     Member,
 }
 
-/// Fails unless another node reports that the cluster exists.
-pub(super) async fn require_cluster(file: &JoinFile, tls: &Tls) -> Result<(), Error> {
-    let mut reasons = Vec::new();
-    for (address, state) in query_all(file, tls).await {
-        reasons.push(match state {
-            Ok(State::Member) => return Ok(()),
-            Ok(State::New | State::Disconnected) => format!("{address} is not connected to ZooKeeper"),
-            Ok(State::Absent(reason)) => reason,
-            Err(error) => error.to_string(),
-        });
+/// The state of each node in a join file, by its address.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    pub(super) states: Vec<(String, Result<State, Error>)>,
+}
+
+impl Reports {
+    pub(super) async fn collect(file: &JoinFile, tls: &Tls) -> Self {
+        let network = Encrypted::new(Tcp::shared(), tls.clone(), Dialing::Required);
+        let peers = Peers::new(Arc::new(network), Identity::node(file.machine.name.clone()), CONNECT_TIMEOUT);
+        let hosts = node_file::hosts(&file.settings).unwrap_or_default();
+        let states = join_all(file.nodes.iter().map(|address| query(&peers, address, &hosts))).await;
+        peers.close().await;
+        Self { states: file.nodes.iter().cloned().zip(states).collect() }
     }
-    let subject = match &file.founder {
-        Some(name) => format!("`taskd cluster init` on {name} has not started the cluster yet"),
-        None => "no node of the cluster is available".to_owned(),
-    };
-    Err(Error::Failed(format!("{subject}: {}", reasons.join("; "))))
-}
 
-/// Returns true if the cluster is still being created, and false if a node has been a member.
-///
-/// # Errors
-/// There is no evidence of either.
-pub(super) async fn is_new_cluster(
-    file: &JoinFile,
-    founder: &Machine,
-    tls: &Tls,
-    now_ms: u64,
-) -> Result<bool, Error> {
-    let is_migrating = file.migration_ms.is_some_and(|ms| now_ms.abs_diff(ms) < MIGRATION_WINDOW_MS);
-    judge(query_all(file, tls).await, founder, is_migrating)
-}
-
-fn judge(
-    states: Vec<(&String, Result<State, Error>)>,
-    founder: &Machine,
-    is_migrating: bool,
-) -> Result<bool, Error> {
-    let mut result = Ok(false);
-    for (address, state) in states {
-        result = match state {
-            Ok(State::Member | State::Disconnected) => return Ok(false),
-            _ if *address != founder.node_address() => continue,
-            Ok(State::Absent(reason)) if !is_migrating => Err(Error::Failed(format!(
-                "cannot confirm that the cluster is new ({reason}). If it is, repeat `taskd cluster init` on {}, \
-                 and copy the new join file. Otherwise, start the other machines",
-                founder.name
-            ))),
-            state => state.map(|_| true),
+    /// Fails unless another node reports that the cluster exists.
+    pub(super) fn require_cluster(&self, file: &JoinFile) -> Result<(), Error> {
+        let mut reasons = Vec::new();
+        for (address, state) in &self.states {
+            reasons.push(match state {
+                Ok(State::Member) => return Ok(()),
+                Ok(State::New | State::Disconnected) => format!("{address} is not connected to ZooKeeper"),
+                Ok(State::Absent(reason)) => reason.clone(),
+                Err(error) => error.to_string(),
+            });
+        }
+        let subject = match &file.founder {
+            Some(name) => format!("`taskd cluster init` on {name} has not started the cluster yet"),
+            None => "no node of the cluster is available".to_owned(),
         };
+        Err(Error::Failed(format!("{subject}: {}", reasons.join("; "))))
     }
-    result
-}
 
-async fn query_all<'a>(file: &'a JoinFile, tls: &Tls) -> Vec<(&'a String, Result<State, Error>)> {
-    let network = Encrypted::new(Tcp::shared(), tls.clone(), Dialing::Required);
-    let peers = Peers::new(Arc::new(network), Identity::node(file.machine.name.clone()), CONNECT_TIMEOUT);
-    let hosts = node_file::hosts(&file.settings).unwrap_or_default();
-    let states = join_all(file.nodes.iter().map(|address| query(&peers, address, &hosts))).await;
-    peers.close().await;
-    file.nodes.iter().zip(states).collect()
+    /// Returns true if the cluster is still being created, and false if a node has been a member.
+    ///
+    /// # Errors
+    /// There is no evidence of either.
+    pub(super) fn is_new_cluster(
+        &self,
+        file: &JoinFile,
+        founder: &Machine,
+        now_ms: u64,
+    ) -> Result<bool, Error> {
+        self.judge(founder, file.migration_ms.is_some_and(|ms| now_ms.abs_diff(ms) < MIGRATION_WINDOW_MS))
+    }
+
+    fn judge(&self, founder: &Machine, is_migrating: bool) -> Result<bool, Error> {
+        let mut result = Ok(false);
+        for (address, state) in &self.states {
+            result = match state {
+                Ok(State::Member | State::Disconnected) => return Ok(false),
+                _ if *address != founder.node_address() => continue,
+                Ok(State::Absent(reason)) if !is_migrating => Err(Error::Failed(format!(
+                    "cannot confirm that the cluster is new ({reason}). If it is, repeat `taskd cluster init` \
+                     on {}, and copy the new join file. Otherwise, start the other machines",
+                    founder.name
+                ))),
+                state => state.clone().map(|_| true),
+            };
+        }
+        result
+    }
 }
 
 async fn query(peers: &Peers, address: &str, hosts: &str) -> Result<State, Error> {
@@ -137,8 +140,8 @@ mod tests {
             (Ok(State::New), Ok(State::Member), false, Some(false)),
         ] {
             let row = format!("{founder:?} {other:?} {is_migrating}");
-            let states = vec![(&first, founder), (&second, other)];
-            assert_eq!(judge(states, &"a=x".parse().unwrap(), is_migrating).ok(), expected, "{row}");
+            let reports = Reports { states: vec![(first.clone(), founder), (second.clone(), other)] };
+            assert_eq!(reports.judge(&"a=x".parse().unwrap(), is_migrating).ok(), expected, "{row}");
         }
     }
 }

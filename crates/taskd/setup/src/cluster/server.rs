@@ -8,14 +8,16 @@ use std::time::Duration;
 use atomic_file::if_exists;
 use certificates::{Bundle, ZooKeeperStores, read_credentials};
 use ensemble::{Environment, Paths, Plan, Ports, ZooCfg};
-use node_config::Config;
 use tokio::time::sleep;
 
-use super::host::{self, Host, START_OVER};
+use super::action::Action;
+use super::facts::Facts;
+use super::host::{self, Host, START_OVER, Service};
 use super::servers::Servers;
+use super::settings::Settings;
 use crate::Error;
 use crate::files::{self, Owner, Planned, cannot};
-use crate::node_file::BUNDLE;
+use crate::node_file::{self, BUNDLE};
 
 /// The name of the package, its unit and its user.
 pub(super) const NAME: &str = "taskd-zookeeper";
@@ -37,9 +39,10 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 const REFRESH_ATTEMPTS: usize = 50;
 
 /// The contents of the server's disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Disk {
     /// The server has no database, and does not vote.
+    #[default]
     Empty,
     /// The server votes with an empty database, and has never been part of a quorum.
     Initialized,
@@ -47,7 +50,7 @@ pub(super) enum Disk {
     Used,
 }
 
-pub(super) fn disk() -> Result<Disk, Error> {
+fn disk() -> Result<Disk, Error> {
     let directory = Path::new(DATA).join("version-2");
     let entries = if_exists(fs::read_dir(&directory)).map_err(cannot("read", &directory))?;
     let mut names = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
@@ -61,46 +64,92 @@ pub(super) fn disk() -> Result<Disk, Error> {
     })
 }
 
-/// Checks that this machine can run the server at `index`.
-pub(super) async fn check(host: &Host, servers: &Servers, index: usize) -> Result<(), Error> {
-    host.require_package(NAME).await?;
-    if disk()? == Disk::Used {
-        let id = files::read(Path::new(MYID))?.and_then(|text| ensemble::parse_id(&text).ok());
-        if !super::is_configured() || !Path::new(BUNDLE).exists() || id.map(usize::from) != Some(index + 1) {
-            return Err(Error::Failed(format!("{DATA} contains the data of another server. {START_OVER}")));
-        }
-    }
-    if !Path::new(ZOO_CFG).exists() {
-        let address = &servers.machines()[index].host;
-        host::require_free_ports(address, &[PORTS.client, PORTS.quorum, PORTS.election])?;
-    }
-    Ok(())
+/// The state of the server, with the contents of its files.
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) disk: Disk,
+    pub(super) service: Service,
+    pub(super) myid: Option<String>,
+    pub(super) environment: Option<String>,
+    pub(super) zoo_cfg: Option<String>,
 }
 
-/// Writes the files of the server at `index`, sized for the node's `config`. Preserves the operator's additions.
-pub(super) async fn configure(servers: &Servers, index: usize, config: &Config) -> Result<(), Error> {
-    let plan = Plan {
-        members: servers.members().clone(),
-        id: u8::try_from(index + 1).map_err(Error::of)?,
-        ports: PORTS,
-        paths: Paths { conf: CONF.into(), data: DATA.into(), ..Paths::default() },
-        log_bytes_budget: config.tasks.log_bytes_budget,
-        tick: config.coordination.tick,
-    };
-    let heap_mib = Plan::heap_mib(plan.log_bytes_budget);
-    let environment = match files::read(Path::new(ENVIRONMENT))? {
-        Some(text) if Environment::parse(&text).heap_bytes() >= Some(heap_mib << 20) => text,
-        Some(text) => Environment::with_heap(&text, heap_mib),
-        None => format!("JAVA_OPTS=\"-Xmx{heap_mib}m\"\n"),
-    };
-    Planned::new(ENVIRONMENT, environment)?.write()?;
-    // The server must be able to read the directory, whatever the operator's umask.
+/// The actions that configure the server.
+pub(super) struct Configuration {
+    pub(super) actions: Vec<Action>,
+    /// Whether the actions change a file that the server reads only at its start.
+    pub(super) changes: bool,
+}
+
+impl State {
+    pub(super) fn observe() -> Result<Self, Error> {
+        Ok(Self {
+            disk: disk()?,
+            service: Service::observe(NAME, [ZOO_CFG, ENVIRONMENT, INITIALIZE, JARS]),
+            myid: files::read(Path::new(MYID))?,
+            environment: files::read(Path::new(ENVIRONMENT))?,
+            zoo_cfg: files::read(Path::new(ZOO_CFG))?,
+        })
+    }
+
+    /// Plans the files of the server at `index`, sized for the node's `settings`. Preserves the operator's
+    /// additions.
+    pub(super) fn configure(
+        &self,
+        servers: &Servers,
+        index: usize,
+        settings: &Settings,
+    ) -> Result<Configuration, Error> {
+        let needs = node_file::needs(Some(&settings.text()));
+        let plan = Plan {
+            members: servers.members().clone(),
+            id: u8::try_from(index + 1).map_err(Error::of)?,
+            ports: PORTS,
+            paths: Paths { conf: CONF.into(), data: DATA.into(), ..Paths::default() },
+            log_bytes_budget: needs.log_bytes_budget,
+            tick: needs.tick,
+        };
+        let heap_mib = Plan::heap_mib(plan.log_bytes_budget);
+        let environment = match &self.environment {
+            Some(text) if Environment::parse(text).heap_bytes() >= Some(heap_mib << 20) => text.clone(),
+            Some(text) => Environment::with_heap(text, heap_mib),
+            None => format!("JAVA_OPTS=\"-Xmx{heap_mib}m\"\n"),
+        };
+        let zoo_cfg = plan.secure_zoo_cfg(self.zoo_cfg.as_deref().map(ZooCfg::parse).as_ref()).to_string();
+        let environment = Action::write(ENVIRONMENT, self.environment.as_deref(), environment);
+        let zoo_cfg = Action::write(ZOO_CFG, self.zoo_cfg.as_deref(), zoo_cfg);
+        let changes = environment.is_some() || zoo_cfg.is_some();
+        let myid = Action::write(MYID, self.myid.as_deref(), plan.myid());
+        // The unit cannot start without `zoo.cfg`, so that file is last.
+        let actions = [environment, myid, Some(Action::RefreshStores), zoo_cfg];
+        Ok(Configuration { actions: actions.into_iter().flatten().collect(), changes })
+    }
+}
+
+/// Checks that the package is installed, and that a new server can use its ports at `address`.
+pub(super) async fn check_prerequisites(host: &Host, address: &str) -> Result<(), Error> {
+    host.require_package(NAME).await?;
+    if Path::new(ZOO_CFG).exists() {
+        return Ok(());
+    }
+    host::require_free_ports(address, &[PORTS.client, PORTS.quorum, PORTS.election])
+}
+
+/// Checks that this machine can run the server at `index`.
+pub(super) fn check(facts: &Facts, index: usize, prerequisites: &Result<(), Error>) -> Result<(), Error> {
+    let id = facts.server.myid.as_deref().and_then(|text| ensemble::parse_id(text).ok());
+    let is_own = facts.servers.is_some() && facts.bundle.is_some() && id.map(usize::from) == Some(index + 1);
+    if facts.server.disk == Disk::Used && !is_own {
+        return Err(Error::Failed(format!("{DATA} contains the data of another server. {START_OVER}")));
+    }
+    prerequisites.clone()
+}
+
+/// Writes the key stores, and lets the server read their directory, whatever the operator's umask.
+pub(super) async fn install_stores() -> Result<(), Error> {
     fs::set_permissions(CONF, fs::Permissions::from_mode(0o755))
         .map_err(cannot("change", Path::new(CONF)))?;
-    Planned::new(MYID, plan.myid())?.write()?;
-    refresh_certificates().await?;
-    let present = files::read(Path::new(ZOO_CFG))?.map(|text| ZooCfg::parse(&text));
-    Planned::new(ZOO_CFG, plan.secure_zoo_cfg(present.as_ref()).to_string())?.write()
+    refresh_certificates().await
 }
 
 /// Permits the server to vote although its disk is empty. Only the creation of a cluster may do that.
@@ -110,11 +159,6 @@ pub(super) fn initialize() -> Result<(), Error> {
         files::remove(&Path::new(DATA).join("version-2").join(name))?;
     }
     Planned::new(INITIALIZE, String::new())?.write()
-}
-
-/// Returns true if the server is running with outdated settings or code.
-pub(super) fn is_stale() -> bool {
-    host::is_stale(NAME, &[ZOO_CFG, ENVIRONMENT, INITIALIZE, JARS])
 }
 
 /// Rewrites the server's key stores from the node's bundle. ZooKeeper reloads them without a restart.

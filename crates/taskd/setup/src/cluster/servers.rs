@@ -8,9 +8,9 @@ use ensemble::Members;
 use proto::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::action::Action;
 use super::server::PORTS;
-use crate::files::{self, Planned};
-use crate::{Error, machine};
+use crate::{Error, files, machine};
 
 /// The server list of this machine's cluster.
 pub(super) const FILE: &str = "/etc/taskd/servers";
@@ -98,16 +98,21 @@ impl Servers {
 
     /// Reads this machine's list, which must exist.
     pub(super) fn require() -> Result<Self, Error> {
-        Self::read()?.ok_or_else(|| {
-            Error::Failed(format!(
-                "{FILE} does not exist, so this machine uses no ensemble that `taskd cluster init` created. For \
-                 other ensembles, see /usr/share/doc/taskd-node/guides/own-zookeeper.md"
-            ))
-        })
+        Self::read()?.ok_or_else(Self::missing)
     }
 
-    pub(super) fn store(&self) -> Result<(), Error> {
-        Planned::new(FILE, self.machines.iter().map(|machine| format!("{machine}\n")).collect())?.write()
+    /// Returns the error for a machine that has no list.
+    pub(super) fn missing() -> Error {
+        Error::Failed(format!(
+            "{FILE} does not exist, so this machine uses no ensemble that `taskd cluster init` created. For \
+             other ensembles, see /usr/share/doc/taskd-node/guides/own-zookeeper.md"
+        ))
+    }
+
+    /// Returns the action that makes this the machine's list.
+    pub(super) fn store(&self) -> Action {
+        let text = self.machines.iter().map(|machine| format!("{machine}\n")).collect();
+        Action::Write { path: FILE.into(), text }
     }
 
     pub(super) fn machines(&self) -> &[Machine] {

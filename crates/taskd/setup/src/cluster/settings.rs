@@ -8,14 +8,14 @@ use toml_edit::{DocumentMut, Item, Table, value};
 
 use super::servers::{Machine, Servers};
 use crate::Error;
-use crate::files::{self, Planned, Scratch};
+use crate::files::{self, Scratch};
 use crate::node_file::{self, ACCESS, BUNDLE, FILE};
 
 /// The sections that should be the same on every node, and that a join file therefore contains.
 const SHARED: [&str; 5] = ["coordination", "election", "tasks", "archive", "stop"];
 
 /// The contents of a node's configuration file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Settings(DocumentMut);
 
 impl Settings {
@@ -23,7 +23,7 @@ impl Settings {
         Self::parse(&files::read_existing(Path::new(FILE))?)
     }
 
-    fn parse(text: &str) -> Result<Self, Error> {
+    pub(super) fn parse(text: &str) -> Result<Self, Error> {
         text.parse().map(Self).map_err(Error::of)
     }
 
@@ -114,7 +114,7 @@ impl Settings {
 
     /// Writes the settings to a temporary file.
     pub(super) fn stage(&self) -> Result<Scratch, Error> {
-        Scratch::beside(FILE, &self.0.to_string())
+        Scratch::new("taskd.toml", &self.text())
     }
 
     /// Checks that a node can start with these settings.
@@ -123,8 +123,8 @@ impl Settings {
             .map_err(|error| Error::Failed(format!("the node's new configuration would be invalid: {error}")))
     }
 
-    pub(super) fn store(&self) -> Result<(), Error> {
-        Planned::new(FILE, self.0.to_string())?.write()
+    pub(super) fn text(&self) -> String {
+        self.0.to_string()
     }
 
     fn get(&self, section: &str, key: &str) -> Option<&Item> {

@@ -13,15 +13,16 @@ use crate::Error;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
-pub(super) struct Survey<'a> {
-    pub(super) servers: &'a Servers,
+pub(super) struct Survey {
+    pub(super) servers: Servers,
     /// The response of each server, in the same order.
     pub(super) responses: Vec<MemberResponse>,
 }
 
-impl<'a> Survey<'a> {
-    pub(super) async fn take(servers: &'a Servers, tls: &Tls) -> Self {
-        Self { servers, responses: ensemble::look_tls(servers.members(), PORTS, tls, QUERY_TIMEOUT).await }
+impl Survey {
+    pub(super) async fn take(servers: &Servers, tls: &Tls) -> Self {
+        let responses = ensemble::look_tls(servers.members(), PORTS, tls, QUERY_TIMEOUT).await;
+        Self { servers: servers.clone(), responses }
     }
 
     /// Returns the indices of all servers except `own`.

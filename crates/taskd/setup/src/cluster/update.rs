@@ -1,12 +1,16 @@
 //! `taskd cluster update`: applies a changed server list, log budget or ZooKeeper package on this machine.
 
 use std::path::Path;
+use std::time::Duration;
 
-use super::host::{Host, Options};
-use super::servers::{Machine, Servers};
-use super::settings::{self, Settings};
+use super::action::Action;
+use super::facts::{Facts, Observation};
+use super::host::Options;
+use super::phase::Command;
+use super::plan::{Plan, Progress, Stage};
+use super::servers::{self, Machine, Servers};
 use super::survey::Survey;
-use super::{Outcome, bundle, migration, node, server};
+use super::{Outcome, bundle, node, server};
 use crate::Error;
 use crate::node_file::BUNDLE;
 
@@ -16,76 +20,114 @@ use crate::node_file::BUNDLE;
 /// # Errors
 /// A check or a step failed, or a wait timed out. The command can then be repeated.
 pub async fn update(machines: Vec<Machine>, options: Options) -> Result<Outcome, Error> {
-    let given = (!machines.is_empty()).then(|| Servers::try_from(machines)).transpose()?;
-    let host = Host::lock(options).await?;
-    let stored = Servers::require()?;
-    let servers = given.unwrap_or_else(|| stored.clone());
-    let current = settings::current()?;
-    if current.coordination.embedded || migration::has_begun() {
-        let message = "this machine has not finished joining: repeat `taskd cluster init` or `join`";
-        return Err(Error::Failed(message.to_owned()));
+    let servers = (!machines.is_empty()).then(|| Servers::try_from(machines)).transpose()?;
+    Command::Update(Request { servers }).run(options).await
+}
+
+pub(super) struct Request {
+    /// The new list. `None` retains the stored one.
+    servers: Option<Servers>,
+}
+
+pub(super) struct Observed {
+    pub(super) facts: Facts,
+    /// The servers of the new list.
+    pub(super) survey: Survey,
+    /// Whether this machine has its new address, if that changes.
+    pub(super) address: Result<(), Error>,
+}
+
+impl Request {
+    pub(super) async fn observe(&self) -> Result<Observed, Error> {
+        let stored = Servers::require()?;
+        let servers = self.servers.as_ref().unwrap_or(&stored);
+        let facts = Facts::observe()?;
+        let Change { own, moved } = check(&facts, servers)?;
+        let address = match moved.filter(|_| moved == own) {
+            Some(index) => servers.machines()[index].require_local().await,
+            None => Ok(()),
+        };
+        let survey = Survey::take(servers, &bundle::tls(Path::new(BUNDLE))?).await;
+        Ok(Observed { facts, survey, address })
     }
-    let name = &current.node.id;
-    let moved = moved(&stored, &servers)?;
-    let own = stored.position(name);
-    if servers.position(name) != own {
-        return Err(Error::Usage(format!("{name} must keep its position in the current list: {stored}")));
-    }
-    let tls = bundle::tls(Path::new(BUNDLE))?;
-    let mut settings = Settings::read()?;
-    settings.set_servers(&servers)?;
-    match moved {
-        Some(index) if Some(index) == own => {
-            let me = &servers.machines()[index];
-            me.require_local().await?;
-            settings.set_address(me)?;
-        }
-        Some(index) => {
-            let survey = Survey::take(&servers, &tls).await;
-            if survey.responses[index].srvr.is_err() {
+}
+
+impl Observation for Observed {
+    fn plan(&self, _: &Progress) -> Result<Plan, Error> {
+        let Self { facts, survey, .. } = self;
+        let servers = &survey.servers;
+        let Change { own, moved } = check(facts, servers)?;
+        let mut settings = facts.settings.clone();
+        settings.set_servers(servers)?;
+        match moved {
+            Some(index) if moved == own => {
+                self.address.clone()?;
+                settings.set_address(&servers.machines()[index])?;
+            }
+            Some(index) if survey.responses[index].srvr.is_err() => {
                 let state = survey.describe(index);
                 return Err(Error::Failed(format!(
                     "{state}: check the address, and let that machine join first"
                 )));
             }
+            _ => {}
         }
-        None => {}
-    }
-    let config = settings.validate()?;
 
-    host.step("Writing the configuration");
-    settings.store()?;
-    servers.store()?;
-    if let Some(own) = own {
-        server::configure(&servers, own, &config).await?;
-        let restart = server::is_stale();
-        if restart {
-            host.step("Restarting ZooKeeper when the other servers form a quorum");
-            host.wait(async || may_restart(&Survey::take(&servers, &tls).await, own)).await?;
+        let mut plan = Plan::default();
+        let step = plan.step(Stage::Configuration, "Writing the configuration");
+        step.then(facts.store_settings(&settings)).then(facts.store_servers(servers));
+        if let Some(own) = own {
+            let files = facts.server.configure(servers, own, &settings)?;
+            step.then(files.actions);
+            let restart = facts.server.service.is_outdated(files.changes);
+            let title =
+                if restart { "Restarting ZooKeeper when the other servers form a quorum" } else { "" };
+            let is_needed = restart && survey.has_quorum();
+            plan.step(Stage::ServerStart, title)
+                .require(if is_needed { survey.require_quorum_without(own) } else { Ok(()) }, Duration::MAX)
+                .then([
+                    Action::Start { unit: server::NAME, restart },
+                    Action::AwaitServer { servers: servers.clone(), own, needs_quorum: true },
+                ]);
         }
-        host.start(server::NAME, restart).await?;
-        host.wait(async || Survey::take(&servers, &tls).await.require_serving(own)).await?;
+        let restart = facts.is_node_outdated(&settings);
+        plan.step(Stage::NodeStart, if restart { "Restarting the node" } else { "" })
+            .then([Action::Start { unit: node::NAME, restart }, Action::AwaitMember]);
+        let silent = (0..servers.machines().len()).filter(|index| survey.responses[*index].srvr.is_err());
+        plan.step(Stage::Report, "").then(silent.map(|index| {
+            Action::Remind(format!(
+                "{}; if it was replaced, repeat this command with the list in {} on the new machine",
+                survey.describe(index),
+                servers::FILE
+            ))
+        }));
+        plan.summary = format!("{} uses the servers {servers}", facts.config.node.id);
+        Ok(plan)
     }
-    let restart = node::is_stale();
-    if restart {
-        host.step("Restarting the node");
+}
+
+/// The difference between the stored list and the new one.
+struct Change {
+    /// The index of this machine's server.
+    own: Option<usize>,
+    /// The index of the server whose address changes.
+    moved: Option<usize>,
+}
+
+/// Checks that this machine may change to the list `servers`.
+fn check(facts: &Facts, servers: &Servers) -> Result<Change, Error> {
+    let stored = facts.require_servers()?;
+    if facts.config.coordination.embedded || facts.is_node_blocked {
+        let message = "this machine has not finished joining: repeat `taskd cluster init` or `join`";
+        return Err(Error::Failed(message.to_owned()));
     }
-    host.start(node::NAME, restart).await?;
-    node::await_member(&host, &config).await?;
-    let survey = Survey::take(&servers, &tls).await;
-    let silent = (0..servers.machines().len()).filter(|index| survey.responses[*index].srvr.is_err());
-    let next = silent.map(|index| {
-        format!(
-            "{}; if it was replaced, repeat this command with the list in {} on the new machine",
-            survey.describe(index),
-            super::servers::FILE
-        )
-    });
-    Ok(Outcome {
-        summary: format!("{name} uses the servers {servers}"),
-        files: Vec::new(),
-        next: next.collect(),
-    })
+    let name = &facts.config.node.id;
+    let moved = moved(stored, servers)?;
+    let own = stored.position(name);
+    if servers.position(name) != own {
+        return Err(Error::Usage(format!("{name} must keep its position in the current list: {stored}")));
+    }
+    Ok(Change { own, moved })
 }
 
 /// Returns the index of the server whose address changes. At most one may change.
@@ -100,11 +142,6 @@ fn moved(stored: &Servers, wanted: &Servers) -> Result<Option<usize>, Error> {
     Err(Error::Usage(format!(
         "only one address can change at a time, and each server must keep its position. The current list is: {stored}"
     )))
-}
-
-/// Fails if the quorum may depend on the server at `own`.
-fn may_restart(survey: &Survey<'_>, own: usize) -> Result<(), Error> {
-    if survey.has_quorum() { survey.require_quorum_without(own) } else { Ok(()) }
 }
 
 #[cfg(test)]
