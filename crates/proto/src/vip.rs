@@ -78,6 +78,10 @@ pub struct LocalService {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub failed_hook: Option<String>,
+    /// A take hook with `retry` that has not succeeded since the node acquired the service, with its last error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
+    pub pending_hook: Option<String>,
     /// True while hooks of the service are running or queued on the node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_hooks: bool,

@@ -3,6 +3,9 @@
 //! Addresses never wait for a hook. Each service has one queue for the node's programs and one for its scripts, so that a slow
 //! script cannot delay `vip.on_release`. A queue runs its hooks in order. When it is full, it drops the oldest, so the hook for the
 //! current state always runs. A hook that hangs is killed after its timeout, by default [`WITHIN`], with its process group.
+//! A take hook with `retry` stays at the head of its queue until it succeeds or the addresses are removed.
+
+mod retried;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,6 +20,8 @@ use tokio::sync::{Notify, broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time;
 
+pub(crate) use self::retried::RetriedHooks;
+use self::retried::Retry;
 use crate::config::{HOOKS_MAX, Hook, Hooks};
 use addresses::program::{self, Account};
 
@@ -28,6 +33,8 @@ pub const QUEUE_MAX: usize = 16;
 const SCRIPT_QUEUE_MAX: usize = 2 * HOOKS_MAX;
 /// Upper bound on the hook failures that were not received yet; further failures are only logged.
 const FAILURES_MAX: usize = 64;
+/// The maximum length of a hook's failure in the node's report.
+pub(crate) const FAILURE_BYTES_MAX: usize = 300;
 
 /// Event after which a hook program runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +80,35 @@ struct Run {
     /// Variables that the hook does not inherit.
     withheld: Vec<String>,
     timeout: Duration,
+    /// The state of a hook that is repeated until it succeeds.
+    retry: Option<Retry>,
+}
+
+impl Run {
+    fn of_script(
+        service: &ServiceName,
+        hook: &Hook,
+        addresses: &[IpNet],
+        user: Option<String>,
+        withheld: Vec<String>,
+    ) -> Self {
+        let addresses: Vec<_> = addresses.iter().map(|address| address.addr().to_string()).collect();
+        let env = vec![
+            ("TASKD_VIP_SERVICE", service.to_string()),
+            ("TASKD_VIP_EVENT", hook.on.name().to_owned()),
+            ("TASKD_VIP_ADDRESSES", addresses.join(" ")),
+        ];
+        Self { argv: hook.script.clone(), env, user, withheld, timeout: hook.timeout, retry: None }
+    }
+
+    fn env(&self) -> Vec<(&str, &str)> {
+        self.env.iter().map(|(name, value)| (*name, value.as_str())).collect()
+    }
+}
+
+/// Names a hook in a message that readers can see, and therefore omits its arguments.
+fn named(argv: &[String]) -> String {
+    shown(argv.get(..1).unwrap_or_default())
 }
 
 /// A marker that all unfinished runs of one service share. Dropping it wakes [`HookRunner::became_idle`].
@@ -129,7 +165,7 @@ impl HookRunner {
         self.enqueue(
             service,
             Origin::Node,
-            Run { argv, env: Vec::new(), user: None, withheld: Vec::new(), timeout: WITHIN },
+            Run { argv, env: Vec::new(), user: None, withheld: Vec::new(), timeout: WITHIN, retry: None },
         );
     }
 
@@ -142,17 +178,7 @@ impl HookRunner {
         user: Option<String>,
         withheld: Vec<String>,
     ) {
-        let addresses: Vec<_> = addresses.iter().map(|address| address.addr().to_string()).collect();
-        let env = vec![
-            ("TASKD_VIP_SERVICE", service.to_string()),
-            ("TASKD_VIP_EVENT", hook.on.name().to_owned()),
-            ("TASKD_VIP_ADDRESSES", addresses.join(" ")),
-        ];
-        self.enqueue(
-            service,
-            Origin::Service,
-            Run { argv: hook.script.clone(), env, user, withheld, timeout: hook.timeout },
-        );
+        self.enqueue(service, Origin::Service, Run::of_script(service, hook, addresses, user, withheld));
     }
 
     fn enqueue(&mut self, service: &ServiceName, origin: Origin, run: Run) {
@@ -185,7 +211,7 @@ impl HookRunner {
         self.busy.get(service).is_some_and(|busy| busy.strong_count() > 0)
     }
 
-    /// Waits until the last hook of a service has finished.
+    /// Waits until the last hook of a service has finished, or a retried hook has a new result.
     pub(crate) async fn became_idle(&self) {
         self.idle.notified().await;
     }
@@ -232,7 +258,7 @@ async fn work(
     failures: mpsc::Sender<Failure>,
 ) {
     loop {
-        let (Run { argv, env, user, withheld, timeout }, _busy) = match waiting.recv().await {
+        let (run, _busy) = match waiting.recv().await {
             Ok(run) => run,
             Err(RecvError::Lagged(count)) => {
                 let what = format!("the hook queue was full: skipped the oldest {count}");
@@ -241,17 +267,21 @@ async fn work(
             }
             Err(RecvError::Closed) => return,
         };
-        let env: Vec<_> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let (result, stuck) = match account(user).await {
+        if let Some(retry) = &run.retry {
+            retry.until_success(&service, &run).await;
+            continue;
+        }
+        let (result, stuck) = match account(run.user.clone()).await {
             Ok(account) => {
-                let ran = program::run_hook(account.as_ref(), &argv, &env, &withheld, timeout).await;
+                let ran =
+                    program::run_hook(account.as_ref(), &run.argv, &run.env(), &run.withheld, run.timeout)
+                        .await;
                 (ran.result.map_err(|error| error.to_string()), ran.stuck)
             }
             Err(why) => (Err(why), None),
         };
         if let Err(why) = result {
-            // Readers can see the failure, so it omits the arguments.
-            let what = format!("{} {why}", shown(argv.get(..1).unwrap_or_default()));
+            let what = format!("{} {why}", named(&run.argv));
             report_failure(&failures, Failure { service: service.clone(), what });
         }
         if let Some(mut stuck) = stuck {
@@ -333,7 +363,7 @@ mod tests {
         let hooks = Hooks { on_take: Some("/bin/true".into()), on_release: Some(on_release) };
         let (mut runner, mut failures) = HookRunner::new(hooks, StallDetector::default());
         let script = ["/bin/sleep", "1000"].map(str::to_owned).to_vec();
-        let hook = Hook { on: HookEvent::Take, script, timeout: SOON * 10, nodes: Vec::new() };
+        let hook = Hook { on: HookEvent::Take, script, timeout: SOON * 10, retry: false, nodes: Vec::new() };
         // The workers do not start before the first await.
         for _ in 0..HOOKS_MAX {
             runner.run_script(&service("a"), &hook, &[], None, Vec::new());

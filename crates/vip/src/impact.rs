@@ -285,6 +285,7 @@ impl<'a> Fleet<'a> {
                     conflict: None,
                     failed_checks: None,
                     failed_hook: None,
+                    pending_hook: None,
                     runs_hooks: false,
                     is_starting: false,
                 });

@@ -141,10 +141,14 @@ features! {
 
     /// An earlier release would drop the time, so that the wait would never end.
     AbsoluteDeadlines = 7, "sleeps and timeouts that end at a point in time";
+    ClockMajorities = 7, "comparisons of the nodes' clocks";
     /// An earlier release would pass a reference to a handler, and would not protect its value.
     LargeValues = 7, "payloads and results above 256 KiB";
     /// An earlier release would drop the sizes of the output, so that readers could not detect a gap.
     LiveOutput = 7, "live logs and streams of handlers";
+    QuorumPortProbes = 7, "probes of ZooKeeper's quorum and election ports";
+    /// Earlier releases reject the key, and would keep their previous virtual IPs.
+    RetriedHooks = 7, "hooks with the key retry";
     /// An earlier release would not stop the removed steps before it repeats them.
     SuspendedRetries = 7, "forced retries of suspended workflows";
 }
@@ -197,7 +201,7 @@ mod tests {
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
         (6, &[BulkAuditFiles, CompactBoots, CompressedSegments, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SearchFilters, SendOrStart, WorkflowStartTimes]),
-        (7, &[AbsoluteDeadlines, LargeValues, LiveOutput, SuspendedRetries]),
+        (7, &[AbsoluteDeadlines, ClockMajorities, LargeValues, LiveOutput, QuorumPortProbes, RetriedHooks, SuspendedRetries]),
     ];
 
     #[test]

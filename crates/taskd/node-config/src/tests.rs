@@ -176,7 +176,7 @@ fn errors_name_the_key_the_source_and_the_remedy() {
         ("[exec]\nallow = 'perhaps'", &[], &["exec.allow", "taskd.toml", "bool"]),
         ("[vip]\nbackend = 'kernel'", &[], &["vip.backend", "taskd.toml", "auto", "dry-run"]),
         ("", &[("TASKD_NODE__SOCKET", "unix:/run/t.sock")], &["node.socket (from", "specify only the path"]),
-        ("[vip]\nprobe_count = 0", &[], &["vip.probe_count (in ", "use 1 to 10"]),
+        ("[vip]\nprobe_count = 11", &[], &["vip.probe_count (in ", "use 0 to 10"]),
         (
             "[vip.interfaces]\nstorage = 'a/b'",
             &[],

@@ -25,7 +25,8 @@ pub struct Vip {
     /// Whether health checks may run scripts from the cluster configuration, as `exec.user`. If `false`, script checks fail on
     /// this node.
     pub scripts: bool,
-    /// Number of probes sent to detect an address conflict before the node acquires an address.
+    /// Number of probes sent to detect an address conflict before the node acquires an address. 0 disables the
+    /// detection of conflicts.
     pub probe_count: u32,
     /// Time to wait for a response to each probe.
     #[serde(with = "crate::duration")]
@@ -99,9 +100,9 @@ pub(crate) fn check(vip: &Vip, unless: &mut impl FnMut(bool, &str, String)) {
         );
     }
     unless(
-        (1..=10).contains(&vip.probe_count),
+        vip.probe_count <= 10,
         "vip.probe_count",
-        format!("{} is not a valid number of probes: use 1 to 10", vip.probe_count),
+        format!("{} is not a valid number of probes: use 0 to 10", vip.probe_count),
     );
     let intervals = Duration::from_millis(10)..=Duration::from_secs(1);
     unless(

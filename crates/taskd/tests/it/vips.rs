@@ -298,7 +298,7 @@ async fn sighup_reads_the_facts_again() {
         std::fs::write(node.config_path(), good.replace(from, to)).unwrap();
         node.signal(Signal::SIGHUP);
     };
-    rewritten("[vip]", "[vip]\nprobe_count = 0");
+    rewritten("[vip]", "[vip]\nprobe_count = 11");
     node.logged(
         "SIGHUP: reload failed, keeping the current configuration: invalid configuration: vip.probe_count",
         1,

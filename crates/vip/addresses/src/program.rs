@@ -1,6 +1,8 @@
 //! Runs an external program without the daemon's capabilities, in its own process group and with a deadline, and captures the
 //! tail of its output.
 
+mod stoppable;
+
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
@@ -18,6 +20,7 @@ use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
 use tokio::time;
 
+pub use self::stoppable::run_until;
 use crate::huge_pages;
 
 /// Number of bytes that are kept from the end of a program's output.

@@ -22,6 +22,8 @@ pub struct Hook {
     pub script: Vec<String>,
     /// The time after which the script is killed (`timeout`, default 10 s).
     pub timeout: Duration,
+    /// True if a take hook is repeated until it succeeds, and is killed when the addresses are removed (`retry`).
+    pub retry: bool,
     /// The nodes that run the hook (`nodes`). If empty, all nodes do.
     pub nodes: Vec<NodeId>,
 }
@@ -61,6 +63,9 @@ impl fmt::Display for Hook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let timeout = humantime::format_duration(self.timeout);
         write!(f, "on {}: {} within {timeout}", self.on.name(), self.script.join(" "))?;
+        if self.retry {
+            f.write_str(", retried")?;
+        }
         super::write_nodes(f, &self.nodes)
     }
 }
@@ -85,7 +90,11 @@ fn parse(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<Hook> {
     let on = on.and_then(|field| field.parsed(problems, EVENTS, event));
     let command = command.and_then(|field| script(&field, problems));
     let timeout = section.duration(problems, "timeout", WITHIN, MS_100..=HOUR);
+    let retry = section.flag(problems, "retry", false);
+    if retry && on.is_some_and(|event| event != HookEvent::Take) {
+        field.reject(problems, r#"retry requires on = "take""#);
+    }
     let nodes = only_on(&mut section, problems);
     section.end(problems);
-    Some(Hook { on: on?, script: command?, timeout, nodes })
+    Some(Hook { on: on?, script: command?, timeout, retry, nodes })
 }

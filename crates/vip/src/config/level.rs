@@ -17,6 +17,7 @@ pub fn required_feature(root: &mut Section<'_, '_>) -> Option<Feature> {
         let any_has = |list, key: &str| entries(list).any(|entry| entry.get(key).is_some());
         let mut addresses = entries("vips").filter_map(|vip| vip.get("address")?.get_ref().as_str());
         let features = [
+            (any_has("hook", "retry"), Feature::RetriedHooks),
             (has("reset_connections"), Feature::ConnectionResets),
             (has("priority"), Feature::ServicePriorities),
             (has("failback_delay"), Feature::FailbackDelays),
@@ -30,4 +31,18 @@ pub fn required_feature(root: &mut Section<'_, '_>) -> Option<Feature> {
         features.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
     });
     features.min_by_key(|feature| std::cmp::Reverse(feature.level()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_retry_requires_its_level_even_if_it_is_false() {
+        for (keys, expected) in [("", Feature::ServiceHooks), (", retry = false", Feature::RetriedHooks)] {
+            let text = format!("[service.a]\nhook = [{{ on = 'take'{keys} }}]");
+            let found = sections::read(&text, text.len(), |root, _| required_feature(root));
+            assert_eq!(found.ok().flatten(), Some(expected), "{text}");
+        }
+    }
 }

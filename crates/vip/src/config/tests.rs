@@ -262,6 +262,7 @@ fn invalid_priorities_routes_and_hooks_are_rejected() {
         ("routes = [{ to = '10.1.0.0/16', source = '10.0.0.1' }]", "is not an address of this service"),
         ("routes = [{ to = '10.1.0.1' }, { to = '10.1.0.1/32' }]", "duplicate route"),
         ("hook = [{ on = 'master', script = ['/bin/x'] }]", "unknown event"),
+        ("hook = [{ on = 'release', script = ['/bin/x'], retry = true }]", "retry requires on = \"take\""),
         ("hook = [{ on = 'take' }]", "requires the keys on and script"),
         (
             "[service.b]\nvips = [{ address = 'fd00::1', interface = 'e', label = 'e:1' }]",

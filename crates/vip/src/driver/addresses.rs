@@ -33,7 +33,7 @@ impl Driver {
         local.failed_hook.take_if(|_| definition.hooks != local.definition.hooks);
         local.definition = definition;
         if old == new {
-            return;
+            return self.update_retried_hooks(service);
         }
         let retained = old.intersection(&new).map(|(_, address, _)| address.addr());
         let retained: BTreeSet<_> = retained.filter(|address| !local.is_staged(*address)).collect();

@@ -18,7 +18,7 @@ use crate::checks::{Links, master, master_name};
 use crate::config::{HookEvent, Service};
 use crate::holder::timing::Remaining;
 use crate::holder::{Core, Effect, Event, PutEnd};
-use crate::hooks::Moment;
+use crate::hooks::{Moment, RetriedHooks};
 use crate::local_db::Entry;
 use crate::net::{BackendKind, Mac};
 use crate::options::Facts;
@@ -54,6 +54,8 @@ pub(super) struct Local {
     pub(super) route_error: Option<String>,
     /// The latest failure of a hook since the addresses were added or removed, and its time.
     pub(super) failed_hook: Option<(String, Instant)>,
+    /// The take hooks with `retry`, while the addresses are held. Dropping them stops them.
+    pub(super) retried_hooks: Option<RetriedHooks>,
 }
 
 impl Local {
@@ -83,6 +85,7 @@ impl Local {
             state: HookEvent::Stop,
             route_error: None,
             failed_hook: None,
+            retried_hooks: None,
         }
     }
 
@@ -172,6 +175,7 @@ impl Driver {
             }
         }
         self.update_idle_state(service);
+        self.update_retried_hooks(service);
         let (now, wall) = (self.options.clock.now(), self.options.clock.wall().0);
         let Some(local) = self.services.get_mut(service) else { return };
         if local.core.conflict().is_some_and(|foreign| before != Some(foreign)) {
@@ -220,6 +224,9 @@ impl Driver {
                     }
                     Job::Core(name, Event::Unrecorded(ticket))
                 });
+            }
+            Effect::Probe(ticket) if !self.detects_conflicts() => {
+                return Some(Event::Probed(ticket, Ok(None)));
             }
             Effect::Probe(ticket) => self.probe(service, ticket),
             Effect::Put { grace } => {
@@ -286,11 +293,17 @@ impl Driver {
         self.options.backend.kind() == BackendKind::DryRun
     }
 
+    /// Returns false if `vip.probe_count` is 0, because the network responds for addresses that no machine has.
+    pub(super) const fn detects_conflicts(&self) -> bool {
+        self.options.probe.count > 0
+    }
+
     /// Runs the operator's hook program for `moment`. A dry run only logs it, because the program would rely on addresses that do
     /// not exist.
     fn hook(&mut self, service: &ServiceName, moment: Moment) {
         let Some(local) = self.services.get_mut(service) else { return };
         local.failed_hook = None;
+        local.retried_hooks = None;
         let addresses: Vec<_> = local.places.iter().map(|(_, address)| *address).collect();
         if !self.dry() {
             self.hooks.run(service, moment, &addresses);
@@ -375,6 +388,9 @@ impl Driver {
 
     /// Starts to listen for machines that claim the service's addresses.
     pub(super) fn listen(&mut self, service: &ServiceName) {
+        if !self.detects_conflicts() {
+            return;
+        }
         let links = self.links.borrow().clone();
         let Some(local) = self.services.get_mut(service) else { return };
         local.stop_listening();

@@ -172,6 +172,7 @@ impl Driver {
         self.hooks.configure(facts.hooks.clone());
         self.services.values_mut().for_each(|local| local.failed_hook = None);
         self.options.facts = facts;
+        self.services_where(|_| true).iter().for_each(|service| self.update_retried_hooks(service));
         self.note(None, "reloaded the node configuration file".to_owned());
         self.take_config();
     }

@@ -95,7 +95,7 @@ enum Event {
     Health,
     Guard,
     Hook(hooks::Failure),
-    /// The hooks of a service have finished.
+    /// The hooks of a service have finished, or a retried hook has a new result.
     HooksIdle,
     Job(Result<(Id, Job), JoinError>),
     /// As the leader, this node has finished a write that assigns a service to nodes.
@@ -350,7 +350,7 @@ impl Driver {
             Event::Guard => self.guard_changed(),
             Event::Hook(failure) => self.hook_failed(failure),
             // Only the report changes.
-            Event::HooksIdle => tracing::debug!("the hooks of a service have finished"),
+            Event::HooksIdle => tracing::debug!("the state of a service's hooks has changed"),
             Event::Job(Ok((id, job))) => {
                 self.on_crash.remove(&id);
                 self.done(job);
@@ -430,6 +430,7 @@ impl Driver {
         self.stop_placer();
         let mut abandoned = Vec::new();
         for (service, local) in &mut self.services {
+            local.retried_hooks = None;
             for (link, address) in local.put.drain(..) {
                 if let Err(error) = self.options.backend.remove(link, address) {
                     tracing::error!(%service, %address, %error, "cannot remove the address");

@@ -13,6 +13,7 @@ use super::jobs::Job;
 use super::local::Local;
 use super::{Driver, Mode};
 use crate::checks::ServiceHealth;
+use crate::hooks::RetriedHooks;
 use crate::net::BackendKind;
 use crate::options::Options;
 use crate::view::{Documents, View};
@@ -90,6 +91,7 @@ impl Driver {
                 conflict,
                 failed_checks: local.failed_checks.clone(),
                 failed_hook: local.failed_hook.as_ref().map(|(failure, _)| failure.clone()),
+                pending_hook: local.retried_hooks.as_ref().and_then(RetriedHooks::pending),
                 runs_hooks: self.hooks.is_running(service),
                 is_starting: local.core.unadmitted().is_some()
                     || self.bound_until.is_some()
@@ -136,6 +138,7 @@ impl Driver {
                     old.services.get(name).is_none_or(|old| {
                         old.unfit.is_some() != new.unfit.is_some()
                             || old.is_starting != new.is_starting
+                            || old.pending_hook.is_some() != new.pending_hook.is_some()
                             || old.failed_checks != new.failed_checks
                     })
                 })

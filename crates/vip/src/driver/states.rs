@@ -12,13 +12,10 @@ use proto::vip::ServiceName;
 use super::{Driver, Mode};
 use crate::checks::ServiceHealth;
 use crate::config::HookEvent;
-use crate::hooks::{Failure, shown};
+use crate::hooks::{FAILURE_BYTES_MAX, Failure, RetriedHooks, shown};
 
 /// The time for which a node without the addresses reports a failed hook. The holder reports one until it releases the service.
 const FAILURE_SHOWN: Duration = Duration::from_secs(3_600);
-
-/// The maximum length of a hook's failure in the node's report.
-const FAILURE_BYTES_MAX: usize = 300;
 
 impl Driver {
     pub(super) fn hook_failed(&mut self, Failure { service, what }: Failure) {
@@ -66,7 +63,29 @@ impl Driver {
         self.run_hooks(service, state);
     }
 
-    /// Runs the scripts of a service for `state`.
+    /// Starts, replaces or stops the take hooks with `retry`, and passes the end of the lease on to them.
+    pub(super) fn update_retried_hooks(&mut self, service: &ServiceName) {
+        let is_dry = self.dry();
+        let Some(local) = self.services.get_mut(service) else { return };
+        let is_held = local.state == HookEvent::Take && local.core.may_announce() && !is_dry;
+        let wanted = || local.definition.hooks.iter().filter(|hook| hook.retry && is_held);
+        let may_run = self.options.facts.scripts;
+        self.dirty |= local.retried_hooks.take_if(|hooks| !hooks.matches(wanted(), may_run)).is_some();
+        if local.retried_hooks.is_none() && wanted().next().is_some() {
+            let held = local.places.iter().map(|(_, address)| *address);
+            let addresses: Vec<_> = held.filter(|address| !local.is_staged(address.addr())).collect();
+            let hooks = RetriedHooks::new(wanted().cloned().collect(), may_run);
+            hooks.start(&mut self.hooks, service, &addresses, &self.options);
+            local.retried_hooks = Some(hooks);
+            self.dirty = true;
+        }
+        if let Some(hooks) = &local.retried_hooks {
+            let now = self.options.clock.now();
+            hooks.permit_until(now + local.remaining(now).longest());
+        }
+    }
+
+    /// Runs the scripts of a service for `state`, except for those with `retry`.
     pub(super) fn run_hooks(&mut self, service: &ServiceName, state: HookEvent) {
         let Some(local) = self.services.get(service) else { return };
         let hooks: Vec<_> = local.definition.hooks.iter().filter(|hook| hook.on == state).cloned().collect();
@@ -80,7 +99,7 @@ impl Driver {
                 );
             } else if self.dry() {
                 self.note(Some(service), format!("dry run: would run {command} on {}", state.name()));
-            } else {
+            } else if !hook.retry {
                 self.hooks.run_script(
                     service,
                     &hook,

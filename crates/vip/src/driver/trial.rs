@@ -57,7 +57,8 @@ impl Driver {
         let is_new = |(_, vip): &&(String, IpNet)| {
             !self.cluster.config.services.values().any(|it| it.addresses().any(|known| known == vip.addr()))
         };
-        let added: Vec<_> = places.iter().filter(is_new).filter(|_| !put.is_empty()).cloned().collect();
+        let probes = !put.is_empty() && self.detects_conflicts();
+        let added: Vec<_> = places.iter().filter(is_new).filter(|_| probes).cloned().collect();
         let ports = ports(&added, &self.links.borrow());
         let (announcer, policy, name) = (self.options.announcer.clone(), self.options.probe, name.clone());
         async move {

@@ -329,7 +329,10 @@ fn taken(input: &StatusInput<'_>, holder: &NodeId) -> Diagnosis {
             let (who, hint) = match &local.conflict {
                 Some(conflict) => (
                     format!("{} is using {} on {}", conflict.mac, conflict.address, conflict.interface),
-                    evict(&conflict.mac, &format!("{holder} retries every second until the address is free")),
+                    evict(
+                        &conflict.mac,
+                        &format!("{holder} retries every second until the address is free; {CLOUD}"),
+                    ),
                 ),
                 None => {
                     ("another machine is using one of them".to_owned(), "check the holder's log".to_owned())
@@ -491,6 +494,10 @@ fn evict(mac: &str, meanwhile: &str) -> String {
          table) and remove the address from it; {meanwhile}"
     )
 }
+
+/// The hint for a takeover that is blocked by the network itself.
+const CLOUD: &str =
+    "if a cloud network answers ARP itself, set vip.probe_count = 0 on every node and restart it";
 
 /// Formats a reason that these nodes have reported.
 fn on(nodes: &[&NodeId], why: &str) -> String {

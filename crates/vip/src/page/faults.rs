@@ -5,12 +5,14 @@ use proto::vip::{LocalPhase, LocalService};
 use super::ServiceProblem;
 use super::diagnosis::StatusInput;
 
-/// Returns the stale copies of a service's addresses, and its failed hooks.
+/// Returns the stale copies of a service's addresses, and its failed and pending hooks.
 pub(super) fn faults(input: &StatusInput<'_>) -> Vec<ServiceProblem> {
     let is_enabled = input.config.is_some_and(|service| service.enabled);
     let mut faults = Vec::new();
     for node in input.reports.keys() {
-        let Some(LocalService { phase, conflict, failed_hook, .. }) = input.local(node) else { continue };
+        let Some(LocalService { phase, conflict, failed_hook, pending_hook, .. }) = input.local(node) else {
+            continue;
+        };
         if let Some(copy) = conflict.as_ref().filter(|_| is_enabled && *phase == LocalPhase::Idle) {
             let (address, interface) = (copy.address, &copy.interface);
             faults.push(ServiceProblem {
@@ -18,6 +20,17 @@ pub(super) fn faults(input: &StatusInput<'_>) -> Vec<ServiceProblem> {
                 remedy: Some(format!(
                     "on {node}: stop any program that manages the address, such as keepalived, and remove it with: ip address \
                      flush dev {interface} to {address}"
+                )),
+                command: None,
+            });
+        }
+        if let Some(pending) = pending_hook {
+            faults.push(ServiceProblem {
+                words: format!("on {node}, {pending}"),
+                remedy: Some(format!(
+                    "clients may not reach the addresses until the hook succeeds; {node} retries it, so correct \
+                     the cause of its error, or run: taskd vip move {}",
+                    input.name
                 )),
                 command: None,
             });

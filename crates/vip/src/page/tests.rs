@@ -35,6 +35,7 @@ fn local(phase: LocalPhase) -> LocalService {
         conflict: None,
         failed_checks: None,
         failed_hook: None,
+        pending_hook: None,
         runs_hooks: false,
         is_starting: false,
     }
@@ -388,11 +389,13 @@ fn a_revision_that_is_not_understood_is_trouble_and_a_drained_node_a_note() {
 fn faults_on_single_nodes_are_findings_although_the_service_is_held() {
     let mut view = held();
     says(&mut view, "n1", |report| service(report).failed_hook = Some("hook `start` failed".to_owned()));
+    says(&mut view, "n1", |report| service(report).pending_hook = Some("hook `api` is pending".to_owned()));
     says(&mut view, "n3", |report| service(report).conflict = Some(conflict()));
     let problems: Vec<_> = findings(&view, Some(&node("n1"))).0.into_iter().map(|it| it.words).collect();
     assert_eq!(
         problems,
         [
+            "service iscsi: on n1, hook `api` is pending",
             "service iscsi: on n1, hook `start` failed",
             "service iscsi: n3 has a stale copy of 172.0.20.241 on eth1, which taskd did not add: clients may reach that node"
         ]

@@ -116,6 +116,7 @@ pub(crate) fn local(unhealthy: bool) -> LocalService {
         conflict: None,
         failed_checks: None,
         failed_hook: None,
+        pending_hook: None,
         runs_hooks: false,
         is_starting: false,
     }

@@ -2,6 +2,7 @@
 //! machines have an address at the same time. One node runs the placer, as a leader would.
 
 mod addresses;
+mod cloud;
 mod failsafe;
 
 use std::net::IpAddr;
@@ -82,7 +83,7 @@ impl Node {
         let link = machine.add_interface("eth1");
         let (network, dir) = (DryRun::new(), tempfile::tempdir().expect("a directory"));
         let name: NodeId = name.parse().expect("a node's name");
-        let vip = serve(&name, &machine, &network, &dir, failsafe).await;
+        let vip = serve(&name, &machine, &network, &dir, |options| options.failsafe = failsafe).await;
         let handle = vip.handle();
         let vip = Some(vip);
         let mut node =
@@ -196,7 +197,7 @@ async fn serve(
     machine: &Memory,
     network: &DryRun,
     dir: &TempDir,
-    failsafe: Option<promises::Access>,
+    adjust: impl FnOnce(&mut Options),
 ) -> Vip<Serving> {
     let hook = dir.path().join("hook");
     // The release hook is slow.
@@ -208,7 +209,7 @@ async fn serve(
         hooks: Hooks { on_take: Some(hook.clone()), on_release: Some(hook) },
         ..Facts::default()
     };
-    let options = Options {
+    let mut options = Options {
         node: name.clone(),
         incarnation: Incarnation::from_u128(7),
         data_dir: dir.path().to_owned(),
@@ -226,8 +227,9 @@ async fn serve(
         script_user: None,
         withheld_variables: Vec::new(),
         metrics: vip::Metrics::default(),
-        failsafe,
+        failsafe: None,
     };
+    adjust(&mut options);
     Vip::new(options).clean(CancellationToken::new()).await.expect("it can be cleaned")
 }
 
@@ -398,7 +400,7 @@ async fn a_killed_node_is_succeeded_after_its_session_and_the_grace() {
     let net = "172.0.20.241/24".parse().expect("an address");
     assert!(node.machine.leave(node.link, net, true, None), "as if the kernel had kept it");
     let begun = Instant::now();
-    let vip = serve(&node.name, &node.machine, &node.network, &node.dir, None).await;
+    let vip = serve(&node.name, &node.machine, &node.network, &node.dir, |_| ()).await;
     assert!(!node.has_it(), "cleaned before it joins");
     eprintln!("cleaned in {:?}", begun.elapsed());
     cluster.observer = Observer::start(&cluster.nodes);

@@ -93,6 +93,7 @@ mod tests {
             conflict: None,
             failed_checks: None,
             failed_hook: None,
+            pending_hook: None,
             runs_hooks: false,
             is_starting: false,
         };

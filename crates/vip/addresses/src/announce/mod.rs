@@ -41,7 +41,7 @@ const CONFLICTS_MAX: usize = 64;
 /// The number and spacing of the requests that check whether another machine has an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProbePolicy {
-    /// Number of requests that are sent for each address.
+    /// Number of requests that are sent for each address. If it is 0, conflicts are not detected at all.
     pub count: u32,
     /// Time between two requests for an address, and time to wait for a response to the last one.
     pub interval: Duration,
