@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ensemble::{PortProbe, PortVerdict};
 use crate::failsafe::{PromiseRequest, PromiseResponse};
 use crate::job::{WorkspaceId, WorkspaceState};
 use crate::progress::AttemptReport;
@@ -48,6 +49,24 @@ pub trait LeaderRpc {
         service: ServiceName,
         known: u64,
     ) -> Result<Option<Vec<(SocketAddr, SocketAddr)>>, String>;
+
+    /// Probes ports of ZooKeeper servers from this node's machine, and returns the results in the same order.
+    /// Every node responds. Since release 0.7.0.
+    async fn probe_ports(ports: Vec<PortProbe>) -> Vec<PortVerdict>;
+
+    /// Reads this node's wall clock. Every node responds. Since release 0.7.0.
+    async fn read_clock() -> ClockReading;
+}
+
+/// A node's wall clock, and the time on which a majority of the nodes agree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockReading {
+    /// The node's time, in Unix milliseconds.
+    pub wall_ms: u64,
+    /// The majority's time at the same moment, if the node knows it.
+    pub majority_ms: Option<u64>,
+    /// The time since the majority was last observed, in milliseconds.
+    pub majority_age_ms: u64,
 }
 
 /// A node's evaluation of a proposed virtual IP service.

@@ -300,8 +300,9 @@ pub struct MemberStatus {
     /// heartbeat.
     #[serde(default)]
     pub heard_ms: Option<u64>,
-    /// The offset of the member's clock from the coordination service's clock, in milliseconds. Positive if the member's clock
-    /// is ahead. Set only if the offset exceeds the member's `tasks.clock_offset_max`.
+    /// The offset of the member's clock from the majority's clock, or else from the coordination service's,
+    /// in milliseconds. Positive if the member's clock is ahead. Set only if the offset exceeds the member's
+    /// `tasks.clock_offset_max`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_off_ms: Option<i64>,
     /// The fault that prevents the member from running tasks, if any.
@@ -398,6 +399,13 @@ pub struct CoordinationStatus {
     /// The IP addresses of the configured servers that belong to the responding node's machine, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_servers: Option<Vec<String>>,
+    /// True if the clocks are compared with a majority of the nodes' clocks instead of the service's clock.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_clock_majority: bool,
+    /// The offset of the service's clock from that majority, in milliseconds. Positive if the service's clock
+    /// is ahead. Set only if the offset exceeds `tasks.clock_offset_max`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_off_ms: Option<i64>,
 }
 
 /// The status of one server of the coordination service, as observed by one node.

@@ -79,6 +79,8 @@ impl Base {
             is_replaced: false,
             exposed: None,
             clock_off_ms: None,
+            has_clock_majority: false,
+            service_clock_off_ms: None,
         });
         // A handover waits for the term's work to stop and for another node to claim leadership.
         let request_timeout = options.serve_deadline + options.effect_deadline() * 3;

@@ -152,7 +152,8 @@ impl Driver {
         let generation = Generation(1);
         let election =
             Election::new(options.settings(), generation, membership.member.sequence, options.clock.now());
-        let (reported, offset) = (inbox.reported.borrow().clone(), Offset::new(options.clock_offset_max));
+        let reported = inbox.reported.borrow().clone();
+        let offset = Offset::new(options.clock_offset_max, options.verified_clock.clone());
         let mut driver = Self {
             marks: options.marks.status(),
             ready: false,

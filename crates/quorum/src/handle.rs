@@ -45,6 +45,7 @@ pub(crate) struct ReportedState {
     pub(crate) keep: Option<String>,
     pub(crate) reach: Option<Reach>,
     pub(crate) slow_link: bool,
+    pub(crate) majority_clock: Option<clock::Setting>,
 }
 
 impl ReportedState {
@@ -59,6 +60,7 @@ impl ReportedState {
             keep: None,
             reach: None,
             slow_link: false,
+            majority_clock: None,
         }
     }
 
@@ -123,6 +125,12 @@ impl Handle {
     /// Sets whether this node's link to ZooKeeper is too slow for a leader. While it is, the node delays its claims.
     pub fn set_slow_link(&self, is_slow: bool) {
         self.update_reported(|reported| reported.slow_link = is_slow);
+    }
+
+    /// Sets the time on which a majority of the nodes agree. While there is one, it replaces ZooKeeper's clock
+    /// as the reference for this node's clock.
+    pub fn set_majority_clock(&self, majority: Option<clock::Setting>) {
+        self.update_reported(|reported| reported.majority_clock = majority);
     }
 
     /// Abandons leadership immediately. This node does not lead again until [`take_back`](Self::take_back) is called. Intended

@@ -1,4 +1,5 @@
-//! Measures the difference between this node's wall clock and the coordination service's.
+//! Decides whether this node's wall clock is skewed. The reference is the majority of the nodes' clocks if the
+//! daemon [reports](crate::Handle::set_majority_clock) one, and otherwise the coordination service's clock.
 //!
 //! Schedules use the leader's wall clock, so a node whose clock is skewed should not lead while another node can. Neither
 //! elections nor leases depend on a wall clock: skew only ranks a node last among the candidates.
@@ -61,12 +62,16 @@ pub(crate) fn between(sent: WallMs, stamped_ms: i64, received: WallMs) -> i64 {
 #[derive(Debug)]
 pub(crate) struct Offset {
     max: Duration,
+    verified: VerifiedSetting,
+    /// The latest comparison with the coordination service.
+    service: Option<Compared>,
     off_ms: Option<i64>,
+    service_off_ms: Option<i64>,
 }
 
 impl Offset {
-    pub(crate) const fn new(max: Duration) -> Self {
-        Self { max, off_ms: None }
+    pub(crate) const fn new(max: Duration, verified: VerifiedSetting) -> Self {
+        Self { max, verified, service: None, off_ms: None, service_off_ms: None }
     }
 
     /// Returns the milliseconds by which this node's clock is ahead (negative if behind), or `None` if it counts as correct.
@@ -74,20 +79,45 @@ impl Offset {
         self.off_ms
     }
 
-    /// Updates the decision after the clocks were compared. `ahead_ms` is the difference.
-    pub(crate) fn compared(&mut self, ahead_ms: i64) {
-        let limit = if self.off_ms.is_some() { self.max / 2 } else { self.max };
-        let is_off = Duration::from_millis(ahead_ms.unsigned_abs()) > limit;
+    /// Like [`off_ms`](Self::off_ms), for the coordination service's clock. `None` without a majority.
+    pub(crate) const fn service_off_ms(&self) -> Option<i64> {
+        self.service_off_ms
+    }
+
+    /// Records a comparison with the coordination service, for the next decision.
+    pub(crate) const fn compared(&mut self, compared: Compared) {
+        self.service = Some(compared);
+    }
+
+    /// Updates the decision. `own` is the current setting of this node's clock.
+    pub(crate) fn decide(&mut self, own: Setting, majority: Option<Setting>) {
+        let service_ahead_ms = self
+            .service
+            .zip(majority)
+            .map(|(service, majority)| service.setting.ahead_of(majority).saturating_sub(service.ahead_ms));
+        self.service_off_ms = service_ahead_ms.filter(|ms| self.is_skewed(*ms, self.service_off_ms));
+        let with_majority = majority.map(|it| Compared { ahead_ms: own.ahead_of(it), setting: own });
+        let Some(Compared { ahead_ms, setting }) = with_majority.or(self.service) else { return };
+        if !self.is_skewed(ahead_ms, None) {
+            self.verified.set(setting);
+        }
+        let is_off = self.is_skewed(ahead_ms, self.off_ms);
+        let reference = if majority.is_some() { "the majority of nodes" } else { "the coordination service" };
         match (self.off_ms, is_off) {
             (None, true) => tracing::warn!(
                 ahead_ms,
-                "clock skew detected between this node and the coordination service; this node will \
-                 lead only if no other node can"
+                "clock skew detected between this node and {reference}; this node will lead only if no \
+                 other node can"
             ),
             (Some(_), false) => tracing::info!(ahead_ms, "this node's clock is back in sync"),
             _ => {}
         }
         self.off_ms = is_off.then_some(ahead_ms);
+    }
+
+    fn is_skewed(&self, ahead_ms: i64, previous_off_ms: Option<i64>) -> bool {
+        let limit = if previous_off_ms.is_some() { self.max / 2 } else { self.max };
+        Duration::from_millis(ahead_ms.unsigned_abs()) > limit
     }
 }
 
@@ -101,12 +131,13 @@ pub(crate) async fn follow(
 ) {
     let clock = &calls.options.clock;
     let (calls, observations) = (&calls, &observations);
-    repeat(clock, calls.options.clock_offset_max, &calls.options.verified_clock, known, || async move {
+    repeat(clock, calls.options.clock_offset_max, known, |setting| async move {
         let sent = clock.wall();
         match calls.link.server_time_ms(&calls.layout.probe(&calls.options.node)).await {
             Ok(stamped_ms) => {
                 let ahead_ms = between(sent, stamped_ms, clock.wall());
-                let sent = observations.send(Observation::Clock(generation, ahead_ms)).await;
+                let sent =
+                    observations.send(Observation::Clock(generation, Compared { ahead_ms, setting })).await;
                 if sent.is_ok() { Continue(Some(ahead_ms)) } else { Break(()) }
             }
             Err(error) => {
@@ -123,21 +154,16 @@ pub(crate) async fn follow(
 async fn repeat<F: Future<Output = ControlFlow<(), Option<i64>>>>(
     clock: &SharedClock,
     max: Duration,
-    verified: &VerifiedSetting,
     mut known: Option<Compared>,
-    mut compare: impl FnMut() -> F,
+    mut compare: impl FnMut(Setting) -> F,
 ) {
     loop {
         if let Some(Compared { ahead_ms, setting }) = known {
-            let offset = Duration::from_millis(ahead_ms.unsigned_abs());
-            if offset <= max {
-                verified.set(setting);
-            }
-            let is_right = offset <= max / 2;
+            let is_right = Duration::from_millis(ahead_ms.unsigned_abs()) <= max / 2;
             until_set(clock, setting, if is_right { PERIOD } else { PERIOD_OFF }).await;
         }
         let setting = setting_of(clock);
-        let Continue(ahead_ms) = compare().await else { return };
+        let Continue(ahead_ms) = compare(setting).await else { return };
         known = ahead_ms.map(|ahead_ms| Compared { ahead_ms, setting });
         if known.is_none() {
             sleep(RETRY).await;
@@ -193,15 +219,13 @@ mod tests {
         ];
         for (step_ms, found, expected) in rows {
             let mut compared = Vec::new();
-            let (verified, setting) = (VerifiedSetting::default(), setting_of(&clock));
-            repeat(&clock, Duration::from_secs(10), &verified, None, || {
+            repeat(&clock, Duration::from_secs(10), None, |_| {
                 compared.push(clock.now());
                 settable.1.fetch_add(step_ms, Ordering::Relaxed);
                 let next = if compared.len() < 2 { Continue(found) } else { Break(()) };
                 std::future::ready(next)
             })
             .await;
-            assert_eq!(verified.matches(setting), found == Some(0));
             let took = compared[1].since(compared[0]);
             assert!(took >= expected && took < expected + STEP_PERIOD, "{step_ms} {found:?}: {took:?}");
         }
@@ -225,11 +249,40 @@ mod tests {
         }
     }
 
+    fn setting(minutes: u64) -> Setting {
+        Setting::new(Instant::default(), WallMs(minutes * 60_000))
+    }
+
+    #[test]
+    fn a_majority_overrules_the_coordination_service() {
+        // The clocks of this node, the service and the majority, and the offsets of this node and the service.
+        let rows = [
+            (0, 0, Some(0), None, None),
+            (0, 10, Some(0), None, Some(10)),
+            (10, 10, Some(0), Some(10), Some(10)),
+            (10, 0, Some(0), Some(10), None),
+            (0, 0, Some(10), Some(-10), Some(-10)),
+            (0, 10, None, Some(-10), None),
+            (10, 10, None, None, None),
+        ];
+        for (own, service, majority, own_off, service_off) in rows {
+            let verified = VerifiedSetting::default();
+            let mut offset = Offset::new(Duration::from_secs(10), verified.clone());
+            let ahead_ms = setting(own).ahead_of(setting(service));
+            offset.compared(Compared { ahead_ms, setting: setting(own) });
+            offset.decide(setting(own), majority.map(setting));
+            let found = [offset.off_ms(), offset.service_off_ms()].map(|ms| Some(ms? / 60_000));
+            assert_eq!(found, [own_off, service_off], "{own} {service} {majority:?}");
+            assert_eq!(verified.matches(setting(own)), own_off.is_none());
+        }
+    }
+
     #[test]
     fn a_clock_at_the_limit_does_not_change_its_mind_each_time() {
-        let mut offset = Offset::new(Duration::from_secs(10));
+        let mut offset = Offset::new(Duration::from_secs(10), VerifiedSetting::default());
         let seen = [9_999, 10_001, 9_999, 5_001, 5_000, 9_999, -3_600_000, 0].map(|ahead_ms| {
-            offset.compared(ahead_ms);
+            offset.compared(Compared { ahead_ms, setting: setting(0) });
+            offset.decide(setting(0), None);
             offset.off_ms()
         });
         let expected = [None, Some(10_001), Some(9_999), Some(5_001), None, None, Some(-3_600_000), None];

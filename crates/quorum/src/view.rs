@@ -254,9 +254,13 @@ pub struct View {
     /// Reason why the cluster's data is unprotected although nodes have credentials, or why a member conflicts with the existing
     /// protection, with a hint.
     pub exposed: Option<Advice>,
-    /// Milliseconds by which this node's clock is ahead of the ZooKeeper servers', or behind if negative. `None` while
+    /// Milliseconds by which this node's clock is ahead of the reference, or behind if negative. `None` while
     /// the difference is permitted.
     pub clock_off_ms: Option<i64>,
+    /// True if the reference is a majority of the nodes' clocks, and false if it is the ZooKeeper servers' clock.
+    pub has_clock_majority: bool,
+    /// Like [`clock_off_ms`](Self::clock_off_ms), for the ZooKeeper servers' clock. `None` without a majority.
+    pub service_clock_off_ms: Option<i64>,
 }
 
 impl View {

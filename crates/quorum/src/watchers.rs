@@ -26,8 +26,8 @@ pub(crate) enum Observation {
     Cluster(Generation, Option<coord::Node>),
     /// The nodes in maintenance may have changed, or were read for the first time.
     Maintenance(Generation, BTreeSet<NodeId>),
-    /// The clocks were compared. Contains the milliseconds by which this node's clock is ahead of the ZooKeeper servers'.
-    Clock(Generation, i64),
+    /// This node's clock was compared with the ZooKeeper servers'.
+    Clock(Generation, offset::Compared),
 }
 
 /// Channel for observations. If it is full, the tasks that watch ZooKeeper wait, and then report only the newest state.

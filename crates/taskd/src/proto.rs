@@ -96,7 +96,7 @@ pub mod schedule {
 
 /// The cluster's status, as `taskd cluster status` reports it.
 pub mod status {
-    pub use ::proto::ensemble::{EnsembleServer, EnsembleStatus, ServerHealth};
+    pub use ::proto::ensemble::{BlockedPath, EnsembleServer, EnsembleStatus, ServerHealth};
     pub use ::proto::failsafe::FailsafeStatus;
     pub use ::proto::finding::{Finding, StalledWork};
     pub use ::proto::status::{

@@ -10,7 +10,8 @@
 //!  ask(server, Word::Conf) ──▶ Conf ──┴─▶ Standing   quorum status and problems
 //! ```
 //!
-//! Parsing, generation and evaluation perform no I/O. Only [`query`] connects to servers, and it returns by its deadline.
+//! Parsing, generation and evaluation perform no I/O. Only [`query`] and [`probe_port`] connect to servers,
+//! and they return by their deadlines.
 
 mod members;
 pub use members::{InvalidMembers, Members, PEERS_MAX};
@@ -32,6 +33,9 @@ pub use myid::{InvalidId, parse_id};
 
 mod query;
 pub use query::{Silence, Word, query, query_tls};
+
+mod port;
+pub use port::{PortState, probe_port};
 
 mod responses;
 pub use responses::{Conf, KEEPER, Mode, Srvr};

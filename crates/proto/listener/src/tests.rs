@@ -16,6 +16,7 @@ use client::net::{
     VERSION, WithSockets, connect_api,
 };
 use futures::future::BoxFuture;
+use proto::ensemble::{PortProbe, PortVerdict};
 use proto::failsafe::{PromiseRequest, PromiseResponse};
 use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
 use proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, NotLeading, OutcomeReport, Padding, ServiceTrial};
@@ -96,6 +97,14 @@ impl LeaderRpc for Follower {
         _: u64,
     ) -> Result<Option<Vec<(SocketAddr, SocketAddr)>>, String> {
         unreachable!("no test has a virtual IP")
+    }
+
+    async fn probe_ports(self, _: Context, _: Vec<PortProbe>) -> Vec<PortVerdict> {
+        unreachable!("no test has an ensemble")
+    }
+
+    async fn read_clock(self, _: Context) -> proto::leader::ClockReading {
+        unreachable!("no test compares clocks")
     }
 
     async fn outcomes(self, _: Context, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {

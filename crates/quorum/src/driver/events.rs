@@ -9,6 +9,7 @@ use tokio::time::Instant as Timer;
 use super::{Driver, Held, TaskResult};
 use crate::calls::epoch_of;
 use crate::join;
+use crate::offset::{Compared, setting_of};
 use crate::watchers::Observation;
 
 /// Three times the longest random delay before the members are read after a change of leader. The delay keeps all nodes
@@ -101,8 +102,8 @@ impl Driver {
             Observation::Cluster(generation, node) if generation == self.election.generation() => {
                 self.take_cluster(node.as_ref());
             }
-            Observation::Clock(generation, ahead_ms) if generation == self.election.generation() => {
-                self.compare_clocks(ahead_ms);
+            Observation::Clock(generation, compared) if generation == self.election.generation() => {
+                self.compare_clocks(compared);
             }
             Observation::Maintenance(generation, nodes) if generation == self.election.generation() => {
                 self.maintenance = Some(nodes);
@@ -111,9 +112,14 @@ impl Driver {
         }
     }
 
-    pub(super) fn compare_clocks(&mut self, ahead_ms: i64) {
+    pub(super) fn compare_clocks(&mut self, compared: Compared) {
+        self.offset.compared(compared);
+        self.judge_clock();
+    }
+
+    fn judge_clock(&mut self) {
         let before = self.offset.off_ms().is_some();
-        self.offset.compared(ahead_ms);
+        self.offset.decide(setting_of(&self.options.clock), self.reported.majority_clock);
         let is_off = self.offset.off_ms().is_some();
         if is_off != before {
             self.feed(Event::ClockOff(is_off));
@@ -163,6 +169,9 @@ impl Driver {
         }
         if next.slow_link != before.slow_link {
             self.feed(Event::SlowLink(next.slow_link));
+        }
+        if next.majority_clock != before.majority_clock {
+            self.judge_clock();
         }
         self.update_readiness();
     }

@@ -37,6 +37,8 @@ impl Driver {
                 view.last_error = Some(format!("it cannot perform the writes required of a leader: {limit}"));
             }
             view.clock_off_ms = self.offset.off_ms();
+            view.has_clock_majority = self.reported.majority_clock.is_some();
+            view.service_clock_off_ms = self.offset.service_off_ms();
             view.members = self.members.values().cloned().collect();
             view.members.order_by_key(|member| member.sequence);
             view.exclusions.clone_from(&self.excluding.exclusions);

@@ -44,7 +44,7 @@ impl Driver {
         self.restore.ended();
         // Done before the node registers as a candidate.
         if let Some(clocks) = clocks {
-            self.compare_clocks(clocks.ahead_ms);
+            self.compare_clocks(clocks);
         }
     }
 

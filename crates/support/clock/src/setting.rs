@@ -10,7 +10,7 @@ const STEP_MS_MIN: u64 = 1_000;
 
 /// The milliseconds by which the wall clock is ahead of the boot clock. They change only when the wall clock
 /// is set.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Setting(i64);
 
 impl Setting {
@@ -18,6 +18,16 @@ impl Setting {
     pub fn new(at: Instant, wall: WallMs) -> Self {
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
         Self(signed(wall.0) - signed(at.as_nanos() / 1_000_000))
+    }
+
+    /// Returns the milliseconds by which a clock with this setting is ahead of one with the `other`.
+    pub const fn ahead_of(self, other: Self) -> i64 {
+        self.0.saturating_sub(other.0)
+    }
+
+    /// Returns the time of a clock with this setting at the moment `at`.
+    pub const fn wall_at(self, at: Instant) -> WallMs {
+        WallMs((at.as_nanos() / 1_000_000).saturating_add_signed(self.0))
     }
 
     /// Returns true if the wall clock was stepped between the two settings.

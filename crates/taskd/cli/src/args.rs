@@ -35,7 +35,8 @@ pub(super) use self::cert::{
     CaArgs, CertArgs, CertCommand, ClientCertArgs, MakeArgs, NodeCertArgs, ShowCertArgs,
 };
 pub(super) use self::cluster::{
-    AcceptRollbackArgs, ClusterArgs, ClusterCommand, FinishUpgradeArgs, HandoverArgs, PriorityArgs,
+    AcceptRollbackArgs, ClusterArgs, ClusterCommand, ClusterStatusArgs, FinishUpgradeArgs, HandoverArgs,
+    PriorityArgs,
 };
 pub(super) use self::coordination::{CoordinationArgs, CoordinationCommand, SetupArgs};
 pub(super) use self::doctor::DoctorArgs;

@@ -1,21 +1,44 @@
 //! `taskd cluster status`, `handover`, `priority` and `finish-upgrade`.
 
+use std::time::{Duration, Instant};
+
 use client::Client;
 use proto::ensemble::{EnsembleServer, EnsembleStatus, ServerHealth};
 use proto::failsafe::FailsafeStatus;
 use proto::level::UpgradeFinished;
 use proto::status::{ClusterStatus, CoordinationStatus, Health, MemberStatus};
 
-use super::args::{FinishUpgradeArgs, HandoverArgs, PriorityArgs};
+use super::args::{ClusterStatusArgs, FinishUpgradeArgs, HandoverArgs, PriorityArgs};
 use super::failure::Failure;
 use super::output::{Output, Tone, bytes, clean, date, fields, json, span, span_cell, table};
 use crate::exit::Exit;
 
-pub(super) async fn status(client: &Client, output: Output, nodes_only: bool) -> Result<Exit, Failure> {
-    let status = client.status().await?;
-    let status = if nodes_only { diagnosis::nodes_only(status) } else { status };
+/// The pause between two checks of `cluster status --wait`.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn status(
+    client: &Client,
+    output: Output,
+    args: &ClusterStatusArgs,
+) -> Result<Exit, Failure> {
+    let missing_redundancy =
+        |status: &ClusterStatus| diagnosis::missing_redundancy(status).filter(|_| args.redundant);
+    let passes =
+        |status: &ClusterStatus| status.health == Health::Healthy && missing_redundancy(status).is_none();
+    let started = Instant::now();
+    let status = loop {
+        let status = client.status().await.map(|it| if args.nodes { diagnosis::nodes_only(it) } else { it });
+        let remaining = args.wait.unwrap_or_default().saturating_sub(started.elapsed());
+        if remaining.is_zero() || status.as_ref().is_ok_and(passes) {
+            break status?;
+        }
+        tokio::time::sleep(remaining.min(CHECK_INTERVAL)).await;
+    };
     output.either(|| json(&status), || describe(&status))?;
-    Ok(if status.health == Health::Healthy { Exit::Ok } else { Exit::Unhealthy })
+    if let Some(reason) = missing_redundancy(&status) {
+        return Err(Failure::new(Exit::Unhealthy, format!("the cluster is not redundant: {reason}")));
+    }
+    Ok(if passes(&status) { Exit::Ok } else { Exit::Unhealthy })
 }
 
 fn describe(status: &ClusterStatus) -> String {

@@ -55,6 +55,7 @@ mod snapshot;
 mod store;
 mod submit;
 mod task;
+mod terminal;
 mod timeline;
 mod token;
 mod trends;
@@ -141,7 +142,7 @@ pub fn main() -> Exit {
             ScheduleCommand::Backfill(args) => backfill::main(client, output, args).await,
         }),
         Command::Cluster(args) => on_client(&args.common, async |client, output| match &args.command {
-            ClusterCommand::Status { nodes } => cluster::status(client, output, *nodes).await,
+            ClusterCommand::Status(args) => cluster::status(client, output, args).await,
             ClusterCommand::Handover(args) => cluster::handover(client, output, args).await,
             ClusterCommand::Priority(args) => cluster::priority(client, output, args).await,
             ClusterCommand::FinishUpgrade(args) => cluster::finish_upgrade(client, output, args).await,

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use proto::NodeId;
 use proto::ensemble::{EnsembleServer, EnsembleStatus, ServerHealth};
 use proto::level::names;
+use proto::status::{ClusterStatus, CoordinationKind};
 
 use crate::finding::Finding;
+use crate::paths::{self, Blockage, assured_votes};
 
 /// The smallest number of voting servers that tolerates a failure.
 const REDUNDANT_MIN: usize = 3;
@@ -55,24 +57,55 @@ pub fn quorum_impact(ensemble: &EnsembleStatus, node: &NodeId, out: &BTreeSet<No
         return impact;
     }
     let mut missing = Vec::new();
-    for server in &others {
+    let mut running = Vec::new();
+    for server in others {
         if server.nodes.iter().any(|other| out.contains(other)) {
             missing.push(format!("{} is in maintenance or rebooting", name(server)));
         } else if server.health == ServerHealth::Down || is_outdated(server) {
             missing.push(describe(server));
-        } else if server.health != ServerHealth::Up {
-            let server = describe(server);
-            impact
-                .warnings
-                .push(format!("ZooKeeper server {server}; check that it is running before {node} goes down"));
+        } else {
+            running.push(server);
         }
     }
-    let remaining = others.len() - missing.len();
+    for server in running.iter().filter(|server| server.health != ServerHealth::Up) {
+        let server = describe(server);
+        impact
+            .warnings
+            .push(format!("ZooKeeper server {server}; check that it is running before {node} goes down"));
+    }
+    let remains = |address: &str| running.iter().any(|server| server.address == address);
+    let blockages = Blockage::all(ensemble, |path| remains(&path.from) && remains(&path.to));
+    missing.extend(blockages.iter().map(Blockage::describe));
+    let remaining = assured_votes(ensemble, &running);
     impact.obstacle = (remaining <= size / 2).then(|| {
         let causes = text::in_parentheses(&missing.join("; "));
         format!("ZooKeeper would lose its quorum, with {remaining} of {size} servers left{causes}")
     });
     impact
+}
+
+/// Returns the number of further servers that can fail without a loss of the quorum, whichever they are. Returns
+/// `None` if that depends on a server or a path whose state is unknown.
+pub fn tolerated_failures(ensemble: &EnsembleStatus) -> Option<u32> {
+    let voters = || ensemble.servers.iter().filter(|server| server.votes);
+    let is_known = voters().all(|server| server.health != ServerHealth::Unknown)
+        && ensemble.blocked_paths.iter().all(|path| path.is_confirmed);
+    let reliable: Vec<_> = voters().filter(|it| it.health == ServerHealth::Up && !is_outdated(it)).collect();
+    let spare = assured_votes(ensemble, &reliable).saturating_sub(voters().count() / 2 + 1);
+    u32::try_from(spare).ok().filter(|_| is_known)
+}
+
+/// Explains why the coordination service is not known to survive the failure of a server. Returns `None` if it is.
+pub fn missing_redundancy(status: &ClusterStatus) -> Option<&'static str> {
+    let kind = status.coordination.service.as_ref().map(|service| service.kind);
+    match status.coordination.ensemble.as_ref().and_then(|ensemble| ensemble.tolerated_failures) {
+        Some(1..) => None,
+        _ if kind.is_some_and(|kind| kind != CoordinationKind::Ensemble) => {
+            Some("the coordination service runs on one machine; use three ZooKeeper servers")
+        }
+        Some(0) => Some("no ZooKeeper server may fail"),
+        None => Some("the number of ZooKeeper servers that may fail is unknown"),
+    }
 }
 
 /// Describes how many more servers can fail. Returns `None` if that is unknown.
@@ -89,17 +122,22 @@ fn failure(ensemble: &EnsembleStatus, server: &EnsembleServer) -> String {
     format!("ZooKeeper server {}{redundancy}", describe(server))
 }
 
-/// Reports the servers that are outdated, or are down without being in maintenance.
+/// Reports the servers that are outdated, or are down without being in maintenance, and the blocked paths.
 pub(crate) fn findings(ensemble: &EnsembleStatus) -> impl Iterator<Item = Finding> {
     let failed = ensemble
         .servers
         .iter()
         .filter(|it| is_outdated(it) || (it.health == ServerHealth::Down && !it.in_maintenance));
-    failed.map(|server| {
+    let servers = failed.map(|server| {
         let address = &server.address;
         let hint = if is_outdated(server) {
             format!(
                 "on the machine of {address}, run sudo taskd cluster update with the current list of servers"
+            )
+        } else if server.duplicate_id.is_some() {
+            format!(
+                "on the machine of {address}, write the number of its own server.N line in zoo.cfg to the file \
+                 myid in ZooKeeper's data directory, and restart ZooKeeper"
             )
         } else if server.nodes.is_empty() {
             format!(
@@ -110,18 +148,22 @@ pub(crate) fn findings(ensemble: &EnsembleStatus) -> impl Iterator<Item = Findin
             format!("start ZooKeeper at {address}; if it is running, check its log and its network")
         };
         Finding::new(failure(ensemble, server), hint)
-    })
+    });
+    let redundancy = text::in_parentheses(&redundancy(ensemble).unwrap_or_default());
+    let blockages = Blockage::all(ensemble, |path| path.is_confirmed);
+    servers.chain(blockages.into_iter().map(move |blockage| blockage.finding(&redundancy)))
 }
 
-/// Describes the servers that are unknown, or down for maintenance.
+/// Describes the servers that are unknown, or down for maintenance, and the paths in an unknown state.
 pub(crate) fn notes(ensemble: &EnsembleStatus) -> impl Iterator<Item = String> {
-    ensemble.servers.iter().filter_map(|server| match server.health {
+    let servers = ensemble.servers.iter().filter_map(|server| match server.health {
         ServerHealth::Up => None,
         ServerHealth::Down => {
             server.in_maintenance.then(|| format!("during its maintenance, {}", failure(ensemble, server)))
         }
         _ => Some(format!("ZooKeeper server {}, so its health is unknown", describe(server))),
-    })
+    });
+    servers.chain(paths::notes(ensemble))
 }
 
 #[cfg(test)]

@@ -363,6 +363,10 @@ pub struct Service {
     pub tls: bool,
     /// The ZooKeeper servers, as the leader reports them.
     pub ensemble: Option<Box<EnsembleStatus>>,
+    /// True if a majority of the nodes' clocks is the reference instead of the service's clock.
+    pub has_clock_majority: bool,
+    /// The milliseconds by which the service's clock is ahead of that majority, if they exceed the limit.
+    pub clock_off_ms: Option<i64>,
 }
 
 impl StatusInput {

@@ -22,6 +22,8 @@
 //! | `leaderless` | the reason why a cluster has no leader |
 //! | `problems`, `stalls`, `encryption`, `log_space` | problems of a cluster that has a leader |
 //! | `ensemble` | ZooKeeper's failed servers, and the effect of a maintenance on its quorum |
+//! | `paths` | blocked connections between ZooKeeper's servers |
+//! | `clocks` | skewed clocks |
 //! | `expiry` | certificates that expire soon |
 //! | `exclusion` | members that are denied or lack required TLS |
 //! | `stalled_work` | schedules and tasks that do not start |
@@ -38,6 +40,7 @@ pub mod health;
 pub mod input;
 
 mod archive;
+mod clocks;
 mod condition;
 mod encryption;
 mod ensemble;
@@ -52,6 +55,7 @@ mod message;
 mod nodes_only;
 mod notes;
 mod notifications;
+mod paths;
 mod phrases;
 mod problems;
 mod stalled_work;
@@ -62,7 +66,7 @@ mod summary;
 mod tests;
 mod values;
 
-pub use ensemble::{QuorumImpact, quorum_impact, redundancy};
+pub use ensemble::{QuorumImpact, missing_redundancy, quorum_impact, redundancy, tolerated_failures};
 pub use expiry::{certificates, client_facing_certificates, expiry_warning};
 pub use failsafe::failsafe_status;
 pub use members::{adopt_members, merge_response};

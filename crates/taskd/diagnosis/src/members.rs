@@ -4,7 +4,7 @@ use proto::status::{ClusterStatus, Condition, ConditionKind, Health, LeaderStatu
 
 use crate::input::StatusInput;
 use crate::message::{MemberNote, MemberRole, about, reported_by, sessionless_nodes};
-use crate::phrases::{apart, clock_of};
+use crate::phrases::apart;
 
 /// The phase shown for a member that does not respond.
 pub(crate) const UNREACHABLE: &str = "unreachable";
@@ -110,6 +110,8 @@ pub fn merge_response(
         status.leader = Some(LeaderStatus { sequence, ..leader.clone() });
     }
     input.service.ensemble.clone_from(&theirs.coordination.ensemble);
+    input.service.has_clock_majority = theirs.coordination.has_clock_majority;
+    input.service.clock_off_ms = theirs.coordination.clock_off_ms;
     input.absent.clone_from(&theirs.absent);
     input.notification_problems = crate::notifications::reported_in(&theirs);
     input.sessionless = sessionless_nodes(&theirs);
@@ -137,7 +139,7 @@ pub fn merge_response(
 /// Completes the members' roles and notes after all responses have arrived.
 pub(crate) fn finish(input: &mut StatusInput) {
     let serving = input.serving.clone();
-    let service = format!("{}'s", clock_of(&input.service));
+    let reference = crate::clocks::reference(&input.service);
     for member in &mut input.members {
         let excluded = input.excluded.iter().find(|excluded| excluded.address == member.address);
         let kind = member.condition.as_ref().map(|condition| condition.kind);
@@ -159,7 +161,7 @@ pub(crate) fn finish(input: &mut StatusInput) {
             .map(|condition: &Condition| about(member.node.as_str(), &condition.words));
         let description =
             description.or_else(|| excluded.map(|excluded| format!("{} {}", member.node, excluded.problem)));
-        let clock = member.clock_off_ms.map(|off_ms| format!("clock is {}", apart(off_ms, &service)));
+        let clock = member.clock_off_ms.map(|off_ms| format!("clock is {}", apart(off_ms, &reference)));
         // The leader's row for the member may already have this note.
         let is_noted = MemberNote::Unhealthy.is_on(member);
         let fault_text =

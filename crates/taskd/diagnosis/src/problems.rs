@@ -15,13 +15,9 @@ use crate::finding::{Finding, of_member};
 use crate::input::StatusInput;
 use crate::members::{OPEN, UNREACHABLE};
 use crate::message::{MemberNote, sessionless};
-use crate::phrases::{apart, clock_of, span};
+use crate::phrases::span;
 use crate::suggestion::Suggestion;
 use crate::{encryption, exclusion, log_space};
-
-/// The maximum spread of the nodes' clock offsets, in milliseconds, at which a common offset is attributed to the coordination
-/// service's clock.
-const CLOCKS_ALIKE_MS: u64 = 5_000;
 
 /// Age of a member's last heartbeat, in milliseconds, up to which the member counts as running: three default intervals.
 const RECENTLY_SEEN_MS: u64 = 3_000;
@@ -92,7 +88,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     findings.extend(
         input.exposed.as_ref().map(Advice::parts).map(|(message, advice)| Finding::new(message, advice)),
     );
-    findings.extend(clocks(input));
+    findings.extend(crate::clocks::findings(input));
     let mut fences: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for fence in &input.fences {
         fences.entry(&fence.node).or_default().push(fence);
@@ -234,42 +230,6 @@ fn still_named(input: &StatusInput, node: &NodeId) -> String {
         return String::new();
     }
     format!(" and remains the holder of {} until its session expires", and(&services))
-}
-
-/// Reports clocks that differ from the coordination service's clock. If all nodes have the same offset, reports the service's
-/// clock instead.
-fn clocks(input: &StatusInput) -> Vec<Finding> {
-    let responders = || input.members.iter().filter(|member| member.phase != UNREACHABLE);
-    let off: Vec<_> = responders().filter_map(|member| Some((&member.node, member.clock_off_ms?))).collect();
-    let service = clock_of(&input.service);
-    let offsets = || off.iter().map(|(_, off_ms)| *off_ms);
-    if let (Some(least), Some(most)) = (offsets().min(), offsets().max())
-        && off.len() > 1
-        && off.len() == responders().count()
-        && most.abs_diff(least) < CLOCKS_ALIKE_MS
-    {
-        return vec![Finding::new(
-            format!("{service}'s clock is {}", apart(-most, "the clocks of all nodes")),
-            format!(
-                "on {service}'s machines: check clock synchronization with timedatectl, and correct \
-                 the clock with chronyc makestep"
-            ),
-        )];
-    }
-    let problem = |(node, off_ms): &(&NodeId, i64)| {
-        let lead =
-            if responders().count() > 1 { ", so it becomes leader only if no other node can" } else { "" };
-        Finding::new(
-            format!("{node}'s clock is {}{lead}", apart(*off_ms, &format!("{service}'s"))),
-            Suggestion::typed_on(node, "chronyc makestep", |step| {
-                format!(
-                    "on {node}: check clock synchronization with timedatectl, and correct the clock with \
-                     {step}"
-                )
-            }),
-        )
-    };
-    off.iter().map(problem).collect()
 }
 
 /// Reports schedules that are suspended because a former leader's clock was ahead.

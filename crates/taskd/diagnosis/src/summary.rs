@@ -37,6 +37,8 @@ pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterSta
     status.stalls = Some(input.stalls).filter(|stalls| *stalls != Stalls::default());
     status.coordination.servers = input.service.servers;
     status.coordination.ensemble = input.service.ensemble;
+    status.coordination.has_clock_majority = input.service.has_clock_majority;
+    status.coordination.clock_off_ms = input.service.clock_off_ms;
     (status.members, status.fences, status.log) = (input.members, input.fences, input.log);
     status.schedules_ahead = input.schedules_ahead;
     status.stalled_work = input.stalled_work;

@@ -121,6 +121,8 @@ fn healthy() -> StatusInput {
         service: Service {
             tls: false,
             ensemble: None,
+            has_clock_majority: false,
+            clock_off_ms: None,
             embedded: false,
             kind: Some(CoordinationKind::Ensemble),
             hosts: "10.0.0.1:2181,10.0.0.2:2181,10.0.0.3:2181".to_owned(),

@@ -52,6 +52,7 @@ mod application;
 mod archiving;
 mod builder;
 mod client_certificates;
+mod clocks;
 mod coordination;
 mod data_dir;
 mod dispatchers;

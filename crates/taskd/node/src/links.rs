@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use clock::SharedClock;
 use futures::future::BoxFuture;
+use proto::ensemble::{PortProbe, PortVerdict};
 use proto::failsafe::{PromiseRequest, PromiseResponse};
 use proto::hello::Service;
 use proto::leader::{
-    Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLeading, OutcomeReport, Padding,
+    ClockReading, Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLeading, OutcomeReport, Padding,
 };
 use proto::placement::NODE_LABEL;
 use proto::vip::ServiceName;
@@ -20,10 +21,11 @@ use tarpc::context::Context;
 use vip::connections::{Connection, Table};
 use vip::impact::Trial;
 
+use crate::clocks::MajorityClock;
 use crate::node_state::StateWatch;
 use crate::reach::MemberProbe;
 use crate::standby::{self, StandbyHandle};
-use crate::vips;
+use crate::{vips, zookeeper};
 use client::net::{Peers, evict_if_silent};
 
 /// Timeout of a runner's report of finished attempts. Long enough for the leader to write to disk.
@@ -201,6 +203,8 @@ pub(crate) struct LeaderServer {
     pub(crate) probe: MemberProbe,
     pub(crate) failsafe: failsafe::Handle,
     pub(crate) vip_connections: Table,
+    pub(crate) zookeeper: zookeeper::Monitor,
+    pub(crate) majority_clock: MajorityClock,
     pub(crate) marks: Arc<Marks>,
     pub(crate) clock: SharedClock,
 }
@@ -272,6 +276,14 @@ impl LeaderRpc for LeaderServer {
         known: u64,
     ) -> Result<Option<Vec<Connection>>, String> {
         vips::connections(&self.node_state, &self.vip_connections, &service, known).await
+    }
+
+    async fn probe_ports(self, _: Context, ports: Vec<PortProbe>) -> Vec<PortVerdict> {
+        self.zookeeper.probe_ports(&ports).await
+    }
+
+    async fn read_clock(self, _: Context) -> ClockReading {
+        self.majority_clock.reading()
     }
 
     async fn outcomes(self, _: Context, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {

@@ -100,6 +100,10 @@ impl NodeTask {
         let monitor =
             monitor.run(servers.node_state.clone(), servers.api.options.peers.clone(), ending.clone());
         reading.spawn(stalls.quorum.watch("the ensemble monitor", lifecycle::boxed(monitor)));
+        let clocks = servers.leader.majority_clock.clone();
+        let clocks =
+            clocks.run(servers.node_state.clone(), servers.api.options.peers.clone(), ending.clone());
+        reading.spawn(stalls.quorum.watch("the clock comparison", lifecycle::boxed(clocks)));
         let resetter = ConnectionResetter {
             node_state: servers.node_state.clone(),
             peers: servers.api.options.peers.clone(),

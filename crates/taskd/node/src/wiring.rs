@@ -66,6 +66,8 @@ pub(crate) struct Resources {
     pub(crate) audit: audit::Writer,
     /// `None` if the node has no archive.
     pub(crate) archive: Option<archiving::Settings>,
+    /// The buffers for the output of handlers, which outlive a term of leadership.
+    pub(crate) live_output: dispatcher::LiveOutput,
     pub(crate) clock: SharedClock,
     /// The network without node-to-node TLS, which ZooKeeper does not support.
     pub(crate) network: SharedNetwork,
@@ -173,9 +175,9 @@ impl Resources {
         );
         let handles = (standby.clone(), settles, notifier, &prober, &failsafe, zookeeper);
         let servers = self.servers(&node_state, &peers, handles, metrics.clone(), marks, archive_handle);
-        components.application = self.application.map(|application| {
-            application.start(servers.api.clone().worker_link(), servers.api.transfers(), &node_state, clock)
-        });
+        components.application = self
+            .application
+            .map(|application| application.start(servers.api.worker_links(), &node_state, clock));
 
         // The supervisor, and the task that runs it.
         let on_stop = watch::Sender::new(config.tasks.on_stop);
@@ -266,7 +268,7 @@ impl Resources {
             identity: status::Identity::of(config),
             address: address.clone(),
             clock: Arc::clone(clock),
-            zookeeper,
+            zookeeper: zookeeper.clone(),
             peers: peers.clone(),
             requests: status::Requests::default(),
             node_state: node_state.clone(),
@@ -314,6 +316,11 @@ impl Resources {
                 probe: prober.members.clone(),
                 failsafe: failsafe.clone(),
                 vip_connections: vip::connections::Table::default(),
+                zookeeper,
+                majority_clock: crate::clocks::MajorityClock::new(
+                    Arc::clone(clock),
+                    config.tasks.clock_offset_max,
+                ),
                 marks,
                 clock: Arc::clone(clock),
             },
@@ -369,6 +376,7 @@ impl Resources {
             targets,
             zookeeper: zookeeper.clone(),
             archive,
+            live_output: self.live_output.clone(),
             failsafe: failsafe.clone(),
             node_state: node_state.clone(),
             gate: self.gate.clone(),

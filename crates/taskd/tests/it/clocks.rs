@@ -141,3 +141,22 @@ async fn a_delayed_task_follows_the_corrected_clock_of_a_single_node() {
     cluster.reaches(&due, &["succeeded"]).await;
     assert_eq!(cluster.task(&later).await["state"], "scheduled");
 }
+
+#[tokio::test]
+async fn a_clock_that_agrees_only_with_the_service_does_not_outvote_two() {
+    let Some(mut clocks) = Clocks::start(&[0, -600, -600]).await else { return };
+    let names_the_outliers = |status: &Value| {
+        let offsets = ["n1", "n2", "n3"].map(|id| off_ms(status, id).map(|ms| (ms + 5_000) / 60_000));
+        let leader = &status["leader"];
+        offsets == [Some(10), None, None]
+            && status["coordination"]["clock_off_ms"].is_i64()
+            && leader["serving"] == true
+            && leader["node"] != "n1"
+    };
+    let status = clocks.says("the majority leads", "n1", names_the_outliers).await;
+    assert!(summary(&status).contains("ahead of the clocks of most nodes"), "{status:#}");
+    assert!(status["remedy"].as_str().unwrap().starts_with("on n1:"), "{status:#}");
+
+    clocks.0.node_mut("n3").stop().await;
+    clocks.says("the majority outlasts a restart", "n1", names_the_outliers).await;
+}

@@ -1,8 +1,11 @@
 //! `taskd cluster`.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use proto::NodeId;
 
+use super::values::duration;
 use super::{Common, MachineCommand, PauseArgs};
 
 /// Create a cluster, show its status, transfer leadership, and pause or resume it.
@@ -59,15 +62,12 @@ pub(crate) enum ClusterCommand {
 Examples:
   taskd cluster status
   until taskd cluster status --nodes; do sleep 2; done    # after a restart
+  taskd cluster status --redundant --wait 2m              # after an installation
 
 With --nodes, these problems are only notes: suspended workflows, stalled
 schedules and outboxes, problems of workers and runs, failing notification
 targets, and a backlog that fills the task log's budget.")]
-    Status {
-        /// Check only the nodes, their virtual IPs and their storage, and ignore the problems of applications
-        #[arg(long)]
-        nodes: bool,
-    },
+    Status(ClusterStatusArgs),
     /// Transfer leadership to another node
     #[command(visible_alias = "switchover")]
     Handover(HandoverArgs),
@@ -98,6 +98,19 @@ interrupt or repeat, and has no effect if no rollback is pending.")]
     Resume,
     #[command(flatten)]
     Machine(MachineCommand),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ClusterStatusArgs {
+    /// Check only the nodes, their virtual IPs and their storage, and ignore the problems of applications
+    #[arg(long)]
+    pub(crate) nodes: bool,
+    /// Also exit with code 3 unless ZooKeeper is known to survive the failure of one more server
+    #[arg(long)]
+    pub(crate) redundant: bool,
+    /// Repeat the check for up to this time until it passes, and show only the last status
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) wait: Option<Duration>,
 }
 
 #[derive(Debug, Args)]

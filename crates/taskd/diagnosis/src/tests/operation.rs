@@ -46,6 +46,11 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     input.members.iter_mut().for_each(|member| member.clock_off_ms = Some(-3_600_000));
     row("ZooKeeper's clock is an hour ahead", &input);
     let mut input = healthy();
+    input.service.has_clock_majority = true;
+    input.service.clock_off_ms = Some(600_000);
+    input.members[1].clock_off_ms = Some(600_000);
+    row("a node and ZooKeeper's leader are ahead of the majority", &input);
+    let mut input = healthy();
     let first = "nightly".parse().unwrap();
     input.schedules_ahead = Some(SchedulesAhead { first, count: 3, until_ms: 1_797_829_200_000 });
     row("a clock was an hour ahead", &input);

@@ -21,6 +21,8 @@ fn response(from: &str, members: Vec<MemberStatus>) -> ClusterStatus {
         coordination: CoordinationStatus {
             ensemble: None,
             local_servers: None,
+            has_clock_majority: false,
+            clock_off_ms: None,
             hosts: String::new(),
             state: "connected".to_owned(),
             for_ms: 0,

@@ -96,6 +96,8 @@ pub(super) fn input(
             servers: Vec::new(),
             tls: identity.secure_hosts.is_some(),
             ensemble: None,
+            has_clock_majority: view.is_some_and(|view| view.has_clock_majority),
+            clock_off_ms: view.and_then(|view| view.service_clock_off_ms),
         },
         unit: identity.unit.clone(),
     }

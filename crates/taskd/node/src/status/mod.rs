@@ -346,5 +346,7 @@ fn coordination_now(identity: &Identity, published: &NodeState, now: Instant) ->
         service: published.service.clone(),
         ensemble: None,
         local_servers: None,
+        has_clock_majority: false,
+        clock_off_ms: None,
     }
 }

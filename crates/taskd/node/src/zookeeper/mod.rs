@@ -7,10 +7,12 @@
 //! |---|---|
 //! | `probe` | One query to one server |
 //! | `survey` | The queries to all servers, and their evaluation |
+//! | `paths` | The probes of the connections between the servers |
 //! | `addresses` | The nodes on each server's machine |
 //! | `quorum_guard` | The approval of maintenance and reboots |
 
 mod addresses;
+mod paths;
 mod probe;
 mod quorum_guard;
 mod survey;
@@ -29,7 +31,7 @@ use futures::future::join_all;
 use lifecycle::Mutex;
 use proto::NodeId;
 use proto::api::Via;
-use proto::ensemble::{EnsembleServer, EnsembleStatus, ServerHealth};
+use proto::ensemble::{BlockedPath, EnsembleServer, EnsembleStatus, ServerHealth};
 use proto::level::Feature;
 use proto::status::{CoordinationKind, ServerStatus};
 use quorum::{Member, View};
@@ -40,6 +42,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::addresses::{Machines, Reported};
+use self::paths::PathHistory;
 use self::probe::{Probe, Timeouts};
 pub(crate) use self::quorum_guard::{Decision, QuorumGuard};
 use self::survey::{SERVERS_MAX, Surveyor};
@@ -49,7 +52,7 @@ use crate::node_state::StateWatch;
 /// The time between two surveys while no server is down.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time between two surveys while a server is down, and before the first one of a term.
+/// The time between two surveys while a server is down or a path has begun to fail, and before the first one of a term.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval at which a node determines the servers on its own machine.
@@ -67,6 +70,7 @@ struct Term {
     latest: Option<EnsembleStatus>,
     /// The result that the status shows. It omits a new failure until a second survey has confirmed it.
     confirmed: Option<EnsembleStatus>,
+    paths: PathHistory,
     reported: Reported,
     /// The nodes whose servers are expected to be down, each with the time at which it was last out of service.
     excused: BTreeMap<NodeId, Instant>,
@@ -76,10 +80,22 @@ impl Term {
     fn record(&mut self, status: EnsembleStatus) {
         let is_new_failure = has_failure(&status) && self.latest.as_ref().is_some_and(|it| !has_failure(it));
         if !is_new_failure {
-            self.confirmed = Some(status.clone());
+            self.confirmed = Some(with_paths(status.clone(), self.paths.reportable()));
         }
         self.latest = Some(status);
     }
+}
+
+/// Sets the blocked paths of a survey, and reduces its redundancy accordingly.
+fn with_paths(mut status: EnsembleStatus, paths: Vec<BlockedPath>) -> EnsembleStatus {
+    status.blocked_paths = paths;
+    status.tolerated_failures = status.tolerated_failures.and(diagnosis::tolerated_failures(&status));
+    status
+}
+
+/// Returns true if the next survey is due soon, to confirm a failure or to detect a server's return.
+fn is_unsettled(status: &EnsembleStatus) -> bool {
+    has_failure(status) || status.blocked_paths.iter().any(|path| !path.is_confirmed)
 }
 
 fn is_down(server: &EnsembleServer) -> bool {
@@ -195,13 +211,24 @@ impl Monitor {
             // The service may turn out to be a keeper.
             sleep(SHORT_INTERVAL).await;
         }
+        let members = || state.view().map(|view| view.members.len());
+        let mut changes = state.clone();
         loop {
-            let is_failing = self.survey(state, peers).await.as_ref().is_some_and(has_failure);
-            sleep(if is_failing { SHORT_INTERVAL } else { INTERVAL }).await;
+            let known = members();
+            let is_urgent = self.survey(state, peers).await.as_ref().is_some_and(is_unsettled);
+            sleep(SHORT_INTERVAL).await;
+            // A new member may be able to check the paths from its machine.
+            let joined = async {
+                while !is_urgent && members() <= known {
+                    changes.changed().await;
+                }
+            };
+            drop(timeout(INTERVAL.saturating_sub(SHORT_INTERVAL), joined).await);
         }
     }
 
-    /// Queries all servers, and records the result. Returns `None` for a keeper.
+    /// Queries all servers, and records the result. Returns `None` for a keeper. The result lists every failing
+    /// path, but only [`status`](Self::status) includes the paths in `tolerated_failures`.
     async fn survey(&self, state: &StateWatch, peers: &Peers) -> Option<EnsembleStatus> {
         let Inner { surveyor, term, .. } = &*self.0;
         let kind = state.0.borrow().service.as_ref().map(|service| service.kind);
@@ -212,7 +239,8 @@ impl Monitor {
         let view = state.view()?;
         let reported = Box::pin(self.query_members(&view, peers)).await;
         let machines = Box::pin(Machines::of(&view, &surveyor.resolver, &reported)).await;
-        let status = Box::pin(surveyor.survey(&|addresses| machines.nodes_at(addresses))).await;
+        let (mut status, plan) = Box::pin(surveyor.survey(&|addresses| machines.nodes_at(addresses))).await;
+        Box::pin(self.check_paths(&mut status, &plan, &view, peers)).await;
         if state.dispatcher().is_some() {
             let mut term = term.lock();
             term.reported = reported;

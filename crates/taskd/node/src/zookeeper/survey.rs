@@ -9,11 +9,12 @@ use ensemble::{Conf, Mode, Peer, Srvr, Word};
 use futures::future::join_all;
 use lifecycle::Mutex;
 use proto::NodeId;
-use proto::ensemble::{EnsembleServer, EnsembleStatus, ServerHealth};
+use proto::ensemble::{EnsembleServer, EnsembleStatus, PortProbe, ServerHealth};
 use proto::status::ServerState;
 use tokio::time::Instant;
 
 use super::addresses::Resolver;
+use super::paths::{Path, Plan};
 use super::probe::{Probe, Response, Timeouts};
 
 /// Upper bound on the configured servers that are queried, and on the other members.
@@ -47,7 +48,17 @@ struct Row {
 
 impl Row {
     fn id(&self) -> Option<u8> {
-        self.known.conf.as_ref().filter(|conf| !conf.peers.is_empty()).map(|conf| conf.id)
+        let conf = self.known.conf.as_ref().filter(|conf| !conf.peers.is_empty());
+        conf.map(|conf| conf.id).filter(|_| self.status.duplicate_id.is_none())
+    }
+
+    /// Returns the member `id` as this server's own list describes it.
+    fn peer(&self, id: u8) -> Option<&Peer> {
+        self.known.conf.as_ref()?.peers.iter().find(|(other, _)| *other == id).map(|(_, peer)| peer)
+    }
+
+    fn is_at(&self, peer: &Peer, addresses: &[IpAddr]) -> bool {
+        self.at.host == peer.host || self.addresses.iter().any(|it| addresses.contains(it))
     }
 
     fn is_up(&self) -> bool {
@@ -74,11 +85,12 @@ impl Surveyor {
         Self { probe, resolver: Resolver::default(), configured, known: Mutex::default() }
     }
 
-    /// Queries the servers concurrently. `nodes_at` returns the nodes on the machine with the given addresses.
+    /// Queries the servers concurrently, and returns their state and the paths to probe. `nodes_at` returns the
+    /// nodes on the machine with the given addresses.
     pub(super) async fn survey(
         &self,
         nodes_at: &(dyn Fn(&[IpAddr]) -> Vec<NodeId> + Sync),
-    ) -> EnsembleStatus {
+    ) -> (EnsembleStatus, Plan) {
         let endpoints = self.endpoints().await;
         let mut rows = join_all(endpoints.into_iter().map(|(at, name)| self.query(at, name))).await;
         let informed = rows.iter().filter(|row| row.id().is_some());
@@ -99,6 +111,7 @@ impl Surveyor {
         let voters: Vec<_> = rows.iter().filter(|row| row.status.votes).filter_map(Row::id).collect();
         // A server can be listed under several addresses.
         rows.retain(|row| row.status.votes || row.id().is_none_or(|id| !voters.contains(&id)));
+        let plan = plan_probes(&mut rows);
         let mut status = EnsembleStatus::default();
         for mut row in rows {
             if is_replicated && row.is_up() && row.known.mode == Some(Mode::Standalone) {
@@ -108,8 +121,8 @@ impl Surveyor {
             status.servers.push(row.status);
         }
         let is_partial = peers.is_empty() && is_replicated && status.servers.len() < 3;
-        status.tolerated_failures = tolerated_failures(&status.servers).filter(|_| !is_partial);
-        status
+        status.tolerated_failures = diagnosis::tolerated_failures(&status).filter(|_| !is_partial);
+        (status, plan)
     }
 
     /// Returns the configured servers, each with the name in its certificate. A name with several addresses of
@@ -169,6 +182,7 @@ impl Surveyor {
     async fn match_peers<'a>(&self, rows: &mut [Row], peers: &'a [(u8, Peer)]) -> Vec<&'a (u8, Peer)> {
         let resolved = join_all(peers.iter().map(|(_, peer)| self.resolver.resolve(&peer.host))).await;
         let mut remaining: Vec<_> = peers.iter().zip(resolved).collect();
+        mark_duplicates(rows, &remaining);
         let mut unmatched: Vec<_> = rows.iter_mut().collect();
         for evidence in [Evidence::Response, Evidence::EarlierResponse, Evidence::Address, Evidence::None] {
             remaining.retain(|(member, addresses)| {
@@ -221,23 +235,67 @@ enum Evidence {
 
 impl Evidence {
     fn links(self, row: &Row, (id, peer): &(u8, Peer), addresses: &[IpAddr]) -> bool {
-        let is_at_address = row.at.host == peer.host || row.addresses.iter().any(|it| addresses.contains(it));
         match self {
             Self::Response => row.id() == Some(*id) && row.is_up(),
             Self::EarlierResponse => row.id() == Some(*id),
-            Self::Address => row.id().is_none() && is_at_address,
+            Self::Address => row.id().is_none() && row.is_at(peer, addresses),
             Self::None => row.id().is_none(),
         }
     }
 }
 
+/// Reports the servers that run with the ID of another running server, on the machine of a member for which no
+/// server responds. Any other servers with one ID are taken for one server with several addresses.
+fn mark_duplicates(rows: &mut [Row], members: &[(&(u8, Peer), Vec<IpAddr>)]) {
+    let running = |id: u8| rows.iter().filter(move |row| row.is_up() && row.id() == Some(id));
+    let duplicate_id = |row: &Row| {
+        let id = row.id().filter(|id| row.is_up() && running(*id).count() > 1)?;
+        let local = members.iter().filter(|((_, peer), addresses)| row.is_at(peer, addresses));
+        let local: Vec<_> = local.map(|((member, _), _)| *member).collect();
+        (!local.contains(&id) && local.iter().any(|member| running(*member).next().is_none())).then_some(id)
+    };
+    let ids: Vec<_> = rows.iter().map(duplicate_id).collect();
+    for (row, id) in rows.iter_mut().zip(ids) {
+        let Some(id) = id else { continue };
+        row.overrule(ServerHealth::Down, &format!("has the ID of another server ({id})"));
+        row.status.duplicate_id = Some(id);
+        row.known.conf_read = None;
+    }
+}
+
+/// Returns the paths between the voting servers that are up, with the addresses that each server itself uses.
+fn plan_probes(rows: &mut [Row]) -> Plan {
+    let is_replicated = |row: &Row| matches!(row.known.mode, Some(Mode::Leader | Mode::Follower));
+    let mut voters: Vec<_> =
+        rows.iter_mut().filter(|row| row.is_up() && row.status.votes && is_replicated(row)).collect();
+    for row in voters.iter_mut().filter(|row| row.id().is_none()) {
+        row.status.unchecked =
+            Some("the member list is unknown; allow conf in 4lw.commands.whitelist".to_owned());
+    }
+    let mut plan = Plan::new();
+    // An outdated member list is reported as such.
+    for from in voters.iter().filter(|row| row.status.problem.is_none()) {
+        for to in voters.iter().filter(|to| to.id() != from.id()) {
+            let Some(peer) = to.id().and_then(|id| from.peer(id)) else { continue };
+            for (port, is_election_port) in [(peer.quorum_port, false), (peer.election_port, true)] {
+                let is_listening = is_election_port || to.known.mode == Some(Mode::Leader);
+                let path = Path {
+                    from: from.status.address.clone(),
+                    to: to.status.address.clone(),
+                    port,
+                    is_election_port,
+                };
+                plan.push((path, PortProbe { host: peer.host.clone(), port, is_listening }));
+            }
+        }
+    }
+    plan
+}
+
 /// Reports the servers that list another running member at a wrong address, and so cannot follow that member.
 fn mark_outdated(rows: &mut [Row]) {
     let is_comparable = |row: &Row| row.is_up() && row.known.is_managed;
-    let host_of = |row: &Row, id: u8| {
-        let (_, peer) = row.known.conf.as_ref()?.peers.iter().find(|(other, _)| *other == id)?;
-        Some(peer.host.clone())
-    };
+    let host_of = |row: &Row, id: u8| Some(row.peer(id)?.host.clone());
     let running = rows.iter().filter(|row| is_comparable(row));
     let actual: Vec<_> = running.filter_map(|row| Some((row.id()?, host_of(row, row.id()?)?))).collect();
     for row in rows.iter_mut().filter(|row| is_comparable(row)) {
@@ -261,12 +319,4 @@ fn classify(response: &Response) -> Result<Mode, (ServerHealth, String)> {
         (ServerState::Closes, _) => unknown(&diagnosis::server_state(&response.status)),
         (state, _) => Err((ServerHealth::Down, state.to_string())),
     }
-}
-
-fn tolerated_failures(servers: &[EnsembleServer]) -> Option<u32> {
-    let voters = || servers.iter().filter(|server| server.votes);
-    let count = |health| voters().filter(|server| server.health == health).count();
-    let reliable = voters().filter(|server| server.health == ServerHealth::Up && server.problem.is_none());
-    let spare = reliable.count().saturating_sub(voters().count() / 2 + 1);
-    u32::try_from(spare).ok().filter(|_| count(ServerHealth::Unknown) == 0)
 }

@@ -22,6 +22,8 @@ struct Servers {
     members: String,
     /// The server that lists 10.0.0.9 as the third member.
     outdated: Mutex<usize>,
+    /// The server that runs with the ID 2.
+    duplicate: Mutex<usize>,
     tls: Option<Tls>,
     connections: Mutex<JoinSet<io::Result<()>>>,
 }
@@ -40,9 +42,10 @@ impl Network for Servers {
             "forbidden" => forbidden.clone(),
             mode => format!("Zookeeper version: 3.9.4\nZxid: 0x1\nMode: {mode}\n"),
         };
+        let claimed = if id == *self.duplicate.lock() { 2 } else { id };
         let conf = match self.members.as_str() {
             "" => forbidden,
-            members => format!("serverId={id}\ntickTime=1000\n{members}"),
+            members => format!("serverId={claimed}\ntickTime=1000\n{members}"),
         };
         let conf = if id == *self.outdated.lock() { conf.replace("10.0.0.3", "10.0.0.9") } else { conf };
         let (near, far) = tokio::io::duplex(1 << 16);
@@ -102,7 +105,7 @@ async fn each_member_counts_once_however_it_is_configured() {
         let mut status = EnsembleStatus::default();
         for modes in *surveys {
             *servers.modes.lock() = modes;
-            status = surveyor.survey(&|_| Vec::new()).await;
+            status = surveyor.survey(&|_| Vec::new()).await.0;
         }
         assert_eq!(summary(&status), *expected, "{hosts}: {surveys:?}");
     }
@@ -126,7 +129,7 @@ async fn the_expiry_of_a_server_is_known_even_after_it_has_passed() {
         let network =
             Arc::new(Servers { modes: Mutex::new("standalone"), tls: Some(tls), ..Servers::default() });
         let surveyor = Surveyor::new(Probe { network, tls: Some(issue(100)) }, parse("10.0.0.1"));
-        let server = surveyor.survey(&|_| Vec::new()).await.servers.remove(0);
+        let server = surveyor.survey(&|_| Vec::new()).await.0.servers.remove(0);
         assert_eq!((server.health, server.certificate_expires_ms), (health, Some(expires_ms)));
         assert!(server.problem.is_none_or(|problem| problem.contains("expired")));
     }
@@ -142,10 +145,49 @@ async fn an_outdated_member_list_counts_only_on_managed_servers() {
             ..Servers::default()
         });
         let surveyor = Surveyor::new(Probe { network: servers.clone(), tls: None }, parse(ALL));
-        assert_eq!(summary(&surveyor.survey(&|_| Vec::new()).await), expected);
+        assert_eq!(summary(&surveyor.survey(&|_| Vec::new()).await.0), expected);
         *servers.outdated.lock() = 0;
-        assert_eq!(summary(&surveyor.survey(&|_| Vec::new()).await), "up up up 1");
+        assert_eq!(summary(&surveyor.survey(&|_| Vec::new()).await.0), "up up up 1");
     }
+}
+
+fn three_servers(modes: &'static str, members: &str) -> (Arc<Servers>, Surveyor) {
+    let servers =
+        Arc::new(Servers { modes: Mutex::new(modes), members: members.to_owned(), ..Servers::default() });
+    (servers.clone(), Surveyor::new(Probe { network: servers, tls: None }, parse(ALL)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_with_a_duplicate_id_counts_as_down() {
+    for (duplicate, expected) in [(3, "up up down 0"), (1, "down up up 0")] {
+        let (servers, surveyor) = three_servers("follower leader follower", THREE);
+        *servers.duplicate.lock() = duplicate;
+        let (status, _) = surveyor.survey(&|_| Vec::new()).await;
+        assert_eq!(summary(&status), expected);
+        assert_eq!(status.servers[duplicate - 1].duplicate_id, Some(2));
+        *servers.duplicate.lock() = 0;
+        assert_eq!(summary(&surveyor.survey(&|_| Vec::new()).await.0), "up up up 1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_paths_between_running_servers_are_probed() {
+    let (_, surveyor) = three_servers("leader follower refuses", THREE);
+    let (_, plan) = surveyor.survey(&|_| Vec::new()).await;
+    let probes =
+        plan.iter().map(|(path, it)| format!("{} {}:{} {}", path.from, it.host, it.port, it.is_listening));
+    let expected = [
+        "10.0.0.1:2181 10.0.0.2:2 false",
+        "10.0.0.1:2181 10.0.0.2:3 true",
+        "10.0.0.2:2181 10.0.0.1:2 true",
+        "10.0.0.2:2181 10.0.0.1:3 true",
+    ];
+    assert_eq!(Vec::from_iter(probes), expected);
+
+    let (_, surveyor) = three_servers("leader follower follower", "");
+    let (status, plan) = surveyor.survey(&|_| Vec::new()).await;
+    assert!(plan.is_empty() && status.servers.iter().all(|server| server.unchecked.is_some()));
+    assert_eq!(status.tolerated_failures, Some(1));
 }
 
 #[test]

@@ -64,6 +64,8 @@ pub(super) fn status() -> ClusterStatus {
         coordination: CoordinationStatus {
             ensemble: None,
             local_servers: None,
+            has_clock_majority: false,
+            clock_off_ms: None,
             hosts: "zk1:2181/taskd".to_owned(),
             state: "connected".to_owned(),
             for_ms: 61_000,
@@ -103,6 +105,7 @@ pub(super) fn vip_page() -> VipPage {
         conflict: None,
         failed_checks: None,
         failed_hook: None,
+        pending_hook: None,
         runs_hooks: false,
         is_starting: false,
     };

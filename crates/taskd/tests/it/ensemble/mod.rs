@@ -56,6 +56,27 @@ async fn a_failed_server_degrades_the_cluster_and_an_unknown_one_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_closed_election_port_removes_the_redundancy() {
+    let machines = Machines::start().await;
+    let cluster = &machines.cluster;
+    assert!(succeeds(cluster, "cluster status --redundant --wait 20s").await.contains("are not checked"));
+
+    let mut listeners = machines.list_members().await;
+    let closed = listeners.pop().unwrap().local_addr().unwrap();
+    // The next leader reads the member list immediately.
+    succeeds(cluster, "cluster handover").await;
+    let problem = format!("port {} on {} (n3): connections are refused (no more", closed.port(), closed.ip());
+    prints(cluster, "cluster status", &problem).await;
+    cli(cluster, "cluster status").await.refused(3, &[]);
+    succeeds(cluster, "cluster status --nodes").await;
+    cli(cluster, "cluster status --nodes --redundant --wait 1s").await.refused(3, &["not redundant"]);
+    assert!(cli(cluster, "maintenance enter n1").await.stderr.contains(QUORUM));
+
+    listeners.push(tokio::net::TcpListener::bind(closed).await.unwrap());
+    assert!(!succeeds(cluster, "cluster status --redundant --wait 20s").await.contains("are not checked"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_one_of_concurrent_maintenances_begins() {
     let machines = Machines::start().await;
     let cluster = &machines.cluster;

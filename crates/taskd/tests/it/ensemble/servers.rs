@@ -21,6 +21,8 @@ pub(super) const SILENT: &str = "";
 
 struct Server {
     response: &'static str,
+    /// The response to `conf`, if it differs.
+    conf: Option<String>,
     queries: u64,
 }
 
@@ -42,7 +44,8 @@ async fn serve(mut stream: TcpStream, server: Arc<Mutex<Server>>, keeper: String
     let first = stream.read_u32().await?.to_be_bytes();
     if first.iter().all(u8::is_ascii_lowercase) {
         lock(&server).queries += 1;
-        let response = lock(&server).response;
+        let conf = lock(&server).conf.clone().filter(|_| first == *b"conf");
+        let response = conf.as_deref().unwrap_or(lock(&server).response);
         return match response {
             SILENT => stream.read_u8().await.map(drop),
             _ => stream.write_all(response.as_bytes()).await,
@@ -56,6 +59,21 @@ async fn serve(mut stream: TcpStream, server: Arc<Mutex<Server>>, keeper: String
 }
 
 impl Machines {
+    /// Gives the servers a member list, and returns their election ports. Nothing listens on the quorum ports.
+    pub(super) async fn list_members(&self) -> Vec<TcpListener> {
+        let mut listeners = Vec::new();
+        let mut members = Vec::new();
+        for id in 1..=3 {
+            let listener = TcpListener::bind((ip(id), 0)).await.unwrap();
+            members.push(format!("server.{id}={}:1:{}", ip(id), listener.local_addr().unwrap().port()));
+            listeners.push(listener);
+        }
+        for (id, server) in (1..).zip(&self.servers) {
+            lock(server).conf = Some(format!("serverId={id}\ntickTime=1000\n{}", members.join("\n")));
+        }
+        listeners
+    }
+
     pub(super) async fn start() -> Self {
         let keeper = Keeper::start().await;
         let mut listeners = JoinSet::new();
@@ -64,7 +82,7 @@ impl Machines {
         for machine in 1..=3 {
             let listener = TcpListener::bind((ip(machine), 0)).await.unwrap();
             addresses.push(listener.local_addr().unwrap().to_string());
-            let server = Arc::new(Mutex::new(Server { response: UP, queries: 0 }));
+            let server = Arc::new(Mutex::new(Server { response: UP, conf: None, queries: 0 }));
             servers.push(Arc::clone(&server));
             let upstream = keeper.hosts();
             listeners.spawn(async move {
