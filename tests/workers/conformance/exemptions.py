@@ -7,10 +7,10 @@ NOT_FOR_RUST = {
     # calls
     "task_without_a_worker_waits": "involves no worker",
     "calls_the_other_sdk": "tests the Python and TypeScript clients against each other's workers",
-    "logs_are_not_stored_by_default": "the worker captures no logs",
+    "logs_are_not_stored_by_default": "the application selects what the worker captures",
     "jobs": "the context has no step, origin or inputs",
     # features
-    "failed_attempt_stores_the_tail_of_its_log": "the worker captures no logs",
+    "failed_attempt_stores_the_tail_of_its_log": "the worker captures no printed text",
     "invalid_schedule_appears_in_the_cluster_status": "the worker declares no schedules",
     "worker_takes_only_the_selected_queues": "the worker has no queues; its handlers select its kinds",
     # isolation

@@ -1,7 +1,10 @@
 //! Typed handlers and leader services, with a node in this process.
 
+mod connection_file;
 mod failed_stop;
+mod fake_node;
 mod identity;
+mod output;
 mod values;
 
 use std::error::Error;

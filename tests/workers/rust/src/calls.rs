@@ -16,6 +16,7 @@ kind!("rust.sum" => i64, struct Sum(Vec<i64>););
 kind!("rust.resize" => Resize, struct Resize { volume: String, gib: u32, #[serde(default)] online: bool });
 kind!("rust.describe" => Value, struct Describe;);
 kind!("rust.headers" => Value, struct Headers;);
+kind!("rust.narrate" => (), struct Narrate { words: Vec<String> });
 
 /// A tuple of any length, like `*args` in Python.
 #[derive(Serialize)]
@@ -56,6 +57,13 @@ pub(crate) fn register(worker: Worker<Booting>) -> Worker<Booting> {
         .handler(|_, request: Resize| async { anyhow::Ok(request) })
         .handler(|context, Headers| async move { headers(&context) })
         .handler(describe)
+        .handler(narrate)
+}
+
+async fn narrate(context: Context, Narrate { words }: Narrate) -> Result<()> {
+    tracing::warn!("narrating {} words", words.len());
+    words.iter().for_each(|word| context.write(word));
+    Ok(())
 }
 
 async fn describe(context: Context, _: Describe) -> Result<Value> {

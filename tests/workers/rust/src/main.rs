@@ -26,14 +26,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Parser;
-use taskd_worker::{Client, Worker};
+use taskd_worker::{Client, Worker, log_writer};
 
 /// The flags have the same names as those of the other SDKs' workers.
 #[derive(Parser)]
 #[command(args_override_self = true)]
 struct Options {
+    /// Without this flag, the environment selects the cluster.
     #[arg(long)]
-    address: String,
+    address: Option<String>,
     #[arg(long, env = "SUITE_APP")]
     app: String,
     #[arg(long)]
@@ -49,9 +50,13 @@ struct Options {
 // With one thread, a handler that blocked the runtime would also stop the renewal of the lease.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    tracing_subscriber::fmt().with_ansi(false).with_env_filter("warn,taskd_worker=info").init();
+    let format = tracing_subscriber::fmt().with_ansi(false).with_env_filter("warn,taskd_worker=info");
+    format.with_writer(|| log_writer(std::io::stdout())).init();
     let options = Options::parse();
-    let client = Client::new(&options.address)?;
+    let client = match &options.address {
+        Some(address) => Client::new(address)?,
+        None => Client::from_env().await?,
+    };
     let mut worker = Worker::new(client.clone())
         .name(options.name)
         .label("app", options.app)

@@ -3,12 +3,11 @@
 use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse};
 use proto::worker::{SyncRequest, SyncResponse};
 use proto::{AttemptId, TaskId};
-use taskd::net::{Identity, Limits, Listener, Tcp, serve};
 use taskd::worker::{Client, Worker};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::{double, soon};
+use super::{double, fake_node, soon};
 
 /// A worker's request. Dropping it responds with an error.
 struct Exchange {
@@ -24,36 +23,17 @@ struct FakeNode {
     exchanges: mpsc::Sender<Exchange>,
 }
 
-impl tarpc::server::Serve for FakeNode {
-    type Req = ApiRequest;
-    type Resp = ApiResponse;
-
-    async fn serve(
-        self,
-        _: tarpc::context::Context,
-        request: ApiRequest,
-    ) -> Result<ApiResponse, tarpc::ServerError> {
+impl FakeNode {
+    async fn serve(self, request: ApiRequest) -> Result<ApiResponse, tarpc::ServerError> {
         let ApiRequest::WorkerSync { request, .. } = request else { panic!("unexpected {request:?}") };
         let (reply, response) = oneshot::channel();
         drop(self.exchanges.send(Exchange { name: self.name, request, reply }).await);
         Ok(ApiResponse::WorkerSync(response.await.map_err(|_| ApiError::new(ApiErrorKind::Unknown, "lost"))))
     }
-}
 
-impl FakeNode {
     /// Starts the node, and returns its address.
     async fn start(self, servers: &mut JoinSet<()>) -> String {
-        let identity = Identity::node(self.name.parse().unwrap());
-        let listen = "127.0.0.1:0".parse().unwrap();
-        let mut listener = Listener::bind(&Tcp::shared(), listen, identity, Limits::default()).await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        servers.spawn(async move {
-            let mut connections = JoinSet::new();
-            loop {
-                connections.spawn(serve(listener.accept().await, self.clone()));
-            }
-        });
-        address
+        fake_node::start(servers, move |_, request| self.clone().serve(request)).await
     }
 }
 

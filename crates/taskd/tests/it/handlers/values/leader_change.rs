@@ -8,13 +8,13 @@ use client::net::Peers;
 use proto::PAYLOAD_BYTES_MAX;
 use proto::api::{self, ApiRequest, ApiResponse};
 use proto::value::Reference;
-use taskd::net::{Identity, Limits, Listener, Tcp, serve};
+use taskd::net::{Identity, Tcp};
 use taskd::worker::{Client, Worker};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::{Repeat, document, general_client, repeat};
-use crate::handlers::{SOON, soon};
+use crate::handlers::{SOON, fake_node, soon};
 use crate::support::Cluster;
 
 /// A request that names a value. It is forwarded when this is dropped.
@@ -31,10 +31,7 @@ struct Relay {
     held: mpsc::Sender<Held>,
 }
 
-impl tarpc::server::Serve for Relay {
-    type Req = ApiRequest;
-    type Resp = ApiResponse;
-
+impl Relay {
     async fn serve(
         self,
         context: tarpc::context::Context,
@@ -56,22 +53,10 @@ impl tarpc::server::Serve for Relay {
         let response = api::channel(&node).call(context, request).await;
         response.map_err(|error| tarpc::ServerError::new(std::io::ErrorKind::Other, error.to_string()))
     }
-}
 
-impl Relay {
     /// Starts the relay, and returns its address.
     async fn start(self, servers: &mut JoinSet<()>) -> String {
-        let identity = Identity::node("relay".parse().unwrap());
-        let listen = "127.0.0.1:0".parse().unwrap();
-        let mut listener = Listener::bind(&Tcp::shared(), listen, identity, Limits::default()).await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        servers.spawn(async move {
-            let mut connections = JoinSet::new();
-            loop {
-                connections.spawn(serve(listener.accept().await, self.clone()));
-            }
-        });
-        address
+        fake_node::start(servers, move |context, request| self.clone().serve(context, request)).await
     }
 }
 
