@@ -95,7 +95,7 @@ export class Tails {
     this.#running = renewed(this.#running);
   }
 
-  /** Gives every tail a piece, which is empty if nothing is new, so that a new leader reports what it lacks. */
+  /** Schedules a piece for every tail, even an empty one, so that a new leader reports what it lacks. */
   query(): void {
     for (const feed of this.#feeds()) if (!feed.isDropped) this.#due.add(feed);
   }
